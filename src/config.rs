@@ -15,6 +15,7 @@
 //! read on demand ([`ServeConfig::seeds`]).
 
 use std::{
+    collections::BTreeMap,
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
@@ -38,6 +39,7 @@ use crate::{
 
 mod machine;
 mod settings;
+mod shards;
 mod suggest;
 mod units;
 
@@ -89,6 +91,8 @@ pub struct ServeConfig {
     pub seeds: Seeds,
     /// The StatefulSet that this pod belongs to. `None` disables all use of the Kubernetes API.
     pub statefulset: Option<ObjectName>,
+    /// Client addresses of all shards, by their numbers. Empty for one shard.
+    pub shards: BTreeMap<u32, Vec<String>>,
     /// The data directory.
     pub data_dir: PathBuf,
     /// What the last remaining member does. [`OnMajorityLost::Recover`] requires `ephemeral`.
@@ -236,6 +240,7 @@ impl ServeConfig {
             discovery,
             seeds,
             statefulset: object("statefulset", &settings.statefulset)?,
+            shards: shards::addresses(&settings)?,
             data_dir: required(
                 "data_dir",
                 settings.data_dir.clone(),

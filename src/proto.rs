@@ -1,6 +1,7 @@
 //! Generated protobuf code. After a change of a file in `proto`, run `proto/generate/run`.
 //!
 //! Only `api` and the client use `v1`, the client API. Only `raft` uses `raft`, the peer protocol.
+//! `link` is what the nodes of different shards ask each other.
 
 pub use larder_client::{details::Details, proto::Unary};
 
@@ -54,4 +55,10 @@ mod tests {
         files(Path::new("proto/larder"), &mut protos);
         assert!(!protos.is_empty() && protos.is_subset(&listed), "{protos:?}: {WHAT_TO_DO}");
     }
+}
+
+/// The protocol between shards, `larder.link.v1`.
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+pub mod link {
+    include!("../proto/generated/larder.link.v1.rs");
 }

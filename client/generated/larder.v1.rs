@@ -2260,6 +2260,14 @@ pub struct StatusResponse {
     /// For how many milliseconds this node's disk has not answered; 0 while it works.
     #[prost(uint64, tag = "24")]
     pub disk_hung_ms: u64,
+    /// The number of this node's shard, and how many shards there are.
+    #[prost(uint32, tag = "25")]
+    pub shard: u32,
+    #[prost(uint32, tag = "26")]
+    pub shards: u32,
+    /// The id of this shard's own cluster. With one shard, the header has the same.
+    #[prost(string, tag = "27")]
+    pub shard_cluster_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -3397,6 +3405,9 @@ pub struct Keyspace {
     pub hits: u64,
     #[prost(uint64, tag = "10")]
     pub misses: u64,
+    /// The shard that has it.
+    #[prost(uint32, tag = "11")]
+    pub shard: u32,
 }
 impl ::prost::Name for Keyspace {
     const NAME: &'static str = "Keyspace";
@@ -3419,6 +3430,9 @@ pub struct CreateKeyspaceRequest {
     /// Unspecified: ALL_KEYS.
     #[prost(enumeration = "Policy", tag = "3")]
     pub policy: i32,
+    /// The shard on which it begins: see shard.proto.
+    #[prost(uint32, tag = "4")]
+    pub shard: u32,
 }
 impl ::prost::Name for CreateKeyspaceRequest {
     const NAME: &'static str = "CreateKeyspaceRequest";
@@ -3945,7 +3959,7 @@ pub mod keyspaces_client {
                 .insert(GrpcMethod::new("larder.v1.Keyspaces", "FlushKeyspace"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the memory limits and the current use.
+        /// Returns the memory limits and the current use. With several shards, those of shard 0.
         pub async fn get_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::GetLimitsRequest>,
@@ -3970,7 +3984,7 @@ pub mod keyspaces_client {
                 .insert(GrpcMethod::new("larder.v1.Keyspaces", "GetLimits"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sets the cap on all keyspaces together.
+        /// Sets the cap on all keyspaces together. With several shards, each of them gets this cap.
         pub async fn set_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::SetLimitsRequest>,
@@ -4289,6 +4303,313 @@ pub mod locks_client {
             let path = http::uri::PathAndQuery::from_static("/larder.v1.Locks/Unlock");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("larder.v1.Locks", "Unlock"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListShardsRequest {}
+impl ::prost::Name for ListShardsRequest {
+    const NAME: &'static str = "ListShardsRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.ListShardsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.ListShardsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListShardsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<Shard>,
+}
+impl ::prost::Name for ListShardsResponse {
+    const NAME: &'static str = "ListShardsResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.ListShardsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.ListShardsResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Shard {
+    /// From 0.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The id of the shard's own cluster; empty if it is unknown. Headers have the id of the whole
+    /// installation.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Why the shard does not answer, or does not serve its keyspaces; empty if all is well.
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+    /// Whether it has answered. If not, the other fields are the last that are known.
+    #[prost(bool, tag = "4")]
+    pub answers: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The counted bytes of its keyspaces, and of those that are being copied to it.
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// The effective cap on these bytes; 0: none.
+    #[prost(uint64, tag = "7")]
+    pub cap_bytes: u64,
+    /// The largest cap that one more keyspace can have there; absent without a cap.
+    #[prost(uint64, optional, tag = "8")]
+    pub available_bytes: ::core::option::Option<u64>,
+    /// Its keyspaces that the caller may use, ordered by name.
+    #[prost(message, repeated, tag = "9")]
+    pub keyspaces: ::prost::alloc::vec::Vec<PlacedKeyspace>,
+}
+impl ::prost::Name for Shard {
+    const NAME: &'static str = "Shard";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.Shard".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.Shard".into()
+    }
+}
+/// A keyspace on its shard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlacedKeyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// Its own cap in bytes; 0: none.
+    #[prost(uint64, tag = "4")]
+    pub cap_bytes: u64,
+    /// Set while it moves to another shard.
+    #[prost(message, optional, tag = "5")]
+    pub moving: ::core::option::Option<KeyspaceMove>,
+}
+impl ::prost::Name for PlacedKeyspace {
+    const NAME: &'static str = "PlacedKeyspace";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.PlacedKeyspace".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.PlacedKeyspace".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceMove {
+    /// The shard to which the keyspace moves.
+    #[prost(uint32, tag = "1")]
+    pub target: u32,
+    /// The counted bytes that the target has.
+    #[prost(uint64, tag = "2")]
+    pub copied_bytes: u64,
+    /// Whether requests wait for the end of the move. This usually takes some milliseconds.
+    #[prost(bool, tag = "3")]
+    pub frozen: bool,
+    /// Why the move does not go on; empty while it does.
+    #[prost(string, tag = "4")]
+    pub waiting: ::prost::alloc::string::String,
+}
+impl ::prost::Name for KeyspaceMove {
+    const NAME: &'static str = "KeyspaceMove";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.KeyspaceMove".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.KeyspaceMove".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveKeyspaceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of the target.
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    /// Give up the keyspace's move instead; `shard` has no effect. A keyspace that is frozen may still
+    /// arrive at its target.
+    #[prost(bool, tag = "3")]
+    pub cancel: bool,
+}
+impl ::prost::Name for MoveKeyspaceRequest {
+    const NAME: &'static str = "MoveKeyspaceRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.MoveKeyspaceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.MoveKeyspaceRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveKeyspaceResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+}
+impl ::prost::Name for MoveKeyspaceResponse {
+    const NAME: &'static str = "MoveKeyspaceResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.MoveKeyspaceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.MoveKeyspaceResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod shards_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows the shards, and moves keyspaces between them. Every node accepts these calls.
+    #[derive(Debug, Clone)]
+    pub struct ShardsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ShardsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ShardsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ShardsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ShardsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns all shards, ordered by number. Works without a leader. A shard that does not answer
+        /// within a second is listed with what the called node knows of it.
+        pub async fn list_shards(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListShardsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListShardsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/larder.v1.Shards/ListShards",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("larder.v1.Shards", "ListShards"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Begins to move a keyspace to another shard, or gives that up. Answers once the keyspace's shard
+        /// has the wish in its log. The move goes on by itself, and ListShards shows how far it is. Has no
+        /// effect if the keyspace is there already.
+        ///
+        /// INVALID_ARGUMENT if the shard does not exist or has no room, if the keyspace is "default", or
+        /// if the keyspace is on its way to a third shard. UNAVAILABLE if a shard does not answer.
+        pub async fn move_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/larder.v1.Shards/MoveKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("larder.v1.Shards", "MoveKeyspace"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -138,3 +138,11 @@ impl crate::proto::Unary for UnlockRequest {
     type Answer = UnlockResponse;
     const PATH: &'static str = "/larder.v1.Locks/Unlock";
 }
+impl crate::proto::Unary for ListShardsRequest {
+    type Answer = ListShardsResponse;
+    const PATH: &'static str = "/larder.v1.Shards/ListShards";
+}
+impl crate::proto::Unary for MoveKeyspaceRequest {
+    type Answer = MoveKeyspaceResponse;
+    const PATH: &'static str = "/larder.v1.Shards/MoveKeyspace";
+}

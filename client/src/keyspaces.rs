@@ -99,6 +99,7 @@ impl Client {
             name: name.to_owned(),
             cap_bytes: options.cap_bytes,
             policy: pb::Policy::from(options.policy).into(),
+            shard: 0,
         };
         Ok(self.call(Kind::Write, Prefer::Leader, request).await?.header.into())
     }

@@ -9,11 +9,13 @@ use std::{collections::BTreeMap, error::Error, fmt::Write, fs, path::Path};
 use protox::prost::Message;
 use tonic_prost_build::{Builder, FileDescriptorSet, configure};
 
-const FILES: [&str; 5] = [
+const FILES: [&str; 7] = [
     "larder/v1/cache.proto",
     "larder/v1/cluster.proto",
     "larder/v1/keyspace.proto",
     "larder/v1/lock.proto",
+    "larder/v1/shard.proto",
+    "larder/link/v1/link.proto",
     "larder/raft/v1/raft.proto",
 ];
 const CLIENT: &str = "client/generated";
@@ -22,7 +24,7 @@ const SERVER: &str = "proto/generated";
 fn main() -> Result<(), Box<dyn Error>> {
     let (mut public, mut peers) =
         (protox::compile(FILES, ["proto"])?, FileDescriptorSet::default());
-    peers.file = public.file.extract_if(.., |file| file.package() == "larder.raft.v1").collect();
+    peers.file = public.file.extract_if(.., |file| file.package() != "larder.v1").collect();
     // gRPC reflection serves only the client API.
     fs::write(Path::new(SERVER).join("larder.v1.descriptors.bin"), public.encode_to_vec())?;
     for (out, descriptors) in [(CLIENT, &public), (SERVER, &peers)] {
@@ -45,8 +47,8 @@ fn write(builder: Builder, descriptors: &FileDescriptorSet) -> Result<(), Box<dy
 fn unary(descriptors: &FileDescriptorSet) -> Result<BTreeMap<&str, String>, Box<dyn Error>> {
     let mut packages = BTreeMap::<_, String>::new();
     for file in &descriptors.file {
-        let code = packages.entry(file.package()).or_default();
         for service in &file.service {
+            let code = packages.entry(file.package()).or_default();
             let requests = service.method.iter().map(|method| method.input_type());
             for method in &service.method {
                 // `Vote` and `PreVote` have the same request.

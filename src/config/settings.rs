@@ -65,6 +65,13 @@ pub struct Settings {
     /// the cluster.
     #[arg(long, value_name = "NAMESPACE/NAME")]
     pub statefulset: Option<String>,
+    /// The number of this node's shard. It never changes. docs/shards.md says when one needs shards.
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub shard: u32,
+    /// Client addresses of all shards, including this one: number=host:port, separated by commas.
+    /// Name several nodes of each shard, or a DNS name for all of them [default: one shard].
+    #[arg(long, value_name = "LIST")]
+    pub shards: Option<String>,
     /// The most voters: odd, 1 to 9. Other members hold the data and serve reads.
     #[arg(long, value_name = "N", default_value = "5")]
     pub max_voters: u8,

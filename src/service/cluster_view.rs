@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::{Ctx, Scratch};
+use super::{Ctx, Scratch, ShardStatus};
 pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedChange, Published, RaftStatus, Ran, Recovered, Role,
     RunChanges,
@@ -127,6 +127,17 @@ pub trait ClusterView: Send + Sync + 'static {
 
     /// All keyspaces that this node has applied, sorted by name; empty before bootstrap.
     fn keyspaces(&self) -> Vec<KeyspaceInfo>;
+
+    /// The number of this node's shard.
+    fn shard(&self) -> u32 {
+        0
+    }
+
+    /// All shards by their numbers, as this node knows them: what it says of others is a moment
+    /// old. Empty if the installation has only one.
+    fn shards(&self) -> Vec<ShardStatus> {
+        Vec::new()
+    }
 
     /// The hits and misses of all members. Waits only briefly for a member that does not answer.
     async fn reads(&self, ctx: Ctx) -> ReadCounts;

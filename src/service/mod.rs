@@ -62,6 +62,7 @@ mod rounds;
 mod sampler;
 mod scan;
 mod scan_views;
+mod shards;
 mod shares;
 mod staging;
 mod tables;
@@ -110,6 +111,7 @@ pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use sampler::Sampler;
 pub use scan::{Chunk, ChunkEnd, MAX_CHUNK_BYTES, RunningScan, Scan, ScanEntry};
 pub use scan_views::{MAX_VIEWS, ReadPoint};
+pub use shards::{KeyspaceMove, PlacedKeyspace, ShardStatus};
 pub use staging::stage;
 pub use watch::{Changes, RunningWatch, Watch, WatchRange};
 

@@ -45,6 +45,10 @@ pub const MAX_KEYSPACES: usize = 1024;
 pub const MAX_KEYSPACE_NAME_BYTES: usize = 63;
 /// The name of keyspace 0, which always exists.
 pub const DEFAULT_KEYSPACE_NAME: &str = "default";
+/// The most shards of an installation.
+pub const MAX_SHARDS: u32 = 32;
+/// The most configured addresses of a shard.
+pub const MAX_SHARD_ADDRESSES: usize = 16;
 /// The most open sessions.
 pub const MAX_SESSIONS: usize = 10_000;
 /// The most bytes of all sessions with their outcomes. Small members get less: see

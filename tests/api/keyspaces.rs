@@ -26,7 +26,7 @@ fn get(keyspace: &str, key: &str) -> pb::GetRequest {
 }
 
 async fn create(server: &Server, name: &str, cap_bytes: u64) -> Result<(), Status> {
-    let request = pb::CreateKeyspaceRequest { name: name.into(), cap_bytes, policy: 0 };
+    let request = pb::CreateKeyspaceRequest { name: name.into(), cap_bytes, policy: 0, shard: 0 };
     let answer = server.keyspaces_client().create_keyspace(request).await?.into_inner();
     assert_eq!(answer.header.unwrap().cluster_id, CLUSTER_ID);
     Ok(())

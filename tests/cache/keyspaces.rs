@@ -20,7 +20,8 @@ async fn list(client: &Rpc) -> Result<BTreeMap<String, pb::Keyspace>, Failure> {
 }
 
 async fn create(client: &Rpc, name: &str, cap_bytes: u64, policy: Policy) -> Result<(), Failure> {
-    let request = pb::CreateKeyspaceRequest { name: name.into(), cap_bytes, policy: policy.into() };
+    let request =
+        pb::CreateKeyspaceRequest { name: name.into(), cap_bytes, policy: policy.into(), shard: 0 };
     client.keyspaces().create_keyspace(timed(request)).await?;
     Ok(())
 }

@@ -151,8 +151,12 @@ impl Clients {
             let name = name.to_owned();
             let drop = pb::DropKeyspaceRequest { name: name.clone() };
             unless(Code::NotFound, self.keyspaces.drop_keyspace(timed(drop)).await)?;
-            let create =
-                pb::CreateKeyspaceRequest { name: name.clone(), cap_bytes, policy: policy.into() };
+            let create = pb::CreateKeyspaceRequest {
+                name: name.clone(),
+                cap_bytes,
+                policy: policy.into(),
+                shard: 0,
+            };
             self.keyspaces.create_keyspace(timed(create)).await.map_err(text)?;
             self.set(pb::SetRequest { keyspace: name, ..set("first", "1") }).await?;
         }

@@ -162,6 +162,7 @@ fn status_response(header: Option<pb::ResponseHeader>, status: Status) -> pb::St
         disk_hung_ms: status.disk_hung_ms,
         cap_bytes: status.cap_bytes,
         over_cap_bytes: status.over_cap_bytes,
+        ..Default::default()
     }
 }
 

@@ -1,0 +1,5 @@
+//! Several shards.
+
+mod status;
+
+pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
