@@ -126,6 +126,27 @@ pub enum Rejection {
     /// Another leader was elected before the write took effect.
     #[error("another leader was elected before the write took effect; send it again")]
     TooLate,
+    /// Another shard has the keyspace. The node passes the request on.
+    #[error("the keyspace has moved to shard {shard}; nothing was applied; try again")]
+    Elsewhere {
+        /// The shard, as far as this one knows.
+        shard: u32,
+    },
+    /// The keyspace waits for the end of its move, and so does the node with the request.
+    #[error(
+        "the keyspace moves to another shard, which has not taken it over yet; nothing was applied; \
+         try again; `larder shards` shows what the move waits for"
+    )]
+    Frozen,
+    /// The shard is new or was recovered, and does not know yet which keyspaces it has.
+    #[error(
+        "the keyspace's shard serves nothing until it has heard all other shards; nothing was \
+         applied; try again; `larder shards` shows which one it waits for"
+    )]
+    Unheard,
+    /// A step between shards does not fit what this shard knows by now.
+    #[error("the shards have changed meanwhile; nothing was applied; try again")]
+    OutOfStep,
     /// An operation of a transaction was rejected, so none of the transaction was applied.
     #[error(
         "operation {index} of the branch (counted from 0) was rejected, so nothing of the \
@@ -189,6 +210,14 @@ impl fmt::Display for Bounded {
 }
 
 impl Rejection {
+    /// Whether the same request may succeed a moment later.
+    pub fn passes(&self) -> bool {
+        matches!(
+            self,
+            Self::NotOpen | Self::Elsewhere { .. } | Self::Frozen | Self::Unheard | Self::OutOfStep
+        )
+    }
+
     /// The reason as a constant, as used in ErrorInfo and metrics.
     pub fn reason(&self) -> &'static str {
         match self {
@@ -212,6 +241,9 @@ impl Rejection {
             Self::Held => "HELD",
             Self::NotHeld => "NOT_HELD",
             Self::TooLate => "TOO_LATE",
+            Self::Elsewhere { .. } | Self::Frozen | Self::Unheard | Self::OutOfStep => {
+                "UNAVAILABLE"
+            }
         }
     }
 }
@@ -292,6 +324,14 @@ pub enum Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
+    /// The shard that has the keyspace, if that is why the request was refused.
+    pub fn elsewhere(&self) -> Option<u32> {
+        match self {
+            Self::Rejected(Rejection::Elsewhere { shard }) => Some(*shard),
+            _ => None,
+        }
+    }
+
     /// Whether the same request can be sent again as it is. It was not applied, and may succeed
     /// later or on another node.
     pub fn is_retryable(&self) -> bool {
@@ -301,7 +341,7 @@ impl Error {
             | Self::Starting(_)
             | Self::ResourceExhausted(_)
             | Self::Shutdown => true,
-            Self::Rejected(rejection) => *rejection == Rejection::NotOpen,
+            Self::Rejected(rejection) => rejection.passes(),
             Self::DeadlineExceeded(_)
             | Self::OutcomeUnknown(_)
             | Self::Invalid(_)

@@ -26,6 +26,12 @@ pub enum Bug {
     LocalClock,
     /// A write can take effect after its term. Its node may have sent it again by then.
     LateWrites,
+    /// A keyspace that is frozen for its move still takes writes.
+    FrozenWrites,
+    /// The outcomes of sessions do not move with their keyspace.
+    OutcomesStay,
+    /// A keyspace moves without its last changes.
+    IncompleteCopy,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

@@ -117,6 +117,13 @@ impl Machine {
         if !command.number.is_none_or(may_apply) {
             return self.applied(Outcome::Rejected(Rejection::TooLate));
         }
+        // Before the session, which must not keep this refusal as the outcome.
+        if self.shards.is_some()
+            && command.operation.has_place()
+            && let Err(rejection) = self.check_place_of_write(command.keyspace)
+        {
+            return self.applied(Outcome::Rejected(rejection));
+        }
         let Some(id) = command.session else {
             let outcome =
                 self.execute(command.keyspace, command.operation, MAX_TXN_ANSWER_BYTES, hash);
@@ -182,7 +189,7 @@ impl Machine {
     ) -> Result<Change<'a>, Rejection> {
         let claims_limit = self.claims_limit();
         let feature_level = self.feature_level;
-        let keyspace = self.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
+        let keyspace = self.keyspaces.get_mut(&id).filter(|keyspace| keyspace.is_visible());
         let keyspace = keyspace.ok_or(Rejection::NoKeyspace)?;
         if id != 0 {
             hash.keyspace(id, b"");

@@ -193,7 +193,30 @@ impl Claims {
         first.is_some_and(|first| self.take(first.key()))
     }
 
-    fn take(&mut self, place: &[u8]) -> bool {
+    /// The claims of a keyspace that differ from those of an earlier copy: the old and the new one.
+    pub(super) fn changes_since<'a>(
+        &'a self,
+        earlier: &'a Self,
+        keyspace: u32,
+    ) -> impl Iterator<Item = (Option<&'a Record>, Option<&'a Record>)> {
+        self.map.changes_since(&earlier.map).filter(move |(old, new)| {
+            old.or(*new).is_some_and(|claim| claim.key().starts_with(&keyspace.to_be_bytes()))
+        })
+    }
+
+    /// Removes all claims of a keyspace.
+    pub(super) fn forget(&mut self, keyspace: u32) {
+        let start = keyspace.to_be_bytes();
+        let all = self.map.range(Bound::Included(&start), Bound::Unbounded);
+        let own: Vec<Record> =
+            all.take_while(|one| one.key().starts_with(&start)).cloned().collect();
+        for claim in own {
+            self.take(claim.key());
+        }
+    }
+
+    /// Removes the claim at a place.
+    pub(super) fn take(&mut self, place: &[u8]) -> bool {
         let Some(record) = self.map.remove(place) else { return false };
         self.deadlines.remove(&record);
         self.bytes -= Keyspace::counted(place.len());

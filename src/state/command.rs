@@ -458,6 +458,8 @@ pub enum Found {
     Everything(Vec<(KeyspaceInfo, super::View)>, LimitsInfo),
     /// The keyspace does not exist.
     NoKeyspace,
+    /// This shard does not serve the keyspace now.
+    Refused(Rejection),
 }
 
 /// An open session, as operators see it.

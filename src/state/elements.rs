@@ -8,6 +8,7 @@
 //!
 //! Not here: the edits (`edit`, `hash`), the reads (`look`), and the keys (`keyspace`).
 
+mod difference;
 mod edit;
 mod expiring;
 mod hash;
@@ -31,6 +32,7 @@ use super::{
 };
 use crate::time::UnixMillis;
 
+pub(super) use difference::ElementEdit;
 pub use edit::{Edit, End, ScoreRule, Take};
 pub use look::{Look, Picked, Span, Wanted};
 pub use score::Score;

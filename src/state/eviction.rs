@@ -12,7 +12,7 @@ use super::{
     Cause, MAX_SESSIONS_BYTES, Machine, Operation, Policy, SESSIONS_PART,
     apply::{Change, Shared},
     hash::{EntryHash, Gone},
-    keyspace::Keyspace,
+    keyspace::{Keyspace, Standing},
     map::Record,
 };
 use crate::{error::Rejection, time::UnixMillis};
@@ -184,6 +184,11 @@ pub(super) fn most_given(whole: u64) -> u64 {
     whole - whole / SHARED_PART
 }
 
+/// Whether keys may expire or be evicted.
+fn may_change(keyspace: &Keyspace) -> bool {
+    keyspace.standing == Standing::Served
+}
+
 fn is_over(keyspace: &Keyspace) -> bool {
     keyspace.is_over() && keyspace.has_victims()
 }
@@ -195,12 +200,14 @@ impl Machine {
         self.sessions.is_due(now)
             || self.staged.is_due(now)
             || self.claims.is_due(now)
-            || self.keyspaces.values().any(|keyspace| {
-                keyspace.dropped
-                    || is_over(keyspace)
-                    || keyspace.first_deadline().is_some_and(|first| is_due(first, now))
-                    || keyspace.first_field_deadline().is_some_and(|first| is_due(first, now))
-            })
+            || self.keyspaces.values().filter(|one| one.dropped || may_change(one)).any(
+                |keyspace| {
+                    keyspace.dropped
+                        || is_over(keyspace)
+                        || keyspace.first_deadline().is_some_and(|first| is_due(first, now))
+                        || keyspace.first_field_deadline().is_some_and(|first| is_due(first, now))
+                },
+            )
     }
 
     /// Removes one slice of expired sessions, expired keys, keys above a cap and dropped keyspaces.
@@ -223,7 +230,9 @@ impl Machine {
         let mut empty = Vec::new();
         let claims_limit = self.claims_limit();
         let feature_level = self.feature_level;
-        for (id, keyspace) in &mut self.keyspaces {
+        for (id, keyspace) in
+            self.keyspaces.iter_mut().filter(|(_, one)| one.dropped || may_change(one))
+        {
             let (revision, clock) = (&mut self.revision, self.clock);
             let dropped = keyspace.dropped;
             let mut change = Change {
@@ -300,6 +309,16 @@ impl Machine {
                 }
             };
         }
+    }
+
+    /// The largest cap that one more keyspace can have without evictions; `None` if there is no cap
+    /// on all of them.
+    pub fn available_bytes(&self) -> Option<u64> {
+        let (whole, given) = (self.effective_cap()?, self.assigned_caps(None));
+        // Keyspaces without a cap have equal shares of the rest, so the largest one counts.
+        let sharing = || self.keyspaces.values().filter(|keyspace| keyspace.cap == 0);
+        let shared = sharing().map(Keyspace::bytes).max().unwrap_or(0) * sharing().count() as u64;
+        Some(most_given(whole).min(whole.saturating_sub(shared)).saturating_sub(given))
     }
 
     /// The most bytes of the session table. Sessions do not count towards the cap, so they must

@@ -37,6 +37,7 @@ const CLAIMED: u8 = 14;
 const RAISED: u8 = 15;
 const CLEARED: u8 = 16;
 const OVERWRITTEN: u8 = 17;
+const SHARDS: u8 = 18;
 
 /// The reason why a key was removed without a command to delete it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,6 +164,13 @@ impl EntryHash {
         self.0.update(&[CLEARED]);
         self.number(keyspace.into());
         self.number(revision);
+    }
+
+    /// The table of shards has changed.
+    pub(super) fn shards(&mut self, table: &[u8], revision: u64) {
+        self.0.update(&[SHARDS]);
+        self.number(revision);
+        self.bytes(table);
     }
 
     pub(super) fn opened(&mut self) {

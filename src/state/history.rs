@@ -283,6 +283,12 @@ impl History {
         gone
     }
 
+    /// The revision of a keyspace's last change, if that is still here.
+    pub(super) fn last_change_of(&self, keyspace: u32) -> Option<u64> {
+        let mut backwards = self.chunks.iter().rev().flat_map(|chunk| chunk.iter().rev());
+        backwards.find(|change| change.keyspace == keyspace).map(|change| change.at.revision)
+    }
+
     /// The changes after a position; `None` if some of them are no longer here.
     pub(super) fn since(&self, position: Position) -> Option<impl Iterator<Item = &KeyChange>> {
         if position < self.floor {

@@ -72,6 +72,9 @@ pub(super) struct Keyspace {
     pub(super) policy: Policy,
     /// Dropped keyspaces are invisible and are emptied in slices.
     pub(super) dropped: bool,
+    /// Derived from the table of shards.
+    pub(super) standing: Standing,
+    pub(super) arrival: Arrival,
     pub(super) evictions: u64,
     pub(super) expirations: u64,
     /// Derived: the cap in force; `None` for no cap.
@@ -89,6 +92,26 @@ pub(super) struct Keyspace {
     released: u64,
     /// Derived: what is gone but not freed.
     garbage: Garbage,
+}
+
+/// What a keyspace is to its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// The shard serves it.
+    Served,
+    /// It is frozen, or the shard waits for the others. Nothing in it changes, not even by expiry.
+    Held,
+    /// It is a copy of another shard's keyspace. Nobody sees it, and only that shard changes it.
+    Hidden,
+}
+
+/// How a keyspace came from another shard, whose history of its changes is not here.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Arrival {
+    /// The revision of its last change there.
+    pub(super) since: u64,
+    /// The revision at which it came.
+    pub(super) at: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -132,6 +155,8 @@ impl Keyspace {
             cap,
             policy,
             dropped: false,
+            standing: Standing::Served,
+            arrival: Arrival::default(),
             evictions: 0,
             expirations: 0,
             effective_cap: None,
@@ -197,6 +222,11 @@ impl Keyspace {
         std::mem::take(&mut self.released) + copied as u64
     }
 
+    /// Whether clients and operators know of it.
+    pub(super) fn is_visible(&self) -> bool {
+        !self.dropped && self.standing != Standing::Hidden
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.effective_cap.is_some_and(|cap| self.bytes() > cap)
     }
@@ -219,6 +249,14 @@ impl Keyspace {
     /// All records in key order, including expired ones.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
         self.range(Bound::Unbounded, Bound::Unbounded)
+    }
+
+    /// See [`RecordMap::changes_since`].
+    pub(super) fn changes_since<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = (Option<&'a Record>, Option<&'a Record>)> {
+        self.map.changes_since(&earlier.map)
     }
 
     /// Like [`Self::iter`], between two keys.

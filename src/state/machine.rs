@@ -1,22 +1,25 @@
 //! The replicated state machine: its content, its position in the log, and queries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
     Answer, Applied, BootRecord, CLAIMS_PART, ClaimKind, Command, DEFAULT_KEYSPACE_NAME, Elements,
     Found, Frozen, Garbage, HISTORY_PART, KeyspaceInfo, LOST_REVISIONS, LimitsInfo, LogPosition,
     MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Policy, Position,
-    Query, Stamp, Summary, Txn, TxnOperation, ValueType, View,
+    Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueType, View,
     claims::{AllClaims, Claims},
     codec::encode_membership,
     hash::{EntryHash, EntryKind},
     highest_level,
     history::{History, KeyChange, WatchedRange},
-    keyspace::{Keyspace, MAX_ORDER, versioned},
+    keyspace::{Keyspace, MAX_ORDER, Standing, versioned},
     sessions::Sessions,
     staged::Staged,
 };
-use crate::time::UnixMillis;
+use crate::{error::Rejection, time::UnixMillis};
 
 /// How many changes a query passes over at most, while it holds the lock.
 const MAX_LOOKED: usize = 2048;
@@ -64,6 +67,8 @@ pub struct Machine {
     pub(super) history: History,
     pub(super) claims: Claims,
     pub(super) staged: Staged,
+    /// `None` if this is the only shard, and always was.
+    pub(super) shards: Option<Arc<ShardTable>>,
     pub(super) retired: BTreeSet<u64>,
     pub(super) boots: BTreeMap<String, BootRecord>,
     /// Derived: bytes released by removed keyspaces since [`Self::take_released`].
@@ -98,6 +103,7 @@ impl Machine {
             history: History::default(),
             claims: Claims::default(),
             staged: Staged::default(),
+            shards: None,
             retired: BTreeSet::new(),
             boots: BTreeMap::new(),
             released: 0,
@@ -166,6 +172,7 @@ impl Machine {
     /// If nothing was applied yet, or if the new Raft id belonged to a member before. Choose the id
     /// at random.
     pub fn recovered(mut self, name: &str, raft_id: u64, incarnation: [u8; 16]) -> Self {
+        self.recover_shard();
         if self.open {
             self.revision += LOST_REVISIONS;
             // The lost majority may have had changes that nobody knows.
@@ -220,6 +227,10 @@ impl Machine {
 
     /// Answers a query from the applied state.
     pub fn read(&self, query: &Query) -> Answer {
+        if let Err(rejection) = self.check_place_of(query) {
+            let found = Found::Refused(rejection);
+            return Answer { revision: self.revision, clock: self.clock, found };
+        }
         let found = match query {
             Query::Get { keyspace, keys } => self.get(*keyspace, keys),
             Query::Claim { keyspace, kind, name } => self.claim(*keyspace, *kind, name),
@@ -239,6 +250,32 @@ impl Machine {
             }
         };
         Answer { revision: self.revision, clock: self.clock, found }
+    }
+
+    /// Checks that this shard serves all keyspaces that a query reads.
+    fn check_place_of(&self, query: &Query) -> Result<(), Rejection> {
+        let Some(table) = self.shard_table() else { return Ok(()) };
+        match query {
+            Query::Get { keyspace, .. }
+            | Query::Claim { keyspace, .. }
+            | Query::Scan { keyspace } => self.check_place(*keyspace),
+            Query::Changes { ranges, after } => {
+                ranges.iter().try_for_each(|range| match self.check_place(range.keyspace) {
+                    // A watch gets the last changes, so that it can go on at the target.
+                    Err(Rejection::Frozen) if after.is_some() => Ok(()),
+                    checked => checked,
+                })
+            }
+            Query::Everything if !table.unheard().is_empty() => Err(Rejection::Unheard),
+            Query::Everything if table.placements().any(|one| one.frozen.is_some()) => {
+                Err(Rejection::Frozen)
+            }
+            Query::Everything
+            | Query::Keyspaces
+            | Query::Limits
+            | Query::Sessions
+            | Query::Claims => Ok(()),
+        }
     }
 
     /// A frozen view of a keyspace that exists.
@@ -278,17 +315,30 @@ impl Machine {
 
     /// Some of the changes in these ranges after a position, in order.
     fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
-        if ranges.iter().any(|range| self.visible(range.keyspace).is_none()) {
+        let arrival = |range: &WatchedRange| self.visible(range.keyspace).map(|one| one.arrival);
+        if ranges.iter().any(|range| arrival(range).is_none()) {
             return Found::NoKeyspace;
         }
-        let now = Position::after(self.revision);
+        // After a freeze, the revisions of the target count.
+        let freeze = |range: &WatchedRange| self.shard_table()?.placement(range.keyspace)?.frozen;
+        let now = ranges.iter().filter_map(freeze).map(|(number, _)| number).min();
+        let now = Position::after(now.unwrap_or(self.revision));
         let (mut changes, mut position) = (Vec::new(), after.unwrap_or(now));
+        let arrivals = || ranges.iter().filter_map(arrival).filter(|arrival| arrival.at > 0);
+        if let Some(late) = arrivals().find(|arrival| position < Position::after(arrival.since)) {
+            return Found::Compacted { oldest: late.at };
+        }
+        if let Some(first) = arrivals().map(|arrival| arrival.at).min()
+            && arrivals().count() == ranges.len()
+        {
+            position = position.max(Position::after(first));
+        }
         let mut hashes = BTreeMap::new();
         let Some(since) = self.history.since(position) else {
             return Found::Compacted { oldest: self.history.floor().revision };
         };
         let mut bytes = 0;
-        for (looked, change) in since.enumerate() {
+        for (looked, change) in since.take_while(|change| change.at <= now).enumerate() {
             if looked == MAX_LOOKED || bytes >= CHANGES_BYTES {
                 return Found::Changes { changes, hashes, position, more: true };
             }
@@ -342,20 +392,23 @@ impl Machine {
         of_branch(&txn.then).max(of_branch(&txn.otherwise))
     }
 
-    /// A keyspace that exists and was not dropped.
-    fn visible(&self, id: u32) -> Option<&Keyspace> {
-        self.keyspaces.get(&id).filter(|keyspace| !keyspace.dropped)
+    /// A keyspace that this shard has.
+    pub(super) fn visible(&self, id: u32) -> Option<&Keyspace> {
+        self.keyspaces.get(&id).filter(|keyspace| keyspace.is_visible())
     }
 
-    /// The id of the keyspace with this name.
+    /// The id of the keyspace with this name, on whichever shard it is.
     pub fn keyspace_id(&self, name: &str) -> Option<u32> {
+        if let Some(table) = self.shard_table() {
+            return table.id_of(name);
+        }
         let named = |keyspace: &Keyspace| !keyspace.dropped && *keyspace.name == *name;
         self.keyspaces.iter().find(|(_, keyspace)| named(keyspace)).map(|(id, _)| *id)
     }
 
-    /// All keyspaces, sorted by name.
+    /// All keyspaces of this shard, sorted by name.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
-        let visible = self.keyspaces.iter().filter(|(_, keyspace)| !keyspace.dropped);
+        let visible = self.keyspaces.iter().filter(|(_, keyspace)| keyspace.is_visible());
         let info = |(id, keyspace): (&u32, &Keyspace)| KeyspaceInfo {
             id: *id,
             name: keyspace.name.to_string(),
@@ -451,6 +504,12 @@ impl Machine {
         self.keyspaces.values().map(Keyspace::keys).sum()
     }
 
+    /// The same without the copies of keyspaces that move here.
+    pub fn own_keys(&self) -> u64 {
+        let own = self.keyspaces.values().filter(|one| one.standing != Standing::Hidden);
+        own.map(Keyspace::keys).sum()
+    }
+
     /// Counted bytes of all entries: keys, values and
     /// [`ENTRY_OVERHEAD_BYTES`](super::ENTRY_OVERHEAD_BYTES) each.
     pub fn bytes(&self) -> u64 {
@@ -538,6 +597,9 @@ impl Machine {
         }
         if self.keyspaces.values().any(|keyspace| keyspace.order.next > MAX_ORDER) {
             return Some("a keyspace has used up its orders");
+        }
+        if let Some(violation) = self.violation_of_shards() {
+            return Some(violation);
         }
         if let Some(violation) = self.sessions.violation() {
             return Some(violation);

@@ -22,7 +22,7 @@
 //! `limits`, `sizes`, `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
 //! `staged` (large transactions), `eviction` (expiry and eviction), `keyspace`, `ghost` and `map`
 //! (keys and their eviction order), `sessions` (exactly-once writes), `claims` (locks), `history`
-//! (changes for watches), `view`, `draft`, `victims`, `codec`, `snapshot`.
+//! (changes for watches), `view`, `draft`, `victims`, `shards`, `codec`, `snapshot`.
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf
@@ -50,6 +50,7 @@ mod membership;
 mod operation;
 mod operations;
 mod sessions;
+mod shards;
 mod sizes;
 mod snapshot;
 mod staged;
@@ -81,6 +82,7 @@ pub use operations::{
     Compare, HashEdit, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation,
     Untouched, bytes_of_fields, hash_of_key,
 };
+pub use shards::{CopyBatch, CopyRun, Departing, Placement, ShardStep, ShardTable};
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};
 pub use stream::{EntryId, Mark, Pending, Removed, compare_marks, fields_of_entry};
 pub use touches::{Extent, Right, Touched};

@@ -4,7 +4,7 @@
 //! its fields. All else about it is in one `impl` of the [family](super::operations), which
 //! compiles only if it is complete. The functions at the end ask the rows, for all other modules.
 
-use std::marker::PhantomData;
+use std::{collections::BTreeMap, marker::PhantomData};
 
 use bytes::Bytes;
 
@@ -385,6 +385,20 @@ operations! { $
     /// Raise the revision to at least this one, so that no later write has a revision that clients
     /// may remember from another cluster.
     Alone, level 2, number 28: RaiseRevision(revision: u64);
+    /// A step by which shards agree on who has each keyspace.
+    Alone, level 3, number 33: Step(step: state::ShardStep);
+    /// A part of a keyspace that moves to this shard.
+    Alone, level 3, number 34: Copy(batch: Box<state::CopyBatch>);
+    /// Make this cluster a shard, or say where the shards are now. Only the leader proposes this,
+    /// and that of a new cluster does so before [`Operation::Open`].
+    Leaders, level 3, number 32: SetShards {
+        /// The number of this shard.
+        shard: u32,
+        /// The id of its cluster.
+        cluster: [u8; 16],
+        /// Client addresses of all shards, by their numbers.
+        addresses: BTreeMap<u32, Vec<String>>,
+    };
     /// The smallest memory budget of all members, in bytes; 0 if no member has one. Only the leader
     /// proposes this.
     Leaders, level 1, number 16: SetBudget(bytes: u64);
@@ -407,6 +421,16 @@ impl Operation {
     /// Whether only the leader may propose the operation. Clients, other nodes and batches may not.
     pub fn is_leaders_own(&self) -> bool {
         self.family() == Family::Leaders
+    }
+
+    /// Whether the operation belongs to the keyspace of its command, and so to the shard that has
+    /// this keyspace. Sessions and new keyspaces belong to "default", and so to shard 0.
+    pub fn has_place(&self) -> bool {
+        !self.is_leaders_own()
+            && !matches!(
+                self,
+                Self::Step(_) | Self::Copy(_) | Self::SetLimits { .. } | Self::RaiseRevision(_)
+            )
     }
 
     /// Whether the operation may be part of a batch or a transaction.

@@ -12,6 +12,10 @@
 //! protect clients that share one credential from each other, which an owner in the session would
 //! not.
 //!
+//! With several shards, shard 0 decides how long a session is open. Another shard adopts it with its
+//! first write there, and keeps it until shard 0 has closed it. If that shard let it expire and
+//! adopted it again, it would have lost the outcomes.
+//!
 //! # Invariants
 //! 1. `bytes` is the sum of the counted bytes of all sessions.
 //! 2. `due` holds each session once, at its deadline.
@@ -21,7 +25,7 @@
 //! pointers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -34,6 +38,8 @@ use crate::{
 };
 
 const SHARDS: u64 = 64;
+/// So many closed sessions are remembered, so that no late message brings one back.
+pub(super) const MAX_CLOSED: usize = 4096;
 /// The deadline moves only if it changes by more than this fraction of the idle time (1/16). So
 /// most writes leave the index of deadlines alone.
 const COARSE: i64 = 16;
@@ -58,11 +64,16 @@ pub(super) struct Sessions {
     shards: Vec<Arc<BTreeMap<u64, Arc<Session>>>>,
     due: Arc<BTreeSet<(UnixMillis, u64)>>,
     bytes: u64,
+    /// Derived: whether shard 0 decides when the sessions end.
+    follows: bool,
+    /// The last sessions that shard 0 has closed, the oldest first.
+    pub(super) closed: Arc<VecDeque<u64>>,
 }
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { shards: vec![Arc::default(); SHARDS as usize], due: Arc::default(), bytes: 0 }
+        let (shards, (due, closed)) = (vec![Arc::default(); SHARDS as usize], Default::default());
+        Self { shards, due, bytes: 0, follows: false, closed }
     }
 }
 
@@ -168,13 +179,13 @@ impl Sessions {
     }
 
     pub(super) fn is_due(&self, clock: UnixMillis) -> bool {
-        self.due.first().is_some_and(|(deadline, _)| *deadline <= clock)
+        !self.follows && self.due.first().is_some_and(|(deadline, _)| *deadline <= clock)
     }
 
     /// Removes the session that expired first, if any, and returns its id.
     pub(super) fn age(&mut self, clock: UnixMillis) -> Option<u64> {
         let (deadline, id) = *self.due.first()?;
-        (deadline <= clock && self.close(id)).then_some(id)
+        (!self.follows && deadline <= clock && self.close(id)).then_some(id)
     }
 
     /// Looks up a command, forgets acknowledged outcomes and extends the session's deadline.
@@ -186,18 +197,12 @@ impl Sessions {
         limit: u64,
     ) -> Result<Known, Rejection> {
         let SessionId { session: number, sequence, first_unacknowledged } = id;
-        let full = self.bytes;
+        let (full, follows) = (self.bytes, self.follows);
         let session =
-            self.shard(number).get_mut(&number).filter(|session| session.deadline > clock);
+            self.shard(number).get_mut(&number).filter(|one| follows || one.deadline > clock);
         let Some(session) = session else { return Err(Rejection::SessionExpired) };
         let session = Arc::make_mut(session);
-        let mut forgotten = 0;
-        while let Some(first) =
-            session.outcomes.first_entry().filter(|one| *one.key() < first_unacknowledged)
-        {
-            forgotten += counted(&first.remove());
-        }
-        session.floor = session.floor.max(first_unacknowledged);
+        let forgotten = session.acknowledge(first_unacknowledged);
         let known = if sequence < session.floor {
             Err(Rejection::SequenceExpired)
         } else if let Some(outcome) = session.outcomes.get(&sequence) {
@@ -252,6 +257,93 @@ impl Sessions {
             return Some("a session is missing from the deadline index");
         }
         None
+    }
+}
+
+impl Session {
+    /// Forgets the outcomes below a sequence, and returns their counted bytes.
+    fn acknowledge(&mut self, floor: u64) -> u64 {
+        let mut forgotten = 0;
+        while let Some(first) = self.outcomes.first_entry().filter(|one| *one.key() < floor) {
+            forgotten += counted(&first.remove());
+        }
+        self.floor = self.floor.max(floor);
+        forgotten
+    }
+}
+
+/// What several shards need.
+impl Sessions {
+    pub(super) fn follow_first_shard(&mut self, follows: bool) {
+        self.follows = follows;
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&Session> {
+        self.shards[(id % SHARDS) as usize].get(&id).map(|session| &**session)
+    }
+
+    /// Opens a session of shard 0, unless it is here already.
+    pub(super) fn adopt(
+        &mut self,
+        id: u64,
+        idle_ms: u64,
+        clock: UnixMillis,
+        limit: u64,
+    ) -> Result<(), Rejection> {
+        if self.get(id).is_some() {
+            return Ok(());
+        }
+        if !self.follows || self.closed.contains(&id) {
+            return Err(Rejection::SessionExpired);
+        }
+        self.open(id, idle_ms, clock, limit)
+    }
+
+    /// Closes a session of shard 0 for good.
+    pub(super) fn forget(&mut self, id: u64) {
+        self.close(id);
+        let closed = Arc::make_mut(&mut self.closed);
+        closed.drain(..(closed.len() + 1).saturating_sub(MAX_CLOSED));
+        closed.push_back(id);
+    }
+
+    /// Keeps a session that has not expired for at least this time, up to its idle time.
+    pub(super) fn prolong(&mut self, id: u64, left_ms: u64, clock: UnixMillis) {
+        let Some(session) = self.shard(id).get_mut(&id) else { return };
+        let before = session.deadline;
+        let deadline = UnixMillis(clock.0.saturating_add_unsigned(left_ms.min(session.idle_ms)));
+        if clock < before && before < deadline {
+            Arc::make_mut(session).deadline = deadline;
+            let due = Arc::make_mut(&mut self.due);
+            due.remove(&(before, id));
+            due.insert((deadline, id));
+        }
+    }
+
+    /// Takes over a session with a keyspace that moves here. Without room for it, the session ends
+    /// here, because a later adoption would lack its outcomes.
+    pub(super) fn merge(&mut self, id: u64, idle_ms: u64, floor: u64, clock: UnixMillis) {
+        if let Err(Rejection::TooMany { .. }) = self.adopt(id, idle_ms, clock, u64::MAX) {
+            self.forget(id);
+        }
+        if let Some(session) = self.shard(id).get_mut(&id) {
+            let forgotten = Arc::make_mut(session).acknowledge(floor);
+            self.bytes -= forgotten;
+        }
+    }
+
+    /// Takes over an outcome. If the session has too many then, the oldest counts as acknowledged.
+    pub(super) fn merge_outcome(&mut self, id: u64, sequence: u64, outcome: &[u8]) {
+        let is_new = |one: &&mut Arc<Session>| {
+            sequence >= one.floor && !one.outcomes.contains_key(&sequence)
+        };
+        let Some(session) = self.shard(id).get_mut(&id).filter(is_new) else { return };
+        let session = Arc::make_mut(session);
+        session.outcomes.insert(sequence, outcome.into());
+        let surplus = session.outcomes.len().saturating_sub(MAX_SESSION_OUTCOMES);
+        let first_kept = session.outcomes.keys().nth(surplus).copied().filter(|_| surplus > 0);
+        let forgotten = first_kept.map_or(0, |floor| session.acknowledge(floor));
+        self.bytes = self.bytes + counted(outcome) - forgotten;
     }
 }
 

@@ -57,6 +57,7 @@ async fn a_keyspace_is_created_listed_changed_and_dropped() {
         name: "b.1".into(),
         cap_bytes: 5000,
         policy: pb::Policy::Volatile.into(),
+        shard: 0,
     };
     client.create_keyspace(request).await.unwrap();
     for taken in ["a", "b.1", "default"] {

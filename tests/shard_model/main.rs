@@ -1,7 +1,7 @@
 //! The rules by which a keyspace moves between shards, checked with a model checker.
 //!
-//! Shards are not part of Larder yet. The rules in `rules` come first because a mistake in them
-//! loses data. They will move to `src/state` as they are.
+//! The rules are those of the replicated state. They are compiled into this test, which is
+//! optimized.
 //!
 //! The last test plants one bug for each rule, and expects the checker to find the failure that
 //! this rule prevents.
@@ -10,6 +10,7 @@ mod bugs;
 mod heal;
 mod model;
 #[allow(dead_code, reason = "only the parts that decide are explored")]
+#[path = "../../src/state/shards/rules.rs"]
 mod rules;
 
 use bugs::Bug;

@@ -37,7 +37,12 @@ pub(super) fn code(error: &Error) -> Code {
 
 fn code_of_rejection(rejection: &Rejection) -> Code {
     match rejection {
-        Rejection::NotOpen | Rejection::TooLate => Code::Unavailable,
+        Rejection::NotOpen
+        | Rejection::TooLate
+        | Rejection::Elsewhere { .. }
+        | Rejection::Frozen
+        | Rejection::Unheard
+        | Rejection::OutOfStep => Code::Unavailable,
         Rejection::NoKeyspace => Code::NotFound,
         Rejection::KeyspaceExists => Code::AlreadyExists,
         Rejection::SessionExists | Rejection::SessionExpired => Code::Aborted,

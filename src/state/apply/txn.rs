@@ -150,6 +150,10 @@ impl Change<'_> {
         if self.clock < *from || until.is_some_and(|until| self.clock >= until) {
             return false;
         }
+        // Another shard has had the keyspace since, and its changes are not here.
+        if *since < self.keyspace.arrival.since {
+            return false;
+        }
         let Some(changes) = self.history.since(Position::after(*since)) else { return false };
         let mut own = changes.filter(|change| change.keyspace == self.id).peekable();
         if own.peek().is_none() {

@@ -51,6 +51,10 @@ const HASH_TOO_LARGE: u8 = 17;
 const HELD: u8 = 18;
 const NOT_HELD: u8 = 19;
 const TOO_LATE: u8 = 20;
+const ELSEWHERE: u8 = 21;
+const FROZEN: u8 = 22;
+const UNHEARD: u8 = 23;
+const OUT_OF_STEP: u8 = 24;
 
 const HAS_PREVIOUS: u8 = 1;
 const EXISTED: u8 = 2;
@@ -290,6 +294,13 @@ fn put_rejection(out: &mut Writer, rejection: &Rejection) {
         Rejection::Held => out.u8(HELD),
         Rejection::NotHeld => out.u8(NOT_HELD),
         Rejection::TooLate => out.u8(TOO_LATE),
+        Rejection::Elsewhere { shard } => {
+            out.u8(ELSEWHERE);
+            out.varint((*shard).into());
+        }
+        Rejection::Frozen => out.u8(FROZEN),
+        Rejection::Unheard => out.u8(UNHEARD),
+        Rejection::OutOfStep => out.u8(OUT_OF_STEP),
         Rejection::NotOpen => out.u8(NOT_OPEN),
         Rejection::NoRoom { needed, cap } => {
             out.u8(NO_ROOM);
@@ -360,6 +371,10 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
         HELD => Ok(Rejection::Held),
         NOT_HELD => Ok(Rejection::NotHeld),
         TOO_LATE => Ok(Rejection::TooLate),
+        ELSEWHERE => Ok(Rejection::Elsewhere { shard: reader.varint_u32()? }),
+        FROZEN => Ok(Rejection::Frozen),
+        UNHEARD => Ok(Rejection::Unheard),
+        OUT_OF_STEP => Ok(Rejection::OutOfStep),
         NOT_OPEN => Ok(Rejection::NotOpen),
         NO_ROOM => Ok(Rejection::NoRoom { needed: reader.varint()?, cap: reader.varint()? }),
         NO_KEYSPACE => Ok(Rejection::NoKeyspace),

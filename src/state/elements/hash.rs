@@ -32,7 +32,7 @@ impl Element {
     }
 }
 
-fn name(packed: &[u8]) -> &[u8] {
+pub(super) fn name(packed: &[u8]) -> &[u8] {
     Fields::new(packed).next().map_or(b"", |field| field.name)
 }
 

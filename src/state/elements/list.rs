@@ -10,7 +10,7 @@ use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest_of;
-use crate::state::map::{Item, Sequence, Sum};
+use crate::state::map::{Item, Sequence, Stretch, Sum};
 
 /// The most bytes of a run with several elements.
 const MAX_RUN_BYTES: usize = 1000;
@@ -274,6 +274,20 @@ impl List {
             (_, Some(sum)) => (sum.items, Some(Sum { count: sum.items, ..sum })),
             (runs, None) => (self.0.range(run..run + runs).map(Run::len).sum(), None),
         }
+    }
+
+    /// This list and a later copy of it in parts, each with its address and its length. Parts with
+    /// the same address have the same elements.
+    pub(super) fn parts<'a>(
+        &'a self,
+        later: &'a Self,
+    ) -> [impl Iterator<Item = (usize, usize)>; 2] {
+        self.0.stretches(&later.0).map(|all| {
+            all.map(|stretch| match stretch {
+                Stretch::Shared(address, count) => (address, count),
+                Stretch::Own(run) => (run.0.heap_ptr().addr(), run.len()),
+            })
+        })
     }
 
     /// Takes it apart, leaf by leaf.

@@ -44,7 +44,7 @@ impl Elements {
         Ok(())
     }
 
-    fn insert(&mut self, element: &[u8], score: Score) {
+    pub(super) fn insert(&mut self, element: &[u8], score: Score) {
         match self.value_type {
             ValueType::SortedSet => self.set_score(element, score),
             ValueType::LargeHash => self.put_field(element, Some(score)),
@@ -126,7 +126,7 @@ impl Elements {
 }
 
 /// The same field of a hash with a later deadline, if it has one.
-fn later(element: &[u8], ms: i64) -> Cow<'_, [u8]> {
+pub(super) fn later(element: &[u8], ms: i64) -> Cow<'_, [u8]> {
     match Field::of_element(element) {
         Some((field, Some(deadline))) => {
             let deadline = UnixMillis(deadline.0.saturating_add(ms));

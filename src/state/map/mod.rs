@@ -26,6 +26,7 @@ mod record;
 mod records;
 mod separators;
 mod sequence;
+mod shared;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -35,7 +36,8 @@ pub(in crate::state) use self::{
     orders::OrderQueue,
     record::Record,
     records::RecordMap,
-    sequence::{Item, Sequence, Sum},
+    sequence::{Item, Sequence, Stretch, Sum},
+    shared::pairs,
 };
 
 /// The most records in a leaf and children in an inner node. Larger nodes cost more to copy after a

@@ -142,7 +142,7 @@ impl Record {
     }
 
     pub(in crate::state) fn is(&self, other: &Self) -> bool {
-        std::ptr::eq(&raw const *self.0, &raw const *other.0)
+        std::ptr::eq(self.0.heap_ptr(), other.0.heap_ptr())
     }
 
     fn key_bytes(&self) -> usize {

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     LEAF_MAX, Record,
     separators::{ByteSeparators, common},
+    shared::pairs,
     tree::{Cursor, Leaf, Range, Tree},
 };
 use crate::state::garbage::Dismantle;
@@ -121,6 +122,20 @@ impl RecordMap {
 
     pub(in crate::state) fn iter(&self) -> Records<'_> {
         Records(Some(self.0.iter()))
+    }
+
+    /// The records that differ from those of an earlier copy, in key order: the old and the new one.
+    pub(in crate::state) fn changes_since<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = (Option<&'a Record>, Option<&'a Record>)> {
+        let [old, new] = earlier.0.own_leaves(&self.0).map(|all| all.flat_map(RecordLeaf::iter));
+        // The same pointer needs no look at the record.
+        let order = |old: &&Record, new: &&Record| match old.is(new) {
+            true => std::cmp::Ordering::Equal,
+            false => old.key().cmp(new.key()),
+        };
+        pairs(old, new, order).filter(|pair| !matches!(pair, (Some(old), Some(new)) if old.is(new)))
     }
 
     #[cfg(test)]

@@ -14,7 +14,10 @@ use std::{cmp::Ordering, ops::Range};
 
 use triomphe::Arc;
 
-use super::{INNER_MAX, LEAF_MAX};
+use super::{
+    INNER_MAX, LEAF_MAX,
+    shared::{Branch, divide},
+};
 
 /// A part of a sequence.
 pub(in crate::state) trait Item: Clone {
@@ -78,6 +81,30 @@ struct Child<T> {
     /// The [landmark](Item::landmark) of the first item. A search need not look into the node.
     first: T,
     node: Arc<Node<T>>,
+}
+
+/// A part of a sequence, beside another copy of it.
+pub(in crate::state) enum Stretch<'a, T> {
+    /// Both have the node at this address, whose items have so many parts.
+    Shared(usize, usize),
+    /// An item in a leaf that the other one does not have.
+    Own(&'a T),
+}
+
+impl<'a, T> Stretch<'a, T> {
+    pub(in crate::state) fn own(self) -> Option<&'a T> {
+        if let Self::Own(item) = self { Some(item) } else { None }
+    }
+}
+
+impl<T> Branch for Node<T> {
+    fn branches(&self) -> impl Iterator<Item = &Self> {
+        let children = match self {
+            Self::Leaf(_) => &[][..],
+            Self::Inner(children) => children,
+        };
+        children.iter().map(|child| &*child.node)
+    }
 }
 
 impl<T> Default for Sequence<T> {
@@ -200,6 +227,24 @@ impl<T: Item> Sequence<T> {
 
     pub(in crate::state) fn iter(&self) -> impl Iterator<Item = &T> {
         self.range(0..self.len())
+    }
+
+    /// This sequence and a later copy of it, each in its order.
+    pub(in crate::state) fn stretches<'a>(
+        &'a self,
+        later: &'a Self,
+    ) -> [impl Iterator<Item = Stretch<'a, T>>; 2] {
+        divide([self.root.as_deref(), later.root.as_deref()]).map(|nodes| {
+            nodes.into_iter().flat_map(|(node, is_shared)| {
+                let items = match node {
+                    Node::Leaf(items) if !is_shared => &items[..],
+                    _ => &[],
+                };
+                let address = std::ptr::from_ref(node).addr();
+                let shared = is_shared.then(|| Stretch::Shared(address, node.sum().items));
+                shared.into_iter().chain(items.iter().map(Stretch::Own))
+            })
+        })
     }
 
     /// The position of an item in a sorted sequence, or where it belongs. `order` compares an item

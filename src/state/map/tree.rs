@@ -15,7 +15,10 @@ use std::fmt;
 
 use triomphe::Arc;
 
-use super::{INNER_MAX, LEAF_MAX, Record};
+use super::{
+    INNER_MAX, LEAF_MAX, Record,
+    shared::{Branch, divide},
+};
 
 /// Approximate bytes per item in a node, besides the item itself: a pointer and its search index.
 const ITEM_BYTES: usize = 24;
@@ -180,6 +183,16 @@ impl<L: Leaf> Tree<L> {
 
     pub(super) fn iter(&self) -> Range<'_, L> {
         Range::new(self.end(false), self.end(true))
+    }
+
+    /// The leaves of this tree and of a later copy of it that the other one does not share.
+    pub(super) fn own_leaves<'a>(&'a self, later: &'a Self) -> [impl Iterator<Item = &'a L>; 2] {
+        divide([Some(&*self.root), Some(&*later.root)]).map(|nodes| {
+            nodes.into_iter().filter_map(|node| match node {
+                (Node::Leaf(leaf), false) => Some(leaf),
+                _ => None,
+            })
+        })
     }
 
     /// A cursor in the leaf for a key, at the position that `place` returns.
@@ -454,6 +467,16 @@ fn fit<L: Leaf>(left: &Node<L>, right: &Node<L>) -> bool {
         }
         (Node::Leaf(left), Node::Leaf(right)) => left.may_merge(right),
         _ => false,
+    }
+}
+
+impl<L: Leaf> Branch for Node<L> {
+    fn branches(&self) -> impl Iterator<Item = &Self> {
+        let children = match self {
+            Self::Leaf(_) => &[][..],
+            Self::Inner(inner) => &inner.children,
+        };
+        children.iter().map(|child| &**child)
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    error::{Bounded, Error, Rejection, Result},
+    error::{Error, Rejection, Result},
     state::{
         Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, MAX_KEYSPACES, Machine,
         Operation, Outcome, Right, Touched,
@@ -58,21 +58,13 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let (Context { machine, hash, .. }, cap) = (context, *self.cap);
-        if machine.keyspace_id(self.name).is_some() {
-            return Err(Rejection::KeyspaceExists);
-        }
-        if machine.keyspaces.len() >= MAX_KEYSPACES {
-            return Err(Rejection::TooMany {
-                what: Bounded::Keyspaces,
-                limit: MAX_KEYSPACES as u64,
-            });
-        }
+        machine.check_creation(self.name)?;
         let id = machine.next_keyspace;
         machine.check_share(id, cap)?;
         // A new keyspace shrinks the share of "default", which must not evict keys.
         let new = Keyspace::new(self.name, cap, *self.policy);
         machine.try_to_share(false, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
-        machine.next_keyspace += 1;
+        machine.note_creation(self.name, (cap, *self.policy), 0, hash);
         hash.keyspace(id, self.name.as_bytes());
         machine.hash_keyspace(id, hash);
         Ok(Outcome::KeyspaceCreated { id })
@@ -165,6 +157,7 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
         let changes = machine.history.forget(id);
         machine.garbage.add(0, changes);
         hash.keyspace(id, b"dropped");
+        machine.note_drop(id, hash);
         Ok(Outcome::Done)
     }
 }
@@ -319,7 +312,7 @@ impl Machine {
 
     /// Checks a keyspace's new cap. All caps must fit into the total, and if the total has a cap,
     /// each keyspace but "default" needs one.
-    fn check_share(&self, id: u32, cap: u64) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_share(&self, id: u32, cap: u64) -> Result<(), Rejection> {
         let others = self.assigned_caps(Some(id));
         let available = self.effective_cap().map_or(u64::MAX, most_given).saturating_sub(others);
         let missing = cap == 0 && id != 0 && self.effective_cap().is_some();
@@ -334,7 +327,7 @@ impl Machine {
 
     /// Changes caps and distributes the total again. Rolls back if the change would evict more data
     /// and `evict` is not set. `cap` is the new value, for the error.
-    fn try_to_share(
+    pub(in crate::state) fn try_to_share(
         &mut self,
         evict: bool,
         cap: u64,

@@ -11,6 +11,7 @@ mod elements;
 mod hash;
 mod keyspaces;
 mod sessions;
+mod shards;
 mod transfer;
 mod txn;
 mod value;

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{
     BOOTS, CAUSE_BITS, CLAIMS, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
     HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IS_COLLECTION, IS_HASH, IS_OPEN,
-    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, STAGED,
-    STATE, SnapshotError, VERSION, WATCH,
+    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS,
+    STAGED, STATE, SnapshotError, VERSION, WATCH,
     section::{Section, chain},
 };
 use crate::{
@@ -16,18 +16,20 @@ use crate::{
         Policy, Position, Summary, ValueType,
         claims::MAX_PLACE_BYTES,
         codec::decode_txn_operation,
-        codec::{decode_applied, decode_membership, get_boot, get_policy, wire::Reader},
+        codec::{
+            decode_applied, decode_membership, decode_table, get_boot, get_policy, wire::Reader,
+        },
         ghost::Ghost,
         highest_level,
         history::History,
-        keyspace::{Keyspace, MARK_MAX, MAX_ORDER},
+        keyspace::{Arrival, Keyspace, MARK_MAX, MAX_ORDER},
         map::Record,
-        sessions::Session,
+        sessions::{MAX_CLOSED, Session},
         validate_keyspace_name,
     },
     time::UnixMillis,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Reads a snapshot section by section. [`SnapshotDecoder::finish`] returns the state only if it is
 /// complete.
@@ -104,7 +106,7 @@ impl SnapshotDecoder {
         if self.last == END || (self.last == 0 && kind != HEADER) {
             return Err(SnapshotError::Order { kind, after: self.last });
         }
-        let known = version == VERSION && matches!(kind, HEADER..=STAGED | END);
+        let known = version == VERSION && matches!(kind, HEADER..=SHARDS | END);
         if known {
             self.check_order(kind)?;
             let mut reader = Reader::new(name(kind), payload);
@@ -123,7 +125,8 @@ impl SnapshotDecoder {
     /// after the changes may be missing.
     fn check_order(&self, kind: u16) -> Result<(), SnapshotError> {
         let follows = match kind {
-            END | STAGED => (WATCH..=STAGED).contains(&self.last),
+            END => (WATCH..=SHARDS).contains(&self.last),
+            SHARDS | STAGED => (WATCH..=STAGED).contains(&self.last),
             ELEMENTS => (WATCH..=ELEMENTS).contains(&self.last),
             CLAIMS => (WATCH..=CLAIMS).contains(&self.last),
             ENTRIES => self.last == WATCH || self.last == ENTRIES,
@@ -194,6 +197,7 @@ impl SnapshotDecoder {
             SESSIONS => self.take_sessions(reader)?,
             CLAIMS => self.take_claims(reader)?,
             STAGED => take_staged(machine, reader)?,
+            SHARDS => take_shards(machine, reader)?,
             WATCH => self.take_changes(reader)?,
             ENTRIES => self.take_entries(reader)?,
             ELEMENTS => self.take_elements(reader)?,
@@ -407,6 +411,21 @@ fn take_staged(machine: &mut Machine, reader: &mut Reader) -> Result<(), DecodeE
     Ok(())
 }
 
+fn take_shards(machine: &mut Machine, reader: &mut Reader) -> Result<(), DecodeError> {
+    machine.shards = Some(Arc::new(decode_table(reader.bytes()?)?));
+    let count = reader.count(1)?;
+    if count > MAX_CLOSED {
+        return Err(reader.inconsistent("it has too many closed sessions"));
+    }
+    machine.sessions.closed =
+        Arc::new((0..count).map(|_| reader.varint()).collect::<Result<_, _>>()?);
+    for keyspace in machine.keyspaces.values_mut() {
+        keyspace.arrival = Arrival { since: reader.varint()?, at: reader.varint()? };
+    }
+    machine.follow_table();
+    Ok(())
+}
+
 /// The section's name in errors.
 fn name(kind: u16) -> &'static str {
     match kind {
@@ -421,6 +440,7 @@ fn name(kind: u16) -> &'static str {
         CLAIMS => "claims section",
         ELEMENTS => "elements section",
         STAGED => "staged operations section",
+        SHARDS => "shards section",
         WATCH => "changes section",
         ENTRIES => "entries section",
         GHOST => "ghost section",

@@ -14,14 +14,14 @@ use super::{
     BOOTS, CAUSE_BITS, CLAIMS, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
     HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IS_COLLECTION, IS_HASH, IS_OPEN,
     KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SECTION_BYTES, SESSION,
-    SESSIONS, STAGED, STATE, VERSION, WATCH,
+    SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
     section::{SectionWriter, chain},
 };
 use crate::{
     planted::{self, Bug},
     state::{
         LogPosition, Machine, ValueType,
-        codec::{encode_membership, put_boot, put_policy, wire::Writer},
+        codec::{encode_membership, encode_table, put_boot, put_policy, wire::Writer},
         keyspace::Keyspace,
         map::Record,
         sessions::Session,
@@ -59,7 +59,8 @@ impl<'a> Sections<'a> {
             .chain(keyspaces().flat_map(|(id, keyspace)| ghosts(*id, keyspace)))
             .chain(claims(machine))
             .chain(keyspaces().flat_map(|(id, keyspace)| elements(*id, keyspace)))
-            .chain(staged(machine));
+            .chain(staged(machine))
+            .chain(iter::once_with(|| shards(machine)).flatten());
         Self { machine, parts: Box::new(parts), ended: false, written: 0, chain: 0 }
     }
 
@@ -348,4 +349,18 @@ fn staged(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
         out.signed(deadline.0);
         out.bytes(operation);
     })
+}
+
+/// The table of shards, if there is one, and what else only several shards need.
+fn shards(machine: &Machine) -> Option<SectionWriter> {
+    let mut section = SectionWriter::new(SHARDS, VERSION, 256);
+    let (out, closed) = (&mut section.out, &machine.sessions.closed);
+    out.bytes(&encode_table(machine.shard_table()?));
+    out.varint(closed.len() as u64);
+    closed.iter().for_each(|session| out.varint(*session));
+    for keyspace in machine.keyspaces.values() {
+        out.varint(keyspace.arrival.since);
+        out.varint(keyspace.arrival.at);
+    }
+    Some(section)
 }

@@ -21,6 +21,7 @@
 //! | 12 claims, none or many | to the end: place, token, deadline (signed); places ascending |
 //! | 13 elements, none or many | keyspace, then to the end: order of the key, count, as many elements: \[score (8 bytes)\], `bytes`; orders ascending, and again if a collection goes on |
 //! | 14 staged operations, none or many | to the end: id of the transaction, deadline (signed), `bytes` of an operation; ids ascending |
+//! | 15 shards, only with a table | `bytes` of the table; count of closed sessions, their ids; for each keyspace of section 5: the revisions of its last change elsewhere, and of its arrival |
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
 //!
 //! Nodes that applied the same entries write the same bytes, and a restored node writes the same
@@ -67,6 +68,7 @@ const GHOST: u16 = 11;
 const CLAIMS: u16 = 12;
 const ELEMENTS: u16 = 13;
 const STAGED: u16 = 14;
+const SHARDS: u16 = 15;
 const END: u16 = u16::MAX;
 
 const HAS_LAST_APPLIED: u8 = 1;

@@ -413,8 +413,9 @@ impl Table {
     /// A claim names the cluster that it replaces. So a late claim of a cluster that has been lost,
     /// too, changes nothing.
     ///
-    /// This shard's revision skips [`LOST_REVISIONS`], and the new cluster begins there. The skip
-    /// is made here because this shard remembers it if the new cluster is lost, too.
+    /// If it replaces one, this shard's revision skips [`LOST_REVISIONS`], and the new cluster
+    /// begins there. The skip is made here because this shard remembers it if the new cluster is
+    /// lost, too.
     ///
     /// # Errors
     /// If this shard knows another cluster than the one to replace.
@@ -426,12 +427,14 @@ impl Table {
         if known != claim.replaces {
             return Err(Refusal::OtherCluster(known));
         }
-        self.clusters.insert(claim.from.shard, claim.from.cluster);
-        *revision += LOST_REVISIONS;
+        if self.clusters.insert(claim.from.shard, claim.from.cluster).is_some() {
+            *revision += LOST_REVISIONS;
+        }
         Ok(())
     }
 
     /// The answer to a cluster that this shard has admitted.
+    #[allow(dead_code, reason = "a shard tells its whole table, and the reader takes this part")]
     pub(crate) fn answer(&self, to: ClusterId, revision: u64) -> Answer {
         let owners = self.rows.iter().map(|(part, row)| (*part, row.owner)).collect();
         Answer { from: self.me, to, owners, revision }

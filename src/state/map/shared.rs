@@ -1,0 +1,64 @@
+//! What two frozen copies of a tree have in common.
+//!
+//! A change copies only the nodes on its path. So two copies differ only where their pointers
+//! differ, and the cost of a comparison grows with the changes between them.
+
+use std::{cmp::Ordering, collections::HashSet};
+
+/// A node of a tree whose leaves all have the same depth.
+pub(super) trait Branch {
+    /// Its children; none for a leaf.
+    fn branches(&self) -> impl Iterator<Item = &Self>;
+}
+
+/// A node, and whether the other tree has it, too. If not, it is a leaf.
+pub(super) type Marked<'a, N> = (&'a N, bool);
+
+/// Divides two trees into shared nodes and leaves of their own, in the order of their items.
+pub(super) fn divide<'a, N: Branch>(roots: [Option<&'a N>; 2]) -> [Vec<Marked<'a, N>>; 2] {
+    let height = |root| std::iter::successors(root, |node: &&N| node.branches().next()).count();
+    let heights = roots.map(height);
+    let mut rows = roots.map(|root| Vec::from_iter(root.map(|root| (root, false))));
+    for level in (1..=heights[0].max(heights[1])).rev() {
+        let own = |row: &Vec<Marked<'a, N>>| -> HashSet<*const N> {
+            // lookup only: no order matters
+            row.iter().filter(|(_, shared)| !shared).map(|(node, _)| &raw const **node).collect()
+        };
+        let others = [own(&rows[1]), own(&rows[0])];
+        for ((row, others), height) in rows.iter_mut().zip(others).zip(heights) {
+            // The lower tree waits until the other one has come down to its root.
+            if height < level {
+                continue;
+            }
+            let mut next = Vec::with_capacity(row.len());
+            for (node, shared) in row.drain(..) {
+                let shared = shared || others.contains(&&raw const *node);
+                if shared || level == 1 {
+                    next.push((node, shared));
+                } else {
+                    next.extend(node.branches().map(|child| (child, false)));
+                }
+            }
+            *row = next;
+        }
+    }
+    rows
+}
+
+/// Pairs the items of two sorted rows that have the same place in the order.
+pub(in crate::state) fn pairs<T>(
+    old: impl Iterator<Item = T>,
+    new: impl Iterator<Item = T>,
+    order: impl Fn(&T, &T) -> Ordering,
+) -> impl Iterator<Item = (Option<T>, Option<T>)> {
+    let (mut old, mut new) = (old.peekable(), new.peekable());
+    std::iter::from_fn(move || {
+        let order = match (old.peek(), new.peek()) {
+            (None, None) => return None,
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(old), Some(new)) => order(old, new),
+        };
+        Some((old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge())))
+    })
+}

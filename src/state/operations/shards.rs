@@ -1,0 +1,108 @@
+//! Operations of an installation with several shards. [`shards`](crate::state::shards) has their
+//! effects and their bytes.
+
+use super::{Alone, AloneFacts};
+use crate::{
+    error::{Error, Rejection, Result},
+    state::{
+        Command, MAX_KEYSPACES, Operation, Outcome,
+        apply::Context,
+        codec::{
+            DecodeError,
+            wire::{Reader, Writer},
+        },
+        limits::validate_payload,
+        operation::row,
+        shards::codec::{
+            get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
+        },
+    },
+};
+
+impl<'a> Alone<'a> for row::SetShards<'a> {
+    const COST: usize = MAX_KEYSPACES;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(0)
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    /// Shard, cluster (16 bytes), addresses.
+    fn put(&self, out: &mut Writer) {
+        out.varint((*self.shard).into());
+        out.raw(self.cluster);
+        put_addresses(out, self.addresses);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        Ok(Operation::SetShards {
+            shard: get_shard(reader)?,
+            cluster: reader.array()?,
+            addresses: get_addresses(reader)?,
+        })
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        context.machine.set_shards((*self.shard, *self.cluster), self.addresses, context.hash)
+    }
+}
+
+impl<'a> Alone<'a> for row::Step<'a> {
+    const COST: usize = 64;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(0)
+    }
+
+    fn check(&self, command: &Command) -> Result<()> {
+        check_no_session(command)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        put_step(out, self.step);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        get_step(reader).map(Operation::Step)
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        context.machine.take_step(self.step, context.hash)
+    }
+}
+
+impl<'a> Alone<'a> for row::Copy<'a> {
+    /// The writes of clients fit into the same entry.
+    const COST: usize = 256;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(self.batch.bytes())
+    }
+
+    fn check(&self, command: &Command) -> Result<()> {
+        validate_payload("copy", self.batch.bytes())?;
+        check_no_session(command)
+    }
+
+    fn put(&self, out: &mut Writer) {
+        put_batch(out, self.batch);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        get_batch(reader).map(|batch| Operation::Copy(Box::new(batch)))
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        context.machine.store_batch(self.batch, context.hash)
+    }
+}
+
+fn check_no_session(command: &Command) -> Result<()> {
+    match command.session {
+        None => Ok(()),
+        Some(_) => Err(Error::Invalid("a step between shards cannot have a session".into())),
+    }
+}

@@ -1,0 +1,459 @@
+//! The bytes of the table of shards, of its steps, and of the batches of a copy.
+//!
+//! Numbers are as in [`codec`](crate::state::codec). An id of a cluster has 16 bytes. What is in
+//! brackets follows a byte that says whether it is there.
+//!
+//! | record | content |
+//! |---|---|
+//! | table | version (1), shard, cluster, \[installation\], next keyspace, revision, addresses, clusters (count; shard, id), unheard (count; shard), keyspaces (count; id, name, cap, policy, owner, number, stayed, \[wanted\], \[freeze, target\], \[run, batches, \[complete\]\]) |
+//! | addresses | count; shard, count of texts, texts |
+//! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions; then the fields of [`ShardStep`] in their order |
+//! | batch | the fields of [`CopyBatch`] in their order |
+//! | piece | 1 value, 2 elements, 3 gone, 4 claim, 5 session, 6 outcome; then its fields |
+//! | head of a key | key, type, version, \[deadline (signed)\], order, mark |
+//! | edit | 1 put, 2 remove, 3 insert, 4 cut; then its fields |
+//!
+//! Decoding refuses all that could break an invariant of the state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::{
+    copy::{CopyBatch, CopyEnd, KeyHead, Piece},
+    rules::{Freeze, Number, Owner, Progress, Row, Sender, Table},
+    steps::ShardStep,
+    table::{Listed, ShardTable, part},
+};
+use crate::{
+    state::{
+        Claim, DecodeError, Field, Fields, MAX_KEY_BYTES, MAX_KEYSPACES, MAX_RAISED_REVISION,
+        MAX_SHARD_ADDRESSES, MAX_SHARDS, MAX_VALUE_BYTES, ONE_ELEMENT_BYTES, Score, ValueType,
+        claims::MAX_PLACE_BYTES,
+        codec::{
+            decode_applied, get_policy, put_policy,
+            wire::{Reader, Writer},
+        },
+        elements::ElementEdit,
+        keyspace::{MARK_MAX, MAX_ORDER},
+        validate_keyspace_name,
+    },
+    time::UnixMillis,
+};
+
+type Read<T> = Result<T, DecodeError>;
+
+const VERSION: u8 = 1;
+/// The longest DNS name with a port.
+const MAX_ADDRESS_BYTES: usize = 260;
+
+fn put_maybe<T>(out: &mut Writer, value: Option<T>, put: impl FnOnce(&mut Writer, T)) {
+    out.u8(value.is_some().into());
+    if let Some(value) = value {
+        put(out, value);
+    }
+}
+
+fn get_flag(reader: &mut Reader) -> Read<bool> {
+    Ok(reader.flags(1)? == 1)
+}
+
+fn get_maybe<T>(reader: &mut Reader, get: impl FnOnce(&mut Reader) -> Read<T>) -> Read<Option<T>> {
+    get_flag(reader)?.then(|| get(reader)).transpose()
+}
+
+fn put_all<T>(
+    out: &mut Writer,
+    all: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    mut put: impl FnMut(&mut Writer, T),
+) {
+    let all = all.into_iter();
+    out.varint(all.len() as u64);
+    all.for_each(|one| put(out, one));
+}
+
+fn get_all<T, C: FromIterator<T>>(
+    reader: &mut Reader,
+    mut get: impl FnMut(&mut Reader) -> Read<T>,
+) -> Read<C> {
+    (0..reader.count(1)?).map(|_| get(reader)).collect()
+}
+
+fn put_numbers(out: &mut Writer, numbers: &[u64]) {
+    numbers.iter().for_each(|number| out.varint(*number));
+}
+
+fn require(reader: &Reader, holds: bool, why: &'static str) -> Read<()> {
+    if holds { Ok(()) } else { Err(reader.inconsistent(why)) }
+}
+
+pub(in crate::state) fn get_shard(reader: &mut Reader) -> Read<u32> {
+    let shard = reader.varint_u32()?;
+    require(reader, shard < MAX_SHARDS, "a shard has too high a number").map(|()| shard)
+}
+
+fn get_revision(reader: &mut Reader) -> Read<u64> {
+    let revision = reader.varint()?;
+    // Writes and recoveries follow the highest one that a restore can set.
+    let fits = revision < 2 * MAX_RAISED_REVISION;
+    require(reader, fits, "a revision is too high").map(|()| revision)
+}
+
+fn get_name(reader: &mut Reader) -> Read<String> {
+    let name = reader.text()?;
+    let is_valid = validate_keyspace_name(&name).is_ok();
+    require(reader, is_valid, "a keyspace has an invalid name").map(|()| name)
+}
+
+pub(in crate::state) fn put_addresses(out: &mut Writer, addresses: &BTreeMap<u32, Vec<String>>) {
+    put_all(out, addresses, |out, (shard, addresses)| {
+        out.varint((*shard).into());
+        put_all(out, addresses, |out, address| out.bytes(address.as_bytes()));
+    });
+}
+
+pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32, Vec<String>>> {
+    get_all(reader, |reader| {
+        let (shard, all): (_, Vec<String>) = (get_shard(reader)?, get_all(reader, Reader::text)?);
+        let fit = all.len() <= MAX_SHARD_ADDRESSES
+            && all.iter().all(|address| address.len() <= MAX_ADDRESS_BYTES);
+        require(reader, fit, "a shard has too many or too long addresses").map(|()| (shard, all))
+    })
+}
+
+/// Encodes a table of shards.
+pub fn encode_table(table: &ShardTable) -> Bytes {
+    let (mut out, rules) = (Writer::default(), &table.rules);
+    out.u8(VERSION);
+    out.varint(rules.me.shard.into());
+    out.raw(&rules.me.cluster);
+    put_maybe(&mut out, table.installation, |out, id| out.raw(&id));
+    put_numbers(&mut out, &[table.next_keyspace.into(), table.revision]);
+    put_addresses(&mut out, &table.addresses);
+    put_all(&mut out, &rules.clusters, |out, (shard, cluster)| {
+        out.varint((*shard).into());
+        out.raw(cluster);
+    });
+    put_all(&mut out, &rules.unheard, |out, shard| out.varint((*shard).into()));
+    put_all(&mut out, table.listed.iter().zip(rules.rows.values()), |out, ((id, listed), row)| {
+        out.varint((*id).into());
+        out.bytes(listed.name.as_bytes());
+        out.varint(listed.cap);
+        put_policy(out, listed.policy);
+        put_numbers(out, &[row.owner.shard.into(), row.owner.number.freeze]);
+        out.u8(row.owner.number.stayed.into());
+        put_maybe(out, listed.wanted, |out, shard| out.varint(shard.into()));
+        put_maybe(out, row.freeze, |out, one| put_numbers(out, &[one.number, one.target.into()]));
+        put_maybe(out, rules.copies.get(&part(*id)), |out, copy| {
+            put_numbers(out, &[copy.run, copy.batches]);
+            put_maybe(out, copy.complete, Writer::varint);
+        });
+    });
+    out.finish()
+}
+
+/// Decodes a table of shards.
+///
+/// # Errors
+/// If the bytes are not exactly one table of a known version.
+pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
+    let reader = &mut Reader::new("table of shards", bytes);
+    reader.version(VERSION)?;
+    let me = Sender { shard: get_shard(reader)?, cluster: reader.array()? };
+    let mut table = ShardTable {
+        rules: Table::found(me, BTreeSet::new()),
+        installation: get_maybe(reader, Reader::array)?,
+        next_keyspace: reader.varint_u32()?,
+        revision: get_revision(reader)?,
+        addresses: get_addresses(reader)?,
+        listed: BTreeMap::new(),
+    };
+    table.rules.clusters = get_all(reader, |reader| Ok((get_shard(reader)?, reader.array()?)))?;
+    table.rules.unheard = get_all(reader, get_shard)?;
+    for _ in 0..reader.count(1)? {
+        let (id, name) = (reader.varint_u32()?, get_name(reader)?);
+        let last = table.listed.last_key_value().map_or(0, |(last, _)| *last);
+        let fits = last < id && id < table.next_keyspace && table.listed.len() < 2 * MAX_KEYSPACES;
+        require(reader, fits, "a keyspace is out of order")?;
+        let (cap, policy, shard) = (reader.varint()?, get_policy(reader)?, get_shard(reader)?);
+        let number = Number { freeze: get_revision(reader)?, stayed: get_flag(reader)? };
+        let wanted = get_maybe(reader, get_shard)?;
+        let freeze = get_maybe(reader, |reader| {
+            Ok(Freeze { number: get_revision(reader)?, target: get_shard(reader)? })
+        })?;
+        let copy = get_maybe(reader, |reader| {
+            let (run, batches) = (reader.varint()?, reader.varint()?);
+            Ok(Progress { run, batches, complete: get_maybe(reader, Reader::varint)? })
+        })?;
+        table.listed.insert(id, Listed { name, cap, policy, wanted });
+        table.rules.rows.insert(part(id), Row { owner: Owner { shard, number }, freeze });
+        table.rules.copies.extend(copy.map(|copy| (part(id), copy)));
+    }
+    require(reader, reader.left() == 0, "bytes follow its end").map(|()| table)
+}
+
+pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
+    match step {
+        ShardStep::Admit { shard, cluster, replaces } => {
+            put_numbers(out, &[1, (*shard).into()]);
+            out.raw(cluster);
+            put_maybe(out, *replaces, |out, id| out.raw(&id));
+        }
+        ShardStep::Learn(table) => {
+            out.u8(2);
+            out.bytes(&encode_table(table));
+        }
+        ShardStep::Withdraw => out.u8(3),
+        ShardStep::Create { name, cap, policy, shard } => {
+            out.u8(4);
+            out.bytes(name.as_bytes());
+            out.varint(*cap);
+            put_policy(out, *policy);
+            out.varint((*shard).into());
+        }
+        &ShardStep::Want { keyspace, target } => {
+            put_numbers(out, &[5, keyspace.into()]);
+            put_maybe(out, target, |out, shard| out.varint(shard.into()));
+        }
+        &ShardStep::Freeze { keyspace, target, target_revision } => {
+            put_numbers(out, &[6, keyspace.into(), target.into(), target_revision]);
+        }
+        &ShardStep::Decide { keyspace, number, shard, cluster } => {
+            put_numbers(out, &[7, keyspace.into(), number, shard.into()]);
+            out.raw(&cluster);
+        }
+        &ShardStep::DropCopy { keyspace, run } => put_numbers(out, &[8, keyspace.into(), run]),
+        &ShardStep::AdoptSession { session, idle_ms } => put_numbers(out, &[9, session, idle_ms]),
+        ShardStep::ForgetSessions(sessions) => {
+            out.u8(10);
+            put_all(out, sessions, |out, session| out.varint(*session));
+        }
+        ShardStep::KeepSessions(sessions) => {
+            out.u8(11);
+            put_all(out, sessions, |out, (session, ms)| put_numbers(out, &[*session, *ms]));
+        }
+    }
+}
+
+pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
+    Ok(match reader.u8()? {
+        1 => ShardStep::Admit {
+            shard: get_shard(reader)?,
+            cluster: reader.array()?,
+            replaces: get_maybe(reader, Reader::array)?,
+        },
+        2 => ShardStep::Learn(Box::new(decode_table(reader.bytes()?)?)),
+        3 => ShardStep::Withdraw,
+        4 => ShardStep::Create {
+            name: get_name(reader)?,
+            cap: reader.varint()?,
+            policy: get_policy(reader)?,
+            shard: get_shard(reader)?,
+        },
+        5 => ShardStep::Want {
+            keyspace: reader.varint_u32()?,
+            target: get_maybe(reader, get_shard)?,
+        },
+        6 => ShardStep::Freeze {
+            keyspace: reader.varint_u32()?,
+            target: get_shard(reader)?,
+            target_revision: get_revision(reader)?,
+        },
+        7 => ShardStep::Decide {
+            keyspace: reader.varint_u32()?,
+            number: get_revision(reader)?,
+            shard: get_shard(reader)?,
+            cluster: reader.array()?,
+        },
+        8 => ShardStep::DropCopy { keyspace: reader.varint_u32()?, run: reader.varint()? },
+        9 => ShardStep::AdoptSession { session: reader.varint()?, idle_ms: reader.varint()? },
+        10 => ShardStep::ForgetSessions(get_all(reader, Reader::varint)?),
+        11 => ShardStep::KeepSessions(get_all(reader, |one| Ok((one.varint()?, one.varint()?)))?),
+        tag => return Err(reader.unknown("step", tag.into())),
+    })
+}
+
+pub(in crate::state) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
+    put_numbers(out, &[batch.keyspace.into(), batch.run, batch.index, batch.revision, batch.cap]);
+    put_policy(out, batch.policy);
+    out.varint(batch.next_order);
+    put_all(out, &batch.pieces, put_piece);
+    put_maybe(out, batch.end, |out, end| {
+        let CopyEnd { freeze, unchanged_since, keys, bytes, evictions, expirations } = end;
+        put_numbers(out, &[freeze, unchanged_since, keys, bytes, evictions, expirations]);
+    });
+}
+
+pub(in crate::state) fn get_batch(reader: &mut Reader) -> Read<CopyBatch> {
+    let batch = CopyBatch {
+        keyspace: reader.varint_u32()?,
+        run: reader.varint()?,
+        index: get_revision(reader)?,
+        revision: get_revision(reader)?,
+        cap: reader.varint()?,
+        policy: get_policy(reader)?,
+        next_order: reader.varint()?,
+        pieces: get_all(reader, get_piece)?,
+        end: get_maybe(reader, |reader| {
+            Ok(CopyEnd {
+                freeze: get_revision(reader)?,
+                unchanged_since: get_revision(reader)?,
+                keys: reader.varint()?,
+                bytes: reader.varint()?,
+                evictions: get_revision(reader)?,
+                expirations: get_revision(reader)?,
+            })
+        })?,
+    };
+    let is_version = |version| (1..=batch.revision).contains(&version);
+    let belongs = |piece: &Piece| match piece {
+        Piece::Value(head, _) | Piece::Elements(head, ..) => {
+            is_version(head.version) && head.order < batch.next_order
+        }
+        Piece::Claim(place, claim) => {
+            place.starts_with(&batch.keyspace.to_be_bytes())
+                && claim.is_none_or(|claim| is_version(claim.token))
+        }
+        Piece::Gone(_) | Piece::Session(..) | Piece::Outcome(..) => true,
+    };
+    let fits = batch.next_order <= MAX_ORDER && batch.pieces.iter().all(belongs);
+    require(reader, fits, "a piece does not belong to its copy").map(|()| batch)
+}
+
+fn put_piece(out: &mut Writer, piece: &Piece) {
+    match piece {
+        Piece::Value(head, value) => {
+            out.u8(1);
+            put_head(out, head);
+            out.bytes(value);
+        }
+        Piece::Elements(head, is_new, edits) => {
+            out.u8(2);
+            put_head(out, head);
+            out.u8((*is_new).into());
+            put_all(out, edits, put_edit);
+        }
+        Piece::Gone(key) => {
+            out.u8(3);
+            out.bytes(key);
+        }
+        Piece::Claim(place, claim) => {
+            out.u8(4);
+            out.bytes(place);
+            put_maybe(out, *claim, |out, claim| {
+                out.varint(claim.token);
+                out.signed(claim.deadline.0);
+            });
+        }
+        &Piece::Session(session, idle_ms, floor) => put_numbers(out, &[5, session, idle_ms, floor]),
+        Piece::Outcome(session, sequence, outcome) => {
+            put_numbers(out, &[6, *session, *sequence]);
+            out.bytes(outcome);
+        }
+    }
+}
+
+fn get_piece(reader: &mut Reader) -> Read<Piece> {
+    let piece = match reader.u8()? {
+        1 => Piece::Value(get_head(reader)?, reader.bytes()?),
+        2 => Piece::Elements(get_head(reader)?, get_flag(reader)?, get_all(reader, get_edit)?),
+        3 => Piece::Gone(reader.bytes()?),
+        4 => Piece::Claim(
+            reader.bytes()?,
+            get_maybe(reader, |reader| {
+                Ok(Claim { token: reader.varint()?, deadline: UnixMillis(reader.signed()?) })
+            })?,
+        ),
+        5 => Piece::Session(reader.varint()?, reader.varint()?, reader.varint()?),
+        6 => Piece::Outcome(reader.varint()?, reader.varint()?, reader.bytes()?),
+        tag => return Err(reader.unknown("piece", tag.into())),
+    };
+    let is_valid = match &piece {
+        Piece::Value(head, value) => {
+            value.len() <= MAX_VALUE_BYTES
+                && (head.value_type == ValueType::String
+                    || head.value_type == ValueType::Hash && Fields::are_valid(value))
+        }
+        Piece::Elements(head, _, edits) => {
+            let fits = |edit: &ElementEdit| match edit {
+                ElementEdit::Put(field, _) if head.value_type == ValueType::LargeHash => {
+                    Field::of_element(field).is_some()
+                }
+                _ => true,
+            };
+            head.value_type.has_elements() && edits.iter().all(fits)
+        }
+        Piece::Claim(place, _) => place.len() <= MAX_PLACE_BYTES,
+        Piece::Outcome(_, sequence, outcome) => {
+            *sequence > 0 && decode_applied(outcome.clone()).is_ok()
+        }
+        Piece::Gone(_) | Piece::Session(..) => true,
+    };
+    require(reader, is_valid, "a piece of a copy is damaged").map(|()| piece)
+}
+
+fn put_head(out: &mut Writer, head: &KeyHead) {
+    out.bytes(&head.key);
+    out.u8(head.value_type as u8);
+    out.varint(head.version);
+    put_maybe(out, head.deadline, |out, deadline| out.signed(deadline.0));
+    out.varint(head.order);
+    out.u8(head.mark);
+}
+
+fn get_head(reader: &mut Reader) -> Read<KeyHead> {
+    let head = KeyHead {
+        key: reader.bytes()?,
+        value_type: get_type(reader)?,
+        version: reader.varint()?,
+        deadline: get_maybe(reader, Reader::signed)?.map(UnixMillis),
+        order: reader.varint()?,
+        mark: reader.flags(MARK_MAX)?,
+    };
+    let fits = (1..=MAX_KEY_BYTES).contains(&head.key.len());
+    require(reader, fits, "a key exceeds its limit").map(|()| head)
+}
+
+pub(in crate::state) fn get_type(reader: &mut Reader) -> Read<ValueType> {
+    let number = reader.u8()?;
+    let found = ValueType::of_look(number).or((number == 0).then_some(ValueType::String));
+    found.ok_or_else(|| reader.unknown("type", number.into()))
+}
+
+fn put_edit(out: &mut Writer, edit: &ElementEdit) {
+    match edit {
+        ElementEdit::Put(element, score) => {
+            out.u8(1);
+            out.bytes(element);
+            out.signed(score.sortable());
+        }
+        ElementEdit::Remove(name) => {
+            out.u8(2);
+            out.bytes(name);
+        }
+        ElementEdit::Insert(at, element) => {
+            put_numbers(out, &[3, *at]);
+            out.bytes(element);
+        }
+        &ElementEdit::Cut(at, count) => put_numbers(out, &[4, at, count]),
+    }
+}
+
+fn get_edit(reader: &mut Reader) -> Read<ElementEdit> {
+    let edit = match reader.u8()? {
+        1 => {
+            let (element, score) = (reader.bytes()?, Score::from_sortable(reader.signed()?));
+            ElementEdit::Put(
+                element,
+                score.ok_or_else(|| reader.inconsistent("a score is no number"))?,
+            )
+        }
+        2 => ElementEdit::Remove(reader.bytes()?),
+        3 => ElementEdit::Insert(reader.varint()?, reader.bytes()?),
+        4 => ElementEdit::Cut(reader.varint()?, reader.varint()?),
+        tag => return Err(reader.unknown("edit", tag.into())),
+    };
+    // A field of a hash has its name, too.
+    let fits = edit.bytes().len() <= 2 * ONE_ELEMENT_BYTES;
+    require(reader, fits, "an element exceeds its limit").map(|()| edit)
+}

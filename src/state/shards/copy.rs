@@ -1,0 +1,218 @@
+//! The batches in which a keyspace travels to another shard, and how the target stores them.
+//!
+//! A key keeps its version, and its place in the order of eviction. So conditions of clients, and
+//! the cursors of their scans, still hold afterwards.
+
+use bytes::Bytes;
+
+use super::{
+    rules::Batch,
+    table::{ShardTable, part},
+};
+use crate::{
+    error::Rejection,
+    state::{
+        Claim, Elements, Machine, Outcome, Policy, Summary, ValueType, elements::ElementEdit,
+        hash::EntryHash, keyspace::Keyspace, map::Record,
+    },
+    time::UnixMillis,
+};
+
+/// A part of a keyspace on its way to another shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopyBatch {
+    pub(super) keyspace: u32,
+    /// See [`Batch`].
+    pub(super) run: u64,
+    pub(super) index: u64,
+    /// The source's revision. No version and no token is higher.
+    pub(super) revision: u64,
+    pub(super) cap: u64,
+    pub(super) policy: Policy,
+    /// The order of the keyspace's next new key.
+    pub(super) next_order: u64,
+    pub(super) pieces: Vec<Piece>,
+    /// Set in the last batch after a freeze.
+    pub(super) end: Option<CopyEnd>,
+}
+
+/// What the source says with the last batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CopyEnd {
+    /// The number of the freeze.
+    pub(super) freeze: u64,
+    /// The keyspace has not changed since this revision.
+    pub(super) unchanged_since: u64,
+    /// The copy must have as many keys and counted bytes.
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    pub(super) evictions: u64,
+    pub(super) expirations: u64,
+}
+
+/// A change of the copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Piece {
+    /// A string or a small hash.
+    Value(KeyHead, Bytes),
+    /// Edits of a collection. With the flag, or with another type, it begins empty.
+    Elements(KeyHead, bool, Vec<ElementEdit>),
+    /// The key goes.
+    Gone(Bytes),
+    /// A lock or a right to fill, by its place; `None` if it has ended.
+    Claim(Bytes, Option<Claim>),
+    /// A session: its id, its idle time, and its first unacknowledged sequence.
+    Session(u64, u64, u64),
+    /// An outcome of a session, with its sequence.
+    Outcome(u64, u64, Bytes),
+}
+
+/// All of a record but its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KeyHead {
+    pub(super) key: Bytes,
+    pub(super) value_type: ValueType,
+    pub(super) version: u64,
+    /// On the target's clock.
+    pub(super) deadline: Option<UnixMillis>,
+    pub(super) order: u64,
+    pub(super) mark: u8,
+}
+
+impl Piece {
+    /// About its size in the log.
+    pub(super) fn bytes(&self) -> usize {
+        const BESIDES: usize = 24;
+        BESIDES
+            + match self {
+                Self::Value(head, value) => head.key.len() + value.len(),
+                Self::Elements(head, _, edits) => {
+                    head.key.len() + edits.iter().map(bytes_of_edit).sum::<usize>()
+                }
+                Self::Gone(bytes) | Self::Claim(bytes, _) | Self::Outcome(_, _, bytes) => {
+                    bytes.len()
+                }
+                Self::Session(..) => 0,
+            }
+    }
+}
+
+/// About its size in the log, and more for the time that a small element takes.
+pub(super) fn bytes_of_edit(edit: &ElementEdit) -> usize {
+    edit.bytes().len() + 48
+}
+
+impl CopyBatch {
+    /// About its size in the log.
+    pub fn bytes(&self) -> usize {
+        self.pieces.iter().map(Piece::bytes).sum()
+    }
+}
+
+impl Keyspace {
+    /// Stores a record of the source. One whose order another key has is left out, which the
+    /// last batch shows.
+    fn store(&mut self, head: &KeyHead, value: &[u8]) -> bool {
+        let KeyHead { key, value_type, version, deadline, order, mark } = head;
+        self.remove(key);
+        let deadline = deadline.map(|at| at.0);
+        self.restore(Record::new(key, value, *value_type, *version, deadline, *order), *mark)
+    }
+
+    fn store_edits(&mut self, head: &KeyHead, is_new: bool, edits: &[ElementEdit]) {
+        let present =
+            self.get(&head.key).filter(|one| !is_new && one.value_type() == head.value_type);
+        let present = present.cloned().and_then(|record| self.take_elements(&record));
+        let mut elements = present.unwrap_or_else(|| Elements::new(head.value_type));
+        edits.iter().for_each(|edit| elements.apply_edit(edit));
+        self.note_released(elements.take_copied());
+        // No key is without elements. The next batch brings more, and begins with none.
+        if elements.is_empty() {
+            self.remove(&head.key);
+        } else if self.store(head, elements.summary().encode(&mut Summary::buffer()))
+            && let Some(place) = self.elements_mut(head.order)
+        {
+            *place = elements;
+        }
+    }
+}
+
+impl Machine {
+    /// Stores a batch in the copy of its keyspace. The last one that was stored may come again.
+    pub(in crate::state) fn store_batch(
+        &mut self,
+        batch: &CopyBatch,
+        hash: &mut EntryHash,
+    ) -> Result<Outcome, Rejection> {
+        let &CopyBatch { keyspace: id, run, index, end, .. } = batch;
+        let mut table = self.draft_table()?;
+        let progress = table.rules.copies.get(&part(id));
+        if progress
+            .is_some_and(|copy| copy.run == run && copy.batches.checked_sub(1) == Some(index))
+        {
+            return Ok(Outcome::Done);
+        }
+        table.rules.copy(&Batch {
+            part: part(id),
+            run,
+            index,
+            complete: end.map(|end| end.freeze),
+        })?;
+        self.reserve(&mut table, batch)?;
+        self.revision = self.revision.max(batch.revision);
+        let Self { keyspaces, claims, sessions, clock, .. } = self;
+        let copy = keyspaces.get_mut(&id).ok_or(Rejection::OutOfStep)?;
+        copy.order.next = copy.order.next.max(batch.next_order);
+        for piece in &batch.pieces {
+            match piece {
+                Piece::Value(head, value) => _ = copy.store(head, value),
+                Piece::Elements(head, is_new, edits) => copy.store_edits(head, *is_new, edits),
+                Piece::Gone(key) => _ = copy.remove(key),
+                Piece::Claim(place, Some(claim)) => claims.insert(place, *claim),
+                Piece::Claim(place, None) => _ = claims.take(place),
+                &Piece::Session(session, idle_ms, floor) => {
+                    sessions.merge(session, idle_ms, floor, *clock);
+                }
+                Piece::Outcome(session, sequence, outcome) => {
+                    sessions.merge_outcome(*session, *sequence, outcome);
+                }
+            }
+        }
+        let found = (copy.keys(), copy.bytes());
+        hash.keyspace(id, &[found.0.to_le_bytes(), found.1.to_le_bytes()].concat());
+        match end {
+            // Without the copy, the decision leaves the keyspace at its source.
+            Some(end) if (end.keys, end.bytes) != found => {
+                table.rules.copies.remove(&part(id));
+                self.discard_keyspace(id);
+            }
+            Some(end) => {
+                (copy.evictions, copy.expirations) = (end.evictions, end.expirations);
+                copy.arrival.since = end.unchanged_since;
+            }
+            None => {}
+        }
+        self.keep_table(table, hash);
+        Ok(Outcome::Done)
+    }
+
+    /// Gives the copy its part of the cap, as a new keyspace gets it. The first batch of a run
+    /// begins an empty copy.
+    fn reserve(&mut self, table: &mut ShardTable, batch: &CopyBatch) -> Result<(), Rejection> {
+        let &CopyBatch { keyspace: id, cap, policy, index, .. } = batch;
+        let listed = table.listed.get_mut(&id).ok_or(Rejection::OutOfStep)?;
+        (listed.cap, listed.policy) = (cap, policy);
+        let empty = || Keyspace::new(&listed.name, cap, policy);
+        if self.keyspaces.get(&id).is_none_or(|copy| copy.cap != cap) {
+            self.check_share(id, cap)?;
+            self.try_to_share(false, cap, |machine| {
+                machine.keyspaces.entry(id).or_insert_with(empty).cap = cap;
+            })?;
+        }
+        if index == 0 {
+            self.discard_keyspace(id);
+        }
+        self.keyspaces.entry(id).or_insert_with(empty).policy = policy;
+        Ok(())
+    }
+}

@@ -1,0 +1,240 @@
+//! Makes the batches of a keyspace that moves: all of one frozen copy, and then the difference to
+//! each later one.
+//!
+//! The cost of a difference grows with the changes, not with the keyspace. That holds for the
+//! elements of a collection, too. So a large queue can move while it is busy.
+
+use bytes::Bytes;
+
+use super::copy::{CopyBatch, CopyEnd, KeyHead, Piece, bytes_of_edit};
+use crate::{
+    planted::{self, Bug},
+    state::{
+        Claim, Elements, Machine, claims::Claims, history::History, keyspace::Keyspace,
+        map::Record, sessions::Sessions,
+    },
+    time::UnixMillis,
+};
+
+/// A frozen copy of a keyspace, with all that must move with it. It keeps old values in memory.
+#[derive(Debug, Clone)]
+pub struct Departing {
+    id: u32,
+    keyspace: Keyspace,
+    claims: Claims,
+    sessions: Sessions,
+    revision: u64,
+    /// Once the keyspace is frozen: the number of the freeze, and the latest changes.
+    frozen: Option<(u64, History)>,
+}
+
+impl Machine {
+    /// A frozen copy of a keyspace that this shard has. It takes microseconds at any size.
+    pub fn departing(&self, id: u32) -> Option<Departing> {
+        let frozen = self.shard_table()?.placement(id)?.frozen;
+        Some(Departing {
+            id,
+            keyspace: self.visible(id)?.clone(),
+            claims: self.claims.clone(),
+            sessions: self.sessions.clone(),
+            revision: self.revision,
+            frozen: frozen.map(|(number, _)| (number, self.history.clone())),
+        })
+    }
+}
+
+impl Departing {
+    /// The number of its freeze, if nothing in the keyspace can change any more.
+    pub fn freeze(&self) -> Option<u64> {
+        self.frozen.as_ref().map(|(number, _)| *number)
+    }
+
+    fn end(&self) -> Option<CopyEnd> {
+        let ((freeze, history), keyspace) = (self.frozen.as_ref()?, &self.keyspace);
+        let last = history.last_change_of(self.id);
+        let unchanged_since = last.unwrap_or(history.floor().revision.max(keyspace.arrival.since));
+        Some(CopyEnd {
+            freeze: *freeze,
+            unchanged_since: unchanged_since.min(*freeze),
+            keys: keyspace.keys(),
+            bytes: keyspace.bytes(),
+            evictions: keyspace.evictions,
+            expirations: keyspace.expirations,
+        })
+    }
+}
+
+/// What one leader has sent of a keyspace.
+#[derive(Debug)]
+pub struct CopyRun {
+    id: u64,
+    /// The number of batches so far.
+    batches: u64,
+    /// How far the target's clock is ahead. It must stay the same, because a key that has not
+    /// changed is not sent again.
+    later_ms: i64,
+    /// What the target has after these batches.
+    sent: Option<Departing>,
+}
+
+/// Gathers pieces into batches.
+struct Batches<'a, F> {
+    run: &'a mut CopyRun,
+    now: &'a Departing,
+    pieces: Vec<Piece>,
+    bytes: usize,
+    most_bytes: usize,
+    send: F,
+}
+
+impl CopyRun {
+    /// A run with a random id, to a shard whose clock is `later_ms` ahead.
+    pub fn new(id: u64, later_ms: i64) -> Self {
+        Self { id, batches: 0, later_ms, sent: None }
+    }
+
+    /// Calls `send` with the batches that bring the target's copy to `now`: one or more, of about
+    /// `batch_bytes` each. If `now` is frozen, the last one completes the copy. Returns the copy
+    /// that was sent before, because freeing it may take a while.
+    ///
+    /// # Errors
+    /// The first error of `send`. The run cannot go on then.
+    pub fn catch_up<E>(
+        &mut self,
+        mut now: Departing,
+        batch_bytes: usize,
+        send: impl FnMut(CopyBatch) -> Result<(), E>,
+    ) -> Result<Option<Departing>, E> {
+        let before = self.sent.take();
+        if let Some(before) = before.as_ref().filter(|_| planted::has(Bug::IncompleteCopy))
+            && now.frozen.is_some()
+        {
+            now.keyspace = before.keyspace.clone();
+        }
+        let (pieces, most_bytes) = (Vec::new(), batch_bytes);
+        let mut batches = Batches { run: self, now: &now, pieces, bytes: 0, most_bytes, send };
+        let empty = now.keyspace.beside();
+        batches.add_keys(before.as_ref().map_or(&empty, |before| &before.keyspace))?;
+        batches.add_claims(before.as_ref().map_or(&Claims::default(), |before| &before.claims))?;
+        batches.add_sessions(before.as_ref().map(|before| &before.sessions))?;
+        batches.send(now.end())?;
+        self.sent = Some(now);
+        Ok(before)
+    }
+}
+
+impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
+    fn send(&mut self, end: Option<CopyEnd>) -> Result<(), E> {
+        let Departing { id, keyspace, revision, .. } = self.now;
+        let batch = CopyBatch {
+            keyspace: *id,
+            run: self.run.id,
+            index: self.run.batches,
+            revision: *revision,
+            cap: keyspace.cap,
+            policy: keyspace.policy,
+            next_order: keyspace.order.next,
+            pieces: std::mem::take(&mut self.pieces),
+            end,
+        };
+        self.run.batches += 1;
+        self.bytes = 0;
+        (self.send)(batch)
+    }
+
+    fn add(&mut self, piece: Piece) -> Result<(), E> {
+        self.bytes += piece.bytes();
+        self.pieces.push(piece);
+        if self.bytes >= self.most_bytes { self.send(None) } else { Ok(()) }
+    }
+
+    fn later(&self, deadline: Option<i64>) -> Option<UnixMillis> {
+        deadline.map(|at| UnixMillis(at.saturating_add(self.run.later_ms)))
+    }
+
+    fn add_keys(&mut self, before: &Keyspace) -> Result<(), E> {
+        let keyspace = &self.now.keyspace;
+        for (old, new) in keyspace.changes_since(before) {
+            let Some(new) = new else {
+                old.into_iter().try_for_each(|old| self.add(Piece::Gone(key_of(old))))?;
+                continue;
+            };
+            let head = KeyHead {
+                key: key_of(new),
+                value_type: new.value_type(),
+                version: new.version(),
+                deadline: self.later(new.deadline()),
+                order: new.order(),
+                // A keyspace with room has hardly any marks, and looking for one takes time.
+                mark: if keyspace.wants_hints() { keyspace.mark(new) } else { 0 },
+            };
+            match keyspace.elements(new) {
+                Some(new) => {
+                    self.add_elements(head, old.and_then(|old| before.elements(old)), new)?
+                }
+                None => self.add(Piece::Value(head, new.to_bytes()))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn add_elements(
+        &mut self,
+        head: KeyHead,
+        old: Option<&Elements>,
+        new: &Elements,
+    ) -> Result<(), E> {
+        let old = old.filter(|old| old.value_type() == new.value_type());
+        let (mut is_new, empty) = (old.is_none(), Elements::new(new.value_type()));
+        let (mut edits, mut bytes) = (Vec::new(), 0);
+        new.edits_since(old.unwrap_or(&empty), self.run.later_ms, &mut |edit| {
+            bytes += bytes_of_edit(&edit);
+            edits.push(edit);
+            if self.bytes + bytes < self.most_bytes {
+                return Ok(());
+            }
+            bytes = 0;
+            let (is_new, edits) = (std::mem::take(&mut is_new), std::mem::take(&mut edits));
+            self.add(Piece::Elements(head.clone(), is_new, edits))
+        })?;
+        // Also without edits, for the version and the deadline.
+        self.add(Piece::Elements(head, is_new, edits))
+    }
+
+    fn add_claims(&mut self, before: &Claims) -> Result<(), E> {
+        let Departing { id, claims, .. } = self.now;
+        for (old, new) in claims.changes_since(before, *id) {
+            let claim = new.and_then(|new| {
+                Some(Claim { token: new.version(), deadline: self.later(new.deadline())? })
+            });
+            new.or(old)
+                .into_iter()
+                .try_for_each(|one| self.add(Piece::Claim(key_of(one), claim)))?;
+        }
+        Ok(())
+    }
+
+    /// The outcomes of other keyspaces go along. They do no harm, because a sequence belongs to one
+    /// write, and the target forgets them as soon as the client has seen them.
+    fn add_sessions(&mut self, before: Option<&Sessions>) -> Result<(), E> {
+        for (id, session) in self.now.sessions.all() {
+            let old = before.and_then(|before| before.get(id));
+            let is_new = |sequence| old.is_none_or(|old| !old.outcomes.contains_key(sequence));
+            let mut new =
+                session.outcomes.iter().filter(|(sequence, _)| is_new(*sequence)).peekable();
+            let has_news = new.peek().is_some() || old.is_none_or(|old| old.floor != session.floor);
+            if !has_news || planted::has(Bug::OutcomesStay) {
+                continue;
+            }
+            self.add(Piece::Session(id, session.idle_ms, session.floor))?;
+            for (sequence, outcome) in new {
+                self.add(Piece::Outcome(id, *sequence, Bytes::copy_from_slice(outcome)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key_of(record: &Record) -> Bytes {
+    Bytes::copy_from_slice(record.key())
+}

@@ -1,0 +1,432 @@
+//! The commands that change the table of shards, and what they do to the keyspaces.
+//!
+//! [`rules`](super::rules) decides who has a keyspace. This file adds what the rules leave to their
+//! caller: names and settings, drops, the records, and sessions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    codec::encode_table,
+    rules::{self, Answer, Freeze, News, Number, Owner, Proposal, Records, Row, Sender, Table},
+    table::{Listed, ShardTable, part},
+};
+use crate::{
+    error::{Bounded, Rejection},
+    state::{
+        MAX_KEYSPACES, Machine, Outcome, Policy,
+        hash::EntryHash,
+        keyspace::{Arrival, Keyspace},
+    },
+};
+
+/// A step of a shard's leader, or of another shard. Each may be repeated at any time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShardStep {
+    /// From now on, this cluster is the shard.
+    Admit {
+        /// The number of the shard.
+        shard: u32,
+        /// The cluster that has answered at its address.
+        cluster: [u8; 16],
+        /// The one that this shard knew before it asked there.
+        replaces: Option<[u8; 16]>,
+    },
+    /// Take over what another shard knows.
+    Learn(Box<ShardTable>),
+    /// Serve nothing until all other shards are heard again, because one of them has replaced this
+    /// cluster.
+    Withdraw,
+    /// Create a keyspace that begins on another shard.
+    Create {
+        /// Its name.
+        name: String,
+        /// Its cap in bytes; 0 for none.
+        cap: u64,
+        /// Its eviction policy.
+        policy: Policy,
+        /// The shard.
+        shard: u32,
+    },
+    /// Note where a keyspace of this shard should move.
+    Want {
+        /// The keyspace.
+        keyspace: u32,
+        /// The target; `None` gives a move up.
+        target: Option<u32>,
+    },
+    /// Stop serving a keyspace until the target has decided.
+    Freeze {
+        /// The keyspace.
+        keyspace: u32,
+        /// The shard to which it should move.
+        target: u32,
+        /// A recent revision of that shard.
+        target_revision: u64,
+    },
+    /// Decide a move to this shard.
+    Decide {
+        /// The keyspace.
+        keyspace: u32,
+        /// The number of its freeze.
+        number: u64,
+        /// The source.
+        shard: u32,
+        /// The source's cluster.
+        cluster: [u8; 16],
+    },
+    /// Drop a copy that nobody continues.
+    DropCopy {
+        /// The keyspace.
+        keyspace: u32,
+        /// The run to which the copy belongs.
+        run: u64,
+    },
+    /// Take writes of a session that is open on shard 0.
+    AdoptSession {
+        /// Its id.
+        session: u64,
+        /// Its idle time in milliseconds.
+        idle_ms: u64,
+    },
+    /// Close sessions that shard 0 has closed.
+    ForgetSessions(Vec<u64>),
+    /// Keep sessions that are used on other shards open, each for so many milliseconds.
+    KeepSessions(Vec<(u64, u64)>),
+}
+
+impl From<rules::Refusal> for Rejection {
+    fn from(refusal: rules::Refusal) -> Self {
+        match refusal {
+            rules::Refusal::Closed => Self::Unheard,
+            _ => Self::OutOfStep,
+        }
+    }
+}
+
+impl ShardTable {
+    /// Waits for all other shards, as this cluster.
+    fn begin_again(&mut self, cluster: [u8; 16]) {
+        let others = self.addresses.keys().copied().filter(|other| *other != self.shard());
+        self.rules = self.rules.clone().recover(cluster, others.collect());
+    }
+
+    fn list(&mut self, id: u32, name: &str, (cap, policy): (u64, Policy), shard: u32) {
+        let owner = Owner { shard, number: Number::default() };
+        self.rules.rows.insert(part(id), Row { owner, freeze: None });
+        self.listed.insert(id, Listed { name: name.to_owned(), cap, policy, wanted: None });
+    }
+
+    fn unlist(&mut self, id: u32) {
+        self.listed.remove(&id);
+        self.rules.rows.remove(&part(id));
+        self.rules.copies.remove(&part(id));
+    }
+
+    /// Takes over what another shard knows. Returns what happens to the records of keyspaces.
+    fn learn(&mut self, told: &Self, revision: &mut u64) -> Result<Vec<(u32, Records)>, Rejection> {
+        let (from, me) = (told.rules.me, self.rules.me);
+        let hears = self.unheard().contains(&from.shard);
+        let is_foreign = self.installation.zip(told.installation).is_some_and(|(a, b)| a != b);
+        let may_learn = match hears {
+            // Only shard 0 can name a new installation.
+            true => told.installation.is_some() || from.shard != 0,
+            // A cluster that waits may have steps that were never committed.
+            false => told.unheard().is_empty() && self.cluster_of(from.shard) == Some(from.cluster),
+        };
+        if is_foreign || !may_learn || from.shard == me.shard {
+            return Err(Rejection::OutOfStep);
+        }
+        // A survivor of shard 0 may have given an id to a keyspace that was never committed.
+        let is_other = |id: &u32, name: &str| {
+            told.listed.get(id).map_or(told.has_seen(*id), |theirs| hears && theirs.name != name)
+        };
+        let gone = self.listed.iter().filter(|(id, listed)| is_other(id, &listed.name));
+        let gone: BTreeSet<u32> = gone.map(|(id, _)| *id).collect();
+        let exists = |id: u32| self.listed.contains_key(&id) || !self.has_seen(id);
+        let owners = told.rules.rows.iter().filter(|(part, _)| exists(part.keyspace));
+        let owners: Vec<_> = owners.map(|(part, row)| (*part, row.owner)).collect();
+        gone.iter().for_each(|id| self.unlist(*id));
+
+        let news = if hears {
+            let to = told.cluster_of(me.shard).ok_or(Rejection::OutOfStep)?;
+            let answer = Answer { from, to, owners: owners.clone(), revision: told.revision };
+            self.rules.hear(&answer, revision)?
+        } else {
+            let learn =
+                |&(part, owner)| Some((part, self.rules.learn(&News { from, part, owner }).ok()?));
+            owners.iter().filter_map(learn).collect()
+        };
+        for (part, owner) in owners {
+            let Some(theirs) = told.listed.get(&part.keyspace) else { continue };
+            let new = Listed { wanted: None, ..theirs.clone() };
+            let listed = self.listed.entry(part.keyspace).or_insert(new);
+            if owner.shard == from.shard
+                && self.rules.rows.get(&part).is_some_and(|row| row.owner == owner)
+            {
+                (listed.cap, listed.policy) = (theirs.cap, theirs.policy);
+            }
+        }
+        self.next_keyspace = self.next_keyspace.max(told.next_keyspace);
+        self.installation = self.installation.or(told.installation);
+        for shard in self.used_shards() {
+            if let Some(addresses) = told.addresses.get(&shard) {
+                self.addresses.entry(shard).or_insert_with(|| addresses.clone());
+            }
+        }
+        let news = news.into_iter().map(|(part, records)| (part.keyspace, records));
+        Ok(gone.into_iter().map(|id| (id, Records::Drop)).chain(news).collect())
+    }
+}
+
+impl Machine {
+    /// A copy of the table, to change it. [`Self::keep_table`] makes it count.
+    pub(super) fn draft_table(&self) -> Result<ShardTable, Rejection> {
+        self.shard_table().cloned().ok_or(Rejection::OutOfStep)
+    }
+
+    /// Makes a changed table the one of the state.
+    pub(super) fn keep_table(&mut self, mut table: ShardTable, hash: &mut EntryHash) {
+        if table.shard() == 0 && table.unheard().is_empty() {
+            table.installation.get_or_insert(table.cluster());
+        }
+        hash.shards(&encode_table(&table), self.revision);
+        self.next_keyspace = table.next_keyspace;
+        self.shards = Some(Arc::new(table));
+        self.follow_table();
+        self.distribute_cap();
+    }
+
+    /// Makes this cluster a shard, or changes the addresses of the shards.
+    pub(in crate::state) fn set_shards(
+        &mut self,
+        (shard, cluster): (u32, [u8; 16]),
+        addresses: &BTreeMap<u32, Vec<String>>,
+        hash: &mut EntryHash,
+    ) -> Result<Outcome, Rejection> {
+        // A cluster that has served alone is shard 0.
+        let number = self.shard_table().map(ShardTable::shard).or(self.open.then_some(0));
+        if number.is_some_and(|number| number != shard) {
+            return Err(Rejection::OutOfStep);
+        }
+        let mut table =
+            self.draft_table().unwrap_or_else(|_| self.first_table(Sender { shard, cluster }));
+        table.addresses = table.addresses_with(addresses);
+        let ShardTable { rules, addresses, .. } = &mut table;
+        rules.clusters.retain(|other, _| addresses.contains_key(other));
+        rules.unheard.retain(|other| addresses.contains_key(other));
+        if !self.open || table.cluster() != cluster {
+            table.begin_again(cluster);
+        }
+        self.keep_table(table, hash);
+        Ok(Outcome::Done)
+    }
+
+    /// The table of a cluster that has all keyspaces so far.
+    fn first_table(&self, me: Sender) -> ShardTable {
+        let mut table = ShardTable {
+            rules: Table::found(me, BTreeSet::new()),
+            installation: None,
+            addresses: BTreeMap::new(),
+            listed: BTreeMap::new(),
+            next_keyspace: self.next_keyspace,
+            revision: 0,
+        };
+        for (id, one) in self.keyspaces.iter().filter(|(id, one)| **id != 0 && !one.dropped) {
+            table.list(*id, &one.name, (one.cap, one.policy), me.shard);
+        }
+        table
+    }
+
+    /// Lets a recovered cluster wait for the other shards. Its leader proposes its new id.
+    pub(in crate::state) fn recover_shard(&mut self) {
+        let Some(table) = &mut self.shards else { return };
+        Arc::make_mut(table).begin_again([0; 16]);
+        if self.open {
+            self.revision += rules::LOST_REVISIONS;
+        }
+        self.follow_table();
+    }
+
+    /// Checks that this state may create a keyspace.
+    pub(in crate::state) fn check_creation(&self, name: &str) -> Result<(), Rejection> {
+        self.check_place(0)?;
+        let table = self.shard_table();
+        if table.is_some_and(|table| !table.unheard().is_empty()) {
+            return Err(Rejection::Unheard);
+        }
+        if self.keyspace_id(name).is_some() {
+            return Err(Rejection::KeyspaceExists);
+        }
+        let listed = table.map_or(0, |table| table.listed.len() + 1);
+        if self.keyspaces.len().max(listed) >= MAX_KEYSPACES {
+            return Err(Rejection::TooMany {
+                what: Bounded::Keyspaces,
+                limit: MAX_KEYSPACES as u64,
+            });
+        }
+        Ok(())
+    }
+
+    /// Gives a new keyspace the next id, and a row if there is a table.
+    pub(in crate::state) fn note_creation(
+        &mut self,
+        name: &str,
+        settings: (u64, Policy),
+        shard: u32,
+        hash: &mut EntryHash,
+    ) {
+        let id = self.next_keyspace;
+        self.next_keyspace += 1;
+        if let Ok(mut table) = self.draft_table() {
+            table.list(id, name, settings, shard);
+            table.next_keyspace = self.next_keyspace;
+            self.keep_table(table, hash);
+        }
+    }
+
+    /// Removes the row of a keyspace that was dropped, if there is a table.
+    pub(in crate::state) fn note_drop(&mut self, id: u32, hash: &mut EntryHash) {
+        if let Ok(mut table) = self.draft_table() {
+            table.unlist(id);
+            self.discard_keyspace(id);
+            self.keep_table(table, hash);
+        }
+    }
+
+    /// Removes a keyspace or its copy at once, because it may return with the next entry.
+    pub(super) fn discard_keyspace(&mut self, id: u32) {
+        let Some(mut gone) = self.keyspaces.remove(&id) else { return };
+        gone.clear();
+        self.released += gone.take_released();
+        self.garbage.append(gone.take_garbage());
+        self.garbage.add(0, self.history.forget(id));
+        self.claims.forget(id);
+    }
+
+    /// Does to the records of a keyspace what the rules say.
+    fn settle(&mut self, table: &mut ShardTable, id: u32, records: Records) {
+        let (has, at) = (table.has(id), self.revision);
+        if records == Records::Drop {
+            self.discard_keyspace(id);
+        }
+        let Some(listed) = table.listed.get_mut(&id).filter(|_| records != Records::Keep) else {
+            return;
+        };
+        listed.wanted = None;
+        if has {
+            let empty = || {
+                let mut empty = Keyspace::new(&listed.name, listed.cap, listed.policy);
+                empty.arrival = Arrival { since: at, at };
+                empty
+            };
+            self.keyspaces.entry(id).or_insert_with(empty).arrival.at = at;
+        }
+    }
+
+    /// Applies a step.
+    pub(in crate::state) fn take_step(
+        &mut self,
+        step: &ShardStep,
+        hash: &mut EntryHash,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(done) = self.step_of_sessions(step, hash) {
+            return done.map(|()| Outcome::Done);
+        }
+        let (mut table, mut revision) = (self.draft_table()?, self.revision);
+        let mut changed = Vec::new();
+        match step {
+            &ShardStep::Admit { shard, cluster, replaces } => {
+                let claim = rules::Claim { from: Sender { shard, cluster }, replaces };
+                table.rules.admit(&claim, &mut revision)?;
+            }
+            ShardStep::Learn(told) => changed = table.learn(told, &mut revision)?,
+            ShardStep::Withdraw => table.begin_again(table.cluster()),
+            ShardStep::Create { name, cap, policy, shard } => {
+                self.check_creation(name)?;
+                // Shard 0 checks its own room, with the operation that creates a keyspace there.
+                table.cluster_of(*shard).ok_or(Rejection::OutOfStep)?;
+                let id = self.next_keyspace;
+                self.note_creation(name, (*cap, *policy), *shard, hash);
+                return Ok(Outcome::KeyspaceCreated { id });
+            }
+            &ShardStep::Want { keyspace, target } => {
+                match table.check_place(keyspace) {
+                    Err(Rejection::Frozen) if target.is_none() => {}
+                    checked => checked?,
+                }
+                let is_known = target.is_none_or(|target| table.cluster_of(target).is_some());
+                let listed = table.listed.get_mut(&keyspace).ok_or(Rejection::NoKeyspace)?;
+                if !is_known || listed.wanted.zip(target).is_some_and(|(old, new)| old != new) {
+                    return Err(Rejection::OutOfStep);
+                }
+                listed.wanted = target;
+            }
+            &ShardStep::Freeze { keyspace, target, target_revision } => {
+                if table.placement(keyspace).is_none_or(|one| one.wanted != Some(target)) {
+                    return Err(Rejection::OutOfStep);
+                }
+                table.rules.freeze(part(keyspace), target, target_revision, &mut revision)?;
+            }
+            &ShardStep::Decide { keyspace, number, shard, cluster } => {
+                table.listed.get(&keyspace).ok_or(Rejection::OutOfStep)?;
+                let (source, freeze) =
+                    (Sender { shard, cluster }, Freeze { number, target: table.shard() });
+                let proposal = Proposal { part: part(keyspace), source, freeze };
+                let had = table.has(keyspace);
+                let records = table.rules.decide(&proposal, &mut revision)?;
+                // A keyspace can be frozen elsewhere before this shard has learned that it left.
+                changed.push((keyspace, if had { Records::Drop } else { records }));
+            }
+            &ShardStep::DropCopy { keyspace, run } => {
+                if table.copy_run(keyspace) != Some(run) {
+                    return Err(Rejection::OutOfStep);
+                }
+                table.rules.drop_copy(part(keyspace))?;
+                changed.push((keyspace, Records::Drop));
+            }
+            ShardStep::AdoptSession { .. }
+            | ShardStep::ForgetSessions(_)
+            | ShardStep::KeepSessions(_) => {}
+        }
+        self.revision = revision;
+        for (id, records) in changed {
+            self.settle(&mut table, id, records);
+        }
+        self.keep_table(table, hash);
+        Ok(Outcome::Done)
+    }
+
+    /// Applies a step that concerns sessions; `None` for others.
+    fn step_of_sessions(
+        &mut self,
+        step: &ShardStep,
+        hash: &mut EntryHash,
+    ) -> Option<Result<(), Rejection>> {
+        let (clock, limit) = (self.clock, self.session_bytes_limit());
+        match step {
+            &ShardStep::AdoptSession { session, idle_ms } => {
+                if let Err(rejection) = self.sessions.adopt(session, idle_ms, clock, limit) {
+                    return Some(Err(rejection));
+                }
+                hash.session(session, b"adopted");
+            }
+            ShardStep::ForgetSessions(sessions) => {
+                for session in sessions {
+                    self.sessions.forget(*session);
+                    hash.session(*session, b"closed");
+                }
+            }
+            ShardStep::KeepSessions(sessions) => {
+                for (session, left_ms) in sessions {
+                    self.sessions.prolong(*session, *left_ms, clock);
+                    hash.session(*session, &left_ms.to_le_bytes());
+                }
+            }
+            _ => return None,
+        }
+        Some(Ok(()))
+    }
+}
