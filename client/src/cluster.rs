@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Client, ClientError, Endpoint, Header, Member, NodeRef, RaftStatus, Role,
+    Client, ClientError, Endpoint, Header, Member, NodeRef, RaftStatus, Role, Shard,
     error::{Failure, classify},
     pool::Prefer,
     remote::{ConnectFailure, Remote},
@@ -51,6 +51,12 @@ pub struct NodeStatus {
     pub disk_bytes: u64,
     /// For how many milliseconds the node's disk has not answered; 0 while it works.
     pub disk_hung_ms: u64,
+    /// The number of the node's shard.
+    pub shard: u32,
+    /// How many shards there are; at least 1.
+    pub shards: u32,
+    /// The id of the shard's own cluster. With one shard, the header has the same.
+    pub shard_cluster_id: String,
 }
 
 /// The members of the cluster.
@@ -84,6 +90,8 @@ pub struct EndpointStatus {
     pub configured: bool,
     /// The node at this endpoint, as reported by itself or by the members.
     pub node: Option<NodeRef>,
+    /// The shard of that node, if it is known.
+    pub shard: Option<u32>,
     /// The node's answer, or the error.
     pub result: Result<NodeStatus, ClientError>,
 }
@@ -100,12 +108,12 @@ impl Client {
     /// Turns the node at one endpoint into a new cluster with a single member, keeping all its
     /// data.
     ///
-    /// `cluster_id` must be the node's current cluster id, as a confirmation. The node restarts
-    /// right afterwards.
+    /// `cluster_id` must be the node's [`NodeStatus::shard_cluster_id`], as a confirmation. The
+    /// node restarts right afterwards.
     ///
     /// # Errors
     /// If the node refuses or cannot be reached. If the outcome is unknown, call [`Client::status`]
-    /// and compare the cluster id in its header.
+    /// and compare that id.
     pub async fn recover(
         &self,
         endpoint: &Endpoint,
@@ -139,8 +147,11 @@ impl Client {
         kind: Kind,
         call: UnaryCall,
     ) -> Result<Bytes, ClientError> {
-        let known =
-            self.pool.order(Prefer::First).into_iter().find(|remote| remote.endpoint == *endpoint);
+        let known = self
+            .pool
+            .order(Prefer::First, "")
+            .into_iter()
+            .find(|remote| remote.endpoint == *endpoint);
         let remote = known.unwrap_or_else(|| Arc::new(Remote::new(endpoint.clone(), false, 1)));
         let deadline = Instant::now() + self.timeout;
         let sentence = || format!("{endpoint} did not answer within {:?}", self.timeout);
@@ -194,8 +205,8 @@ impl Client {
         }
     }
 
-    /// Gets the status of every endpoint and of every other known member. The result includes those
-    /// that do not answer, with the reason.
+    /// Gets the status of every endpoint and of every other known member, of all shards. The result
+    /// includes those that do not answer, with the reason.
     pub async fn status_all(&self) -> Vec<EndpointStatus> {
         let configured = self.pool.configured();
         let mut all =
@@ -203,29 +214,33 @@ impl Client {
         if all.iter().all(|one| one.result.is_err()) {
             return all;
         }
-        let members = self.members().await.map(|members| members.members).unwrap_or_default();
+        let mut answered = all.iter().filter_map(|one| one.result.as_ref().ok());
+        let members = self.all_members(answered.any(|status| status.shards > 1)).await;
         let mut further = Vec::new();
-        for member in members {
+        for (shard, member) in members.unwrap_or_default() {
             if all.iter().any(|one| one.node.as_ref().is_some_and(|node| node.id == member.node.id))
             {
                 continue;
             }
             if let Some(asked) = all.iter_mut().find(|one| one.endpoint == member.client_address) {
                 asked.node = Some(member.node);
+                asked.shard = asked.shard.or(Some(shard));
                 continue;
             }
-            further.push(member);
+            further.push((shard, member));
         }
-        let further = further.into_iter().map(|member| async move {
+        let further = further.into_iter().map(|(shard, member)| async move {
             match member.client_address.parse::<Endpoint>() {
                 Ok(endpoint) => {
                     let asked = self.ask(endpoint, false).await;
-                    EndpointStatus { node: asked.node.or(Some(member.node)), ..asked }
+                    let shard = asked.shard.or(Some(shard));
+                    EndpointStatus { node: asked.node.or(Some(member.node)), shard, ..asked }
                 }
                 Err(_) => EndpointStatus {
                     endpoint: member.client_address,
                     configured: false,
                     node: Some(member.node),
+                    shard: Some(shard),
                     result: Err(ClientError::Unreachable(
                         "its client address is unknown: the member has not reported it yet".into(),
                     )),
@@ -236,13 +251,26 @@ impl Client {
         all
     }
 
+    /// The members of all shards, each with the number of its shard.
+    async fn all_members(&self, several: bool) -> Result<Vec<(u32, Member)>, ClientError> {
+        if !several {
+            let members = self.members().await?.members;
+            return Ok(members.into_iter().map(|member| (0, member)).collect());
+        }
+        let of_shard =
+            |Shard { number, members, .. }| members.into_iter().map(move |member| (number, member));
+        Ok(self.shards().await?.shards.into_iter().flat_map(of_shard).collect())
+    }
+
     async fn ask(&self, endpoint: Endpoint, configured: bool) -> EndpointStatus {
         let result = self.status(&endpoint).await;
         let node = result.as_ref().ok().map(|status| status.header.node.clone());
-        EndpointStatus { endpoint: endpoint.to_string(), configured, node, result }
+        let shard = result.as_ref().ok().map(|status| status.shard);
+        EndpointStatus { endpoint: endpoint.to_string(), configured, node, shard, result }
     }
 
     /// Lists the members as the leader knows them, or as any other node does if there is no leader.
+    /// With several shards, use [`Client::on_shard`]: otherwise any shard may answer.
     ///
     /// # Errors
     /// If no node answers in time.
@@ -255,7 +283,7 @@ impl Client {
     }
 
     /// Transfers leadership to the named node, or to the most caught-up voter if `name` is empty.
-    /// Returns the new leader once it leads.
+    /// Returns the new leader once it leads. With several shards, use [`Client::on_shard`].
     ///
     /// # Errors
     /// If that node cannot lead, or no node accepts the request. If the outcome is unknown, check
@@ -273,7 +301,8 @@ impl Client {
 }
 
 /// Membership changes. They are never retried after they may have started. If the outcome is
-/// unknown, check [`Client::members`].
+/// unknown, check [`Client::members`]. With several shards, use [`Client::on_shard`]: members of
+/// different shards have the same names.
 impl Client {
     /// Removes a member that is gone for good. Returns once the change is committed.
     ///
@@ -325,7 +354,16 @@ impl Client {
 
 impl From<pb::StatusResponse> for NodeStatus {
     fn from(answer: pb::StatusResponse) -> Self {
+        let shards = answer.shards.max(answer.shard.saturating_add(1));
+        let shard_cluster_id = match &answer.header {
+            // A release without shards has the id only in the header.
+            Some(header) if shards == 1 && answer.shard_cluster_id.is_empty() => &header.cluster_id,
+            _ => &answer.shard_cluster_id,
+        };
         Self {
+            shard: answer.shard,
+            shards,
+            shard_cluster_id: shard_cluster_id.clone(),
             raft: RaftStatus {
                 role: role(answer.role()),
                 term: answer.term,

@@ -50,6 +50,8 @@ pub struct Keyspace {
     pub hits: u64,
     /// Reads that did not find their key.
     pub misses: u64,
+    /// The shard that has it.
+    pub shard: u32,
 }
 
 /// All keyspaces.
@@ -95,11 +97,31 @@ impl Client {
         name: &str,
         options: KeyspaceOptions,
     ) -> Result<Header, ClientError> {
+        self.create_keyspace_on(name, options, 0).await
+    }
+
+    /// Like [`Client::create_keyspace`], on the shard with this number.
+    ///
+    /// # Errors
+    /// As [`Client::create_keyspace`], and [`ClientError::is_invalid`] if there is no such shard.
+    pub async fn create_keyspace_on(
+        &self,
+        name: &str,
+        options: KeyspaceOptions,
+        shard: u32,
+    ) -> Result<Header, ClientError> {
+        // A release without shards would ignore the number.
+        if shard > 0 && !self.has_several_shards().await? {
+            return Err(ClientError::Invalid(format!(
+                "cannot create the keyspace {name}: there is no shard {shard}, only shard 0; add \
+                 shards first, as docs/shards.md describes"
+            )));
+        }
         let request = pb::CreateKeyspaceRequest {
             name: name.to_owned(),
             cap_bytes: options.cap_bytes,
             policy: pb::Policy::from(options.policy).into(),
-            shard: 0,
+            shard,
         };
         Ok(self.call(Kind::Write, Prefer::Leader, request).await?.header.into())
     }
@@ -162,7 +184,7 @@ impl Client {
         Ok(DeletedMany { header: answer.header.into(), deleted: answer.deleted })
     }
 
-    /// Gets the memory limits and usage.
+    /// Gets the memory limits and usage. With several shards, they are those of shard 0.
     ///
     /// # Errors
     /// If no node answers in time.
@@ -181,7 +203,7 @@ impl Client {
     }
 
     /// Sets the total cap of all keyspaces in bytes; 0 leaves only the members' memory budget.
-    /// `evict` allows a cap below the current usage and evicts the excess.
+    /// `evict` allows a cap below the current usage and evicts the excess. Each shard gets this cap.
     ///
     /// # Errors
     /// As [`Client::set`], and [`ClientError::is_cap_below_usage`],
@@ -223,6 +245,7 @@ impl From<pb::Keyspace> for Keyspace {
             expirations: keyspace.expirations,
             hits: keyspace.hits,
             misses: keyspace.misses,
+            shard: keyspace.shard,
         }
     }
 }

@@ -17,7 +17,8 @@
 //!
 //! Writes and linearizable reads go to the leader, because any other node would have to forward
 //! them. The client learns the leader from the member list on connecting, from error details, and
-//! from a refresh every few seconds while calls are made.
+//! from a refresh every few seconds while calls are made. With several shards, it also learns where
+//! each keyspace lives, and prefers the leader of that shard (`placement`).
 //!
 //! With [`Options::keys`], every connection uses TLS and shows a token.
 //!
@@ -54,6 +55,7 @@ mod lock;
 mod near;
 mod ops;
 mod pipeline;
+mod placement;
 mod pool;
 mod random;
 mod remote;
@@ -61,6 +63,7 @@ mod retry;
 mod scan;
 mod session;
 mod sessions;
+mod shards;
 mod txn;
 mod types;
 mod watch;
@@ -98,6 +101,7 @@ pub use near::{NearCache, NearOptions, NearStats};
 pub use pipeline::{Pipeline, PipelineBroken, PipelineOptions, Sent};
 pub use scan::{Page, PageToken, Scan};
 pub use sessions::{OpenSession, Sessions};
+pub use shards::{KeyspaceMove, PlacedKeyspace, Shard, Shards};
 pub use txn::{Compare, Txn, TxnResult};
 pub use types::{
     BatchOutcome, BatchResult, DeleteOptions, DeleteResult, DeletedMany, Entry, GetResult, Hash,

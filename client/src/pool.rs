@@ -6,7 +6,7 @@
 //! * An endpoint that is down is still tried, but last.
 //!
 //! The known leader is only a preference. Any node accepts any call, so a wrong guess costs one
-//! hop.
+//! hop. With several shards, a call prefers the leader of its keyspace's shard (`placement`).
 
 use std::{
     sync::{
@@ -19,10 +19,14 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 use super::{
-    ClientError, Endpoint, LeaderHint, Options,
-    remote::{ConnectFailure, Connection, Remote, lock, members},
+    ClientError, Endpoint, LeaderHint, Options, Shard,
+    placement::Placement,
+    remote::{ConnectFailure, Connection, Remote, ask, lock},
 };
-use crate::proto::v1::MembersResponse;
+use crate::proto::{
+    Unary,
+    v1::{ListShardsRequest, MembersRequest, MembersResponse, StatusRequest},
+};
 
 /// Limit on endpoints learned from the members. Beyond it, the oldest is dropped.
 const MAX_LEARNED: usize = 64;
@@ -32,6 +36,9 @@ const WAITING_CONNECTIONS: usize = 4;
 
 /// How often to look up the leader while calls are made and none is known.
 const REFRESH_UNKNOWN: Duration = Duration::from_millis(250);
+
+/// How often to list the shards while one of them has no known leader. A list may take this long.
+const RELIST_UNKNOWN: Duration = Duration::from_secs(1);
 
 /// Which node a call prefers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,13 +57,15 @@ pub(super) enum Prefer {
 #[derive(Debug)]
 pub(super) struct Pool {
     pub(super) options: Options,
+    /// The only shard whose nodes are called; `None` for any.
+    shard: Option<u32>,
     routes: Mutex<Routes>,
     turn: AtomicUsize,
     /// See [`Pool::for_waiting`].
     waiting: OnceLock<Arc<Pool>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Routes {
     /// Configured endpoints first.
     remotes: Vec<Arc<Remote>>,
@@ -65,6 +74,21 @@ struct Routes {
     cluster: Option<(String, Endpoint)>,
     /// When the leader was last looked up or learned.
     asked: Option<Instant>,
+    placement: Placement,
+    /// When to look for shards next; `None` before the first connection.
+    list_at: Option<Instant>,
+}
+
+impl Routes {
+    /// The leader to prefer for this keyspace. Any shard's leader is better than none.
+    fn leader(&self, keyspace: &str) -> Option<&Arc<Remote>> {
+        self.placement.leader(keyspace).or(self.leader.as_ref())
+    }
+
+    /// Looks for shards again after at most this time.
+    fn list_within(&mut self, time: Duration) {
+        self.list_at = self.list_at.map(|at| at.min(Instant::now() + time));
+    }
 }
 
 impl Pool {
@@ -76,10 +100,27 @@ impl Pool {
             .collect();
         Self {
             options,
-            routes: Mutex::new(Routes { remotes, leader: None, cluster: None, asked: None }),
+            shard: None,
+            routes: Mutex::new(Routes { remotes, ..Routes::default() }),
             turn: AtomicUsize::new(0),
             waiting: OnceLock::new(),
         }
+    }
+
+    /// A pool for one shard: its members, and the configured endpoints if they lead to it.
+    pub(super) fn on_shard(&self, shard: &Shard) -> Self {
+        let all = Self::new(self.configured(), self.options.clone());
+        let pool = Self { shard: Some(shard.number), ..all };
+        let mut routes = lock(&pool.routes);
+        routes.cluster.clone_from(&lock(&self.routes).cluster);
+        for member in &shard.members {
+            let remote = pool.remote_of(&mut routes, member.node.id, &member.client_address);
+            if let (Some(remote), Some(ip)) = (remote, member.last_ip) {
+                remote.set_last_ip(ip);
+            }
+        }
+        drop(routes);
+        pool
     }
 
     /// Connections for calls that wait for other clients. A node serves a limited number of calls
@@ -108,15 +149,15 @@ impl Pool {
         lock(&self.routes).remotes.len()
     }
 
-    /// All endpoints in the order in which to try them.
-    pub(super) fn order(&self, prefer: Prefer) -> Vec<Arc<Remote>> {
+    /// All endpoints in the order in which to try them, for a call on this keyspace.
+    pub(super) fn order(&self, prefer: Prefer, keyspace: &str) -> Vec<Arc<Remote>> {
         let routes = lock(&self.routes);
         let mut order = routes.remotes.clone();
         if prefer == Prefer::Any {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % order.len();
             order.rotate_left(turn);
         }
-        let leader = routes.leader.as_ref().filter(|_| prefer == Prefer::Leader);
+        let leader = routes.leader(keyspace).filter(|_| prefer == Prefer::Leader);
         // The sort is stable: equals keep their configured or rotated order.
         order.sort_by_key(|remote| {
             let leads = match prefer {
@@ -129,9 +170,9 @@ impl Pool {
         order
     }
 
-    /// The leader's endpoint, if known and up.
-    pub(super) fn leader(&self) -> Option<Arc<Remote>> {
-        lock(&self.routes).leader.clone().filter(|leader| !leader.is_down())
+    /// The endpoint of the leader for this keyspace, if known and up.
+    pub(super) fn leader(&self, keyspace: &str) -> Option<Arc<Remote>> {
+        lock(&self.routes).leader(keyspace).filter(|leader| !leader.is_down()).cloned()
     }
 
     /// Returns a connection to an endpoint.
@@ -143,7 +184,7 @@ impl Pool {
         remote: &Arc<Remote>,
     ) -> Result<Connection, ConnectFailure> {
         let check = |members: &MembersResponse| self.check_cluster(&remote.endpoint, members);
-        let (connection, hello) = remote.connection(&self.options, check).await?;
+        let (connection, hello) = remote.connection(&self.options, self.shard, check).await?;
         if let Some(members) = hello {
             self.learn(remote, members);
         }
@@ -182,7 +223,12 @@ impl Pool {
             from.set_node_id(node.id);
         }
         let mut routes = lock(&self.routes);
-        routes.asked = Some(Instant::now());
+        let now = Instant::now();
+        routes.asked = Some(now);
+        if self.shard.is_none() {
+            // A client that ends soon never needs to know the shards.
+            routes.list_at.get_or_insert(now + REFRESH_UNKNOWN);
+        }
         let mut leader = None;
         for member in answer.members {
             let Some(node) = member.node else { continue };
@@ -191,6 +237,7 @@ impl Pool {
                 remote.set_last_ip(ip);
             }
             if member.leader {
+                remote.iter().for_each(|remote| routes.placement.set_leader(node.id, remote));
                 leader = remote;
             }
         }
@@ -199,13 +246,32 @@ impl Pool {
         routes.leader = leader.filter(listed);
     }
 
+    /// Stores where the keyspaces live, and the leaders of all shards.
+    fn learn_shards(&self, shards: &[Shard]) {
+        let mut routes = lock(&self.routes);
+        routes.placement = Placement::new(shards);
+        for shard in shards {
+            let Some(leader) = shard.members.iter().find(|member| member.leader && shard.answers)
+            else {
+                routes.list_within(RELIST_UNKNOWN);
+                continue;
+            };
+            let id = leader.node.id;
+            if let Some(remote) = self.remote_of(&mut routes, id, &leader.client_address) {
+                leader.last_ip.into_iter().for_each(|ip| remote.set_last_ip(ip));
+                routes.placement.set_leader(id, &remote);
+            }
+        }
+    }
+
     /// Stores the leader that an error names.
     pub(super) fn learn_leader(&self, hint: &LeaderHint) {
         let mut routes = lock(&self.routes);
         let remote =
             self.remote_of(&mut routes, hint.id, hint.address.as_deref().unwrap_or_default());
-        if remote.is_some() {
-            routes.leader = remote;
+        if let Some(remote) = remote {
+            routes.placement.set_leader(hint.id, &remote);
+            routes.leader = Some(remote);
             routes.asked = Some(Instant::now());
         }
     }
@@ -215,6 +281,9 @@ impl Pool {
         let mut routes = lock(&self.routes);
         if routes.leader.as_ref().is_some_and(|leader| Arc::ptr_eq(leader, remote)) {
             routes.leader = None;
+        }
+        if routes.placement.forget(remote) {
+            routes.list_within(REFRESH_UNKNOWN);
         }
     }
 
@@ -239,17 +308,22 @@ impl Pool {
             let forgotten = routes.remotes.remove(oldest);
             // The leader must always be in the list.
             routes.leader.take_if(|leader| Arc::ptr_eq(leader, &forgotten));
+            routes.placement.forget(&forgotten);
         }
         let remote = Arc::new(Remote::new(endpoint, false, self.options.connections));
         routes.remotes.push(Arc::clone(&remote));
         Some(remote)
     }
 
-    /// Looks up the leader in the background, if it is time.
+    /// Looks up the leader and the shards in the background, if it is time.
     pub(super) fn refresh_if_due(self: &Arc<Self>) {
         let now = Instant::now();
         {
             let mut routes = lock(&self.routes);
+            if routes.list_at.is_some_and(|at| now >= at) {
+                routes.list_at = now.checked_add(self.options.refresh.max(REFRESH_UNKNOWN));
+                tokio::spawn(list_shards(Arc::downgrade(self)));
+            }
             let period = match routes.leader {
                 Some(_) => self.options.refresh,
                 None => self.options.refresh.min(REFRESH_UNKNOWN),
@@ -264,16 +338,35 @@ impl Pool {
     }
 }
 
-/// Asks one endpoint after the other, over existing connections, until one answers.
 async fn refresh(pool: Weak<Pool>) {
-    let Some(order) = pool.upgrade().map(|pool| pool.order(Prefer::Any)) else { return };
+    let answered = ask_any(&pool, MembersRequest {}).await;
+    if let (Some((remote, answer)), Some(pool)) = (answered, pool.upgrade()) {
+        pool.learn(&remote, answer);
+    }
+}
+
+/// Lists the shards, if there are several. Every release answers the first question.
+async fn list_shards(pool: Weak<Pool>) {
+    let Some((_, status)) = ask_any(&pool, StatusRequest {}).await else { return };
+    let mut shards = Vec::new();
+    if status.shards > 1 {
+        let Some((_, answer)) = ask_any(&pool, ListShardsRequest {}).await else { return };
+        shards.extend(answer.shards.into_iter().map(Shard::from));
+    }
+    if let Some(pool) = pool.upgrade() {
+        pool.learn_shards(&shards);
+    }
+}
+
+/// Asks one endpoint after the other, over existing connections, until one answers.
+async fn ask_any<Q: Unary>(pool: &Weak<Pool>, request: Q) -> Option<(Arc<Remote>, Q::Answer)> {
+    let order = pool.upgrade()?.order(Prefer::Any, "");
     for remote in order {
         let Some(connection) = remote.existing() else { continue };
-        let Some(limit) = pool.upgrade().map(|pool| pool.options.connect_timeout) else { return };
-        let Ok(Ok(answer)) = timeout(limit, members(connection.channel)).await else { continue };
-        if let Some(pool) = pool.upgrade() {
-            pool.learn(&remote, answer);
+        let limit = pool.upgrade()?.options.connect_timeout;
+        if let Ok(Ok(answer)) = timeout(limit, ask(connection.channel, &request)).await {
+            return Some((remote, answer));
         }
-        return;
     }
+    None
 }

@@ -3,12 +3,15 @@
 //! Each new connection is verified with a Members request, so a wrong address is found before any
 //! write goes there. Concurrent calls that need the same connection share one attempt and its
 //! failure. A broken connection is replaced, never repaired during a call.
+//!
+//! One address may lead to nodes of several shards. A client for one shard therefore also asks the
+//! node of each new connection for its shard.
 
 use std::{
     net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
@@ -18,7 +21,7 @@ use hyper::{
     Request, Response,
     header::{AUTHORIZATION, HeaderValue},
 };
-use prost::Message;
+use prost::Message as _;
 use tokio::{
     sync::OnceCell,
     time::{Instant, timeout},
@@ -32,8 +35,11 @@ use super::{
 };
 use crate::{
     keys::ClientKeys,
-    net::{Connector, DialTls, UnaryCall},
-    proto::v1::{MembersRequest, MembersResponse},
+    net::{Connector, DialTls, SystemResolver, UnaryCall},
+    proto::{
+        Unary,
+        v1::{MembersRequest, MembersResponse, StatusRequest},
+    },
 };
 
 /// HTTP/2 window that fits the largest answers without stalling.
@@ -139,13 +145,15 @@ impl Remote {
         }
     }
 
-    /// Returns a connection, and the node's first answer if the connection is new.
+    /// Returns a connection, and the node's first answer if the connection is new. With a `shard`,
+    /// the node must belong to it.
     ///
     /// # Errors
     /// Why no connection could be made. The endpoint then counts as down.
     pub(super) async fn connection(
         self: &Arc<Self>,
         options: &Options,
+        shard: Option<u32>,
         check: impl Fn(&MembersResponse) -> Result<(), ClientError>,
     ) -> Result<(Connection, Option<MembersResponse>), ConnectFailure> {
         let index = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
@@ -157,10 +165,15 @@ impl Remote {
                 if let Some(failure) = self.refused_since(begun) {
                     return Err(failure);
                 }
-                let (channel, members) = dial(&self.endpoint, &self.last_ip, options)
-                    .await
-                    .map_err(|failure| self.refuse(failure))?;
+                let (channel, members) =
+                    dial(&self.endpoint, &self.last_ip, options, shard.is_some())
+                        .await
+                        .map_err(|failure| self.refuse(failure))?;
                 check(&members).map_err(|error| self.refuse(ConnectFailure::Wrong(error)))?;
+                if let Some(shard) = shard {
+                    let checked = check_shard(&self.endpoint, channel.clone(), options, shard);
+                    checked.await.map_err(|failure| self.refuse(failure))?;
+                }
                 hello = Some(members);
                 Ok(channel)
             })
@@ -252,11 +265,39 @@ impl Connection {
     }
 }
 
-/// Connects and asks for the members.
+/// Fails unless the node at the other end belongs to this shard.
+async fn check_shard(
+    endpoint: &Endpoint,
+    channel: Channel,
+    options: &Options,
+    shard: u32,
+) -> Result<(), ConnectFailure> {
+    let why = match timeout(options.connect_timeout, ask(channel, &StatusRequest {})).await {
+        Ok(Ok(status)) if status.shard == shard => return Ok(()),
+        Ok(Ok(status)) => format!("a node of shard {} answers, not of shard {shard}", status.shard),
+        Ok(Err(_)) | Err(_) => "connected, but the node does not name its shard".to_owned(),
+    };
+    Err(ConnectFailure::Unreachable(format!("{endpoint}: {why}")))
+}
+
+/// A connector for a single connection. The transport would otherwise connect again by itself, and
+/// might reach another node without any check.
+fn connector_for_once(endpoint: &Endpoint) -> Connector {
+    let (address, is_used) = (endpoint.to_string(), AtomicBool::new(false));
+    Connector::new(Arc::new(SystemResolver::default()), move || {
+        match is_used.swap(true, Ordering::Relaxed) {
+            false => Ok(address.clone()),
+            true => Err("the connection has ended".to_owned()),
+        }
+    })
+}
+
+/// Connects and asks for the members. With `once`, the channel ends with its first connection.
 async fn dial(
     endpoint: &Endpoint,
     last_ip: &Arc<Mutex<Option<IpAddr>>>,
     options: &Options,
+    once: bool,
 ) -> Result<(Channel, MembersResponse), ConnectFailure> {
     let unreachable = |why: String| ConnectFailure::Unreachable(format!("{endpoint}: {why}"));
     let (tls, authorization) = credentials(options.keys.as_ref()).map_err(ConnectFailure::Wrong)?;
@@ -272,15 +313,15 @@ async fn dial(
         .keep_alive_timeout(KEEP_ALIVE);
     let late = |what: &str| unreachable(format!("{what} within {:?}", options.connect_timeout));
     let last_ip = Arc::clone(last_ip);
-    let connector = Connector::system(&endpoint.to_string())
-        .or_where_seen(move || *lock(&last_ip))
-        .with_tls(tls);
+    let connector =
+        if once { connector_for_once(endpoint) } else { Connector::system(&endpoint.to_string()) };
+    let connector = connector.or_where_seen(move || *lock(&last_ip)).with_tls(tls);
     let transport = timeout(options.connect_timeout, transport.connect_with_connector(connector))
         .await
         .map_err(|_| late("no connection could be made"))?
         .map_err(|error| unreachable(chain("", &error)))?;
     let channel = Channel { transport, authorization };
-    let hello = timeout(options.connect_timeout, members(channel.clone()))
+    let hello = timeout(options.connect_timeout, ask(channel.clone(), &MembersRequest {}))
         .await
         .map_err(|_| late("connected, but got no answer"))?;
     match hello {
@@ -324,10 +365,10 @@ fn authorization(keys: Option<&ClientKeys>) -> Result<Option<HeaderValue>, Clien
     Ok(Some(header))
 }
 
-/// Requests the member list.
-pub(super) async fn members(channel: Channel) -> Result<MembersResponse, Failure> {
-    let call = UnaryCall::new(&MembersRequest {}, MAX_ANSWER_BYTES);
+/// Sends one request of the client's own, without retries.
+pub(super) async fn ask<Q: Unary>(channel: Channel, request: &Q) -> Result<Q::Answer, Failure> {
+    let call = UnaryCall::new(request, MAX_ANSWER_BYTES);
     let answer = call.send(channel, None).await.map_err(|status| classify(&status))?;
-    MembersResponse::decode(answer)
+    Q::Answer::decode(answer)
         .map_err(|error| Failure::Broken(format!("the answer cannot be read: {error}")))
 }

@@ -197,7 +197,7 @@ impl Client {
         prefer: Prefer,
     ) -> Result<Connection, ClientError> {
         loop {
-            let order = self.pool.order(prefer);
+            let order = self.pool.order(prefer, &self.keyspace);
             let next = order.iter().find(|remote| !attempts.has_tried(remote));
             let Some(remote) = next else {
                 if attempts.none_reached && !self.pool.options.wait_for_ready {
@@ -220,7 +220,8 @@ impl Client {
                 Ok(connection) => {
                     attempts.none_reached = false;
                     // A better endpoint may have become known while connecting.
-                    let leader = self.pool.leader().filter(|_| prefer == Prefer::Leader);
+                    let leader =
+                        self.pool.leader(&self.keyspace).filter(|_| prefer == Prefer::Leader);
                     if leader.is_some_and(|leader| {
                         !Arc::ptr_eq(&leader, remote) && !attempts.has_tried(&leader)
                     }) {

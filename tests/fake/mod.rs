@@ -306,7 +306,7 @@ impl Relay {
         let asked = self.ask(path, metadata, stream::once(ready(message)));
         match &method[..] {
             // The client sends these on its own account, so tests cannot tell when.
-            "Members" | "Status" | "OpenSession" | "CloseSession" => asked.await,
+            "Members" | "Status" | "ListShards" | "OpenSession" | "CloseSession" => asked.await,
             _ => self.run(asked).await,
         }
     }

@@ -352,6 +352,28 @@ async fn cluster(client: &Client, endpoint: &Endpoint) -> Done {
     Ok(())
 }
 
+async fn shards(client: &Client) -> Done {
+    let _: Header = client.create_keyspace_on("name", KeyspaceOptions::default(), 1).await?;
+    let _: [Header; 2] =
+        [client.move_keyspace("name", 0).await?, client.cancel_move("name").await?];
+    let _: bool = client.has_several_shards().await?;
+    let Shards { header: _, shards, .. } = client.shards().await?;
+    for shard in shards {
+        let _: Client = client.on_shard(&shard);
+        let Shard { number, cluster_id, problem, answers, members, .. } = shard;
+        let _: (u32, [String; 2], bool, Vec<Member>) =
+            (number, [cluster_id, problem], answers, members);
+        let _: ([u64; 2], Option<u64>) = ([shard.bytes, shard.cap_bytes], shard.available_bytes);
+        for PlacedKeyspace { name, keys, bytes, cap_bytes, moving, .. } in shard.keyspaces {
+            let _: (String, [u64; 3]) = (name, [keys, bytes, cap_bytes]);
+            if let Some(KeyspaceMove { target, copied_bytes, frozen, waiting, .. }) = moving {
+                let _: (u32, u64, bool, String) = (target, copied_bytes, frozen, waiting);
+            }
+        }
+    }
+    Ok(())
+}
+
 fn errors(error: ClientError, status: &Status) -> Option<Refusal> {
     let _: (Code, &str, bool) = (error.code(), error.reason(), never_taken(status));
     match error.applied() {
@@ -410,6 +432,7 @@ fn can_be_sent(client: Client, endpoint: Endpoint) -> impl Future<Output = Done>
         streams(&client).await?;
         locks_and_fills(&client).await?;
         keyspaces(&client).await?;
+        shards(&client).await?;
         cluster(&client, &endpoint).await
     }
 }

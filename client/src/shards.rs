@@ -1,0 +1,196 @@
+//! The shards of an installation, and moves of keyspaces between them.
+//!
+//! A shard is a cluster with its own members, log and leader. Each keyspace lives on one shard.
+//! Every node serves every keyspace, so data operations need nothing from this module.
+
+use std::sync::Arc;
+
+use tonic::Code;
+
+use super::{Client, ClientError, Header, Member, pool::Prefer, retry::Kind};
+use crate::proto::v1 as pb;
+
+/// All shards.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shards {
+    /// The node that answered.
+    pub header: Header,
+    /// Sorted by number.
+    pub shards: Vec<Shard>,
+}
+
+/// A shard, as the node that answered knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Shard {
+    /// Its number, from 0.
+    pub number: u32,
+    /// The id of its own cluster; empty if it is unknown. Headers have that of the installation.
+    pub cluster_id: String,
+    /// Why it does not answer, or does not serve its keyspaces; empty if all is well.
+    pub problem: String,
+    /// Whether it has answered. If not, the other fields are the last that are known.
+    pub answers: bool,
+    /// Its members, sorted by name.
+    pub members: Vec<Member>,
+    /// The counted bytes of its keyspaces, and of those that are being copied to it.
+    pub bytes: u64,
+    /// The effective cap on these bytes; 0 means none.
+    pub cap_bytes: u64,
+    /// The largest cap that one more keyspace can have there; `None` without a cap.
+    pub available_bytes: Option<u64>,
+    /// Its keyspaces that this client may use, sorted by name.
+    pub keyspaces: Vec<PlacedKeyspace>,
+}
+
+/// A keyspace on its shard.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PlacedKeyspace {
+    /// Its name.
+    pub name: String,
+    /// Number of keys.
+    pub keys: u64,
+    /// Their counted bytes.
+    pub bytes: u64,
+    /// Its own cap in bytes; 0 means none.
+    pub cap_bytes: u64,
+    /// Set while it moves to another shard.
+    pub moving: Option<KeyspaceMove>,
+}
+
+/// A move in progress.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyspaceMove {
+    /// The shard to which the keyspace moves.
+    pub target: u32,
+    /// The counted bytes that the target has.
+    pub copied_bytes: u64,
+    /// Whether requests wait for the end of the move. This usually takes some milliseconds.
+    pub frozen: bool,
+    /// Why the move does not go on; empty while it does.
+    pub waiting: String,
+}
+
+impl Client {
+    /// Lists all shards with their members and keyspaces. A release without shards counts as one.
+    ///
+    /// # Errors
+    /// If no node answers in time. A shard that does not answer is no error.
+    pub async fn shards(&self) -> Result<Shards, ClientError> {
+        match self.call(Kind::Read, Prefer::Leader, pb::ListShardsRequest {}).await {
+            Ok(answer) => Ok(Shards {
+                header: answer.header.into(),
+                shards: answer.shards.into_iter().map(Shard::from).collect(),
+            }),
+            Err(error) if error.code() == Code::Unimplemented => self.only_shard().await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Describes a cluster whose release has no shards.
+    async fn only_shard(&self) -> Result<Shards, ClientError> {
+        let members = self.members().await?;
+        let (limits, keyspaces) = (self.limits().await?, self.keyspaces().await?.keyspaces);
+        let reserved: u64 = keyspaces.iter().map(|keyspace| keyspace.cap_bytes).sum();
+        let keyspaces = keyspaces.into_iter().map(|keyspace| PlacedKeyspace {
+            name: keyspace.name,
+            keys: keyspace.keys,
+            bytes: keyspace.bytes,
+            cap_bytes: keyspace.cap_bytes,
+            moving: None,
+        });
+        let cap_bytes = limits.effective_cap_bytes;
+        let shard = Shard {
+            cluster_id: members.header.cluster_id.clone(),
+            answers: true,
+            members: members.members,
+            bytes: limits.bytes,
+            cap_bytes,
+            available_bytes: (cap_bytes > 0).then(|| cap_bytes.saturating_sub(reserved)),
+            keyspaces: keyspaces.collect(),
+            ..Shard::default()
+        };
+        Ok(Shards { header: members.header, shards: vec![shard] })
+    }
+
+    /// Whether the installation has more than one shard. Unlike [`Client::shards`], this waits for
+    /// no other node.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    pub async fn has_several_shards(&self) -> Result<bool, ClientError> {
+        let status = self.call(Kind::Read, Prefer::Leader, pb::StatusRequest {}).await?;
+        Ok(status.shards > 1 || status.shard > 0)
+    }
+
+    /// Returns a client that calls only the nodes of this shard.
+    ///
+    /// Members, leader transfers and events concern the shard of the node that is called. With
+    /// several shards, use this client for them. It has connections of its own.
+    #[must_use]
+    pub fn on_shard(&self, shard: &Shard) -> Self {
+        Self { pool: Arc::new(self.pool.on_shard(shard)), session: None, ..self.clone() }
+    }
+
+    /// Begins to move a keyspace to another shard. Clients can use it meanwhile.
+    ///
+    /// The move goes on by itself, and [`Client::shards`] shows how far it is. The call has no
+    /// effect if the keyspace is there already, or on its way there.
+    ///
+    /// # Errors
+    /// [`ClientError::is_no_keyspace`]. [`ClientError::is_invalid`] if the shard does not exist or
+    /// has no room, if the keyspace is `default`, or if it is on its way to a third shard.
+    pub async fn move_keyspace(&self, name: &str, shard: u32) -> Result<Header, ClientError> {
+        self.send_move(name, shard, false).await
+    }
+
+    /// Gives up the move of a keyspace. A keyspace that is frozen may still arrive at its target.
+    ///
+    /// # Errors
+    /// [`ClientError::is_no_keyspace`], or if the keyspace's shard does not answer.
+    pub async fn cancel_move(&self, name: &str) -> Result<Header, ClientError> {
+        self.send_move(name, 0, true).await
+    }
+
+    async fn send_move(&self, name: &str, shard: u32, cancel: bool) -> Result<Header, ClientError> {
+        let request = pb::MoveKeyspaceRequest { name: name.to_owned(), shard, cancel };
+        match self.call(Kind::Write, Prefer::Leader, request).await {
+            Ok(answer) => Ok(answer.header.into()),
+            Err(ClientError::Refused(mut refusal)) if refusal.code == Code::Unimplemented => {
+                refusal.message = format!(
+                    "cannot move the keyspace {name}: this node's release has no shards; upgrade \
+                     the cluster first"
+                );
+                Err(ClientError::Refused(refusal))
+            }
+            Err(error) => Err(error.naming(name)),
+        }
+    }
+}
+
+impl From<pb::Shard> for Shard {
+    fn from(shard: pb::Shard) -> Self {
+        let keyspaces = shard.keyspaces.into_iter().map(|keyspace| PlacedKeyspace {
+            name: keyspace.name,
+            keys: keyspace.keys,
+            bytes: keyspace.bytes,
+            cap_bytes: keyspace.cap_bytes,
+            moving: keyspace.moving.map(|moving| KeyspaceMove {
+                target: moving.target,
+                copied_bytes: moving.copied_bytes,
+                frozen: moving.frozen,
+                waiting: moving.waiting,
+            }),
+        });
+        Self {
+            number: shard.number,
+            cluster_id: shard.cluster_id,
+            problem: shard.problem,
+            answers: shard.answers,
+            members: shard.members.into_iter().map(Member::from).collect(),
+            bytes: shard.bytes,
+            cap_bytes: shard.cap_bytes,
+            available_bytes: shard.available_bytes,
+            keyspaces: keyspaces.collect(),
+        }
+    }
+}
