@@ -1,6 +1,7 @@
 //! `dev`: runs a whole cluster in one process on loopback.
 
 mod nodes;
+mod places;
 mod typed;
 
 use std::{
@@ -15,7 +16,7 @@ use std::{
 use clap::Args;
 use tokio::time::sleep;
 
-use self::nodes::Nodes;
+use self::{nodes::Nodes, places::Place};
 use super::{Failure, Global, node::StopSignal, output::complain};
 use crate::{
     config::{Machine, ServeConfig, Settings, TimeSpan},
@@ -44,15 +45,23 @@ Cluster four higher. Without --data-dir, the data is deleted at the end. Not for
 
 While the cluster runs, type stop 1 to let node 1 die, start 1 to bring it back, or status.
 
+With --shards, the nodes of shard 1 are called shard1-0, shard1-1 and shard1-2. Their ports are 30
+above those of shard 0, and so on.
+
 Examples:
   larder dev
   larder dev --nodes 1 --base-port 9000
+  larder dev --shards 2                   six nodes; see docs/shards.md
   larder dev --data-dir ./larder-data     keep the data
   larder dev --keys-dir keys              with TLS and tokens that larder init-keys made")]
 pub struct DevArgs {
-    /// Number of nodes: 1 or 3.
+    /// Number of nodes in each shard: 1 or 3.
     #[arg(long, value_name = "N", default_value = "3", value_parser = node_count)]
     pub nodes: u8,
+    /// Number of shards: 1 to 8.
+    #[arg(long, value_name = "N", default_value = "1",
+          value_parser = clap::value_parser!(u8).range(1..=8))]
+    pub shards: u8,
     /// The client port of the first node. Each further node's port is 10 higher.
     #[arg(long, value_name = "PORT", default_value_t = 7400,
           value_parser = clap::value_parser!(u16).range(1..=MAX_BASE_PORT))]
@@ -84,6 +93,7 @@ pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
     tracing::init("warn,openraft=off", tracing::LogFormat::Text)?;
     // Nobody would stop a cluster whose terminal is closed.
     let mut stop = StopSignal::listen(true)?;
+    places::check(&args)?;
     check_ports(&args)?;
     let keys_dir = keys_dir(global);
     let temporary = match &args.data_dir {
@@ -131,8 +141,8 @@ fn say(text: &str) {
     thread::spawn(move || drop(io::stdout().write_all(text.as_bytes())));
 }
 
-fn port(args: &DevArgs, name: u8, offset: u16) -> u16 {
-    args.base_port + u16::from(name) * PORT_STEP + offset
+fn port(args: &DevArgs, place: Place, offset: u16) -> u16 {
+    args.base_port + place.port_offset() + offset
 }
 
 /// The port of a node: kind 0 for clients, 1 for peers, 2 for HTTP, 3 for Redis clients.
@@ -142,7 +152,8 @@ fn port_of(config: &ServeConfig, kind: u16) -> u16 {
 
 /// Names the flag of this command if a port is in use. The nodes would name one of `serve`.
 fn check_ports(args: &DevArgs) -> Result<(), Error> {
-    let ports = (0..args.nodes).flat_map(|name| (0..5).map(move |offset| port(args, name, offset)));
+    let ports =
+        places::all(args).flat_map(|place| (0..5).map(move |offset| port(args, place, offset)));
     for port in ports {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
             Error::Unavailable(format!(
@@ -171,7 +182,7 @@ fn keys_dir(global: &Global) -> Option<&Path> {
 /// Says what the nodes wait for if they take long, and never returns.
 async fn explain(args: &DevArgs, nodes: &Nodes) {
     sleep(PATIENCE).await;
-    for (name, server) in nodes.running().enumerate() {
+    for (name, server) in nodes.running() {
         for why in server.view().checks().into_iter().filter_map(|check| check.failing) {
             complain(&format!("node {name} is not ready yet: {why}"));
         }
@@ -192,22 +203,27 @@ fn configs(
     dir: &Path,
     keys_dir: Option<&Path>,
     global: &Global,
-) -> Result<Vec<ServeConfig>, Error> {
-    let local = |name: u8, offset: u16| format!("127.0.0.1:{}", port(args, name, offset));
-    let peers: Vec<String> =
-        (0..args.nodes).map(|name| format!("{name}={}", local(name, 1))).collect();
-    (0..args.nodes)
-        .map(|name| {
+) -> Result<Vec<(Place, ServeConfig)>, Error> {
+    let local = |place: Place, offset: u16| format!("127.0.0.1:{}", port(args, place, offset));
+    let shards: Vec<String> =
+        places::all(args).map(|place| format!("{}={}", place.shard, local(place, 0))).collect();
+    places::all(args)
+        .map(|place| {
+            let peers = places::all(args).filter(|peer| peer.shard == place.shard);
+            let peers: Vec<_> =
+                peers.map(|peer| format!("{}={}", peer.name, local(peer, 1))).collect();
             let defaults = Settings::default();
             let settings = Settings {
-                name: Some(name.to_string()),
+                name: Some(place.name.to_string()),
+                shard: place.shard.into(),
+                shards: (args.shards > 1).then(|| shards.join(",")),
                 peers: Some(peers.join(",")),
-                data_dir: Some(dir.join(name.to_string())),
-                client_addr: Some(local(name, 0)),
-                peer_addr: Some(local(name, 1)),
-                http_addr: Some(local(name, 2)),
-                redis_addr: Some(local(name, 3)),
-                redis_cluster_addr: Some(local(name, 4)),
+                data_dir: Some(dir.join(place.to_string())),
+                client_addr: Some(local(place, 0)),
+                peer_addr: Some(local(place, 1)),
+                http_addr: Some(local(place, 2)),
+                redis_addr: Some(local(place, 3)),
+                redis_cluster_addr: Some(local(place, 4)),
                 redis_scripts: args.redis_scripts.unwrap_or(defaults.redis_scripts),
                 keys_dir: keys_dir.map(Path::to_owned),
                 tls_name: global.tls_name.clone(),
@@ -215,14 +231,14 @@ fn configs(
                 upgrade_hold: TimeSpan(Duration::ZERO),
                 ..defaults
             };
-            ServeConfig::new(settings, &Machine::default())
+            Ok((place, ServeConfig::new(settings, &Machine::default())?))
         })
         .collect()
 }
 
 /// Stops all nodes at once, without leader transfer: no node remains to lead.
 async fn shut_down(nodes: Nodes, signal: &str) -> Result<(), Failure> {
-    for server in nodes.running() {
+    for (_, server) in nodes.running() {
         server.history().record(Kind::Stopping { reason: signal.to_owned() });
     }
     let all = nodes.into_running().map(|server| server.shutdown(false));
@@ -252,11 +268,17 @@ fn announce(args: &DevArgs, nodes: &Nodes, dir: &Path, keys_dir: Option<&Path>) 
     } else {
         ""
     };
+    let shards = match args.shards {
+        1 => String::new(),
+        _ => ["keyspace create sessions", "keyspace move sessions --shard 1", "shards"]
+            .map(|command| format!("\n  {larder} {flags}{command}"))
+            .concat(),
+    };
     say(&format!(
         "{}\n\nThe data is in {} ({kept}). Ctrl-C stops the cluster.\n\nTry, in another \
          terminal:\n  \
          {larder} {flags}set greeting 'hello, world'\n  {larder} {flags}get greeting\n  \
-         {larder} {flags}status{typed}",
+         {larder} {flags}status{shards}{typed}",
         nodes.table(),
         dir.display()
     ));

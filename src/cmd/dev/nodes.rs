@@ -8,7 +8,7 @@ use futures::{
 };
 use tokio::time::{interval, timeout};
 
-use super::port_of;
+use super::{Place, port_of};
 use crate::{
     cmd::{node, output::table},
     config::ServeConfig,
@@ -27,6 +27,7 @@ const COMMANDS: &str = "type stop 1, start 1 or status; Ctrl-C stops the cluster
 
 /// A node, and its server unless it is stopped.
 struct Node {
+    place: Place,
     config: ServeConfig,
     server: Option<Server>,
 }
@@ -41,7 +42,7 @@ impl Node {
     }
 }
 
-/// All nodes, by their names: 0, 1 and so on.
+/// All nodes of all shards.
 pub(super) struct Nodes(Vec<Node>);
 
 impl Nodes {
@@ -49,36 +50,45 @@ impl Nodes {
     ///
     /// # Errors
     /// If one cannot start.
-    pub(super) async fn start(configs: Vec<ServeConfig>) -> Result<Self> {
+    pub(super) async fn start(configs: Vec<(Place, ServeConfig)>) -> Result<Self> {
         let mut nodes = Vec::new();
-        for config in configs {
+        for (place, config) in configs {
             let server = Some(node::start(config.clone()).await?);
-            nodes.push(Node { config, server });
+            nodes.push(Node { place, config, server });
         }
         Ok(Self(nodes))
     }
 
     /// The nodes that run.
-    pub(super) fn running(&self) -> impl Iterator<Item = &Server> {
-        self.0.iter().filter_map(|node| node.server.as_ref())
+    pub(super) fn running(&self) -> impl Iterator<Item = (Place, &Server)> {
+        self.0.iter().filter_map(|node| Some((node.place, node.server.as_ref()?)))
     }
 
-    /// The same, to stop them.
+    /// The nodes of one shard that run.
+    fn running_in(&self, shard: u8) -> impl Iterator<Item = &Server> {
+        self.running().filter_map(move |(place, server)| (place.shard == shard).then_some(server))
+    }
+
+    fn has_several_shards(&self) -> bool {
+        self.0.iter().any(|node| node.place.shard > 0)
+    }
+
+    /// The nodes that run, to stop them.
     pub(super) fn into_running(self) -> impl Iterator<Item = Server> {
         self.0.into_iter().filter_map(|node| node.server)
     }
 
     /// Waits until all nodes that run are ready.
     pub(super) async fn ready(&self) {
-        join_all(self.running().map(Server::ready)).await;
+        join_all(self.running().map(|(_, server)| server.ready())).await;
     }
 
-    /// Waits for the first node that ends by itself. Returns its name and the reason.
+    /// Waits for the first node that ends by itself. Returns its index and the reason.
     pub(super) async fn any_ends(&self) -> (usize, StopReason) {
         let running = self.0.iter().enumerate();
-        let running = running.filter_map(|(name, node)| Some((name, node.server.as_ref()?)));
+        let running = running.filter_map(|(index, node)| Some((index, node.server.as_ref()?)));
         let ends =
-            running.map(|(name, server)| async move { (name, server.ended().await) }.boxed());
+            running.map(|(index, server)| async move { (index, server.ended().await) }.boxed());
         let ends: Vec<_> = ends.collect();
         if ends.is_empty() { pending().await } else { select_all(ends).await.0 }
     }
@@ -88,22 +98,26 @@ impl Nodes {
     ///
     /// # Errors
     /// If it ended for another reason, or cannot start.
-    pub(super) async fn restart(&mut self, (name, reason): (usize, StopReason)) -> Result<()> {
+    pub(super) async fn restart(&mut self, (index, reason): (usize, StopReason)) -> Result<()> {
         match reason {
             StopReason::Failed(error) => Err(error),
-            StopReason::Restart { .. } => self.0[name].restart().await,
+            StopReason::Restart { .. } => self.0[index].restart().await,
         }
     }
 
     /// What each node does, and its addresses.
     pub(super) fn table(&self) -> String {
         let columns = ["NAME", "ROLE", "CLIENTS (GRPC)", "CLIENTS (REDIS)", "PEERS", "STATUS PAGE"];
-        let mut table = table(&columns, &[]);
-        for (name, Node { config, server }) in self.0.iter().enumerate() {
+        let columns = [&["SHARD"][..], &columns].concat();
+        // The first column is left out with one shard.
+        let first = usize::from(!self.has_several_shards());
+        let mut table = table(&columns[first..], &[]);
+        for Node { place, config, server } in &self.0 {
             let role = server.as_ref().map(|server| server.view().status().raft.role);
             let address = |kind| format!("127.0.0.1:{}", port_of(config, kind));
-            table.add_row([
-                name.to_string(),
+            let row = [
+                place.shard.to_string(),
+                place.to_string(),
                 match role {
                     None => "stopped",
                     Some(Role::Leader) => "leader",
@@ -114,7 +128,8 @@ impl Nodes {
                 address(3),
                 address(1),
                 format!("http://{}/", address(2)),
-            ]);
+            ];
+            table.add_row(row.into_iter().skip(first));
         }
         table.to_string()
     }
@@ -125,22 +140,26 @@ impl Nodes {
         Some(match words[..] {
             [] => return None,
             ["status"] => self.table(),
-            [verb @ ("stop" | "start"), name] => match name.parse() {
-                Ok(name) if name < self.0.len() && verb == "stop" => self.stop_one(name).await,
-                Ok(name) if name < self.0.len() => self.start_one(name).await,
-                _ => format!("there is no node {name:?}; {COMMANDS}"),
-            },
+            [verb @ ("stop" | "start"), name] => {
+                match self.0.iter().position(|node| node.place.to_string() == name) {
+                    Some(index) if verb == "stop" => self.stop_one(index).await,
+                    Some(index) => self.start_one(index).await,
+                    None => format!("there is no node {name:?}; {COMMANDS}"),
+                }
+            }
             _ => format!("{:?} is no command; {COMMANDS}", line.trim()),
         })
     }
 
-    /// Whether a majority of the nodes runs.
-    fn has_majority(&self) -> bool {
-        2 * self.running().count() > self.0.len()
+    /// Whether a majority of this shard's nodes runs.
+    fn has_majority(&self, shard: u8) -> bool {
+        let all = self.0.iter().filter(|node| node.place.shard == shard).count();
+        2 * self.running_in(shard).count() > all
     }
 
-    async fn stop_one(&mut self, name: usize) -> String {
-        let Some(server) = self.0[name].server.take() else {
+    async fn stop_one(&mut self, index: usize) -> String {
+        let name = self.0[index].place;
+        let Some(server) = self.0[index].server.take() else {
             return format!("node {name} is stopped already; start {name} brings it back");
         };
         if let Err(error) = server.kill().await {
@@ -148,40 +167,46 @@ impl Nodes {
         }
         let gone = format!("node {name} is gone, as after kill -9");
         let back = format!("start {name} brings it back");
-        if !self.has_majority() {
-            return format!("{gone}; no majority is left, so all requests wait; {back}");
+        if !self.has_majority(name.shard) {
+            let requests = match self.has_several_shards() {
+                true => format!("requests for the keyspaces of shard {}", name.shard),
+                false => "all requests".to_owned(),
+            };
+            return format!("{gone}; no majority is left, so {requests} wait; {back}");
         }
-        match timeout(PATIENCE, self.next_leader(&name.to_string())).await {
+        match timeout(PATIENCE, self.next_leader(name)).await {
             Ok(leader) => format!("{gone}; node {leader} leads, and the cluster goes on; {back}"),
             Err(_) => format!("{gone}; the others have no leader yet; {back}"),
         }
     }
 
-    /// Waits until the others have a leader, and returns its name.
-    async fn next_leader(&self, gone: &str) -> String {
+    /// Waits until the other nodes of the shard have a leader, and returns it.
+    async fn next_leader(&self, gone: Place) -> Place {
         let mut looks = interval(LOOK);
         loop {
             looks.tick().await;
-            let leaders =
-                self.running().filter_map(|server| server.view().present_leader().ok()?);
-            if let Some(leader) = leaders.map(|leader| leader.name).find(|name| name != gone) {
-                return leader;
+            let servers = self.running_in(gone.shard);
+            let leaders = servers.filter_map(|server| server.view().present_leader().ok()?);
+            let mut names = leaders.filter_map(|leader| leader.name.parse().ok());
+            if let Some(name) = names.find(|name| *name != gone.name) {
+                return Place { name, ..gone };
             }
         }
     }
 
-    async fn start_one(&mut self, name: usize) -> String {
-        if self.0[name].server.is_some() {
+    async fn start_one(&mut self, index: usize) -> String {
+        let name = self.0[index].place;
+        if self.0[index].server.is_some() {
             return format!("node {name} runs already; stop {name} stops it");
         }
-        if let Err(error) = self.0[name].restart().await {
+        if let Err(error) = self.0[index].restart().await {
             return format!("node {name} cannot start: {error}");
         }
-        if !self.has_majority() {
+        if !self.has_majority(name.shard) {
             return format!("node {name} runs; start another one, for a majority");
         }
-        match timeout(PATIENCE, self.ready()).await {
-            Ok(()) => format!("node {name} is back, with all data"),
+        match timeout(PATIENCE, join_all(self.running_in(name.shard).map(Server::ready))).await {
+            Ok(_) => format!("node {name} is back, with all data"),
             Err(_) => format!("node {name} runs, and still catches up"),
         }
     }
