@@ -8,9 +8,15 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::{Failure, Global, Printer, output::count, status::hung_disk, upgrade};
+use super::{
+    Failure, Global, Printer,
+    output::count,
+    shards::problem,
+    status::{has_several_shards, hung_disk, name_of},
+    upgrade,
+};
 use crate::client::{
-    Client, ClientError, Endpoint, EndpointStatus, Member, NodeStatus, Options, Role,
+    Client, ClientError, Endpoint, EndpointStatus, Member, NodeStatus, Options, Role, Shard,
 };
 
 /// Time limit for one request, so that a node that does not answer does not delay the other checks.
@@ -24,16 +30,20 @@ const PAUSE: Duration = Duration::from_millis(250);
 Checks that every member answers and is ready, and that all agree on the cluster and its leader.
 Then writes a random key below larder-check/, reads it from every member, and deletes it. Repeats
 failed checks until --timeout; the exit code is 1 if a check still fails. `helm test` runs this
-command.
+command. With several shards, each must answer and have its own leader.
 
 Examples:
   larder check
   larder check --expect-voters 3 --timeout 60s
+  larder check --expect-shards 2
   larder check --endpoints larder.cache.svc:7400 --output json")]
 pub struct CheckArgs {
-    /// The expected number of voters [default: any].
+    /// The expected number of voters, in each shard [default: any].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub expect_voters: Option<u32>,
+    /// The expected number of shards [default: any].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub expect_shards: Option<u32>,
 }
 
 /// The result of one check.
@@ -70,7 +80,7 @@ pub(super) async fn run(
     };
     let client = Client::new(global.endpoints.0.clone(), options.clone())?;
     let findings = loop {
-        let findings = look(&client, &options, args.expect_voters).await;
+        let findings = look(&client, &options, args).await;
         if findings.iter().all(|finding| finding.holds) || Instant::now() + PAUSE >= deadline {
             break findings;
         }
@@ -106,23 +116,37 @@ fn report(printer: Printer, findings: &[Finding]) -> Result<(), Failure> {
 }
 
 /// Runs every check once.
-async fn look(client: &Client, options: &Options, expect_voters: Option<u32>) -> Vec<Finding> {
+async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Finding> {
     let all = client.status_all().await;
-    let members = match client.members().await {
-        Ok(members) => members.members,
+    let several = has_several_shards(&all);
+    let shards = match members(client, several).await {
+        Ok(shards) => shards,
         Err(error) => return vec![Finding::of("members", Err(error.to_string()))],
     };
     let answered: Vec<_> = all.iter().filter_map(|one| one.result.as_ref().ok()).collect();
-    let mut findings = vec![
-        Finding::of("nodes", nodes(&all)),
-        Finding::of("cluster", cluster(&answered)),
-        Finding::of("leader", leader(&answered)),
-        Finding::of("voters", voters(&members, expect_voters)),
-    ];
-    let data = if findings.iter().all(|finding| finding.holds) {
-        data(client, options, &members).await
-    } else {
-        Err("skipped because another check failed".into())
+    let nodes_of = |shard: &Shard| -> Vec<_> {
+        answered.iter().copied().filter(|status| status.shard == shard.number).collect()
+    };
+    let mut same = cluster(&answered, |status| &status.header.cluster_id);
+    if several {
+        let own = each(&shards, |shard| cluster(&nodes_of(shard), |one| &one.shard_cluster_id));
+        same = own.and(same);
+    }
+    let mut findings = vec![Finding::of("nodes", nodes(&all))];
+    if several || args.expect_shards.is_some() {
+        findings.push(Finding::of("shards", serving(&shards, args.expect_shards)));
+    }
+    findings.extend([
+        Finding::of("cluster", same),
+        Finding::of("leader", each(&shards, |shard| leader(&nodes_of(shard)))),
+        Finding::of("voters", each(&shards, |shard| voters(&shard.members, args.expect_voters))),
+    ]);
+    let data = match shards.first() {
+        Some(first) if findings.iter().all(|finding| finding.holds) => {
+            let client = if several { client.on_shard(first) } else { client.clone() };
+            data(&client, options, &named_members(&shards)).await
+        }
+        _ => Err("skipped because another check failed".into()),
     };
     findings.push(Finding::of("data", data));
     // Nothing is wrong, but a forgotten upgrade keeps features from being used.
@@ -130,15 +154,59 @@ async fn look(client: &Client, options: &Options, expect_voters: Option<u32>) ->
     findings
 }
 
+/// All shards with their members.
+async fn members(client: &Client, several: bool) -> Result<Vec<Shard>, ClientError> {
+    if several {
+        return Ok(client.shards().await?.shards);
+    }
+    Ok(vec![Shard { answers: true, members: client.members().await?.members, ..Shard::default() }])
+}
+
+/// The members of all shards, each with its name for messages.
+fn named_members(shards: &[Shard]) -> Vec<(String, &Member)> {
+    let all = shards.iter().flat_map(|shard| shard.members.iter().map(|one| (shard.number, one)));
+    all.map(|(shard, member)| match shards.len() {
+        1 => (member.node.name.clone(), member),
+        _ => (format!("{} of shard {shard}", member.node.name), member),
+    })
+    .collect()
+}
+
+/// Runs a check for each shard. If some fail, the text names only those.
+fn each(
+    shards: &[Shard],
+    check: impl Fn(&Shard) -> Result<String, String>,
+) -> Result<String, String> {
+    if let [only] = shards {
+        return check(only);
+    }
+    let (mut passed, mut failed) = (Vec::new(), Vec::new());
+    for shard in shards {
+        match check(shard) {
+            Ok(text) => passed.push(format!("shard {}: {text}", shard.number)),
+            Err(why) => failed.push(format!("shard {}: {why}", shard.number)),
+        }
+    }
+    if failed.is_empty() { Ok(passed.join("; ")) } else { Err(failed.join("; ")) }
+}
+
+/// Every shard serves its keyspaces, and their number is the expected one.
+fn serving(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
+    let found = count(shards.len() as u64, "shard");
+    let other = expected.filter(|expected| u32::try_from(shards.len()) != Ok(*expected));
+    let other = other.map(|expected| format!("found {found}; expected {expected}"));
+    let wrong: Vec<_> = other.into_iter().chain(shards.iter().filter_map(problem)).collect();
+    if wrong.is_empty() { Ok(format!("{found} without a problem")) } else { Err(wrong.join("; ")) }
+}
+
 /// Every node answers and is ready.
 fn nodes(all: &[EndpointStatus]) -> Result<String, String> {
+    let several = has_several_shards(all);
     let wrong: Vec<_> = all
         .iter()
         .filter_map(|one| {
-            let name = one
-                .node
-                .as_ref()
-                .map_or_else(|| one.endpoint.clone(), |node| format!("node {}", node.name));
+            let name = name_of(one, several)
+                .map_or_else(|| one.endpoint.clone(), |name| format!("node {name}"));
             match &one.result {
                 Err(error) => Some(format!("{name} does not answer: {error}")),
                 Ok(status) if !status.ready => {
@@ -155,10 +223,9 @@ fn nodes(all: &[EndpointStatus]) -> Result<String, String> {
     }
 }
 
-/// All nodes belong to the same cluster.
-fn cluster(answered: &[&NodeStatus]) -> Result<String, String> {
-    let ids: BTreeSet<_> =
-        answered.iter().map(|status| status.header.cluster_id.as_str()).collect();
+/// All nodes belong to the same cluster, by this id.
+fn cluster(answered: &[&NodeStatus], id: fn(&NodeStatus) -> &str) -> Result<String, String> {
+    let ids: BTreeSet<_> = answered.iter().map(|status| id(status)).collect();
     match ids.iter().copied().collect::<Vec<_>>()[..] {
         [id] if !id.is_empty() => Ok(format!("all belong to {id}")),
         [] | [""] => Err("no node belongs to a cluster yet".into()),
@@ -194,15 +261,20 @@ fn voters(members: &[Member], expected: Option<u32>) -> Result<String, String> {
     }
 }
 
-/// A written key can be read from every member and deleted.
-async fn data(client: &Client, options: &Options, members: &[Member]) -> Result<String, String> {
+/// A written key can be read from every member and deleted. The members come with their names for
+/// messages. `client` must call the shard that has the keyspace `default`.
+async fn data(
+    client: &Client,
+    options: &Options,
+    members: &[(String, &Member)],
+) -> Result<String, String> {
     let key = format!("larder-check/{}", Uuid::new_v4());
     let value = Uuid::new_v4().to_string();
     let written = client.set(key.clone(), value.clone()).await;
     let read = match &written {
         Ok(_) => {
-            let read =
-                join_all(members.iter().map(|member| read(options, member, &key, &value))).await;
+            let read = members.iter().map(|(name, one)| read(options, name, one, &key, &value));
+            let read = join_all(read).await;
             match read.into_iter().collect::<Result<Vec<_>, _>>() {
                 Ok(_) => saved(client).await,
                 Err(why) => Err(why),
@@ -248,8 +320,13 @@ async fn saved(client: &Client) -> Result<(), String> {
 }
 
 /// Reads from this member only.
-async fn read(options: &Options, member: &Member, key: &str, value: &str) -> Result<(), String> {
-    let name = &member.node.name;
+async fn read(
+    options: &Options,
+    name: &str,
+    member: &Member,
+    key: &str,
+    value: &str,
+) -> Result<(), String> {
     let ask = async {
         let endpoint: Endpoint = member.client_address.parse()?;
         let options = Options { discover: false, ..options.clone() };
@@ -261,5 +338,23 @@ async fn read(options: &Options, member: &Member, key: &str, value: &str) -> Res
         }
         Ok(_) => Err(format!("node {name} does not return the written key {key}")),
         Err(error) => Err(format!("cannot read from node {name}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_are_counted_and_judged_one_by_one() {
+        let mut shards = [0, 1].map(|number| Shard { number, answers: true, ..Shard::default() });
+        assert_eq!(serving(&shards, Some(2)).unwrap(), "2 shards without a problem");
+        assert_eq!(serving(&shards, Some(3)).unwrap_err(), "found 2 shards; expected 3");
+        shards[1].answers = false;
+        assert_eq!(serving(&shards, None).unwrap_err(), "shard 1 does not answer");
+        let answers =
+            |shard: &Shard| if shard.answers { Ok("yes".into()) } else { Err("no".into()) };
+        assert_eq!(each(&shards, answers).unwrap_err(), "shard 1: no");
+        assert_eq!(each(&shards[..1], answers).unwrap(), "yes");
     }
 }

@@ -3,10 +3,13 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use serde_json::{Map, Value};
 
-use super::{Failure, Printer};
+use super::{
+    Failure, Printer, events_of_shards,
+    shard_choice::{self, Chosen},
+};
 use crate::{
     client::{Client, Event, EventsItem, EventsOptions},
     time::{Clock, SystemClock},
@@ -18,12 +21,13 @@ use crate::{
 Shows starts and stops, elections, membership changes, snapshots, slow disks, reached limits, and
 commands with their senders. Each node keeps its own history on disk; this command merges them by
 time. A line has the time in UTC, the node, the kind of event, and a description. Nodes that do
-not answer are named on standard error.
+not answer are named on standard error. With several shards, each line names its shard.
 
 Examples:
   larder events                               the last 24 hours
   larder events --since 1h
   larder events --since 2026-12-17T02:00:00Z
+  larder events --shard 1
   larder events --follow                      keep printing new events
   larder events --output json | jq 'select(.kind == \"leadership_won\")'")]
 pub struct EventsArgs {
@@ -33,6 +37,9 @@ pub struct EventsArgs {
     /// Keep printing new events until Ctrl-C.
     #[arg(long)]
     pub follow: bool,
+    /// Show only the nodes of this shard [default: all shards].
+    #[arg(long, value_name = "N")]
+    pub shard: Option<u32>,
 }
 
 /// The start of the requested time range.
@@ -99,24 +106,41 @@ pub(super) async fn run(
             ms
         }
     };
-    let mut events = client.events(EventsOptions { since_ms, follow: args.follow });
+    let options = EventsOptions { since_ms, follow: args.follow };
+    let mut events = match shard_choice::choose(client, args.shard).await? {
+        Chosen::Only => client.events(options).map_ok(|item| (None, item)).boxed(),
+        Chosen::Among(shards) => {
+            let merged = events_of_shards::merged(shards, options).await?;
+            merged.map(|(shard, item)| Ok((Some(shard), item))).boxed()
+        }
+    };
     let (mut count, mut width) = (0_u64, 1);
-    while let Some(item) = events.try_next().await? {
+    while let Some((shard, item)) = events.try_next().await? {
+        let of_shard = || shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
         match item {
             EventsItem::Event(event) => {
                 count += 1;
                 width = width.max(event.node.chars().count());
-                let line = if printer.is_json() { event.to_json() } else { line(&event, width) };
+                let line = if printer.is_json() {
+                    json(&event, shard)
+                } else {
+                    line(&event, shard, width)
+                };
                 printer.bytes(line.as_bytes())?;
             }
             EventsItem::Unanswered { node, message } if printer.is_json() => {
-                printer.bytes(unanswered(node, message).to_json().as_bytes())?;
+                printer.bytes(json(&unanswered(node, message), shard).as_bytes())?;
             }
             EventsItem::Unanswered { node, message } => {
-                printer.note(&format!("the history of node {node} is missing: {message}"));
+                let whose = match node.as_str() {
+                    events_of_shards::ALL_NODES => "all nodes".to_owned(),
+                    node => format!("node {node}"),
+                };
+                printer
+                    .note(&format!("the history of {whose}{} is missing: {message}", of_shard()));
             }
             EventsItem::Interrupted(error) => {
-                printer.note(&format!("no node answers, retrying: {error}"))
+                printer.note(&format!("no node{} answers, retrying: {error}", of_shard()))
             }
         }
     }
@@ -127,8 +151,18 @@ pub(super) async fn run(
 }
 
 /// Formats an event for people. The columns widen with the longest node name so far.
-fn line(event: &Event, width: usize) -> String {
-    format!("{}  {:width$}  {:18}  {}", event.time(), event.node, event.kind, event.message)
+fn line(event: &Event, shard: Option<u32>, width: usize) -> String {
+    let shard = shard.map(|shard| format!("shard {shard}  ")).unwrap_or_default();
+    format!("{}  {shard}{:width$}  {:18}  {}", event.time(), event.node, event.kind, event.message)
+}
+
+/// Formats an event for programs, with its shard if there are several.
+fn json(event: &Event, shard: Option<u32>) -> String {
+    let line = event.to_json();
+    match (shard, line.strip_prefix('{')) {
+        (Some(shard), Some(fields)) => format!("{{\"shard\":{shard},{fields}"),
+        _ => line,
+    }
 }
 
 /// Formats a node that does not answer as an event, so that programs have to parse only one kind of

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 
 use super::{
-    Failure, Printer,
+    Failure, MoveArgs, Printer, keyspace_move,
     output::{count, table},
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     config::ByteSize,
 };
 
-/// List, create, change and drop keyspaces.
+/// List, create, change, move and drop keyspaces.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Each keyspace has its own keys, cap, policy and counters. A full keyspace does not evict keys of
@@ -65,7 +65,8 @@ get), the keyspace needs its own cap.
 
 Examples:
   larder keyspace create sessions
-  larder keyspace create sessions --max-memory 64MiB --policy volatile-ttl")]
+  larder keyspace create sessions --max-memory 64MiB --policy volatile-ttl
+  larder keyspace create sessions --shard 1")]
     Create {
         /// Its name.
         name: String,
@@ -75,6 +76,9 @@ Examples:
         /// Which keys to evict when the keyspace is full.
         #[arg(long, value_enum, value_name = "POLICY", default_value = "allkeys")]
         policy: PolicyName,
+        /// The shard on which it begins; see larder shards.
+        #[arg(long, value_name = "N", default_value = "0")]
+        shard: u32,
     },
     /// List all keyspaces with their usage.
     List,
@@ -100,6 +104,8 @@ Examples:
         #[arg(long)]
         evict: bool,
     },
+    /// Move a keyspace to another shard, while clients use it.
+    Move(MoveArgs),
     /// Drop a keyspace and all its keys.
     #[command(after_help = "\
 Examples:
@@ -124,7 +130,7 @@ Examples:
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 The cap applies to all keyspaces together. It never exceeds the budget: the memory that the
-smallest node has for entries.
+smallest node has for entries. With several shards, each shard has this cap for its own keyspaces.
 
 Examples:
   larder limits get
@@ -168,9 +174,10 @@ pub(super) async fn keyspace(
     const LIST: &str = "larder keyspace list";
     match args.verb {
         KeyspaceVerb::List => list(client, printer).await,
-        KeyspaceVerb::Create { name, max_memory, policy } => {
+        KeyspaceVerb::Move(args) => keyspace_move::run(client, printer, args).await,
+        KeyspaceVerb::Create { name, max_memory, policy, shard } => {
             let options = KeyspaceOptions { cap_bytes: max_memory.0, policy: policy.into() };
-            let header = known(client.create_keyspace(&name, options).await, LIST)?;
+            let header = known(client.create_keyspace_on(&name, options, shard).await, LIST)?;
             done(printer, "created", &name, header.revision)
         }
         KeyspaceVerb::Set { name, max_memory, policy, evict } => {
@@ -203,7 +210,7 @@ pub(super) async fn keyspace(
 
 /// For an unknown outcome, suggests the command `look`. Reading a key, as the usual message says,
 /// would not help.
-fn known<T>(result: Result<T, ClientError>, look: &str) -> Result<T, Failure> {
+pub(super) fn known<T>(result: Result<T, ClientError>, look: &str) -> Result<T, Failure> {
     match result {
         Err(ClientError::OutcomeUnknown(why)) => {
             let message = format!("the outcome of the change is unknown: {why}; check with {look}");
@@ -222,18 +229,19 @@ fn done(printer: Printer, verb: &str, name: &str, revision: u64) -> Result<(), F
 }
 
 /// Formats a cap for people.
-fn cap(bytes: u64) -> String {
+pub(super) fn cap(bytes: u64) -> String {
     if bytes == 0 { "-".into() } else { bytes.to_string() }
 }
 
 async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
     let answer = client.keyspaces().await?;
+    let several = client.has_several_shards().await?;
     if printer.is_json() {
         let keyspaces: Vec<_> = answer
             .keyspaces
             .iter()
             .map(|keyspace| {
-                json!({
+                let mut value = json!({
                     "name": keyspace.name,
                     "keys": keyspace.keys,
                     "bytes": keyspace.bytes,
@@ -244,7 +252,11 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
                     "misses": keyspace.misses,
                     "evictions": keyspace.evictions,
                     "expirations": keyspace.expirations,
-                })
+                });
+                if several {
+                    value["shard"] = keyspace.shard.into();
+                }
+                value
             })
             .collect();
         return printer.json(&json!({
@@ -253,13 +265,15 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
             "revision": answer.header.revision,
         }));
     }
-    let numbers = ["KEYS", "BYTES", "CAP", "HITS", "MISSES", "EVICTED", "EXPIRED"];
-    let mut table = table(
-        &["NAME", "KEYS", "BYTES", "CAP", "POLICY", "HITS", "MISSES", "EVICTED", "EXPIRED"],
-        &numbers,
-    );
+    let numbers = ["SHARD", "KEYS", "BYTES", "CAP", "HITS", "MISSES", "EVICTED", "EXPIRED"];
+    let mut columns =
+        vec!["NAME", "KEYS", "BYTES", "CAP", "POLICY", "HITS", "MISSES", "EVICTED", "EXPIRED"];
+    if several {
+        columns.insert(1, "SHARD");
+    }
+    let mut table = table(&columns, &numbers);
     for keyspace in &answer.keyspaces {
-        table.add_row([
+        let mut row = vec![
             keyspace.name.clone(),
             keyspace.keys.to_string(),
             keyspace.bytes.to_string(),
@@ -269,7 +283,11 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
             keyspace.misses.to_string(),
             keyspace.evictions.to_string(),
             keyspace.expirations.to_string(),
-        ]);
+        ];
+        if several {
+            row.insert(1, keyspace.shard.to_string());
+        }
+        table.add_row(row);
     }
     printer.bytes(table.to_string().as_bytes())?;
     if !answer.unanswered.is_empty() {
@@ -295,8 +313,11 @@ pub(super) async fn limits(
                 return printer
                     .json(&json!({ "cap_bytes": max_memory.0, "revision": header.revision }));
             }
+            // The cap is set, so a failure of this question is none of the command.
+            let several = client.has_several_shards().await.unwrap_or(false);
             printer.note(&match max_memory.0 {
                 0 => "the cap is removed; only the budget applies".into(),
+                _ if several => format!("the cap is now {max_memory} for each shard"),
                 _ => format!("the cap is now {max_memory}"),
             });
             Ok(())
@@ -338,5 +359,9 @@ async fn get(client: &Client, printer: Printer) -> Result<(), Failure> {
     for (name, value) in &limits.fixed {
         table.add_row([name.clone(), value.to_string(), "fixed".to_owned()]);
     }
-    printer.bytes(table.to_string().as_bytes())
+    printer.bytes(table.to_string().as_bytes())?;
+    if client.has_several_shards().await? {
+        printer.note("the cap is per shard, and these figures are shard 0's; see larder shards");
+    }
+    Ok(())
 }

@@ -1,10 +1,15 @@
 //! `member`: shows and changes the members of the cluster.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use futures::future::join_all;
+use serde_json::{Value, json};
 
-use super::{Failure, Printer, output::table};
-use crate::client::{Client, ClientError, Header};
+use super::{
+    Failure, Printer,
+    output::table,
+    shard_choice::{self, Chosen},
+};
+use crate::client::{Client, ClientError, Header, Member};
 
 /// Show and change the members of the cluster.
 #[derive(Debug, Clone, Args)]
@@ -15,11 +20,15 @@ this command.
 Examples:
   larder member list
   larder member retire 4          remove a member whose node is gone for good
-  larder member promote 3         make a learner a voter, in place of one that is down")]
+  larder member promote 3         make a learner a voter, in place of one that is down
+  larder member retire 4 --shard 1")]
 pub struct MemberArgs {
     /// What to do.
     #[command(subcommand)]
     pub verb: MemberVerb,
+    /// The shard whose members are meant. With several shards, a change needs it.
+    #[arg(long, global = true, value_name = "N")]
+    pub shard: Option<u32>,
 }
 
 /// The subcommands of `member`.
@@ -60,12 +69,14 @@ pub(super) async fn run(
     args: MemberArgs,
 ) -> Result<(), Failure> {
     match args.verb {
-        MemberVerb::List => list(client, printer).await,
+        MemberVerb::List => list(client, printer, args.shard).await,
         MemberVerb::Retire { name } => {
+            let client = shard_choice::one(client, args.shard).await?;
             changed(client.retire_member(&name).await)?;
             done(printer, "retired", &name, "has left the cluster")
         }
         MemberVerb::Promote { name } => {
+            let client = shard_choice::one(client, args.shard).await?;
             changed(client.promote_member(&name).await)?;
             done(printer, "promoted", &name, "is now a voter")
         }
@@ -95,24 +106,15 @@ fn done(printer: Printer, verb: &str, name: &str, what: &str) -> Result<(), Fail
     Ok(())
 }
 
-async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
+const COLUMNS: [&str; 7] = ["NAME", "ID", "VOTER", "LEADER", "MATCHED", "PEERS AT", "CLIENTS AT"];
+
+async fn list(client: &Client, printer: Printer, shard: Option<u32>) -> Result<(), Failure> {
+    if let Chosen::Among(shards) = shard_choice::choose(client, shard).await? {
+        return list_shards(&shards, printer).await;
+    }
     let answer = client.members().await?;
     if printer.is_json() {
-        let members: Vec<_> = answer
-            .members
-            .iter()
-            .map(|member| {
-                json!({
-                    "name": member.node.name,
-                    "id": member.node.id,
-                    "voter": member.voter,
-                    "leader": member.leader,
-                    "peer_address": member.peer_address,
-                    "client_address": member.client_address,
-                    "matched_index": member.matched_index,
-                })
-            })
-            .collect();
+        let members: Vec<_> = answer.members.iter().map(member_json).collect();
         return printer
             .json(&json!({ "cluster_id": answer.header.cluster_id, "members": members }));
     }
@@ -121,25 +123,74 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
             "the cluster has no members yet: the node waits for the others; see larder status",
         );
     }
-    let mut table = table(
-        &["NAME", "ID", "VOTER", "LEADER", "MATCHED", "PEERS AT", "CLIENTS AT"],
-        &["MATCHED"],
-    );
-    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
-    for member in &answer.members {
-        table.add_row([
-            member.node.name.clone(),
-            member.node.id.to_string(),
-            yes(member.voter),
-            yes(member.leader),
-            member.matched_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
-            member.peer_address.clone(),
-            if member.client_address.is_empty() {
-                "unknown".into()
-            } else {
-                member.client_address.clone()
-            },
-        ]);
+    let mut table = table(&COLUMNS, &["MATCHED"]);
+    answer.members.iter().for_each(|member| table.add_row(row(member)));
+    printer.bytes(table.to_string().as_bytes())
+}
+
+/// Lists the members of these shards. Fails only if none of them answers.
+async fn list_shards(shards: &[(u32, Client)], printer: Printer) -> Result<(), Failure> {
+    let answers = join_all(shards.iter().map(|(_, client)| client.members())).await;
+    let (mut cluster_id, mut members, mut unanswered) = (String::new(), Vec::new(), Vec::new());
+    for ((shard, _), answer) in shards.iter().zip(answers) {
+        match answer {
+            Ok(answer) => {
+                // A new node does not know the id yet.
+                cluster_id = cluster_id.max(answer.header.cluster_id);
+                members.extend(answer.members.into_iter().map(|member| (*shard, member)));
+            }
+            Err(error) if unanswered.len() + 1 == shards.len() => return Err(error.into()),
+            Err(error) => {
+                printer.note(&format!("the members of shard {shard} are missing: {error}"));
+                unanswered.push(*shard);
+            }
+        }
+    }
+    if printer.is_json() {
+        let members = members.iter().map(|(shard, member)| {
+            let mut value = member_json(member);
+            value["shard"] = (*shard).into();
+            value
+        });
+        return printer.json(&json!({
+            "cluster_id": cluster_id,
+            "members": Value::from_iter(members),
+            "unanswered_shards": unanswered,
+        }));
+    }
+    let mut table = table(&[&["SHARD"][..], &COLUMNS].concat(), &["MATCHED"]);
+    for (shard, member) in &members {
+        table.add_row([shard.to_string()].into_iter().chain(row(member)));
     }
     printer.bytes(table.to_string().as_bytes())
+}
+
+/// A member, for programs.
+pub(super) fn member_json(member: &Member) -> Value {
+    json!({
+        "name": member.node.name,
+        "id": member.node.id,
+        "voter": member.voter,
+        "leader": member.leader,
+        "peer_address": member.peer_address,
+        "client_address": member.client_address,
+        "matched_index": member.matched_index,
+    })
+}
+
+fn row(member: &Member) -> [String; 7] {
+    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
+    [
+        member.node.name.clone(),
+        member.node.id.to_string(),
+        yes(member.voter),
+        yes(member.leader),
+        member.matched_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
+        member.peer_address.clone(),
+        if member.client_address.is_empty() {
+            "unknown".into()
+        } else {
+            member.client_address.clone()
+        },
+    ]
 }

@@ -22,6 +22,7 @@ pub mod dev;
 mod dump;
 mod environment;
 mod events;
+mod events_of_shards;
 mod failure;
 mod flags;
 mod gathering;
@@ -30,6 +31,7 @@ mod import;
 mod init_dir;
 mod init_keys;
 mod keyspace;
+mod keyspace_move;
 mod line;
 mod lines;
 mod load;
@@ -49,6 +51,8 @@ mod restore_settings;
 mod scan;
 pub mod serve;
 mod session;
+mod shard_choice;
+mod shards;
 mod signals;
 mod status;
 mod txn;
@@ -75,6 +79,7 @@ pub use import::{ImportArgs, SourceAddress};
 pub use init_dir::{InitDirArgs, Owner};
 pub use init_keys::InitKeysArgs;
 pub use keyspace::{KeyspaceArgs, KeyspaceVerb, LimitsArgs, LimitsVerb, PolicyName};
+pub use keyspace_move::MoveArgs;
 pub use load::LoadArgs;
 pub use lock::LockArgs;
 pub use lock_guard::LockGuardArgs;
@@ -235,8 +240,10 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore a backup into a running cluster.
     Restore(RestoreArgs),
-    /// List, create, change and drop keyspaces.
+    /// List, create, change, move and drop keyspaces.
     Keyspace(KeyspaceArgs),
+    /// Show the shards: their keyspaces, how full they are, and what is moving.
+    Shards,
     /// Show and set memory limits.
     Limits(LimitsArgs),
     /// List and close the sessions of all clients.
@@ -330,6 +337,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Keyspace(args) => {
             keyspace::keyspace(&client(&global, false)?, printer, args).await
         }
+        Command::Shards => shards::run(&client(&global, false)?, printer).await,
         Command::Limits(args) => keyspace::limits(&client(&global, false)?, printer, args).await,
         Command::Session(args) => session::run(&client(&global, false)?, printer, args).await,
         Command::Load(args) => load::run(&client(&global, true)?, printer, args).await,

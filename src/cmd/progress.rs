@@ -50,6 +50,11 @@ impl Progress {
         Self { printer, is_terminal, unit, total, begun: (now, done), printed: now }
     }
 
+    /// Changes the whole length, for a transfer of data that change meanwhile.
+    pub(super) fn set_total(&mut self, total: u64) {
+        self.total = Some(total);
+    }
+
     /// Shows that so much is done. `details` is a few words, such as the number of keys.
     pub(super) fn set(&mut self, done: u64, details: impl AsRef<str>) {
         let period = if self.is_terminal { PERIODS.0 } else { PERIODS.1 };

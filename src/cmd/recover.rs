@@ -21,7 +21,7 @@ bring them back instead: a recovery loses all acknowledged writes that this node
 The node keeps its data and becomes the only member of a new cluster with a new id. The former
 members can never rejoin with their old data. The node refuses if the cluster has a leader or a
 majority still answers. Without --confirm, the command changes nothing: it shows the node's data
-and the id to confirm.
+and the id to confirm. With several shards, it recovers only the shard of this node.
 
 Examples:
   larder recover --endpoints 10.0.0.2:7400
@@ -53,7 +53,7 @@ pub(super) async fn run(
     let client = Client::new(vec![endpoint.clone()], options)?;
     let before = client.status(endpoint).await?;
     printer.note(&describe(endpoint, &before));
-    let present = &before.header.cluster_id;
+    let present = &before.shard_cluster_id;
     let Some(confirmed) = args.confirm else {
         return Err(not_confirmed(endpoint, present));
     };
@@ -81,15 +81,18 @@ pub(super) async fn run(
 
 fn describe(endpoint: &Endpoint, status: &NodeStatus) -> String {
     let header = &status.header;
-    if header.cluster_id.is_empty() {
-        return format!("{endpoint} is node {}, which belongs to no cluster yet", header.node.name);
+    let name = match status.shards {
+        1 => header.node.name.clone(),
+        _ => format!("{} of shard {}", header.node.name, status.shard),
+    };
+    if status.shard_cluster_id.is_empty() {
+        return format!("{endpoint} is node {name}, which belongs to no cluster yet");
     }
     let mut text = format!(
-        "{endpoint} is node {}, {} of {}: {} at revision {}, its log up to entry {}, applied up \
+        "{endpoint} is node {name}, {} of {}: {} at revision {}, its log up to entry {}, applied up \
          to {}",
-        header.node.name,
         status.raft.role,
-        header.cluster_id,
+        status.shard_cluster_id,
         count(status.keys, "key"),
         header.revision,
         status.raft.last_log_index,

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Failure, Printer, failure::code_name, output::table, upgrade};
+use super::{Failure, Printer, failure::code_name, output::table, shard_choice, shards, upgrade};
 use crate::client::{Client, EndpointStatus, NodeStatus};
 
 /// Transfer leadership to another node.
@@ -11,14 +11,18 @@ use crate::client::{Client, EndpointStatus, NodeStatus};
 #[command(after_help = "\
 Examples:
   larder transfer-leader          to the most caught-up voter
-  larder transfer-leader 2        to node 2")]
+  larder transfer-leader 2        to node 2
+  larder transfer-leader 2 --shard 1")]
 pub struct TransferLeaderArgs {
     /// The name of the new leader [default: the most caught-up voter].
     #[arg(default_value = "", hide_default_value = true)]
     pub name: String,
+    /// The shard whose leader is meant. It is required if there are several shards.
+    #[arg(long, value_name = "N")]
+    pub shard: Option<u32>,
 }
 
-/// Asks every node for its status, and sorts the answers by name.
+/// Asks every node for its status, and sorts the answers by shard and name.
 ///
 /// # Errors
 /// If no node answers.
@@ -42,29 +46,73 @@ pub(super) async fn every_node(client: &Client) -> Result<Vec<EndpointStatus>, F
     }
     all.sort_by_key(|one| {
         let name = one.node.as_ref().map(|node| node.name.clone()).unwrap_or_default();
-        (name.is_empty(), name.parse::<u64>().unwrap_or(u64::MAX), name)
+        (name.is_empty(), one.shard, name.parse::<u64>().unwrap_or(u64::MAX), name)
     });
     Ok(all)
+}
+
+/// Whether any of these nodes knows of several shards.
+pub(super) fn has_several_shards(all: &[EndpointStatus]) -> bool {
+    all.iter().any(|one| one.result.as_ref().is_ok_and(|status| status.shards > 1))
+}
+
+/// The name of a node for a message, with its shard if there are `several`. `None` if no node is
+/// known at the endpoint.
+pub(super) fn name_of(one: &EndpointStatus, several: bool) -> Option<String> {
+    let name = &one.node.as_ref()?.name;
+    Some(match one.shard {
+        Some(shard) if several => format!("{name} of shard {shard}"),
+        _ => name.clone(),
+    })
+}
+
+/// The cell of the column SHARD, which exists only if there are `several`.
+pub(super) fn shard_cell(one: &EndpointStatus, several: bool) -> Option<String> {
+    several.then(|| one.shard.map_or_else(|| "?".to_owned(), |shard| shard.to_string()))
+}
+
+/// What is wrong with whole shards. A shard without a known member has no node to show it.
+async fn shard_problems(client: &Client) -> Vec<String> {
+    match client.shards().await {
+        Ok(answer) => answer.shards.iter().filter_map(shards::problem).collect(),
+        Err(error) => vec![format!("cannot list the shards: {error}")],
+    }
 }
 
 /// Runs `status`.
 pub(super) async fn status(client: &Client, printer: Printer) -> Result<(), Failure> {
     let all = every_node(client).await?;
-    let end = end_of_log(&all);
+    let several = has_several_shards(&all);
+    let problems = if several { shard_problems(client).await } else { Vec::new() };
     if printer.is_json() {
-        let nodes: Vec<_> = all.iter().map(|one| node_json(one, end)).collect();
-        return printer.json(&json!({ "cluster_id": cluster_id(&all), "nodes": nodes }));
+        let nodes = all.iter().map(|one| {
+            let mut node = node_json(one, end_of_log(&all, one.shard));
+            if several {
+                node["shard"] = one.shard.into();
+                let status = one.result.as_ref().ok();
+                node["shard_cluster_id"] = status.map(|status| &*status.shard_cluster_id).into();
+            }
+            node
+        });
+        let mut result =
+            json!({ "cluster_id": cluster_id(&all), "nodes": Value::from_iter(nodes) });
+        if several {
+            result["shard_problems"] = problems.into();
+        }
+        return printer.json(&result);
     }
-    let mut table = table(
-        &["NAME", "ID", "ROLE", "TERM", "APPLIED", "LAG", "KEYS", "BYTES", "READY", "ENDPOINT"],
-        &["TERM", "APPLIED", "LAG", "KEYS", "BYTES"],
-    );
+    let columns =
+        ["NAME", "ID", "ROLE", "TERM", "APPLIED", "LAG", "KEYS", "BYTES", "READY", "ENDPOINT"];
+    let columns: Vec<_> = several.then_some("SHARD").into_iter().chain(columns).collect();
+    let mut table = table(&columns, &["TERM", "APPLIED", "LAG", "KEYS", "BYTES"]);
     for one in &all {
-        table.add_row(row(one, end));
+        let row = row(one, end_of_log(&all, one.shard));
+        table.add_row(shard_cell(one, several).into_iter().chain(row));
     }
     printer.bytes(table.to_string().as_bytes())?;
+    problems.iter().for_each(|problem| printer.note(problem));
     for one in &all {
-        let name = one.node.as_ref().map_or(&one.endpoint, |node| &node.name);
+        let name = name_of(one, several).unwrap_or_else(|| one.endpoint.clone());
         match &one.result {
             Ok(status) => {
                 for reason in &status.not_ready_because {
@@ -88,10 +136,11 @@ pub(super) fn hung_disk(status: &NodeStatus) -> Option<String> {
         .then(|| format!("its disk has not answered for {seconds} s; check the disk"))
 }
 
-/// The highest log index that any node reports. Lag is measured from it.
-fn end_of_log(all: &[EndpointStatus]) -> u64 {
+/// The highest log index that any node of this shard reports. Lag is measured from it.
+fn end_of_log(all: &[EndpointStatus], shard: Option<u32>) -> u64 {
     let known = all.iter().filter_map(|one| one.result.as_ref().ok());
     known
+        .filter(|status| Some(status.shard) == shard)
         .map(|status| status.raft.committed_index.max(status.raft.applied_index))
         .max()
         .unwrap_or(0)
@@ -180,6 +229,7 @@ pub(super) async fn transfer_leader(
     printer: Printer,
     args: TransferLeaderArgs,
 ) -> Result<(), Failure> {
+    let client = shard_choice::one(client, args.shard).await?;
     let leader = client.transfer_leader(&args.name).await?;
     if printer.is_json() {
         return printer.json(&json!({ "leader": { "name": leader.name, "id": leader.id } }));

@@ -1,9 +1,15 @@
 //! `upgrade`: shows whether the cluster can go back to an earlier release, and ends that.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::{Failure, Printer, output::table};
+use super::{
+    Failure, Printer,
+    output::table,
+    status::{has_several_shards, name_of, shard_cell},
+};
 use crate::{
     client::{Client, EndpointStatus, NodeStatus},
     cluster::upgrade,
@@ -53,7 +59,7 @@ pub(super) async fn run(
                 return Err(Failure::Input(early));
             }
             // Release 0.1.0, which has nothing to finish, does not know the request.
-            if way_back(&all).is_some() {
+            if way_back(&all).is_some() || has_several_shards(&all) {
                 client.finish_upgrade().await?;
             }
             if printer.is_json() {
@@ -67,28 +73,34 @@ pub(super) async fn run(
 
 async fn status(client: &Client, printer: Printer) -> Result<(), Failure> {
     let all = super::status::every_node(client).await?;
-    let way_back = way_back(&all);
+    let (way_back, several) = (way_back(&all), has_several_shards(&all));
     if printer.is_json() {
         let nodes = all.iter().map(|one| {
             let status = one.result.as_ref().ok();
-            json!({
+            let mut node = json!({
                 "name": one.node.as_ref().map(|node| &node.name),
                 "endpoint": one.endpoint,
                 "release": status.map(|status| &status.release),
                 "feature_level": status.map(|status| status.feature_level),
                 "feature_level_offered": status.map(|status| status.feature_level_offered),
-            })
+            });
+            if several {
+                node["shard"] = one.shard.into();
+            }
+            node
         });
         let nodes: Vec<_> = nodes.collect();
         return printer.json(&json!({
-            "can_go_back": way_back.is_some(), "message": way_back, "nodes": nodes,
+            "can_go_back": can_go_back(&all), "message": way_back, "nodes": nodes,
         }));
     }
-    let mut table = table(&["NAME", "RELEASE", "ENDPOINT"], &[]);
+    let columns = ["SHARD", "NAME", "RELEASE", "ENDPOINT"];
+    let mut table = table(&columns[usize::from(!several)..], &[]);
     for one in &all {
         let name = one.node.as_ref().map_or("?", |node| &node.name);
         let release = one.result.as_ref().map_or("unreachable", |status| &status.release);
-        table.add_row([name, release, &one.endpoint]);
+        let shard = shard_cell(one, several);
+        table.add_row(shard.as_deref().into_iter().chain([name, release, &one.endpoint]));
     }
     printer.bytes(table.to_string().as_bytes())?;
     printer.note(way_back.as_deref().unwrap_or("no upgrade waits to be finished"));
@@ -102,9 +114,9 @@ fn incomplete(all: &[EndpointStatus]) -> Option<String> {
         |one: &EndpointStatus| one.result.as_ref().ok().map(|status| status.feature_level_offered);
     let highest = all.iter().filter_map(offered).max()?;
     let outdated = all.iter().filter(|one| offered(one).is_some_and(|level| level < highest));
-    let names: Vec<_> = outdated
-        .map(|one| one.node.as_ref().map_or(one.endpoint.as_str(), |node| &node.name))
-        .collect();
+    let several = has_several_shards(all);
+    let names: Vec<_> =
+        outdated.map(|one| name_of(one, several).unwrap_or_else(|| one.endpoint.clone())).collect();
     (!names.is_empty()).then(|| {
         format!(
             "the upgrade is not complete: install the new release on node {}, then try again",
@@ -113,12 +125,38 @@ fn incomplete(all: &[EndpointStatus]) -> Option<String> {
     })
 }
 
-/// Says that the cluster can still go back to an earlier release, if it can.
-pub(super) fn way_back(all: &[EndpointStatus]) -> Option<String> {
+/// Whether no shard has finished its upgrade.
+fn can_go_back(all: &[EndpointStatus]) -> bool {
+    let ways = ways_back(all);
+    !ways.is_empty() && ways.values().all(Option::is_some)
+}
+
+/// The way back of each shard that answers. Each has a feature level of its own.
+fn ways_back(all: &[EndpointStatus]) -> BTreeMap<u32, Option<String>> {
     let answered = || all.iter().filter_map(|one| one.result.as_ref().ok());
-    let highest = |level: fn(&NodeStatus) -> u32| answered().map(level).max().unwrap_or(0);
-    upgrade::way_back(
-        highest(|status| status.feature_level),
-        highest(|status| status.feature_level_offered),
-    )
+    let of_shard = |shard: u32| {
+        let nodes = || answered().filter(|status| status.shard == shard);
+        let highest = |level: fn(&NodeStatus) -> u32| nodes().map(level).max().unwrap_or(0);
+        upgrade::way_back(
+            highest(|status| status.feature_level),
+            highest(|status| status.feature_level_offered),
+        )
+    };
+    answered().map(|status| (status.shard, of_shard(status.shard))).collect()
+}
+
+/// Says that the cluster can still go back to an earlier release, or that only some shards have
+/// finished the upgrade.
+pub(super) fn way_back(all: &[EndpointStatus]) -> Option<String> {
+    let open =
+        ways_back(all).into_iter().filter_map(|(shard, way)| Some((shard.to_string(), way?)));
+    let (shards, mut ways): (Vec<_>, Vec<_>) = open.unzip();
+    let way_back = ways.pop()?;
+    if can_go_back(all) {
+        return Some(way_back);
+    }
+    Some(format!(
+        "the upgrade is finished on some shards, but not on shard {}; run `larder upgrade finish`",
+        shards.join(", ")
+    ))
 }
