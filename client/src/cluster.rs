@@ -1,6 +1,6 @@
 //! Cluster status, membership and recovery.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -17,6 +17,10 @@ use crate::{
     net::UnaryCall,
     proto::{Unary, v1 as pb},
 };
+
+/// The least time for a list of the shards. A node waits a second for a shard that is silent, and
+/// one attempt gets only half of the time.
+const LEAST_LIST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The status of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -259,7 +263,8 @@ impl Client {
         }
         let of_shard =
             |Shard { number, members, .. }| members.into_iter().map(move |member| (number, member));
-        Ok(self.shards().await?.shards.into_iter().flat_map(of_shard).collect())
+        let patient = self.with_timeout(self.timeout.max(LEAST_LIST_TIMEOUT));
+        Ok(patient.shards().await?.shards.into_iter().flat_map(of_shard).collect())
     }
 
     async fn ask(&self, endpoint: Endpoint, configured: bool) -> EndpointStatus {

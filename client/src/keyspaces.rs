@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Sets the total cap of all keyspaces in bytes; 0 leaves only the members' memory budget.
-    /// `evict` allows a cap below the current usage and evicts the excess. Each shard gets this cap.
+    /// `evict` allows a cap below the current usage and evicts the excess. The cap is per shard.
     ///
     /// # Errors
     /// As [`Client::set`], and [`ClientError::is_cap_below_usage`],

@@ -118,7 +118,7 @@ impl Client {
     /// # Errors
     /// If no node answers in time.
     pub async fn has_several_shards(&self) -> Result<bool, ClientError> {
-        let status = self.call(Kind::Read, Prefer::Leader, pb::StatusRequest {}).await?;
+        let status = self.call(Kind::Read, Prefer::First, pb::StatusRequest {}).await?;
         Ok(status.shards > 1 || status.shard > 0)
     }
 

@@ -157,7 +157,8 @@ async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Findi
 /// All shards with their members.
 async fn members(client: &Client, several: bool) -> Result<Vec<Shard>, ClientError> {
     if several {
-        return Ok(client.shards().await?.shards);
+        // The node itself waits a second for a shard that is silent.
+        return Ok(client.with_timeout(2 * REQUEST_TIMEOUT).shards().await?.shards);
     }
     Ok(vec![Shard { answers: true, members: client.members().await?.members, ..Shard::default() }])
 }

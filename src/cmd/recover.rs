@@ -89,8 +89,8 @@ fn describe(endpoint: &Endpoint, status: &NodeStatus) -> String {
         return format!("{endpoint} is node {name}, which belongs to no cluster yet");
     }
     let mut text = format!(
-        "{endpoint} is node {name}, {} of {}: {} at revision {}, its log up to entry {}, applied up \
-         to {}",
+        "{endpoint} is node {name}, {} of {}: {} at revision {}, its log up to entry {}, applied \
+         up to {}",
         status.raft.role,
         status.shard_cluster_id,
         count(status.keys, "key"),
