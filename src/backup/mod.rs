@@ -104,6 +104,13 @@ pub struct KeyspaceHead {
     pub cap_bytes: u64,
     /// Its eviction policy, as on the command line.
     pub policy: String,
+    /// The shard that had it. Shard 0 is left out, as in releases without shards.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub shard: u32,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// What all parts before the end have together.

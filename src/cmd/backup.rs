@@ -30,7 +30,7 @@ const ATTEMPTS: u32 = 3;
 The backup has all keyspaces with their settings, the limits, and all keys of every type with their
 times to live. It shows one moment of the whole cluster, and clients can write meanwhile. Members,
 sessions and locks are not in it. It needs the token of an administrator. LARDER_KEYSPACE has no
-effect.
+effect. With several shards, it has all of them, each as of its own moment.
 
 The file appears only once it is complete. In a directory, it gets the time as its name, and
 --keep removes the oldest ones. `larder restore` reads it.
@@ -165,15 +165,20 @@ pub(super) fn show(printer: Printer, args: &BackupArgs) -> Result<(), Failure> {
     let end = source.end()?;
     let date = Duration::from_millis(head.date_ms.max(0).unsigned_abs());
     let date = humantime::format_rfc3339_seconds(UNIX_EPOCH + date).to_string();
+    let several = head.keyspaces.iter().any(|keyspace| keyspace.shard > 0);
     let keyspaces = head.keyspaces.iter().zip(found);
     if printer.is_json() {
         let keyspaces = keyspaces.map(|(keyspace, keys)| {
-            json!({
+            let mut value = json!({
                 "name": keyspace.name,
                 "keys": keys,
                 "cap_bytes": keyspace.cap_bytes,
                 "policy": keyspace.policy,
-            })
+            });
+            if several {
+                value["shard"] = keyspace.shard.into();
+            }
+            value
         });
         return printer.json(&json!({
             "date": date,
@@ -195,13 +200,16 @@ pub(super) fn show(printer: Printer, args: &BackupArgs) -> Result<(), Failure> {
         )
         .as_bytes(),
     )?;
-    let mut table = table(&["KEYSPACE", "KEYS", "CAP", "POLICY"], &["KEYS", "CAP"]);
+    let columns = ["KEYSPACE", "KEYS", "CAP", "POLICY"].into_iter();
+    let columns: Vec<_> = columns.chain(several.then_some("SHARD")).collect();
+    let mut table = table(&columns, &["KEYS", "CAP", "SHARD"]);
     for (keyspace, keys) in keyspaces {
         let cap = match keyspace.cap_bytes {
             0 => "-".into(),
             bytes => bytes.to_string(),
         };
-        table.add_row([keyspace.name.clone(), keys.to_string(), cap, keyspace.policy.clone()]);
+        let row = [keyspace.name.clone(), keys.to_string(), cap, keyspace.policy.clone()];
+        table.add_row(row.into_iter().chain(several.then(|| keyspace.shard.to_string())));
     }
     printer.bytes(table.to_string().as_bytes())?;
     printer.note("the backup is complete and intact");

@@ -56,6 +56,9 @@ Missing keyspaces are created with their settings, and existing ones keep theirs
 also takes the total cap and the policy of the keyspace default. The cluster's revision is raised
 above that of the backup's cluster. LARDER_KEYSPACE has no effect.
 
+A missing keyspace goes to the shard that it had. If that shard does not exist or has no room, the
+keyspace goes to another one.
+
 The command is safe to interrupt and repeat. It keeps its progress in FILE.larder-progress and
 continues from there.
 
@@ -182,7 +185,8 @@ pub(super) async fn run(
 async fn raise_revision(client: &Client, head: &Head) -> Result<(), Failure> {
     let Header { cluster_id, revision, .. } = client.keyspaces().await?.header;
     let least = head.revision.saturating_add(LOST_REVISIONS);
-    if cluster_id == head.cluster_id || revision >= least {
+    // The header has the revision of one shard, and the others may be below it.
+    if cluster_id == head.cluster_id || (revision >= least && !client.has_several_shards().await?) {
         return Ok(());
     }
     client.raise_revision(least).await.map(drop).map_err(|cause| {
