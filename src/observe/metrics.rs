@@ -22,7 +22,10 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{Clients, Exposition, KeyspaceSamples, LastHour, Reads, Traffic, exposition, tracing};
+use super::{
+    Clients, Exposition, KeyspaceSamples, LastHour, Reads, ShardSamples, Traffic, exposition,
+    tracing,
+};
 
 /// Buckets of the request histogram, in seconds: from a local read to the longest deadline.
 const REQUEST_SECONDS: [f64; 16] = [
@@ -360,6 +363,8 @@ pub struct Metrics {
     pub reads: Arc<Reads>,
     /// `larder_keyspace_...`: updated before each scrape.
     pub keyspaces: Arc<KeyspaceSamples>,
+    /// `larder_shard...` and `larder_keyspace_move_...`: updated before each scrape.
+    pub shards: Arc<ShardSamples>,
     /// `larder_voters_lost`: voters whose node lost its data directory and that are not replaced
     /// yet.
     pub voters_lost: GaugeU64,
@@ -446,10 +451,13 @@ impl Metrics {
 
         let keyspaces = Arc::new(KeyspaceSamples::default());
         registry.register_collector(Box::new(Arc::clone(&keyspaces)));
+        let shards = Arc::new(ShardSamples::default());
+        registry.register_collector(Box::new(Arc::clone(&shards)));
 
         Self {
             reads: Arc::default(),
             keyspaces,
+            shards,
             requests: requests.collect(),
             requests_by_code,
             peer_refused,

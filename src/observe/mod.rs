@@ -7,6 +7,7 @@
 //! * [`Exposition`]: the formats in which scrapers get them;
 //! * [`Reads`]: hits and misses by keyspace, which the API also reports for the whole cluster;
 //! * [`KeyspaceSamples`]: the metrics of each keyspace in a scrape;
+//! * [`ShardSamples`]: those of shards and moves, if there are several shards;
 //! * [`Traffic`] and [`LastHour`]: latencies, and an hour of figures, for the status page;
 //! * [`tracing`]: level and format of the log on standard error.
 //!
@@ -19,6 +20,7 @@ mod last_hour;
 mod metrics;
 mod output;
 mod reads;
+mod shards;
 pub mod tracing;
 mod traffic;
 
@@ -33,4 +35,5 @@ pub use metrics::{
     RequestMethod, SnapshotKind, StateGauges,
 };
 pub use reads::{ReadCount, Reads};
+pub use shards::{MoveSample, ShardSamples, ShardsSample};
 pub use traffic::{Latencies, Traffic};

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use larder::{
     api::grpc::request_methods,
-    observe::{Denial, KeyspaceSample, Metrics},
+    observe::{Denial, KeyspaceSample, Metrics, MoveSample, ShardsSample},
 };
 
 pub fn lines() -> Vec<String> {
@@ -16,6 +16,8 @@ pub fn lines() -> Vec<String> {
         metrics.denied(denial);
     }
     metrics.keyspaces.set(vec![KeyspaceSample { name: "any".into(), ..Default::default() }]);
+    let moves = vec![MoveSample { keyspace: "any".into(), ..Default::default() }];
+    metrics.shards.set(Some(ShardsSample { own: 0, up: vec![(0, true)], moves }));
     let mut lines = BTreeSet::new();
     for line in metrics.encode().lines() {
         if let Some(family) = line.strip_prefix("# TYPE ") {

@@ -38,7 +38,11 @@ use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::{Deps, text};
+use super::{
+    Deps,
+    shards::{ShardJson, shard_json},
+    text,
+};
 use crate::{
     cluster::upgrade::way_back,
     net::Connection,
@@ -130,6 +134,9 @@ impl StatusPage {
         let keyspaces = self.cluster.keyspaces().into_iter();
         let keyspaces = keyspaces.filter(|keyspace| self.access.sees(role, &keyspace.name));
         let own = self.cluster.status();
+        let shards = self.cluster.shards().into_iter();
+        let shards: Vec<_> =
+            shards.map(|shard| shard_json(shard, |name| self.access.sees(role, name))).collect();
         StatusJson {
             node: self.cluster.node().name,
             cluster: self.cluster.cluster_id(),
@@ -139,6 +146,8 @@ impl StatusPage {
             leaderless,
             way_back: way_back(own.feature_level, own.feature_level_offered),
             can_log_in: false,
+            shard: (!shards.is_empty()).then(|| self.cluster.shard()),
+            shards,
             keyspaces: keyspaces.map(|keyspace| keyspace_json(keyspace, &members)).collect(),
             members: members.into_iter().map(|member| member_json(member, &hosts)).collect(),
         }
@@ -262,6 +271,11 @@ struct StatusJson {
     can_log_in: bool,
     members: Vec<MemberJson>,
     keyspaces: Vec<KeyspaceJson>,
+    /// The shard of the members and keyspaces above, if there are several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shards: Vec<ShardJson>,
 }
 
 #[derive(Serialize)]

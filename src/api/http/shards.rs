@@ -1,0 +1,84 @@
+//! The shards, as the metrics and the status page show them.
+
+use serde::Serialize;
+
+use crate::{
+    observe::{MoveSample, ShardsSample},
+    service::{PlacedKeyspace, ShardStatus},
+};
+
+/// The metrics of these shards, for a node of the shard `own`. `None` for one shard.
+pub(super) fn sample(own: u32, shards: Vec<ShardStatus>) -> Option<ShardsSample> {
+    if shards.is_empty() {
+        return None;
+    }
+    let up = shards.iter().map(|shard| (shard.number, shard.answers && shard.problem.is_none()));
+    let mut sample = ShardsSample { own, up: up.collect(), moves: Vec::new() };
+    // The last word of a silent shard would show a move for ever.
+    let keyspaces = shards.into_iter().filter(|shard| shard.answers).flat_map(|s| s.keyspaces);
+    for PlacedKeyspace { info, moving } in keyspaces {
+        // Two shards may list a keyspace for a moment, and a scrape must not have a series twice.
+        let is_new = sample.moves.iter().all(|known| known.keyspace != info.name);
+        sample.moves.extend(moving.filter(|_| is_new).map(|moving| MoveSample {
+            keyspace: info.name,
+            waiting: moving.waiting.is_some(),
+            frozen: moving.frozen,
+            copied_bytes: moving.copied_bytes,
+        }));
+    }
+    Some(sample)
+}
+
+/// A shard on the status page.
+#[derive(Serialize)]
+pub(super) struct ShardJson {
+    number: u32,
+    answers: bool,
+    problem: Option<String>,
+    nodes: usize,
+    leader: Option<String>,
+    bytes: u64,
+    /// 0 for none.
+    cap_bytes: u64,
+    keyspaces: Vec<PlacedJson>,
+}
+
+#[derive(Serialize)]
+struct PlacedJson {
+    name: String,
+    bytes: u64,
+    moving: Option<MoveJson>,
+}
+
+#[derive(Serialize)]
+struct MoveJson {
+    target: u32,
+    copied_bytes: u64,
+    frozen: bool,
+    waiting: Option<String>,
+}
+
+/// A shard, with the keyspaces whose names the viewer `sees`.
+pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> ShardJson {
+    let keyspaces = shard.keyspaces.into_iter().filter(|keyspace| sees(&keyspace.info.name));
+    let keyspaces = keyspaces.map(|PlacedKeyspace { info, moving }| PlacedJson {
+        name: info.name,
+        bytes: info.bytes,
+        moving: moving.map(|moving| MoveJson {
+            target: moving.target,
+            copied_bytes: moving.copied_bytes,
+            frozen: moving.frozen,
+            waiting: moving.waiting,
+        }),
+    });
+    ShardJson {
+        number: shard.number,
+        answers: shard.answers,
+        problem: shard.problem,
+        nodes: shard.members.len(),
+        leader: shard.members.into_iter().find(|member| member.leader).map(|one| one.node.name),
+        bytes: shard.bytes,
+        cap_bytes: shard.cap_bytes,
+        keyspaces: keyspaces.collect(),
+    }
+}
