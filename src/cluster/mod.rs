@@ -36,6 +36,7 @@ pub mod scale_file;
 pub mod self_check;
 pub mod settings;
 pub mod upgrade;
+pub mod used_shards;
 
 pub use bootstrap::{prepare, until_given_up};
 pub use replicas::{Configured, ReplicaSource};

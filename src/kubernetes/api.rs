@@ -196,6 +196,11 @@ impl Kubernetes for Api {
         Ok(true)
     }
 
+    async fn note_used_shards(&self, used: &str) -> Result<(), ApiError> {
+        let path = format!("{}/{}-shards", self.config_maps(), self.name.name);
+        self.client.patch(&path, &json!({ "data": { "used": used } })).await
+    }
+
     fn delete_bootstrap_record_command(&self) -> String {
         let (namespace, name) = (&self.name.namespace, self.bootstrap_record_name());
         format!("kubectl --namespace {namespace} delete configmap {name}")

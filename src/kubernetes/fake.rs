@@ -17,13 +17,20 @@ struct Held {
     bootstrap_record: Option<String>,
     /// Whether the StatefulSet owns the bootstrap record.
     owned: bool,
+    used_shards: Option<String>,
     failing: Option<ApiError>,
 }
 
 impl Fake {
     /// Creates a fake with this StatefulSet and no bootstrap record.
     pub fn new(desired: Desired) -> Self {
-        Self(Mutex::new(Held { desired, bootstrap_record: None, owned: true, failing: None }))
+        Self(Mutex::new(Held {
+            desired,
+            bootstrap_record: None,
+            owned: true,
+            used_shards: None,
+            failing: None,
+        }))
     }
 
     /// Scales or deletes the StatefulSet. Deleting it also deletes the bootstrap record.
@@ -53,6 +60,11 @@ impl Fake {
     /// Whether the StatefulSet owns the bootstrap record.
     pub fn owns_bootstrap_record(&self) -> bool {
         self.held().owned
+    }
+
+    /// The shards in use, as they were last noted.
+    pub fn used_shards(&self) -> Option<String> {
+        self.held().used_shards.clone()
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
@@ -95,6 +107,11 @@ impl Kubernetes for Fake {
         let is_orphan = held.bootstrap_record.is_some() && !held.owned && held.desired.exists;
         held.owned |= is_orphan;
         Ok(is_orphan)
+    }
+
+    async fn note_used_shards(&self, used: &str) -> Result<(), ApiError> {
+        self.answering()?.used_shards = Some(used.to_owned());
+        Ok(())
     }
 
     fn delete_bootstrap_record_command(&self) -> String {

@@ -1,5 +1,5 @@
 //! The Kubernetes API, as far as Larder needs it: the desired number of pods in its StatefulSet,
-//! the bootstrap record, and the Secret with the keys.
+//! the bootstrap record, the note of the shards in use, and the Secret with the keys.
 //!
 //! The *bootstrap record* is a ConfigMap called `NAME-cluster`. It holds the id of the cluster that
 //! runs in the StatefulSet `NAME`, which owns it, so both are deleted together. A seed with an
@@ -22,7 +22,7 @@
 //! # Not here
 //! The decisions that follow from an answer (`cluster`, `cmd`), and the permissions. The chart
 //! grants them: read these three objects, create ConfigMaps and Secrets in the namespace, and patch
-//! the bootstrap record.
+//! the bootstrap record and the note.
 
 mod account;
 mod api;
@@ -132,6 +132,13 @@ pub trait Kubernetes: Send + Sync + fmt::Debug {
     /// # Errors
     /// As for [`Self::desired`].
     async fn adopt_bootstrap_record(&self) -> Result<bool, ApiError>;
+
+    /// Writes the numbers of the shards in use, such as `0,2`, to the ConfigMap `NAME-shards`. The
+    /// chart creates it, and reads it to refuse fewer shards.
+    ///
+    /// # Errors
+    /// As for [`Self::desired`]. Also fails if the ConfigMap does not exist.
+    async fn note_used_shards(&self, used: &str) -> Result<(), ApiError>;
 
     /// The command with which an operator deletes the bootstrap record.
     fn delete_bootstrap_record_command(&self) -> String;
