@@ -10,13 +10,15 @@
 //! - [`history`] checks exactly what clients saw. Each key is a register with unique values.
 //! - [`network`] cuts, slows down and loses what nodes and clients send each other. [`machine`]
 //!   breaks a node's syncs and clock, and [`disk`] cuts the power of its disk.
+//! - An [`Installation`] has a cluster for each of its shards.
 //!
-//! Shared by the test binaries `cluster`, `cache`, `hostile`, `chaos` and `faults`.
+//! Shared by the test binaries `cluster`, `cache`, `shards`, `hostile`, `chaos` and `faults`.
 #![allow(dead_code, unused_imports, reason = "each test binary uses its part of the harness")]
 
 mod cluster;
 pub mod disk;
 pub mod history;
+mod installation;
 mod load;
 pub mod machine;
 pub mod network;
@@ -25,8 +27,9 @@ mod proxy;
 mod rpc;
 pub mod wait;
 
-pub use cluster::{Cluster, Options};
+pub use cluster::{Cluster, Options, PATIENCE};
+pub use installation::Installation;
 pub use load::{Load, Workload, content};
 pub use node::{Exit, Node, copy_dir, full_pipe, larder, only, released, said, signal};
 pub use rpc::{Failure, Rpc, timed, within};
-pub use wait::eventually;
+pub use wait::{eventually, throughout};

@@ -54,18 +54,42 @@ pub struct Wire {
     start: Instant,
     rng: Mutex<StdRng>,
     hits: AtomicU64,
+    /// The bytes that may still pass before the wire is cut.
+    allowance: Mutex<Option<usize>>,
 }
 
 impl Wire {
     /// A wire with a seed for its random choices.
     pub fn new(way: Way, seed: u64) -> Arc<Self> {
         let (way, rng) = (watch::Sender::new(way), Mutex::new(StdRng::seed_from_u64(seed)));
-        Arc::new(Self { way, start: Instant::now(), rng, hits: AtomicU64::new(0) })
+        let (hits, allowance) = (AtomicU64::new(0), Mutex::new(None));
+        Arc::new(Self { way, start: Instant::now(), rng, hits, allowance })
     }
 
     /// Changes what happens from now on.
     pub fn set(&self, way: Way) {
         self.way.send_replace(way);
+    }
+
+    /// Cuts the wire once it has carried this many more bytes.
+    pub fn cut_after(&self, bytes: usize) {
+        *self.allowance.lock().unwrap() = Some(bytes);
+    }
+
+    /// Whether the wire is cut.
+    pub fn is_cut(&self) -> bool {
+        *self.way.borrow() == Way::Cut
+    }
+
+    /// Counts bytes against the allowance.
+    fn spend(&self, bytes: usize) {
+        let mut allowance = self.allowance.lock().unwrap();
+        if let Some(left) = *allowance {
+            *allowance = left.checked_sub(bytes);
+            if allowance.is_none() {
+                self.set(Way::Cut);
+            }
+        }
     }
 
     /// The number of pieces that were held back, delayed or lost.
@@ -110,6 +134,7 @@ impl Wire {
         loop {
             // A connection that breaks ends like one that was closed.
             let count = from.read(&mut piece).await.unwrap_or(0);
+            self.spend(count);
             self.pass().await?;
             if count == 0 || to.write_all(&piece[..count]).await.is_err() {
                 let _ = to.shutdown().await;

@@ -6,16 +6,22 @@ use std::{fmt, time::Duration};
 use bytes::Bytes;
 use larder::{
     client::never_taken,
-    proto::v1::{
-        self as pb, cache_client::CacheClient, cluster_client::ClusterClient,
-        keyspaces_client::KeyspacesClient,
+    proto::{
+        Unary,
+        v1::{
+            self as pb, cache_client::CacheClient, cluster_client::ClusterClient,
+            keyspaces_client::KeyspacesClient,
+        },
     },
     state::MAX_BATCH_OPERATIONS,
 };
 use tonic::{
     Code, Request, Status,
+    client::Grpc,
+    codegen::http::uri::PathAndQuery,
     transport::{Channel, Endpoint},
 };
+use tonic_prost::ProstCodec;
 use tonic_types::StatusExt;
 
 /// The timeout of a request.
@@ -106,6 +112,23 @@ impl Rpc {
     /// The `Keyspaces` client of the current node.
     pub fn keyspaces(&self) -> KeyspacesClient<Channel> {
         KeyspacesClient::new(self.channels[self.at].clone())
+    }
+
+    /// Calls the method of this message on the current node.
+    pub async fn call<M: Unary + 'static>(&self, message: M) -> Result<M::Answer, Failure> {
+        self.send(timed(message)).await
+    }
+
+    /// Like [`Self::call`], for a request with its own timeout or metadata.
+    pub async fn send<M: Unary + 'static>(
+        &self,
+        request: Request<M>,
+    ) -> Result<M::Answer, Failure> {
+        let mut grpc =
+            Grpc::new(self.channels[self.at].clone()).max_decoding_message_size(16 << 20);
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let path = PathAndQuery::from_static(M::PATH);
+        Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
     }
 
     /// Sets a key without a condition. Returns the new version.
