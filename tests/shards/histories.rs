@@ -1,0 +1,248 @@
+//! Random histories: keyspaces move back and forth while nodes of both shards are killed, paused
+//! and cut off. `clients` judges what the clients see.
+//!
+//! Each run prints its seed. `SHARDS_SEED` repeats its choices, but not their timing.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use larder::proto::v1 as pb;
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
+use tokio::{task::JoinSet, time::Instant};
+
+use crate::{
+    clients::{Clients, all_kinds},
+    harness::{
+        Installation, PATIENCE, Rpc, eventually,
+        network::{Network, Way},
+        signal, within,
+    },
+    support::*,
+};
+
+/// Short timeouts, so that a fault costs little time, and frequent snapshots.
+const ARGS: [&str; 8] = [
+    "--heartbeat-ms",
+    "50",
+    "--election-timeout-min-ms",
+    "300",
+    "--election-timeout-max-ms",
+    "600",
+    "--snapshot-log-bytes",
+    "1Mi",
+];
+/// The keyspaces. Each begins on the shard with its index.
+const NAMES: [&str; 2] = ["first", "second"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    /// SIGKILL of a node.
+    Kill,
+    /// SIGKILL of all nodes of the shard.
+    KillShard,
+    /// SIGSTOP of a node.
+    Pause,
+    /// A node is cut off from its own shard. Clients and the other shard still reach it.
+    Isolate,
+    /// The shards do not hear each other.
+    Part,
+    /// Calls reach the shard, but its answers wait.
+    Mute,
+    /// Connections between the shards break.
+    Lose,
+}
+
+impl Fault {
+    const ALL: [Self; 7] = [
+        Self::Kill,
+        Self::KillShard,
+        Self::Pause,
+        Self::Isolate,
+        Self::Part,
+        Self::Mute,
+        Self::Lose,
+    ];
+}
+
+/// Two shards of three nodes, with a network inside each shard and one between them.
+struct Rig {
+    all: Installation,
+    networks: Vec<Network>,
+    paused: Vec<u32>,
+}
+
+impl Rig {
+    async fn start(seed: u64) -> Self {
+        let mut all = Installation::prepare(&[3, 3], &ARGS).with_network(seed);
+        let networks = all.shards.iter_mut().map(|shard| Network::between(shard, seed)).collect();
+        all.start_all().await;
+        Self { all, networks, paused: Vec::new() }
+    }
+
+    fn strike(&mut self, fault: Fault, shard: usize, node: usize) {
+        let cluster = &mut self.all.shards[shard];
+        match fault {
+            Fault::Kill => cluster.nodes[node].kill(),
+            Fault::KillShard => cluster.nodes.iter_mut().for_each(|node| node.kill()),
+            Fault::Pause => {
+                self.paused.push(cluster.nodes[node].pid());
+                signal("STOP", cluster.nodes[node].pid());
+            }
+            Fault::Isolate => self.networks[shard].around(node, Way::Cut),
+            Fault::Part => self.all.set_wires(Way::Cut),
+            Fault::Mute => self.all.answers_of(shard as u32).set(Way::Cut),
+            Fault::Lose => self.all.set_wires(Way::Lossy(50)),
+        }
+    }
+
+    async fn heal(&mut self) {
+        self.paused.drain(..).for_each(|pid| signal("CONT", pid));
+        self.networks.iter().for_each(Network::heal);
+        self.all.set_wires(Way::Open);
+        self.all.start_all().await;
+    }
+}
+
+/// Operators who move each keyspace to the other shard again and again, and give up some moves.
+pub struct Movers {
+    /// How often each keyspace has changed its shard.
+    arrivals: Vec<Arc<AtomicU64>>,
+    _running: JoinSet<()>,
+}
+
+impl Movers {
+    pub fn start(all: &Installation, names: &[&'static str], seed: u64) -> Self {
+        let (mut arrivals, mut running) = (Vec::new(), JoinSet::new());
+        for (index, name) in names.iter().enumerate() {
+            let (count, rng) = (Arc::default(), StdRng::seed_from_u64(seed ^ index as u64));
+            running.spawn(keep_moving(all.anywhere(index), name, rng, Arc::clone(&count)));
+            arrivals.push(count);
+        }
+        Self { arrivals, _running: running }
+    }
+
+    fn counts(&self) -> Vec<u64> {
+        self.arrivals.iter().map(|count| count.load(Ordering::Relaxed)).collect()
+    }
+
+    /// Waits until each keyspace has moved so many more times.
+    pub async fn more(&self, count: u64) {
+        let before = self.counts();
+        eventually("more moves of each keyspace", PATIENCE, async || {
+            let now = self.counts();
+            let enough = now.iter().zip(&before).all(|(now, before)| *now >= before + count);
+            ensure(enough, format!("{now:?} after {before:?}"))
+        })
+        .await;
+    }
+}
+
+async fn keep_moving(mut client: Rpc, name: &str, mut rng: StdRng, arrivals: Arc<AtomicU64>) {
+    // Only an arrival at the shard that was asked for counts, and not a stale list.
+    let (mut ticks, mut wanted) = (pace(50), None);
+    loop {
+        ticks.tick().await;
+        client.rotate();
+        let Ok(listed) = client.send(within(2 * A_WHILE, pb::ListShardsRequest {})).await else {
+            continue;
+        };
+        let [(shard, found)] = Installation::places(&listed.shards, name)[..] else { continue };
+        if !listed.shards.iter().all(|shard| shard.answers) {
+            continue;
+        }
+        if wanted == Some(shard) {
+            arrivals.fetch_add(1, Ordering::Relaxed);
+            wanted = None;
+        }
+        if found.moving.is_some() && !rng.random_ratio(1, 20) {
+            continue;
+        }
+        let cancel = found.moving.is_some();
+        let request = pb::MoveKeyspaceRequest { name: name.into(), shard: 1 - shard, cancel };
+        wanted = Some(1 - shard);
+        // A request that fails is repeated after the next look.
+        if client.send(within(2 * A_WHILE, request)).await.is_ok() && rng.random_ratio(1, 8) {
+            let cancel = pb::MoveKeyspaceRequest { name: name.into(), shard: 0, cancel: true };
+            let _ = client.send(within(2 * A_WHILE, cancel)).await;
+        }
+    }
+}
+
+/// Runs rounds of faults for this long, and at least until each fault has struck.
+async fn run(length: Duration) {
+    let seed = std::env::var("SHARDS_SEED").map_or(rand::random::<u32>(), |s| s.parse().unwrap());
+    println!("SHARDS_SEED={seed}");
+    let seed = u64::from(seed);
+    let (mut rig, mut rng) = (Rig::start(seed).await, StdRng::seed_from_u64(seed));
+    for (shard, name) in (0..).zip(NAMES) {
+        rig.all.create(name, shard).await;
+        fill(&rig.all.at(shard), name, 20).await;
+    }
+    let ballast = dump(&rig.all.at(0), NAMES[0]).await;
+    let clients = Clients::start(&rig.all, &NAMES, &all_kinds(), seed).await;
+    let movers = Movers::start(&rig.all, &NAMES, seed);
+    clients.more("before the faults").await;
+
+    let (end, mut unused) = (Instant::now() + length, Fault::ALL.to_vec());
+    unused.shuffle(&mut rng);
+    while Instant::now() < end || !unused.is_empty() {
+        // One fault for each shard. Most of them strike the leader, which drives the moves.
+        let mut faults = Vec::new();
+        for shard in 0..2 {
+            let fault = unused.pop().unwrap_or_else(|| *Fault::ALL.choose(&mut rng).unwrap());
+            let leader = rig.all.shards[shard].leader().await;
+            faults.push((fault, shard, (leader + [0, 0, 1, 2].choose(&mut rng).unwrap()) % 3));
+        }
+        faults.shuffle(&mut rng);
+        println!("faults, each with its shard and node: {faults:?}; moves: {:?}", movers.counts());
+        for (fault, shard, node) in faults {
+            rig.strike(fault, shard, node);
+            endure(Duration::from_millis(rng.random_range(100..1500))).await;
+        }
+        rig.heal().await;
+        clients.more("after the faults").await;
+        movers.more(1).await;
+    }
+
+    let moves = movers.counts();
+    drop(movers);
+    let summary = clients.finish().await.unwrap_or_else(|wrong| panic!("seed {seed}:\n{wrong}"));
+    println!("seed {seed}: {moves:?} moves, {summary}");
+    assert!(rig.all.hits() > 0, "the shards do not use the network between them");
+    assert!(rig.networks.iter().any(|network| network.hits() > 0), "no node was cut off");
+    for name in NAMES {
+        eventually("one shard for the keyspace, and no move", PATIENCE, async || {
+            let shards = rig.all.list(0).await?;
+            let places = Installation::places(&shards, name);
+            ensure(matches!(places[..], [(_, k)] if k.moving.is_none()), format!("{shards:?}"))
+        })
+        .await;
+    }
+    let mut kept = dump(&rig.all.at(1), NAMES[0]).await;
+    kept.retain(|entry| entry.key.starts_with(b"key-"));
+    assert_same(&kept, &ballast);
+    rig.all.converged().await;
+    for node in rig.all.nodes_mut() {
+        assert!(!node.ended(), "a node has ended: {}", node.output());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyspaces_move_back_and_forth_under_random_faults() {
+    run(Duration::from_secs(20)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes 5 minutes, so only the long run has it"]
+async fn keyspaces_move_back_and_forth_under_random_faults_for_minutes() {
+    run(Duration::from_secs(300)).await;
+}

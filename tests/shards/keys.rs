@@ -1,0 +1,111 @@
+//! Shards share their keys, and a role has the same rights through every shard.
+
+use std::fs;
+
+use larder::{
+    client::{Client, ClientKeys, Options as ClientOptions},
+    proto::{Unary, v1 as pb},
+};
+use ring::digest::{SHA256, digest};
+use tonic::Code;
+
+use crate::{
+    harness::{Failure, Installation, PATIENCE, Rpc, eventually, larder, said, timed},
+    resp::Redis,
+    support::*,
+};
+
+const CART: &str = "the-token-of-the-role-cart";
+
+async fn call<M: Unary + 'static>(
+    client: &Rpc,
+    token: &str,
+    message: M,
+) -> Result<M::Answer, Failure> {
+    let mut request = timed(message);
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+    client.send(request).await
+}
+
+/// Clients may connect without TLS here, but they need a token. The nodes use TLS.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_role_has_its_rights_and_no_others_on_every_shard() {
+    let home = tempfile::tempdir().unwrap();
+    let (keys, access) = (home.path().join("keys"), home.path().join("access.toml"));
+    let made = larder().arg("init-keys").arg(&keys).output().unwrap();
+    assert!(made.status.success(), "{}", said(&made));
+    let hash = digest(&SHA256, CART.as_bytes());
+    let hash: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let rights = "write = [\"1/cart:\"]\nread = [\"1/price:\"]";
+    fs::write(&access, format!("[roles.cart]\ntokens = [\"sha256:{hash}\"]\n{rights}\n")).unwrap();
+    let [admin, data] = ["admin-token", "token"]
+        .map(|name| fs::read_to_string(keys.join(name)).unwrap().trim().to_owned());
+    let (keys_dir, access) = (keys.to_str().unwrap(), access.to_str().unwrap());
+    let args = ["--keys-dir", keys_dir, "--access-file", access, "--plaintext", "clients"];
+    let all = Installation::prepare(&[1, 1], &args).started().await;
+
+    for name in ["1", "2"] {
+        let create =
+            pb::CreateKeyspaceRequest { name: name.into(), shard: 1, ..Default::default() };
+        call(&all.at(0), &admin, create).await.unwrap();
+    }
+    for key in ["price:1", "secret"] {
+        call(&all.at(0), &data, set("1", key, "value")).await.unwrap();
+    }
+    for owner in [1, 0] {
+        let wish = pb::MoveKeyspaceRequest { name: "1".into(), shard: owner, cancel: false };
+        for token in [CART, &data] {
+            let refused = call(&all.at(0), token, wish.clone()).await.unwrap_err();
+            assert_eq!(refused.code, Code::PermissionDenied, "{refused}");
+        }
+        call(&all.at(0), &admin, wish).await.unwrap();
+        eventually("the move", PATIENCE, async || {
+            let shards = call(&all.at(0), &admin, pb::ListShardsRequest {}).await?.shards;
+            let places = Installation::places(&shards, "1");
+            ensure(matches!(places[..], [(at, _)] if at == owner), format!("{shards:?}"))
+        })
+        .await;
+
+        for shard in 0..2 {
+            let client = all.at(shard);
+            call(&client, CART, set("1", "cart:1", "value")).await.unwrap();
+            assert_eq!(call(&client, CART, get("1", "price:1")).await.unwrap().value, "value");
+            for refused in [
+                call(&client, CART, set("1", "price:1", "free")).await.unwrap_err(),
+                call(&client, CART, get("1", "secret")).await.unwrap_err(),
+                call(&client, CART, get("2", "cart:1")).await.unwrap_err(),
+                call(&client, CART, lock("1", "secret", 0)).await.unwrap_err(),
+            ] {
+                assert_eq!(refused.code, Code::PermissionDenied, "{refused}");
+            }
+            let anonymous = client.call(get("1", "price:1")).await.unwrap_err();
+            assert_eq!(anonymous.code, Code::Unauthenticated);
+            let shards = call(&client, CART, pb::ListShardsRequest {}).await.unwrap().shards;
+            let listed = shards.iter().flat_map(|shard| &shard.keyspaces).map(|found| &found.name);
+            assert_eq!(listed.collect::<Vec<_>>(), ["1"]);
+
+            let mut redis = Redis::connect(&all, shard).await;
+            redis.is("GET price:1", "-NOAUTH").await;
+            redis.is(&format!("AUTH {CART}"), "OK").await;
+            let commands = "SELECT 1 => OK
+                APPEND cart:1 s => 6
+                GET price:1 => value
+                APPEND price:1 s => -NOPERM
+                GET secret => -NOPERM
+                COPY secret cart:2 => -NOPERM
+                MOVE cart:1 2 => -NOPERM
+                FLUSHDB => -NOPERM";
+            redis.script(commands).await;
+            // Only the shard that runs a script sees which keys it uses.
+            redis.is(r#"EVAL "return redis.call('GET', 'price:1')" 0"#, "value").await;
+            let refused = redis.ask(r#"EVAL "return redis.call('GET', 'secret')" 0"#).await;
+            assert!(refused.starts_with('-'), "{refused}");
+
+            let keys = Some(ClientKeys::open(&keys, ClientKeys::DEFAULT_NAME).unwrap());
+            let endpoints = vec![all.node(shard).endpoint().parse().unwrap()];
+            let options = ClientOptions { keys, ..ClientOptions::default() };
+            let with_tls = Client::new(endpoints, options).unwrap().keyspace("1");
+            assert_eq!(with_tls.get("cart:1").await.unwrap().found.unwrap().value, "values");
+        }
+    }
+}

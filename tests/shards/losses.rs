@@ -1,0 +1,235 @@
+//! Shards that stop, lose all volumes, or are recovered from one node.
+
+use larder::proto::v1 as pb;
+
+use crate::{
+    harness::{Installation, PATIENCE, eventually, throughout, within},
+    resp::Redis,
+    support::*,
+};
+
+/// The keyspace of each shard.
+const NAMES: [&str; 3] = ["on-0", "on-1", "on-2"];
+
+/// Starts three shards, each with a keyspace that has a key. The keyspace of shard 1 has moved
+/// there. Returns the version of each key.
+async fn three_shards(sizes: [usize; 3]) -> (Installation, Vec<u64>) {
+    let (all, mut versions) = (Installation::start(&sizes).await, Vec::new());
+    for (name, shard) in NAMES.into_iter().zip([0, 0, 2]) {
+        all.create(name, shard).await;
+    }
+    all.move_to("on-1", 1).await;
+    for name in NAMES {
+        fill(&all.at(0), name, 100).await;
+        versions.push(all.at(0).call(set(name, "key", "before")).await.unwrap().version);
+    }
+    (all, versions)
+}
+
+async fn installation_id(all: &Installation, shard: u32) -> String {
+    all.at(shard).status().await.unwrap().header.unwrap().cluster_id
+}
+
+/// Checks that a shard with a leader serves nothing, and says so.
+async fn assert_holds_back(all: &Installation, shard: u32) {
+    all.shards[shard as usize].leader().await;
+    let (client, name) = (all.at(shard), NAMES[shard as usize]);
+    let read = client.send(within(A_WHILE, get(name, "key")));
+    let write = client.send(within(A_WHILE, set(name, "early", "value")));
+    let (read, write) = tokio::join!(read, write);
+    assert!(read.is_err() && write.is_err(), "{read:?} {write:?}");
+    eventually("the shard's problem", PATIENCE, async || {
+        let shards = all.list(shard).await?;
+        let found = shards.iter().find(|found| found.number == shard);
+        ensure(found.is_some_and(|found| !found.problem.is_empty()), format!("{shards:?}"))
+    })
+    .await;
+}
+
+/// Waits until all shards serve, and checks that the installation works as a whole.
+async fn assert_whole(all: &Installation, id: &str, renewed: u32, versions: &[u64]) {
+    for shard in 0..3 {
+        eventually("all shards to serve", PATIENCE, async || {
+            let shards = all.list(shard).await?;
+            let is_well = shards.iter().all(|found| found.answers && found.problem.is_empty());
+            ensure(is_well && shards.len() == 3, format!("{shards:?}"))
+        })
+        .await;
+        assert_eq!(installation_id(all, shard).await, id);
+        let own = all.at(renewed).status().await.unwrap().shard_cluster_id;
+        assert_eq!(all.list(shard).await.unwrap()[renewed as usize].cluster_id, own);
+    }
+    for (shard, name) in (0..).zip(NAMES) {
+        let found = keyspace(&all.at(renewed), name).await;
+        assert_eq!((found.shard, found.policy()), (shard, pb::Policy::NoEviction));
+        if shard != renewed {
+            assert_everywhere(all, name, "key", Some("before")).await;
+        }
+        let session = nth(open_session(&all.at(renewed)).await, 1);
+        let write = pb::SetRequest { session, ..set(name, "key", "after") };
+        let version = all.at((shard + 1) % 3).call(write).await.unwrap().version;
+        assert!(version > versions[shard as usize], "{name}: {version} after {versions:?}");
+    }
+    // A new keyspace is not mistaken for an earlier one.
+    all.create("new", renewed).await;
+    assert_everywhere(all, "new", "key", None).await;
+    all.move_to("on-2", renewed).await;
+    all.move_to(NAMES[renewed as usize], 2).await;
+    for name in NAMES {
+        assert_everywhere(all, name, "key", Some("after")).await;
+    }
+    all.converged().await;
+}
+
+async fn loses_all_volumes(lost: u32) {
+    let (mut all, versions) = three_shards([1, 1, 1]).await;
+    let id = installation_id(&all, 0).await;
+    all.shards[2].kill_all();
+    let shard = &mut all.shards[lost as usize];
+    shard.kill_all();
+    shard.nodes[0].wipe();
+    shard.start_all();
+    // The stopped shard may know of a move that the others do not.
+    assert_holds_back(&all, lost).await;
+
+    all.start_all().await;
+    let name = NAMES[lost as usize];
+    for shard in 0..3 {
+        let found = eventually("the empty keyspace", PATIENCE, async || {
+            Ok(value(&all.at(shard), name, "key").await?)
+        });
+        assert_eq!(found.await, None);
+    }
+    assert_whole(&all, &id, lost, &versions).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_has_lost_all_volumes_serves_again() {
+    loses_all_volumes(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_other_shards_keep_their_data_if_shard_0_loses_all_volumes() {
+    loses_all_volumes(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovered_shard_does_not_serve_a_keyspace_that_has_left_it() {
+    let (mut all, versions) = three_shards([1, 3, 1]).await;
+    let id = installation_id(&all, 0).await;
+    all.create("left", 1).await;
+    all.at(1).call(set("left", "key", "stale")).await.unwrap();
+    all.shards[1].converged().await;
+    let own_id = all.at(1).status().await.unwrap().shard_cluster_id;
+
+    // The survivor misses the move.
+    let survivor = (all.shards[1].leader().await + 1) % 3;
+    all.shards[1].nodes[survivor].kill();
+    all.move_to("left", 2).await;
+    all.at(2).call(set("left", "key", "current")).await.unwrap();
+    all.shards[1].kill_all();
+    all.shards[2].kill_all();
+    all.shards[1].nodes[survivor].start();
+    eventually("the survivor to ask for a recovery", PATIENCE, async || {
+        let (_, body) = all.node(1).http("/readyz").await?;
+        ensure(body.contains("larder recover"), body)
+    })
+    .await;
+    let recover = pb::RecoverRequest { cluster_id: own_id.clone() };
+    all.at(1).send(within(PATIENCE, recover)).await.unwrap();
+    eventually("the new cluster", PATIENCE, async || {
+        let found = all.at(1).status().await?.shard_cluster_id;
+        ensure(!found.is_empty() && found != own_id, found)
+    })
+    .await;
+    assert_holds_back(&all, 1).await;
+    let early = all.at(1).send(within(A_WHILE, get("left", "key"))).await;
+    assert!(early.is_err(), "{early:?}");
+
+    all.shards[2].start_all();
+    for (name, expected) in [("left", "current"), ("on-1", "before")] {
+        for shard in [1, 0, 2] {
+            let found = eventually("the keyspace to be served", PATIENCE, async || {
+                Ok(value(&all.at(shard), name, "key").await?)
+            });
+            assert_eq!(found.await.as_deref(), Some(expected), "through shard {shard}");
+        }
+    }
+    assert_whole(&all, &id, 1, &versions).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_line_recovers_a_shard_by_its_own_id() {
+    let mut all = Installation::start(&[1, 3]).await;
+    all.create("1", 1).await;
+    all.at(0).call(set("1", "key", "value")).await.unwrap();
+    all.shards[1].converged().await;
+    let own_id = all.at(1).status().await.unwrap().shard_cluster_id;
+    all.shards[1].nodes[1..].iter_mut().for_each(|node| node.kill());
+    eventually("the survivor to ask for a recovery", PATIENCE, async || {
+        let (_, body) = all.node(1).http("/readyz").await?;
+        ensure(body.contains("larder recover"), body)
+    })
+    .await;
+    cli(all.node(1), &["recover", "--confirm", &own_id]).await;
+    let found = eventually("the keyspace to be served", PATIENCE, async || {
+        Ok(value(&all.at(0), "1", "key").await?)
+    });
+    assert_eq!(found.await.as_deref(), Some("value"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_of_other_shards_do_not_need_shard_0() {
+    let mut all = Installation::start(&[1, 1, 1]).await;
+    all.create("1", 1).await;
+    let session = open_session(&all.at(2)).await;
+    all.at(2).call(increment("1", "n", nth(session, 1))).await.unwrap();
+    all.shards[0].kill_all();
+
+    let (client, mut sum) = (all.at(2), 1);
+    throughout("ready nodes that serve", 2 * A_WHILE, async || {
+        sum += 1;
+        assert_eq!(client.call(increment("1", "n", nth(session, sum))).await?.value, sum as i64);
+        all.node(1).ready().await
+    })
+    .await;
+    let create = pb::CreateKeyspaceRequest { name: "new".into(), shard: 1, ..Default::default() };
+    let (read, opened, created) = tokio::join!(
+        client.send(within(A_WHILE, get("", "key"))),
+        client.send(within(A_WHILE, pb::OpenSessionRequest::default())),
+        client.send(within(A_WHILE, create)),
+    );
+    assert!(
+        read.is_err() && opened.is_err() && created.is_err(),
+        "{read:?} {opened:?} {created:?}"
+    );
+
+    // A node also restarts without shard 0.
+    all.shards[1].kill_all();
+    all.shards[1].start_all();
+    all.shards[1].wait_ready().await;
+    Redis::at(&all, 2, 1).await.becomes("GET n", &sum.to_string()).await;
+    let listed = all.list(2).await.unwrap();
+    assert!(!listed[0].answers && listed[1].answers, "{listed:?}");
+
+    all.start_all().await;
+    eventually("shard 0 to serve", PATIENCE, async || Ok(client.call(get("", "key")).await?)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_listed_address_of_a_shard_is_enough_to_find_its_other_nodes() {
+    let mut all = Installation::prepare(&[1, 3], &[]);
+    let [first, second] = [0, 1].map(|shard| all.shards[shard].nodes[0].endpoint());
+    all.nodes_mut().for_each(|node| node.set_arg("--shards", format!("0={first},1={second}")));
+    all.start_all().await;
+    all.create("1", 1).await;
+    all.at(0).call(set("1", "key", "value")).await.unwrap();
+    eventually("the addresses of all members", PATIENCE, async || {
+        let members = all.list(0).await?.remove(1).members;
+        let known = members.iter().filter(|member| !member.client_address.is_empty()).count();
+        ensure(known == 3, format!("{members:?}"))
+    })
+    .await;
+    all.shards[1].nodes[0].kill();
+    Redis::at(&all, 0, 1).await.becomes("GET key", "value").await;
+}

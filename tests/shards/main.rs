@@ -1,0 +1,33 @@
+//! Installations of several shards as real processes, judged by what clients see. Every node takes
+//! every request, keyspaces move while they are used, and shards fail. There is one file for each
+//! topic. A shard has one node unless the test needs more.
+//!
+//! `tests/shard_model` explores the rules by which a keyspace changes its owner.
+
+#![allow(
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "a test binary: it exports nothing, and a panic is its verdict"
+)]
+
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod backup;
+mod clients;
+mod growth;
+mod grpc;
+mod histories;
+mod interrupted;
+mod keys;
+mod losses;
+mod misuse;
+mod moves;
+#[cfg(feature = "planted-bugs")]
+mod planted;
+mod redis;
+mod redis_moves;
+mod resp;
+mod sessions;
+mod support;
+mod watch;

@@ -1,0 +1,185 @@
+//! Watches through other shards and across moves. A watch may end, but it never has a gap.
+
+use std::time::Duration;
+
+use larder::proto::v1 as pb;
+use tokio::time::timeout;
+use tonic::{Code, Streaming};
+
+use crate::{
+    harness::{Failure, PATIENCE, Rpc},
+    support::*,
+};
+
+type Changes = Streaming<pb::WatchResponse>;
+
+fn request(keyspaces: &[&str]) -> pb::WatchRequest {
+    let range = |name: &&str| pb::WatchRange { keyspace: (*name).into(), ..Default::default() };
+    pb::WatchRequest { ranges: keyspaces.iter().map(range).collect(), ..Default::default() }
+}
+
+async fn next(changes: &mut Changes) -> Result<pb::WatchResponse, Failure> {
+    Ok(changes.message().await?.expect("a watch ends only with an error"))
+}
+
+/// Starts a watch, and returns it with its first response.
+async fn watch(
+    client: &Rpc,
+    request: pb::WatchRequest,
+) -> Result<(Changes, pb::WatchResponse), Failure> {
+    let mut changes = client.cache().watch(request).await?.into_inner();
+    let first = timeout(PATIENCE, next(&mut changes)).await.unwrap()?;
+    Ok((changes, first))
+}
+
+/// The next change.
+async fn change(changes: &mut Changes) -> Result<pb::WatchedChange, Failure> {
+    let found = async {
+        loop {
+            let mut found = next(changes).await?.changes;
+            assert!(found.len() <= 1, "{found:?}");
+            if let Some(change) = found.pop() {
+                return Ok(change);
+            }
+        }
+    };
+    timeout(PATIENCE, found).await.expect("a change arrives")
+}
+
+/// Checks that the values count from `first` to `last`, unless the watch ends with COMPACTED.
+/// Returns whether it has reached the last one.
+async fn counts(start: (Changes, pb::WatchResponse), first: u64, last: u64) -> bool {
+    let ((mut changes, mut response), mut expected) = (start, first);
+    let checked = async {
+        loop {
+            for change in response.changes {
+                assert_eq!(change.reason(), pb::ChangeReason::Set, "{change:?}");
+                assert_eq!(text(&change.entry.unwrap().value), expected.to_string());
+                expected += 1;
+            }
+            if expected > last {
+                return true;
+            }
+            response = match next(&mut changes).await {
+                Ok(response) => response,
+                Err(end) if end.reason == "COMPACTED" => return false,
+                Err(end) => panic!("before change {expected}: {end}"),
+            };
+        }
+    };
+    let done = timeout(Duration::from_secs(30), checked).await;
+    done.unwrap_or_else(|_| panic!("change {expected} of {last} never arrives"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_through_another_shard_sees_every_change() {
+    let all = two_shards().await;
+    let (owner, other) = (all.at(1), all.at(0));
+    owner.call(set("1", "key", "present")).await.unwrap();
+    let everything = pb::WatchRequest { present: true, previous: true, ..request(&["1"]) };
+    let (mut changes, mut first) = watch(&other, everything).await.unwrap();
+    let present = match first.changes.pop() {
+        Some(present) => present,
+        None => change(&mut changes).await.unwrap(),
+    };
+    assert_eq!((present.reason(), &*present.keyspace), (pb::ChangeReason::Present, "1"));
+
+    let short = pb::SetRequest { ttl_ms: Some(500), ..set("1", "key", "short") };
+    let version = owner.call(short).await.unwrap().version;
+    let mut seen = Vec::new();
+    while seen.len() < 2 {
+        seen.extend(timeout(PATIENCE, next(&mut changes)).await.unwrap().unwrap().changes);
+    }
+    let reasons: Vec<_> = seen.iter().map(pb::WatchedChange::reason).collect();
+    assert_eq!(reasons, [pb::ChangeReason::Set, pb::ChangeReason::Expired]);
+    assert_eq!(seen[0].entry.as_ref().unwrap().version, version);
+    assert_eq!(seen[0].previous.as_ref().unwrap().value, "present");
+
+    // A position means the same on the nodes of all shards.
+    for _ in 0..50 {
+        other.call(increment("1", "n", None)).await.unwrap();
+    }
+    for client in [&owner, &other] {
+        let resumed = pb::WatchRequest { after: seen[1].position, ..request(&["1"]) };
+        assert!(counts(watch(client, resumed).await.unwrap(), 1, 50).await);
+    }
+
+    let (mut changes, _) = watch(&other, request(&["1"])).await.unwrap();
+    owner.call(pb::DropKeyspaceRequest { name: "1".into() }).await.unwrap();
+    assert_eq!(change(&mut changes).await.unwrap_err().reason, "NO_KEYSPACE");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_over_several_shards_is_refused() {
+    let all = two_shards().await;
+    for shard in 0..2 {
+        let refused = watch(&all.at(shard), request(&["1", "2"])).await.unwrap_err();
+        assert_eq!(refused.code, Code::InvalidArgument, "{refused}");
+        assert!(refused.text.contains("shard"), "{refused}");
+        watch(&all.at(shard), request(&["default", "2"])).await.unwrap();
+    }
+}
+
+/// The watch has begun on one shard, and one of its keyspaces then leaves.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_whose_keyspaces_part_does_not_fall_silent() {
+    let all = two_shards().await;
+    let (mut changes, _) = watch(&all.at(0), request(&["default", "2"])).await.unwrap();
+    all.move_to("2", 1).await;
+    all.at(1).call(set("2", "key", "value")).await.unwrap();
+    match change(&mut changes).await {
+        Ok(change) => {
+            assert_eq!((change.reason(), &*change.keyspace), (pb::ChangeReason::Set, "2"))
+        }
+        Err(end) => {
+            assert!(end.reason == "COMPACTED" || end.code == Code::InvalidArgument, "{end}")
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_has_no_gap_across_a_move() {
+    let all = two_shards().await;
+    // Keys that are copied are no changes.
+    fill(&all.at(1), "1", 300).await;
+    let (client, mut sum) = (all.at(0), 0);
+    for target in [0, 1, 0] {
+        let mut watches = Vec::new();
+        for shard in 0..2 {
+            watches.push(watch(&all.at(shard), request(&["1"])).await.unwrap());
+        }
+        let (first, after) = (sum + 1, watches[0].1.position);
+        let has_moved = std::cell::Cell::new(false);
+        let moving = async {
+            all.move_to("1", target).await;
+            has_moved.set(true);
+        };
+        let writing = async {
+            let mut afterwards = 0;
+            while afterwards < 10 {
+                client.call(increment("1", "n", None)).await.unwrap();
+                sum += 1;
+                afterwards += u32::from(has_moved.get());
+            }
+        };
+        tokio::join!(moving, writing);
+
+        for shard in 0..2 {
+            match watch(&all.at(shard), pb::WatchRequest { after, ..request(&["1"]) }).await {
+                Ok(resumed) => watches.push(resumed),
+                Err(refused) => assert_eq!(refused.reason, "COMPACTED", "{refused}"),
+            }
+        }
+        for start in watches {
+            let goes_on = counts(start, first, sum).await;
+            println!("a watch across the move to shard {target} goes on: {goes_on}");
+        }
+        // A watch that begins after the move has no reason to end.
+        for shard in 0..2 {
+            let start = watch(&all.at(shard), request(&["1"])).await.unwrap();
+            client.call(increment("1", "n", None)).await.unwrap();
+            sum += 1;
+            assert!(counts(start, sum, sum).await);
+        }
+    }
+}
