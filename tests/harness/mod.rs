@@ -32,4 +32,4 @@ pub use installation::Installation;
 pub use load::{Load, Workload, content};
 pub use node::{Exit, Node, copy_dir, full_pipe, larder, only, released, said, signal};
 pub use rpc::{Failure, Rpc, timed, within};
-pub use wait::{eventually, throughout};
+pub use wait::eventually;

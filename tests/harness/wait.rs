@@ -29,20 +29,3 @@ pub async fn eventually<T>(
     .await;
     found.unwrap_or_else(|_| panic!("waited {deadline:?} for: {what}; last seen: {last}"))
 }
-
-/// Polls `condition` for this long. Panics at the first `Err`.
-pub async fn throughout(
-    what: &str,
-    length: Duration,
-    mut condition: impl AsyncFnMut() -> Result<(), String>,
-) {
-    let end = Instant::now() + length;
-    let mut ticks = interval(POLL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while Instant::now() < end {
-        ticks.tick().await;
-        if let Err(why) = condition().await {
-            panic!("expected for {length:?}: {what}; seen: {why}");
-        }
-    }
-}

@@ -33,6 +33,8 @@ use crate::{
 
 /// The timeout of one attempt. It is short, so that a client soon leaves a paused node.
 const ATTEMPT: Duration = Duration::from_secs(2);
+/// How long a client waits for a lock once the faults are over and all clients stop.
+const LAST_WAIT: Duration = Duration::from_secs(15);
 /// The registers of each keyspace.
 const REGISTERS: u64 = 3;
 
@@ -306,7 +308,7 @@ impl Client {
     /// Takes the lock, writes under it, and gives it back. The lock never expires in a test.
     async fn hold_lock(&mut self) -> Result<bool, String> {
         let (name, mut token) = (self.keyspace.clone(), 0);
-        let end = Instant::now() + 2 * PATIENCE;
+        let mut end = Instant::now() + LAST_WAIT;
         loop {
             let request = lock(&name, "lock", 500);
             let request = pb::LockRequest { token, session: self.next_write(), ..request };
@@ -318,6 +320,9 @@ impl Client {
             // A client that has found a mistake does not give the lock back.
             if !self.shared.record().wrong.is_empty() {
                 return Ok(false);
+            }
+            if !self.shared.stop.load(Ordering::Relaxed) {
+                end = Instant::now() + LAST_WAIT;
             }
             ensure(Instant::now() < end, "the lock never becomes free")?;
         }

@@ -3,9 +3,7 @@
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{
-        Cluster, Installation, Load, Node, Options, PATIENCE, Workload, eventually, throughout,
-    },
+    harness::{Cluster, Installation, Load, Node, Options, PATIENCE, Workload, eventually},
     support::*,
 };
 

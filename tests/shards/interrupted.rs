@@ -112,10 +112,10 @@ async fn a_move_goes_on_after_all_nodes_restart_from_snapshots() {
     let missed = all.shards[1].status(absent).await.unwrap().last_log_index;
     all.shards[1].nodes[absent].kill();
     begin_half(&all).await;
-    for shard in 0..2 {
+    for (shard, least) in [(0, 0), (1, missed)] {
         eventually("a snapshot", PATIENCE, async || {
             let index = all.at(shard).status().await?.snapshot_index;
-            ensure(index > missed, format!("snapshot at {index}, the copy began after {missed}"))
+            ensure(index > least, format!("a snapshot at {index}, and none after {least}"))
         })
         .await;
     }

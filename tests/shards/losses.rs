@@ -3,7 +3,7 @@
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually, throughout, within},
+    harness::{Installation, PATIENCE, eventually, within},
     resp::Redis,
     support::*,
 };

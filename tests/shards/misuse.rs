@@ -4,9 +4,7 @@ use larder::proto::v1 as pb;
 use tonic::Code;
 
 use crate::{
-    harness::{
-        Cluster, Failure, Installation, Options, PATIENCE, eventually, only, throughout, within,
-    },
+    harness::{Cluster, Failure, Installation, Options, PATIENCE, eventually, only, within},
     support::*,
 };
 

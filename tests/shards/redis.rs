@@ -109,10 +109,10 @@ async fn scripts_and_functions_are_known_on_all_shards() {
     let all = two_shards().await;
     for (shard, database) in REMOTE {
         let mut loader = Redis::at(&all, shard, database).await;
-        loader.is(r#"EVAL "return redis.call('INCR', KEYS[1])" 1 evaluated"#, "1").await;
+        loader.is(r#"EVAL "return redis.call('DECR', KEYS[1]) + 2" 1 evaluated"#, "1").await;
         let sha = loader.ask(r#"SCRIPT LOAD "return redis.call('INCR', KEYS[1])""#).await;
         let library = "#!lua name=counting\n\
-            redis.register_function('count', function(keys) return redis.call('INCR', keys[1]) end)";
+            redis.register_function('count', function(k) return redis.call('INCR', k[1]) end)";
         loader.send_words(&["FUNCTION", "LOAD", library]).await;
         loader.gets("counting").await;
 
@@ -220,9 +220,9 @@ async fn a_cached_key_of_another_shard_is_invalidated() {
         let mut owner = Redis::at(&all, 1 - shard, database).await;
         let mut client = Redis::at(&all, shard, database).await;
         client.ask("HELLO 3").await;
-        client.script("CLIENT TRACKING ON => OK\nGET key => nil").await;
-        owner.is("SET key value", "OK").await;
-        client.gets("[invalidate [key]]").await;
+        client.script(&format!("CLIENT TRACKING ON => OK\nGET key-{database} => nil")).await;
+        owner.is(&format!("SET key-{database} value"), "OK").await;
+        client.gets(&format!("[invalidate [key-{database}]]")).await;
 
         client
             .script("CLIENT TRACKING OFF => OK\nCLIENT TRACKING ON BCAST PREFIX user: => OK")

@@ -48,11 +48,11 @@ async fn waiting_clients_get_what_is_written_after_a_move() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_returns_every_key_across_moves() {
     let all = two_shards().await;
-    let names: BTreeSet<_> = (0..1000).map(|n| format!("name-{n}")).collect();
+    let names: BTreeSet<_> = (0..5000).map(|n| format!("name-{n}")).collect();
     let mut client = Redis::at(&all, 0, 1).await;
     let pairs: String = names.iter().map(|name| format!(" {name} 1")).collect();
     client.is(&format!("MSET{pairs}"), "OK").await;
-    client.is(&format!("SADD set {}", Vec::from_iter(names.clone()).join(" ")), "1000").await;
+    client.is(&format!("SADD set {}", Vec::from_iter(names.clone()).join(" ")), "5000").await;
     let mut owner = 1;
     for command in ["SCAN", "SSCAN set"] {
         let (mut cursor, mut found, mut pages) = ("0".to_owned(), BTreeSet::new(), 0);

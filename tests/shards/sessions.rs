@@ -5,7 +5,7 @@ use std::time::Duration;
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually, throughout},
+    harness::{Installation, PATIENCE, eventually},
     support::*,
 };
 

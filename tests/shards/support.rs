@@ -7,7 +7,7 @@ use larder::proto::v1::{self as pb, batch_operation::Operation};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     task::spawn_blocking,
-    time::{Interval, MissedTickBehavior, interval, timeout},
+    time::{Instant, Interval, MissedTickBehavior, interval, timeout},
 };
 
 use crate::harness::{Failure, Installation, Node, PATIENCE, Rpc, eventually, larder, said};
@@ -199,6 +199,21 @@ pub async fn emptied(all: &Installation, shard: u32) {
         ensure((listed, counted) == (0, 0), format!("{listed} bytes listed, {counted} counted"))
     })
     .await;
+}
+
+/// Polls `condition` for this long. Panics at the first `Err`.
+pub async fn throughout(
+    what: &str,
+    length: Duration,
+    mut condition: impl AsyncFnMut() -> Result<(), String>,
+) {
+    let (end, mut ticks) = (Instant::now() + length, pace(20));
+    while Instant::now() < end {
+        ticks.tick().await;
+        if let Err(why) = condition().await {
+            panic!("expected for {length:?}: {what}; seen: {why}");
+        }
+    }
 }
 
 /// A condition for `eventually` and `throughout`.
