@@ -1,6 +1,8 @@
 # Made from values.yaml by tests/chart/values_table.py --write.
 mode: statefulset
 replicas: 3
+shards: 1
+shardReplicas: {}
 maxVoters: 5
 image:
   repository: larder

@@ -9,6 +9,15 @@ mode: statefulset
 # even number survives no more than the odd number below it. 0 stops all nodes and keeps their data.
 replicas: 3
 
+# Number of shards in mode `statefulset`, 1 to 32. Each is a StatefulSet with `replicas` nodes, and
+# holds whole keyspaces: see docs/shards.md. A change restarts the pods one by one. Lowering it is
+# refused while a shard that would be removed has a keyspace.
+shards: 1
+
+# Number of nodes of single shards, in place of `replicas`: `{"1": 5}`. `replicas: 0` still stops
+# all shards.
+shardReplicas: {}
+
 # Maximum number of voting nodes: 1, 3, 5, 7 or 9. The largest odd number of nodes up to this votes;
 # the others serve reads.
 maxVoters: 5
@@ -87,7 +96,8 @@ persistence:
   storageClass: ""
   # Access modes of the volumes. Fixed at installation.
   accessModes: [ReadWriteOnce]
-  # What happens to the volumes when the StatefulSet is deleted: Retain or Delete.
+  # What happens to the volumes when the StatefulSet is deleted: Retain or Delete. The volumes of
+  # shards other than 0 always stay.
   whenDeleted: Retain
   # What happens to a node's volume when the node is scaled down: Retain or Delete. The cluster no
   # longer needs that volume.

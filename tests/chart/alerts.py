@@ -131,19 +131,67 @@ CASES = {
 }
 
 
-def wrong(groups, folder, cases=CASES):
+def second(series):
+    """The same series for the pods and volumes of shard 1."""
+    return {key.replace("larder-", "larder-shard1-"): values for key, values in series.items()}
+
+
+SEES = ['larder_shard_up{shard="0",' + NODE, 'larder_shard_up{shard="1",' + NODE]
+WAITING = 'larder_keyspace_move_waiting{keyspace="1",' + NODE
+FROZEN = 'larder_keyspace_move_frozen{keyspace="1",' + NODE
+ONE_OF_TWO = HEALTHY | each(SEES[0], "1x60") | each(SEES[1], "1x60")
+# The terms of two shards have nothing to do with each other.
+TWO_SHARDS = ONE_OF_TWO | second(ONE_OF_TWO | each(TERM, "90x60"))
+
+# These replace series of `TWO_SHARDS`. A number after an alert is its label `shard`.
+SHARD_CASES = {
+    "both shards are well": ({}, []),
+    "shard 1 loses its majority": (
+        second(each(LEADER, "1x20 0x40", [0]) | each(SEES[1], "1x20 0x40"))
+        | each(SEES[1], "1x20 0x40"),
+        ["LarderNoLeader 1", "LarderShardDown 1"],
+    ),
+    "no pod of shard 0 exists": (
+        dict.fromkeys(ONE_OF_TWO) | second(each(SEES[0], "0x60")),
+        ["LarderNoLeader 0", "LarderNodeDown 0", "LarderShardDown 0"],
+    ),
+    "the shards do not reach each other": (
+        each(SEES[1], "0x60") | second(each(SEES[0], "0x60")),
+        ["LarderShardDown 0", "LarderShardDown 1"],
+    ),
+    "one node does not reach shard 1": (each(SEES[1], "0x60", [2]), []),
+    "a pod of shard 1 is pending": (second(WITHOUT_NODE_2), ["LarderNodeDown 1"]),
+    "shard 0 has an election every minute": (each(TERM, "7x20 8+1x40"), ["LarderElections 0"]),
+    "a volume of shard 1 fills up": (
+        second(each(FREE, "3000-50x60", [2])),
+        ["LarderVolumeFillsUp 1"],
+    ),
+    "a keyspace moves": (each(WAITING, "_x18 1 1 0", [0]) | each(FROZEN, "_x20 1 0", [0]), []),
+    "a move waits": (second(each(WAITING, "_x20 1x40", [0])), ["LarderMoveWaits"]),
+    "a keyspace stays frozen": (each(FROZEN, "_x20 1x3 0", [0]), ["LarderKeyspaceFrozen"]),
+}
+
+
+def labels(alert):
+    """The labels of an expected alert."""
+    pairs = zip(("alertname", "shard"), alert.split())
+    return "{" + ",".join(f'{name}="{value}"' for name, value in pairs) + "}"
+
+
+def wrong(groups, folder, cases=CASES, healthy=HEALTHY):
     """Runs the rule groups in Prometheus' engine. Returns what promtool finds, or nothing."""
     (folder / "rules.json").write_text(json.dumps({"groups": groups}))
     tests = []
     for name, (changes, alerts) in cases.items():
         series = [
             {"series": key, "values": values}
-            for key, values in (HEALTHY | changes).items()
+            for key, values in (healthy | changes).items()
             if values
         ]
         # promtool shows the comment if the case fails.
-        fired = f'group by (alertname) (max_over_time(ALERTS{{alertstate="firing"}}[1h])) # {name}'
-        expected = [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in alerts]
+        firing = 'max_over_time(ALERTS{alertstate="firing"}[1h])'
+        fired = f"group by (alertname, shard) ({firing}) # {name}"
+        expected = [{"labels": labels(alert), "value": 1} for alert in alerts]
         tests.append(
             {
                 "name": name,

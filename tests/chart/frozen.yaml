@@ -18,6 +18,24 @@ statefulset:
         resources:
           requests:
             storage: 4Gi
+shard1:
+  selector:
+    matchLabels: &shard1
+      app.kubernetes.io/name: larder
+      app.kubernetes.io/instance: larder
+      app.kubernetes.io/component: node-shard1
+  serviceName: larder-shard1-headless
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+        labels: *shard1
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 4Gi
 memory:
   selector:
     matchLabels: *selector

@@ -1,4 +1,4 @@
-# A non-default setting of every value that affects mode statefulset.
+# A non-default setting of every value that affects mode statefulset. gate.py adds shards.
 replicas: 4
 maxVoters: 3
 image:

@@ -52,11 +52,14 @@ BASES = {
     },
     "domain": {"clusterDomain": "example.internal"},
     "backup": {"backup": {"schedule": "0 3 * * *"}},
+    "shards": {"shards": 3, "shardReplicas": {"1": 5, "2": 1}},
     "init": {
         "mode": "daemonset",
         "daemonset": {"seedNodes": ["n1", "n2", "n3"], "initDir": {"enabled": True}},
     },
 }
+# The chart's only question to the cluster.
+LOOKUP = 'lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname)'
 WORK = Path()
 LOCK = Lock()
 TESTS = []
@@ -109,7 +112,8 @@ def laid_over(base, over):
 
 
 def bases():
-    return BASES | {"full": read(HERE / "full.yaml")}
+    full = read(HERE / "full.yaml")
+    return BASES | {"full": full, "full-shards": full | {"shards": 2}}
 
 
 def matrix():
@@ -133,6 +137,8 @@ def matrix():
             )
     cases["full-daemonset"] = read(HERE / "full-daemonset.yaml")
     cases["stopped"] = {"replicas": 0}
+    cases["stopped-shards"] = {**BASES["shards"], "replicas": 0}
+    cases["shards-memory-norbac"] = {"shards": 2, "persistence": {"enabled": False}, **NO_RBAC}
     cases["two"] = {"replicas": 2}
     cases["one-voter"] = {"replicas": 5, "maxVoters": 1}
     cases["recovering"] = {
@@ -470,11 +476,15 @@ def two_renders_are_equal():
         if unequal(values):
             raise Failed(f"two renders of {values} differ")
     # Two renders here cannot show a difference between two clusters, so templates must not use one.
+    # validate.yaml may, because it renders nothing.
     actions = [
         action
         for path in (CHART / "templates").rglob("*.*")
         for action in re.findall(r"{{-? (?!/\*)(.*?)}}", path.read_text(), re.S)
+        if (path.name, action) != ("validate.yaml", f"$noted := {LOOKUP} -")
     ]
+    if any("templates/validate.yaml" in text for _, _, text in once()):
+        raise Failed("validate.yaml renders something")
     report(
         f"a template asks the cluster: {action}"
         for action in actions
@@ -527,6 +537,67 @@ def scaling_changes_replicas_and_no_pod():
         )
 
 
+def changed_by(before, after):
+    """The paths in which the renders of two sets of values differ."""
+    return set(differences(by_name(template(before)), by_name(template(after))))
+
+
+@test
+def scaling_one_shard_changes_no_other():
+    found = changed_by({"shards": 3}, {"shards": 3, "shardReplicas": {"1": 5}})
+    wanted = [
+        "ConfigMap larder-shard1-scale.data.scale.toml",
+        "Pod larder-check.spec.containers",
+        "StatefulSet larder-shard1.spec.replicas",
+    ]
+    report(rules.unlike("what changes", sorted(found), wanted))
+
+
+@test
+def growing_changes_little_of_shard_0():
+    """Running pods keep their labels until they are replaced, and must get clients until then."""
+    existing = tuple(f"{name}." for name in by_name(template({})))
+    found = [path for path in changed_by({}, {"shards": 2}) if path.startswith(existing)]
+    wanted = [
+        "Pod larder-check.spec.containers",
+        "Role larder.rules",
+        "Service larder.spec.selector.app.kubernetes.io/component",
+        "StatefulSet larder.spec.template.spec.containers",
+    ]
+    report(rules.unlike("what changes", sorted(found), wanted))
+
+
+@test
+def the_most_shards_fit_the_longest_name():
+    values = {"shards": 32, "fullnameOverride": "a" * 44}
+    made = render(values, template(values))
+    report(problem for check, _ in rules.RULES for problem in check(made))
+    names = [o["metadata"]["name"] for o in made.all("Service")]
+    report(f"the name of the Service {name} is too long" for name in names if len(name) > 63)
+
+
+@test
+def fewer_shards_are_refused_while_they_have_data():
+    """A value stands in for the cluster's answer. tests/k8s has a real cluster."""
+    chart = WORK / "noted"
+    shutil.copytree(CHART, chart)
+    path = chart / "templates/validate.yaml"
+    path.write_text(path.read_text().replace(LOOKUP, ".Values.global.noted"))
+    for used, shards, refusal in (
+        (None, 1, None),
+        ("", 1, None),
+        ("0", 1, None),
+        ("0,2", 3, None),
+        ("0,1", 1, "move NAME --shard 0`, or keep shards=2"),
+        ("0,2", 2, "shards is 2, but shard 2 still has a keyspace"),
+        ("0,2,10", 2, "keep shards=11"),
+    ):
+        noted = {"kind": "ConfigMap"} | ({} if used is None else {"data": {"used": used}})
+        said = template({"shards": shards, "global": {"noted": noted}}, chart=chart, ok=not refusal)
+        if refusal and refusal not in said:
+            raise Failed(f"shards={shards} with data on {used} should say `{refusal}`:\n{said}")
+
+
 def frozen(workload):
     return {
         key: workload["spec"][key]
@@ -563,6 +634,12 @@ def what_cannot_change_never_does():
                 f"{name}: {path} is not what tests/chart/frozen.yaml says"
                 for path in differences(golden[name], frozen(found))
             )
+    grown = by_name(template(laid_over(others, {"shards": 2}), chart=newer))
+    for name, found in (("statefulset", "larder"), ("shard1", "larder-shard1")):
+        report(
+            f"{found} of two shards: {path} is not what tests/chart/frozen.yaml says"
+            for path in differences(golden[name], frozen(grown[f"StatefulSet {found}"]))
+        )
     broken = workload({})
     broken["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"]["helm.sh/chart"] = (
         "larder-0.1.0"
@@ -635,6 +712,14 @@ REFUSED = [
     ({"maxVoters": 11}, "maxVoters must be one of the following", None),
     ({"replicas": -1}, "replicas: Must be greater than or equal to 0", None),
     ({"replicas": "3"}, "replicas: Invalid type. Expected: integer, given: string", None),
+    ({"shards": 0}, "shards: Must be greater than or equal to 1", "set a number from 1 to 32"),
+    ({"shards": 33}, "shards: Must be less than or equal to 32", "set a number from 1 to 32"),
+    ({**SEEDS, "shards": 2}, "mode daemonset runs only one shard", None),
+    ({"shards": 2, "shardReplicas": {"2": 5}}, "or set shardReplicas.2=null", None),
+    ({"shards": 2, "shardReplicas": {"one": 5}}, "shardReplicas: Does not match pattern", None),
+    ({"shards": 2, "shardReplicas": {"1": 0}}, "shardReplicas.1: Must be greater", None),
+    ({"shards": 2, "fullnameOverride": "a" * 46}, "of the last shard has 53 letters", None),
+    ({"extraEnv": [{"name": "LARDER_SHARDS", "value": "0"}]}, "set the value shards", None),
     ({"replica": 3}, "Additional property replica is not allowed", None),
     (
         {"persistence": {"storageclass": "fast"}},
@@ -1024,7 +1109,7 @@ def the_binary_reads_what_the_chart_sets():
     settings = (REPOSITORY / "src/config/settings.rs").read_text()
     known |= {f"LARDER_{name.upper()}" for name in re.findall(r"^    pub (\w+):", settings, re.M)}
     variables, commands = set(), set()
-    for name in ("default", "ephemeral", "limited", "init", "norbac", "backup"):
+    for name in ("default", "ephemeral", "limited", "init", "norbac", "backup", "shards"):
         made = of(name)
         for _, _, pod in rules.pods(made.objects):
             for _, container in rules.containers(pod):
@@ -1120,7 +1205,7 @@ def the_notes_say_what_to_type_and_what_it_means():
                 "get secret larder-keys -o go-template='{{.data.token | base64decode}}'",
                 "NOTE: tls.plaintext=clients",
             ],
-            ["NOTE: k", "NOTE: p"],
+            ["NOTE: k", "NOTE: p", "shard"],
         ),
         (
             NO_RBAC,
@@ -1158,6 +1243,20 @@ def the_notes_say_what_to_type_and_what_it_means():
         ({"replicas": 0}, ["stopped"], ["helm test"]),
         ({"service": {"type": "NodePort"}}, ["outside"], ["port-forward service"]),
         (bases()["backup"], ["create job --from=cronjob/larder-backup"], []),
+        (
+            bases()["shards"],
+            [
+                *always,
+                "larder-shard1: 5 nodes, 5 voting. Shard 1 survives the loss of 2.",
+                "larder upgrade finish",
+                "larder keyspace move",
+                "delete pvc -l 'app.kubernetes.io/instance=larder,app.kubernetes.io/component in "
+                "(node,node-shard1,node-shard2)'",
+            ],
+            ["scale statefulset"],
+        ),
+        (bases()["full-shards"], ["volumes of shards other than 0 remain", "delete pvc"], []),
+        ({"shards": 2, **NO_RBAC}, ["cannot tell which shards have data"], []),
         (bases()["domain"], ["larder.cache.svc.example.internal:7400"], ["cluster.local"]),
     ]
     for values, has, lacks in table:
@@ -1185,8 +1284,11 @@ def alerts_fire_when_they_should():
     }
     groups = render(values, template(values)).get("PrometheusRule", RELEASE)["spec"]["groups"]
     report(filter(None, [alerts.wrong(groups, WORK)]))
-    caused = {alert for _, fired in alerts.CASES.values() for alert in fired}
-    known = {rule["alert"] for group in groups for rule in group["rules"]}
+    sharded = by_name(template(values | {"shards": 2}))["PrometheusRule larder"]["spec"]["groups"]
+    report(filter(None, [alerts.wrong(sharded, WORK, alerts.SHARD_CASES, alerts.TWO_SHARDS)]))
+    cases = [*alerts.CASES.values(), *alerts.SHARD_CASES.values()]
+    caused = {alert.split()[0] for _, fired in cases for alert in fired}
+    known = {rule["alert"] for group in groups + sharded for rule in group["rules"]}
     report(f"no case in alerts.py causes {alert}" for alert in known - caused)
     # An alert that is always silent is found.
     broken = copy.deepcopy(groups)
@@ -1194,7 +1296,7 @@ def alerts_fire_when_they_should():
     silent = "no pod exists"
     if silent not in alerts.wrong(broken, WORK, {silent: alerts.CASES[silent]}):
         raise Failed("a silent alert is not found")
-    print(f"{len(known)} alerts, {len(alerts.CASES)} cases")
+    print(f"{len(known)} alerts, {len(cases)} cases")
 
 
 @test

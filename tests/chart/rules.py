@@ -8,9 +8,10 @@ The expected objects are computed from the values and from what the binary needs
 templates.
 """
 
+import functools
 import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import promql_parser
@@ -47,6 +48,36 @@ class Render:
     release: str
     namespace: str
     app_version: str
+    shard: int = 0  # the shard that `name`, `selector`, `workload` and the like refer to
+
+    @property
+    def shards(self):
+        """This render for each of its shards."""
+        return [replace(self, shard=number) for number in range(self.values["shards"])]
+
+    @property
+    def sharded(self):
+        return self.values["shards"] > 1
+
+    @property
+    def suffix(self):
+        return f"-shard{self.shard}" if self.shard else ""
+
+    @property
+    def name(self):
+        """The name of the shard's StatefulSet."""
+        return self.fullname + self.suffix
+
+    @property
+    def replicas(self):
+        common = self.values["replicas"]
+        return common and self.values["shardReplicas"].get(str(self.shard), common)
+
+    def port_name(self, port):
+        """The pods' name for a port. Only shard 0 has the name that the client Service uses for
+        Redis Cluster.
+        """
+        return "shard-cluster" if self.shard and port == "redis-cluster" else port
 
     @property
     def daemonset(self):
@@ -72,16 +103,19 @@ class Render:
         return self.values["keys"]["enabled"] and not self.values["keys"]["existingSecret"]
 
     @property
-    def selector(self):
+    def release_labels(self):
         return {
             "app.kubernetes.io/name": self.values["nameOverride"] or "larder",
             "app.kubernetes.io/instance": self.release,
-            "app.kubernetes.io/component": "node",
         }
 
     @property
+    def selector(self):
+        return self.release_labels | {"app.kubernetes.io/component": f"node{self.suffix}"}
+
+    @property
     def voters(self):
-        most = min(self.values["replicas"], self.values["maxVoters"])
+        most = min(self.replicas, self.values["maxVoters"])
         return most if most % 2 else max(0, most - 1)
 
     def all(self, kind):
@@ -98,7 +132,7 @@ class Render:
 
     @property
     def workload(self):
-        return self.get("DaemonSet" if self.daemonset else "StatefulSet", self.fullname)
+        return self.get("DaemonSet" if self.daemonset else "StatefulSet", self.name)
 
     @property
     def pod(self):
@@ -127,6 +161,18 @@ def rule(*plants):
         return check
 
     return register
+
+
+def each_shard(check):
+    """Applies a rule to every shard of a render."""
+
+    @functools.wraps(check)
+    def checked(render):
+        for shard in render.shards:
+            where = f"shard {shard.shard}: " if render.sharded else ""
+            yield from (where + problem for problem in check(shard))
+
+    return checked
 
 
 def pods(objects):
@@ -166,6 +212,20 @@ def main_pod(objects):
 
 def named(objects, kind, name=None):
     return next(o for o in objects if o["kind"] == kind and name in (None, o["metadata"]["name"]))
+
+
+def second(objects, kind, end=""):
+    """An object of shard 1."""
+    return named(objects, kind, f"larder-shard1{end}")
+
+
+def second_pod(objects):
+    return second(objects, "StatefulSet")["spec"]["template"]["spec"]
+
+
+def as_first(labels):
+    """Gives labels the component of shard 0."""
+    labels["app.kubernetes.io/component"] = "node"
 
 
 def drop(objects, kind, name=None):
@@ -337,12 +397,19 @@ def no_shell(render):
         "unhealthyPodEvictionPolicy",
         "one",
     ),
+    Plant(
+        lambda o: as_first(second(o, "PodDisruptionBudget")["spec"]["selector"]["matchLabels"]),
+        "shard 1: the disruption budget",
+        "shards",
+    ),
 )
+@each_shard
 def disruption_budget(render):
     """One pod at a time may be disrupted. There is a budget even for one replica, because `kubectl
     scale` can add more. It must not block the eviction of that replica. A DaemonSet has none.
     """
     wanted = int(not render.daemonset and render.values["podDisruptionBudget"]["enabled"])
+    wanted *= len(render.shards)
     found = render.all("PodDisruptionBudget")
     if len(found) != wanted:
         yield f"there are {len(found)} disruption budgets, not {wanted}"
@@ -350,12 +417,12 @@ def disruption_budget(render):
         spec = {"maxUnavailable": 1, "selector": {"matchLabels": render.selector}}
         # Otherwise Kubernetes does not evict a single pod that is not ready: no pod is healthy, so
         # the budget allows no disruption.
-        if render.values["replicas"] < 2:
+        if render.replicas < 2:
             spec["unhealthyPodEvictionPolicy"] = "AlwaysAllow"
         yield from unlike(
             "the disruption budget's maxUnavailable, minAvailable, selector and "
             "unhealthyPodEvictionPolicy",
-            found[0]["spec"],
+            render.get("PodDisruptionBudget", render.name)["spec"],
             spec,
         )
 
@@ -409,14 +476,26 @@ def disk_limit(values):
     ),
     Plant(lambda o: node(o)["env"].append(environment(o, "LARDER_CONFIG")), "twice"),
     Plant(lambda o: node(o)["resources"].pop("limits"), "memory limit"),
+    Plant(
+        lambda o: environment(o, "LARDER_SHARDS").update(value="0=larder:7400,1=larder:7400"),
+        "LARDER_SHARDS",
+        "shards",
+    ),
+    Plant(
+        lambda o: second_pod(o)["containers"][0].update(env=node(o)["env"]),
+        "shard 1: the variable LARDER_SHARD ",
+        "shards",
+    ),
+    Plant(lambda o: node(o)["env"].append({"name": "LARDER_SHARD", "value": "0"}), "LARDER_SHARD"),
 )
+@each_shard
 def environment_contract(render):
     """The variables that `larder serve` and `larder prestop` read have the right values."""
     values = render.values
     template = "{name}:7401"
+    domain = f"{render.namespace}.svc.{values['clusterDomain']}"
     if not render.daemonset:
-        service = f"{render.fullname}-headless.{render.namespace}.svc.{values['clusterDomain']}"
-        template = f"{render.fullname}-{{name}}.{service}.:7401"
+        template = f"{render.name}-{{name}}.{render.name}-headless.{domain}.:7401"
     wanted = {
         "LARDER_CONFIG": "/etc/larder/config/larder.toml",
         "LARDER_SCALE_FILE": "/etc/larder/scale/scale.toml",
@@ -436,7 +515,12 @@ def environment_contract(render):
     if render.daemonset:
         wanted["LARDER_NAME"] = {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}
     elif values["rbac"]["create"]:
-        wanted["LARDER_STATEFULSET"] = f"{render.namespace}/{render.fullname}"
+        wanted["LARDER_STATEFULSET"] = f"{render.namespace}/{render.name}"
+    if render.sharded:
+        wanted["LARDER_SHARD"] = str(render.shard)
+        wanted["LARDER_SHARDS"] = ",".join(
+            f"{each.shard}={each.name}-headless.{domain}.:7400" for each in render.shards
+        )
     if values["keys"]["enabled"]:
         wanted["LARDER_KEYS_DIR"] = "/etc/larder/keys"
         wanted["LARDER_PLAINTEXT"] = values["tls"]["plaintext"]
@@ -495,7 +579,14 @@ def environment_contract(render):
     Plant(lambda o: named(o, "RoleBinding").update(subjects=[]), "RoleBinding"),
     Plant(lambda o: o.append({"kind": "Role", "metadata": {}}), "Role", "norbac"),
     Plant(lambda o: o.append({"kind": "ClusterRole", "metadata": {}}), "ClusterRole", "init"),
+    Plant(lambda o: named(o, "Role", "larder")["rules"].pop(3), "shard 0: the Role", "shards"),
+    Plant(
+        lambda o: second(o, "Role").update(rules=named(o, "Role", "larder")["rules"]),
+        "shard 1: the Role",
+        "shards",
+    ),
 )
+@each_shard
 def least_privilege(render):
     """Tokens and Roles exist only where they are used, with only the rights that are needed."""
     uses_api = render.values["rbac"]["create"] and (render.makes_keys or not render.daemonset)
@@ -514,8 +605,8 @@ def least_privilege(render):
             False,
         )
     for kind, count in (
-        ("Role", int(uses_api)),
-        ("RoleBinding", int(uses_api)),
+        ("Role", uses_api * len(render.shards)),
+        ("RoleBinding", uses_api * len(render.shards)),
         ("ClusterRole", 0),
         ("ClusterRoleBinding", 0),
     ):
@@ -525,17 +616,19 @@ def least_privilege(render):
             {
                 "apiGroups": ["apps"],
                 "resources": ["statefulsets"],
-                "resourceNames": [render.fullname],
+                "resourceNames": [render.name],
                 "verbs": ["get"],
             },
             {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
             {
                 "apiGroups": [""],
                 "resources": ["configmaps"],
-                "resourceNames": [f"{render.fullname}-cluster"],
+                "resourceNames": [f"{render.name}-cluster"],
                 "verbs": ["get", "patch"],
             },
         ]
+        if render.sharded and render.shard == 0:
+            rules.append(rules[-1] | {"resourceNames": [f"{render.fullname}-shards"]})
         if render.daemonset:
             rules = []
         if render.makes_keys:
@@ -549,9 +642,9 @@ def least_privilege(render):
                 },
             ]
         yield from unlike(
-            "the Role's rules", render.get("Role", render.fullname).get("rules"), rules
+            "the Role's rules", render.get("Role", render.name).get("rules"), rules
         )
-        binding = render.get("RoleBinding", render.fullname)
+        binding = render.get("RoleBinding", render.name)
         subject = {
             "kind": "ServiceAccount",
             "name": render.pod.get("serviceAccountName"),
@@ -559,7 +652,7 @@ def least_privilege(render):
         }
         yield from unlike("the RoleBinding's subjects", binding.get("subjects"), [subject])
         yield from unlike(
-            "the RoleBinding's role", binding.get("roleRef", {}).get("name"), render.fullname
+            "the RoleBinding's role", binding.get("roleRef", {}).get("name"), render.name
         )
 
 
@@ -574,6 +667,7 @@ def least_privilege(render):
         "full",
     ),
 )
+@each_shard
 def keys(render):
     """Nodes get all keys, clients only what they need, and meshes learn which ports may use TLS."""
     secret, enabled = render.values["keys"]["existingSecret"], render.values["keys"]["enabled"]
@@ -621,6 +715,7 @@ def keys(render):
     Plant(lambda o: node(o)["ports"].pop(), "ports"),
     Plant(lambda o: node(o).pop("resizePolicy"), "resizePolicy"),
 )
+@each_shard
 def life_cycle(render):
     """The probes, the preStop hook that tells a restart from a scale-down, and the time it gets. A
     new memory limit restarts the node, which reads it only then.
@@ -641,7 +736,10 @@ def life_cycle(render):
     yield from unlike(
         "terminationGracePeriodSeconds", render.pod.get("terminationGracePeriodSeconds"), grace
     )
-    ports = [{"name": name, "containerPort": port} for name, port in render.ports.items()]
+    ports = [
+        {"name": render.port_name(name), "containerPort": port}
+        for name, port in render.ports.items()
+    ]
     yield from unlike("the ports", render.node.get("ports"), ports)
 
 
@@ -676,13 +774,27 @@ def life_cycle(render):
         "data",
         "ephemeral",
     ),
+    Plant(lambda o: second(o, "StatefulSet")["spec"].update(replicas=3), "replicas", "shards"),
+    Plant(
+        lambda o: second(o, "StatefulSet")["spec"].update(serviceName="larder-headless"),
+        "serviceName",
+        "shards",
+    ),
+    Plant(
+        lambda o: second(o, "StatefulSet")["spec"]["persistentVolumeClaimRetentionPolicy"].update(
+            whenDeleted="Delete"
+        ),
+        "RetentionPolicy",
+        "full-shards",
+    ),
 )
+@each_shard
 def workload(render):
     """The StatefulSet or DaemonSet, and its data volume."""
     values, spec = render.values, render.workload["spec"]
-    yield from unlike(
-        "the number of workloads", len(render.all("StatefulSet")) + len(render.all("DaemonSet")), 1
-    )
+    count = len(render.all("StatefulSet")) + len(render.all("DaemonSet"))
+    yield from unlike("the number of workloads", count, len(render.shards))
+    yield from unlike("the selector", spec.get("selector"), {"matchLabels": render.selector})
     labels = spec.get("template", {}).get("metadata", {}).get("labels", {})
     yield from unlike("the pods' labels", labels, {**values["podLabels"], **render.selector})
     update = {"type": values["updateStrategy"]["type"]}
@@ -695,12 +807,16 @@ def workload(render):
         )
     else:
         yield from unlike("podManagementPolicy", spec.get("podManagementPolicy"), "Parallel")
-        yield from unlike("replicas", spec.get("replicas"), values["replicas"])
+        yield from unlike("replicas", spec.get("replicas"), render.replicas)
+        yield from unlike("serviceName", spec.get("serviceName"), f"{render.name}-headless")
         retention = (
             {key: values["persistence"][key] for key in ("whenDeleted", "whenScaled")}
             if values["persistence"]["enabled"]
             else None
         )
+        # A rollback can remove a shard that has data.
+        if retention and render.shard:
+            retention["whenDeleted"] = "Retain"
         yield from unlike(
             "persistentVolumeClaimRetentionPolicy",
             spec.get("persistentVolumeClaimRetentionPolicy"),
@@ -764,14 +880,22 @@ def workload(render):
     ),
     Plant(lambda o: main_pod(o)["volumes"][0]["configMap"].update(name="other"), "config"),
     Plant(lambda o: node(o)["volumeMounts"][1].update(subPath="larder.toml"), "mount"),
+    Plant(
+        lambda o: second(o, "ConfigMap", "-scale").update(
+            data=named(o, "ConfigMap", "larder-scale")["data"]
+        ),
+        "shard 1: scale.toml",
+        "shards",
+    ),
 )
+@each_shard
 def config_maps(render):
     """The configuration files are valid TOML with the requested settings, and clients get the right
     connection.
     """
     values = render.values
     seeds = "0,1,2" if render.voters >= 3 else "0"
-    scale = {"seeds": seeds, "replicas": values["replicas"]}
+    scale = {"seeds": seeds, "replicas": render.replicas}
     if render.daemonset:
         scale = {"seeds": ",".join(values["daemonset"]["seedNodes"])}
     # Without an address, nodes listen on those of their pod.
@@ -786,14 +910,13 @@ def config_maps(render):
     if values["redis"]["consistency"] != "linearizable":
         config["redis_consistency"] = values["redis"]["consistency"]
     for name, key, wanted in (("scale", "scale.toml", scale), ("config", "larder.toml", config)):
+        source = f"{render.name if name == 'scale' else render.fullname}-{name}"
         try:
-            found = tomllib.loads(
-                render.get("ConfigMap", f"{render.fullname}-{name}")["data"].get(key, "")
-            )
+            found = tomllib.loads(render.get("ConfigMap", source)["data"].get(key, ""))
             yield from unlike(f"{key}, seeds or replicas or a setting,", found, wanted)
         except tomllib.TOMLDecodeError as error:
             yield f"{key} is not TOML: {error}"
-        volume = {"name": name, "configMap": {"name": f"{render.fullname}-{name}"}}
+        volume = {"name": name, "configMap": {"name": source}}
         yield from unlike(
             f"the volume {name}",
             [v for v in render.pod.get("volumes", []) if v["name"] == name],
@@ -825,6 +948,22 @@ def config_maps(render):
 
 
 @rule(
+    Plant(lambda o: drop(o, "ConfigMap", "larder-shards"), "is []", "shards"),
+    Plant(
+        lambda o: named(o, "ConfigMap", "larder-shards").update(data={"used": ""}), "used", "shards"
+    ),
+    Plant(lambda o: o.append({"kind": "ConfigMap", "metadata": {"name": "larder-shards"}}), "null"),
+)
+def shards_with_data(render):
+    """Several shards have a ConfigMap in which the nodes list those with data. An upgrade would
+    overwrite every key that the manifest has.
+    """
+    name = f"{render.fullname}-shards"
+    found = [o.get("data") for o in render.all("ConfigMap") if o["metadata"]["name"] == name]
+    yield from unlike(f"the data of the ConfigMap {name}", found, [None] if render.sharded else [])
+
+
+@rule(
     Plant(
         lambda o: named(o, "Service", "larder-headless")["spec"].pop("publishNotReadyAddresses"),
         "publishNotReadyAddresses",
@@ -845,14 +984,21 @@ def config_maps(render):
     ),
     Plant(lambda o: named(o, "Service", "larder")["spec"]["ports"][0].update(port=80), "ports"),
     Plant(lambda o: named(o, "Service", "larder")["spec"].update(type="NodePort"), "type"),
+    Plant(
+        lambda o: as_first(second(o, "Service", "-headless")["spec"]["selector"]),
+        "larder-shard1-headless: selector",
+        "shards",
+    ),
 )
+@each_shard
 def services(render):
     """The headless Service lists all nodes, the clients' Service only those that are ready."""
     values = render.values["service"]
-    for name in [render.fullname] + ([] if render.daemonset else [f"{render.fullname}-headless"]):
+    for name in [render.fullname] + ([] if render.daemonset else [f"{render.name}-headless"]):
         spec = render.get("Service", name)["spec"]
         headless = name != render.fullname
-        yield from unlike(f"Service {name}: selector", spec.get("selector"), render.selector)
+        selector = render.release_labels if render.sharded and not headless else render.selector
+        yield from unlike(f"Service {name}: selector", spec.get("selector"), selector)
         yield from unlike(
             f"Service {name}: clusterIP", spec.get("clusterIP"), "None" if headless else None
         )
@@ -866,16 +1012,66 @@ def services(render):
         )
         ports = {port["name"]: (port["port"], port["targetPort"]) for port in spec.get("ports", [])}
         wanted = {
-            port: (PORTS[port], port)
+            port: (PORTS[port], render.port_name(port) if headless else port)
             for port in ("client", "peer", "redis", "redis-cluster")
             if port in render.ports and (headless or port != "peer")
         }
         yield from unlike(f"Service {name}: ports", ports, wanted)
         for key in ("ipFamilyPolicy", "ipFamilies"):
             yield from unlike(f"Service {name}: {key}", spec.get(key), render.values[key] or None)
-    yield from unlike(
-        "the number of Services", len(render.all("Service")), 1 if render.daemonset else 2
-    )
+    count = 1 if render.daemonset else 1 + len(render.shards)
+    yield from unlike("the number of Services", len(render.all("Service")), count)
+
+
+def pod_templates(objects):
+    """Everything that creates pods, as (its name, the pods' labels, the names of their ports)."""
+    for o in objects:
+        spec = o.get("spec") or {}
+        spec = spec["jobTemplate"]["spec"] if o["kind"] == "CronJob" else spec
+        pod = o if o["kind"] == "Pod" else spec.get("template")
+        if pod:
+            ports = {p["name"] for _, c in containers(pod["spec"]) for p in c.get("ports", [])}
+            yield o["metadata"]["name"], pod["metadata"]["labels"], ports
+
+
+@rule(
+    Plant(
+        lambda o: as_first(named(o, "Service", "larder")["spec"]["selector"]),
+        "port client",
+        "shards",
+    ),
+    Plant(
+        lambda o: named(o, "Service", "larder")["spec"]["ports"][0].update(targetPort=7400),
+        "larder-check",
+        "shards",
+    ),
+    Plant(
+        lambda o: backup_pod(o)["containers"][0].update(ports=[{"name": "redis"}]),
+        "larder-backup",
+        "full-shards",
+    ),
+    Plant(
+        lambda o: second_pod(o)["containers"][0].update(ports=node(o)["ports"]),
+        "port redis-cluster",
+        "full-shards",
+    ),
+)
+def clients_reach_only_nodes(render):
+    """The client Service leads to the nodes of all shards, and for Redis Cluster to those of shard
+    0. Kubernetes leaves out a pod that the selector matches if it lacks the port's name.
+    """
+    spec = render.get("Service", render.fullname)["spec"]
+    for port in spec.get("ports", []):
+        target = port["targetPort"]
+        reached = [
+            name
+            for name, labels, ports in pod_templates(render.objects)
+            if spec["selector"].items() <= labels.items()
+            and (isinstance(target, int) or target in ports)
+        ]
+        shards = [render] if port["name"] == "redis-cluster" else render.shards
+        wanted = sorted(shard.name for shard in shards)
+        yield from unlike(f"what is behind the port {port['name']}", sorted(reached), wanted)
 
 
 @rule(
@@ -892,21 +1088,26 @@ def services(render):
     ),
     Plant(lambda o: drop(o, "NetworkPolicy"), "NetworkPolicy"),
     Plant(lambda o: named(o, "NetworkPolicy")["spec"]["ingress"].pop(2), "http"),
+    Plant(
+        lambda o: second(o, "NetworkPolicy")["spec"]["ingress"][1]["from"].pop(0),
+        "shard 1: who may reach the port client",
+        "full-shards",
+    ),
 )
+@each_shard
 def network_policy(render):
-    """Only nodes reach the peer port. The other ports are open, or limited to the listed sources.
-    Egress is unrestricted.
+    """Only a shard's nodes reach its peer port. The other ports are open, or limited to the listed
+    sources and the release's pods, which include the other shards. Egress is unrestricted.
     """
     wanted = render.values["networkPolicy"]["enabled"] and not render.daemonset
-    yield from unlike(
-        "the number of NetworkPolicy objects", len(render.all("NetworkPolicy")), int(wanted)
-    )
-    if not wanted or not render.all("NetworkPolicy"):
+    count = len(render.all("NetworkPolicy"))
+    yield from unlike("the number of NetworkPolicy objects", count, wanted * len(render.shards))
+    spec = render.get("NetworkPolicy", render.name)["spec"]
+    if not wanted or not spec:
         return
-    spec = render.all("NetworkPolicy")[0]["spec"]
     yield from unlike("policyTypes", spec["policyTypes"], ["Ingress"])
     yield from unlike("podSelector", spec["podSelector"], {"matchLabels": render.selector})
-    own = {key: value for key, value in render.selector.items() if not key.endswith("component")}
+    own = render.release_labels
     policy = render.values["networkPolicy"]
     may = {
         "peer": [{"podSelector": {"matchLabels": render.selector}}],
@@ -915,7 +1116,8 @@ def network_policy(render):
         else None,
         "http": policy["http"] or None,
     }
-    may |= {port: may["client"] for port in ("redis", "redis-cluster") if port in render.ports}
+    for port in render.ports.keys() & {"redis", "redis-cluster"}:
+        may[render.port_name(port)] = may["client"]
     for port, sources in may.items():
         # A rule without ports applies to all ports.
         rules = [
@@ -942,7 +1144,13 @@ def network_policy(render):
         "anti-affinity",
         "init",
     ),
+    Plant(
+        lambda o: second_pod(o).update(affinity=main_pod(o)["affinity"]),
+        "shard 1: the anti-affinity",
+        "shards",
+    ),
 )
+@each_shard
 def spread(render):
     """Pods are spread over machines by the preset, and over zones by a constraint that selects the
     nodes.
@@ -1001,6 +1209,11 @@ def spread(render):
         "check",
         "init",
     ),
+    Plant(
+        lambda o: named(o, "Pod")["spec"]["containers"][0]["args"].remove("--expect-shards"),
+        "check",
+        "shards",
+    ),
 )
 def helm_test(render):
     """`helm test` runs `larder check` as a client, expects the right number of voters, and is not
@@ -1011,7 +1224,10 @@ def helm_test(render):
         yield from unlike("the number of pods to check nothing", len(render.all("Pod")), 0)
         return
     container = check["spec"].get("containers", [{}])[0]
-    expect = [] if render.daemonset else ["--expect-voters", str(render.voters)]
+    # The number of voters applies to every shard.
+    same = not render.daemonset and len({shard.voters for shard in render.shards}) == 1
+    expect = ["--expect-voters", str(render.voters)] if same else []
+    expect += ["--expect-shards", str(len(render.shards))] if render.sharded else []
     yield from unlike(
         "the args of check", container.get("args"), ["check", *expect, "--timeout", "30s"]
     )
@@ -1170,10 +1386,7 @@ def identity(render):
         yield from unlike(
             f"the namespace of {name}", o["metadata"].get("namespace"), render.namespace
         )
-        own = {
-            key: value for key, value in render.selector.items() if not key.endswith("component")
-        }
-        if not own.items() <= o["metadata"].get("labels", {}).items():
+        if not render.release_labels.items() <= o["metadata"].get("labels", {}).items():
             yield f"the labels of {name} do not say whose it is"
     for whose, _, pod in pods(render.objects):
         for _, container in containers(pod):
@@ -1266,6 +1479,13 @@ def expression(text, selector):
     ),
     Plant(lambda o: broken_panel(o), "no metric larder_keys", "full"),
     Plant(lambda o: o.append({"kind": "PodMonitor", "metadata": {}}), "PodMonitor"),
+    Plant(
+        lambda o: named(o, "PodMonitor")["spec"]["selector"]["matchExpressions"][0]["values"].pop(),
+        "PodMonitor",
+        "full-shards",
+    ),
+    Plant(lambda o: named(o, "PrometheusRule")["spec"]["groups"].pop(), "groups", "full-shards"),
+    Plant(lambda o: alert(o, 0)["labels"].pop("shard"), "label shard", "full-shards"),
 )
 def monitoring(render):
     """Monitoring is off by default. Alerts and panels are valid PromQL over Larder's metrics of
@@ -1280,19 +1500,30 @@ def monitoring(render):
         yield from unlike(f"the number of {kind} objects", len(render.all(kind)), int(enabled))
     if wanted["PodMonitor"]:
         spec = render.get("PodMonitor", render.fullname)["spec"]
-        yield from unlike(
-            "the PodMonitor's selector", spec.get("selector"), {"matchLabels": render.selector}
-        )
+        selector = {"matchLabels": render.selector}
+        if render.sharded:
+            key = "app.kubernetes.io/component"
+            components = [shard.selector[key] for shard in render.shards]
+            nodes = {"key": key, "operator": "In", "values": components}
+            selector = {"matchLabels": render.release_labels, "matchExpressions": [nodes]}
+        yield from unlike("the PodMonitor's selector", spec.get("selector"), selector)
         endpoint = {
             "port": "http",
             "path": "/metrics",
             "interval": metrics["podMonitor"]["interval"],
         }
         yield from unlike("the PodMonitor's endpoints", spec.get("podMetricsEndpoints"), [endpoint])
-    for group in render.get("PrometheusRule", render.fullname)["spec"].get("groups", []):
+    groups = render.get("PrometheusRule", render.fullname)["spec"].get("groups", [])
+    names = [shard.name for shard in render.shards if wanted["PrometheusRule"]]
+    yield from unlike("the groups of alerts", [group["name"] for group in groups], names)
+    for shard, group in zip(render.shards, groups):
         for entry in group["rules"]:
             yield from expression(
-                entry["expr"], [f'namespace="{render.namespace}"', f"{render.fullname}-["]
+                entry["expr"], [f'namespace="{render.namespace}"', f"{shard.name}-["]
+            )
+            label = str(shard.shard) if render.sharded and entry["alert"] not in COMMON else None
+            yield from unlike(
+                f"the label shard of {entry['alert']}", entry["labels"].get("shard"), label
             )
             if (
                 not entry["annotations"].keys() >= {"summary", "description"}
@@ -1328,6 +1559,8 @@ def alert(objects, index):
 
 
 BOARD = "cache-larder.json"
+# The alerts that concern all shards together.
+COMMON = {"LarderBackupMissing", "LarderMoveWaits", "LarderKeyspaceFrozen"}
 
 
 def broken_panel(objects):

@@ -2,9 +2,21 @@
 
 {{/* Every template begins with this. A null means the default, but Helm then leaves the value out, or
      keeps the null if values.yaml lacks the key. `--reuse-values` leaves out the values that are new
-     in this version of the chart. */}}
+     in this version of the chart.
+
+     It also sets `.Shards`, one context for each shard. There, `.Shard` is the shard's number, and
+     `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of shard 0. */}}
 {{- define "larder.defaults" -}}
 {{- include "larder.fill" (list .Values (.Files.Get "defaults.yaml" | fromYaml)) -}}
+{{- $shards := list -}}
+{{- range $number := until (int .Values.shards) -}}
+{{- $own := get $.Values.shardReplicas (toString $number) | default $.Values.replicas -}}
+{{- $replicas := ternary 0 (int $own) (eq (int $.Values.replicas) 0) -}}
+{{- $values := set (omit $.Values "replicas") "replicas" $replicas -}}
+{{- $shards = append $shards (dict "Shard" $number "Values" $values "Chart" $.Chart "Release" $.Release) -}}
+{{- end -}}
+{{- $_ := set . "Shards" $shards -}}
+{{- $_ := set . "Shard" 0 -}}
 {{- end -}}
 
 {{/* Arguments: some values, and their defaults. */}}
@@ -42,8 +54,40 @@
 {{- end -}}
 {{- end -}}
 
+{{/* "true" if there are several shards, else empty. */}}
+{{- define "larder.sharded" -}}
+{{- if gt (int .Values.shards) 1 }}true{{ end -}}
+{{- end -}}
+
+{{/* The end of a shard's names. Shard 0 has none, so a release grows without renaming anything. */}}
+{{- define "larder.shardSuffix" -}}
+{{- with .Shard }}-shard{{ . }}{{ end -}}
+{{- end -}}
+
+{{/* The name of a shard's StatefulSet, and the beginning of the names of its other objects. */}}
+{{- define "larder.shardName" -}}
+{{- include "larder.fullname" . }}{{ include "larder.shardSuffix" . -}}
+{{- end -}}
+
+{{/* The value of LARDER_SHARDS. A headless Service also lists pods that are not ready, and the pods
+     of a new shard become ready only after the other shards have reached them. */}}
+{{- define "larder.shardAddresses" -}}
+{{- $items := list -}}
+{{- range $number := until (int .Values.shards) -}}
+{{- $service := include "larder.headless" (set (omit $ "Shard") "Shard" $number) -}}
+{{- $items = append $items (printf "%d=%s.:7400" $number (include "larder.dnsName" (list $ $service))) -}}
+{{- end -}}
+{{- join "," $items -}}
+{{- end -}}
+
+{{/* The pods' name for the port of Redis Cluster. A Service leaves out pods that lack the name of
+     its target port, so the client Service sends these clients to shard 0 only. */}}
+{{- define "larder.clusterPort" -}}
+{{- if .Shard }}shard-cluster{{ else }}redis-cluster{{ end -}}
+{{- end -}}
+
 {{- define "larder.headless" -}}
-{{- printf "%s-headless" (include "larder.fullname" .) -}}
+{{- printf "%s-headless" (include "larder.shardName" .) -}}
 {{- end -}}
 
 {{- define "larder.serviceAccountName" -}}
@@ -56,10 +100,16 @@ app.kubernetes.io/name: {{ include "larder.name" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
-{{/* Selects the nodes. Must never change, because Kubernetes does not allow it. */}}
+{{/* Selects the nodes of one shard. Must never change, because Kubernetes does not allow it. Shards
+     differ in the component: an additional label would not keep shard 0 from selecting the others. */}}
 {{- define "larder.selector" -}}
 {{ include "larder.releaseLabels" . }}
-app.kubernetes.io/component: node
+app.kubernetes.io/component: node{{ include "larder.shardSuffix" . }}
+{{- end -}}
+
+{{/* The components of the nodes of all shards, separated by commas. */}}
+{{- define "larder.components" -}}
+{{- range .Shards }}{{ if .Shard }},{{ end }}node{{ include "larder.shardSuffix" . }}{{ end -}}
 {{- end -}}
 
 {{/* Labels of all objects but pods and volumes: a new chart version alone must not restart pods. */}}
@@ -156,7 +206,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if eq .Values.mode "daemonset" -}}
 {name}:7401
 {{- else -}}
-{{- printf "%s-{name}.%s.:7401" (include "larder.fullname" .) (include "larder.dnsName" (list . (include "larder.headless" .))) -}}
+{{- printf "%s-{name}.%s.:7401" (include "larder.shardName" .) (include "larder.dnsName" (list . (include "larder.headless" .))) -}}
 {{- end -}}
 {{- end -}}
 

@@ -47,7 +47,13 @@
 {{- end }}
 {{- if include "larder.readsReplicas" . }}
 - name: LARDER_STATEFULSET
-  value: {{ printf "%s/%s" .Release.Namespace (include "larder.fullname" .) | quote }}
+  value: {{ printf "%s/%s" .Release.Namespace (include "larder.shardName" .) | quote }}
+{{- end }}
+{{- if include "larder.sharded" . }}
+- name: LARDER_SHARD
+  value: {{ .Shard | quote }}
+- name: LARDER_SHARDS
+  value: {{ include "larder.shardAddresses" . | quote }}
 {{- end }}
 {{- if .Values.keys.enabled }}
 - name: LARDER_KEYS_DIR
@@ -178,7 +184,7 @@ spec:
           containerPort: 6379
         {{- end }}
         {{- if .Values.redis.cluster }}
-        - name: redis-cluster
+        - name: {{ include "larder.clusterPort" . }}
           containerPort: 6380
         {{- end }}
       {{- range $name, $path := dict "startup" "/startupz" "liveness" "/livez" "readiness" "/readyz" }}
@@ -253,7 +259,7 @@ spec:
         name: {{ include "larder.fullname" . }}-config
     - name: scale
       configMap:
-        name: {{ include "larder.fullname" . }}-scale
+        name: {{ include "larder.shardName" . }}-scale
     {{- if .Values.keys.enabled }}
     - name: keys
       {{- if .Values.keys.existingSecret }}

@@ -9,12 +9,13 @@ metadata:
 data:
   larder.toml: |
     {{- include "larder.config" . | nindent 4 }}
+{{- range .Shards }}
 ---
 # The settings that scaling changes. Pods see the new file in their mount without a restart.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "larder.fullname" . }}-scale
+  name: {{ include "larder.shardName" . }}-scale
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "larder.labels" . | nindent 4 }}
@@ -24,6 +25,19 @@ data:
     {{- if eq .Values.mode "statefulset" }}
     replicas = {{ int .Values.replicas }}
     {{- end }}
+{{- end }}
+{{- if include "larder.sharded" . }}
+---
+# The leader of shard 0 lists the shards that have data in `data.used`, and the chart then refuses
+# to remove them. This manifest has no `data`, so an upgrade leaves the key alone.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "larder.fullname" . }}-shards
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "larder.labels" . | nindent 4 }}
+{{- end }}
 ---
 # Client pods import this with `envFrom`. From the keys' Secret they take `password` as a variable,
 # or mount `ca.crt` and `token`.

@@ -1,5 +1,6 @@
 {{- include "larder.defaults" . -}}
 {{- $fullname := include "larder.fullname" . -}}
+{{- $sharded := include "larder.sharded" . -}}
 {{- with .Values.metrics.podMonitor }}
 {{- if .enabled }}
 apiVersion: monitoring.coreos.com/v1
@@ -12,7 +13,13 @@ metadata:
 spec:
   selector:
     matchLabels:
-      {{- include "larder.selector" $ | nindent 6 }}
+      {{- include (ternary "larder.selector" "larder.releaseLabels" (not $sharded)) $ | nindent 6 }}
+    {{- if $sharded }}
+    matchExpressions:
+      - key: app.kubernetes.io/component
+        operator: In
+        values: [{{ include "larder.components" $ | replace "," ", " }}]
+    {{- end }}
   podMetricsEndpoints:
     - port: http
       path: /metrics
@@ -38,19 +45,25 @@ data:
   {{- $place := printf "%s-%s" $.Release.Namespace $fullname }}
   {{- $uid := printf `"uid": "larder-%s"` (sha256sum $place | trunc 16) }}
   {{- $title := printf `"title": "Larder %s in %s"` $fullname $.Release.Namespace }}
+  {{- $board := $.Files.Get "dashboards/larder.json" }}
+  {{- if $sharded }}
+  {{- /* A panel of shards.json changes the panel with the same id, or is added. */}}
+  {{- $whole := fromJson $board }}
+  {{- range $panel := $.Files.Get "dashboards/shards.json" | fromJsonArray }}
+  {{- $same := dict }}
+  {{- range $whole.panels }}
+  {{- if eq .id $panel.id }}{{ $same = mergeOverwrite . $panel }}{{ end }}
+  {{- end }}
+  {{- if not $same }}{{ $_ := set $whole "panels" (append $whole.panels $panel) }}{{ end }}
+  {{- end }}
+  {{- $board = toPrettyJson $whole }}
+  {{- end }}
   {{ $place }}.json: |
-    {{- $.Files.Get "dashboards/larder.json" | trim | replace `"uid": "larder"` $uid | replace `"title": "Larder"` $title | nindent 4 }}
+    {{- $board | trim | replace `"uid": "larder"` $uid | replace `"title": "Larder"` $title | nindent 4 }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.prometheusRule }}
 {{- if .enabled }}
-{{- /* This release's pods: their names end in an ordinal or a DaemonSet's suffix without a dash. */}}
-{{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Release.Namespace $fullname }}
-{{- /* How many nodes there should be: the chart's number, unless kube-state-metrics knows better. */}}
-{{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Release.Namespace $fullname (int $.Values.replicas) }}
-{{- if eq $.Values.mode "daemonset" }}
-{{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Release.Namespace $fullname (len $.Values.daemonset.seedNodes) }}
-{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -61,13 +74,27 @@ metadata:
     {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
 spec:
   groups:
-    - name: {{ $fullname | quote }}
+    {{- range $.Shards }}
+    {{- $name := include "larder.shardName" . }}
+    {{- /* This shard's pods: their names end in an ordinal or a DaemonSet's suffix without a dash. */}}
+    {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Release.Namespace $name }}
+    {{- /* How many nodes there should be: the chart's number, unless kube-state-metrics knows better. */}}
+    {{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Release.Namespace $name (int .Values.replicas) }}
+    {{- if eq $.Values.mode "daemonset" }}
+    {{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Release.Namespace $name (len $.Values.daemonset.seedNodes) }}
+    {{- end }}
+    {{- /* Without this label, the same alert of two shards would count as one. */}}
+    {{- $label := "" }}
+    {{- if $sharded }}
+    {{- $label = printf `shard: "%d"` .Shard | nindent 12 }}
+    {{- end }}
+    - name: {{ $name | quote }}
       rules:
         - alert: LarderNoLeader
           expr: (sum(larder_raft_role{role="leader",{{ $pods }}}) or vector(0)) < 1 and {{ $wanted }} > 0
           for: 1m
           labels:
-            severity: critical
+            severity: critical{{ $label }}
           annotations:
             summary: The cluster has no leader and answers only LOCAL reads
             description: >-
@@ -77,7 +104,7 @@ spec:
           expr: up{container="larder",{{ $pods }}} == 0 or {{ $wanted }} - (count(count by (pod) (up{container="larder",{{ $pods }}})) or vector(0)) > 0
           for: 5m
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: '{{ `{{ with $labels.pod }}Node {{ . }} does not answer{{ else }}Nodes without a running pod: {{ $value }}{{ end }}` }}'
             description: The cluster continues while a majority is up, but survives fewer further failures.
@@ -85,7 +112,7 @@ spec:
           # The term is 0 while a node starts.
           expr: max(larder_raft_term{{ printf "{%s}" $pods }}) - max(larder_raft_term{{ printf "{%s}" $pods }} offset 15m > 0) > 5
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: The leader changes repeatedly
             description: Check for slow disks, CPU shortage, and packet loss between the nodes.
@@ -93,7 +120,7 @@ spec:
           expr: larder_raft_lag{{ printf "{%s}" $pods }} > 10000
           for: 5m
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: '{{ `Node {{ $labels.pod }} falls behind` }}'
             description: Entries are committed faster than this node applies them.
@@ -101,7 +128,7 @@ spec:
           expr: histogram_quantile(0.99, sum by (le, pod) (rate(larder_log_sync_seconds_bucket{{ printf "{%s}" $pods }}[5m]))) > 0.1
           for: 10m
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: '{{ `The disk of node {{ $labels.pod }} takes more than 100 ms to make writes durable` }}'
             description: Every write waits for the disks of a majority of the nodes.
@@ -109,7 +136,7 @@ spec:
           expr: larder_disk_hung_seconds{{ printf "{%s}" $pods }} > 0
           for: 1m
           labels:
-            severity: critical
+            severity: critical{{ $label }}
           annotations:
             summary: '{{ `The disk of node {{ $labels.pod }} does not answer` }}'
             description: Check the volume, and restart no other node before. A majority needs a working disk.
@@ -117,7 +144,7 @@ spec:
           expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[5m])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[5m])) > 0
           for: 5m
           labels:
-            severity: critical
+            severity: critical{{ $label }}
           annotations:
             summary: Requests are refused because a disk, a keyspace or another limit is full
             description: larder_limit_refusals_total names the limit. Writes resume once there is room.
@@ -125,7 +152,7 @@ spec:
           expr: sum(rate(larder_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS|UNKNOWN",{{ $pods }}}[5m])) / sum(rate(larder_requests_total{{ printf "{%s}" $pods }}[5m])) > 0.05
           for: 5m
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: More than one request in twenty fails
             description: larder_requests_total shows the methods and codes.
@@ -133,11 +160,11 @@ spec:
           expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[5m])) > 0
           for: 15m
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: '{{ `Calls from other nodes are refused: {{ $labels.reason }}` }}'
             description: A node of another cluster, a replaced member, or a copied volume keeps calling.
-        {{- if $.Values.backup.schedule }}
+        {{- if and $.Values.backup.schedule (eq .Shard 0) }}
         {{- $backups := printf `{namespace="%s",cronjob="%s-backup"}` $.Release.Namespace $fullname }}
         - alert: LarderBackupMissing
           expr: kube_cronjob_status_last_schedule_time{{ $backups }} > (kube_cronjob_status_last_successful_time{{ $backups }} or kube_cronjob_created{{ $backups }}) unless kube_cronjob_spec_suspend{{ $backups }} == 1
@@ -156,21 +183,57 @@ spec:
           expr: larder_certificate_days_left{{ printf "{%s}" $pods }} < 21
           for: 1h
           labels:
-            severity: critical
+            severity: critical{{ $label }}
           annotations:
             summary: '{{ `The certificates of node {{ $labels.pod }} expire in {{ $value }} days` }}'
             description: Expired nodes refuse each other. docs/security.md says how to replace the keys.
         {{- end }}
         {{- if and $.Values.persistence.enabled (eq $.Values.mode "statefulset") }}
-        {{- $volumes := printf `{namespace="%s",persistentvolumeclaim=~"data-%s-[0-9]+"}` $.Release.Namespace $fullname }}
+        {{- $volumes := printf `{namespace="%s",persistentvolumeclaim=~"data-%s-[0-9]+"}` $.Release.Namespace $name }}
         - alert: LarderVolumeFillsUp
           expr: kubelet_volume_stats_available_bytes{{ $volumes }} / kubelet_volume_stats_capacity_bytes{{ $volumes }} < 0.15
           for: 5m
           labels:
-            severity: warning
+            severity: warning{{ $label }}
           annotations:
             summary: '{{ `Volume {{ $labels.persistentvolumeclaim }} has less than 15 % left` }}'
             description: Larder refuses writes before the volume is full. The chart's README explains how to enlarge it.
         {{- end }}
+        {{- if $sharded }}
+        {{- $all := printf `namespace="%s",pod=~"%s-[0-9]+|%s-shard[0-9]+-[0-9]+"` $.Release.Namespace $fullname $fullname }}
+        - alert: LarderShardDown
+          # Only the nodes of the other shards can tell whether they reach this one.
+          expr: max(larder_shard_up{shard="{{ .Shard }}",{{ $all }},pod!~"{{ $name }}-[0-9]+"}) == 0
+          for: 5m
+          labels:
+            severity: critical{{ $label }}
+          annotations:
+            summary: Shard {{ .Shard }} does not answer the other shards, or does not serve its keyspaces
+            description: Run `larder shards`, which says why. The keyspaces of the other shards still work.
+        {{- if eq .Shard 0 }}
+        - alert: LarderMoveWaits
+          expr: max by (keyspace) (larder_keyspace_move_waiting{{ printf "{%s}" $all }}) == 1
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: '{{ `The move of keyspace {{ $labels.keyspace }} makes no progress` }}'
+            description: >-
+              `larder shards` says what the move waits for. `larder keyspace move NAME --cancel`
+              gives it up.
+        - alert: LarderKeyspaceFrozen
+          # A move freezes its keyspace for some milliseconds, so two samples in a row are a fault.
+          expr: max by (keyspace) (larder_keyspace_move_frozen{{ printf "{%s}" $all }}) == 1
+          for: 30s
+          labels:
+            severity: critical
+          annotations:
+            summary: '{{ `Keyspace {{ $labels.keyspace }} is frozen by a move, and its requests wait` }}'
+            description: >-
+              The move ends once both shards have a leader and reach each other. `larder shards`
+              says what is missing.
+        {{- end }}
+        {{- end }}
+    {{- end }}
 {{- end }}
 {{- end }}

@@ -1,9 +1,11 @@
 {{- include "larder.defaults" . -}}
 {{- if and .Values.networkPolicy.enabled (eq .Values.mode "statefulset") }}
+{{- range $shard := .Shards }}
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "larder.fullname" . | quote }}
+  name: {{ include "larder.shardName" . | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "larder.labels" . | nindent 4 }}
@@ -30,13 +32,14 @@ spec:
         {{- end }}
         {{- if .Values.redis.cluster }}
         - protocol: TCP
-          port: redis-cluster
+          port: {{ include "larder.clusterPort" . }}
         {{- end }}
       {{- with .Values.networkPolicy.clients }}
       from:
+        {{- /* This includes the nodes of the other shards. */}}
         - podSelector:
             matchLabels:
-              {{- include "larder.releaseLabels" $ | nindent 14 }}
+              {{- include "larder.releaseLabels" $shard | nindent 14 }}
         {{- toYaml . | nindent 8 }}
       {{- end }}
     - ports:
@@ -46,4 +49,5 @@ spec:
       from:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+{{- end }}
 {{- end }}

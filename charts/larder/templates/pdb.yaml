@@ -1,9 +1,11 @@
 {{- include "larder.defaults" . -}}
 {{- if and .Values.podDisruptionBudget.enabled (eq .Values.mode "statefulset") }}
+{{- range .Shards }}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "larder.fullname" . | quote }}
+  name: {{ include "larder.shardName" . | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "larder.labels" . | nindent 4 }}
@@ -17,4 +19,5 @@ spec:
   selector:
     matchLabels:
       {{- include "larder.selector" . | nindent 6 }}
+{{- end }}
 {{- end }}

@@ -15,11 +15,12 @@ metadata:
 automountServiceAccountToken: false
 {{- end }}
 {{- if include "larder.usesApi" . }}
+{{- range .Shards }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "larder.fullname" . | quote }}
+  name: {{ include "larder.shardName" . | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "larder.labels" . | nindent 4 }}
@@ -28,7 +29,7 @@ rules:
   # A pod that stops reads the replicas to decide whether it leaves the cluster or restarts.
   - apiGroups: [apps]
     resources: [statefulsets]
-    resourceNames: [{{ include "larder.fullname" . | quote }}]
+    resourceNames: [{{ include "larder.shardName" . | quote }}]
     verbs: [get]
   # The ConfigMap with the cluster's id prevents a second cluster if all seeds lose their data.
   # Kubernetes cannot restrict `create` to a name.
@@ -37,8 +38,15 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: [{{ include "larder.fullname" . }}-cluster]
+    resourceNames: [{{ include "larder.shardName" . }}-cluster]
     verbs: [get, patch]
+  {{- if and (include "larder.sharded" .) (eq .Shard 0) }}
+  # The leader lists the shards that have data.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ include "larder.shardName" . }}-shards]
+    verbs: [get, patch]
+  {{- end }}
   {{- end }}
   {{- if include "larder.makesKeys" . }}
   # The first node makes the Secret with the keys, and the others read it. A new release may add a
@@ -55,16 +63,17 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "larder.fullname" . | quote }}
+  name: {{ include "larder.shardName" . | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "larder.labels" . | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "larder.fullname" . | quote }}
+  name: {{ include "larder.shardName" . | quote }}
 subjects:
   - kind: ServiceAccount
     name: {{ include "larder.serviceAccountName" . | quote }}
     namespace: {{ .Release.Namespace | quote }}
+{{- end }}
 {{- end }}

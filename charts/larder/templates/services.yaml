@@ -1,5 +1,6 @@
 {{- include "larder.defaults" . -}}
 {{- if eq .Values.mode "statefulset" }}
+{{- range .Shards }}
 # Gives each node a DNS name even before it is ready, because nodes need the names to found or
 # restore a cluster.
 apiVersion: v1
@@ -36,10 +37,11 @@ spec:
     {{- if .Values.redis.cluster }}
     - name: redis-cluster
       port: 6380
-      targetPort: redis-cluster
+      targetPort: {{ include "larder.clusterPort" . }}
       appProtocol: {{ include "larder.redisProtocol" . }}
     {{- end }}
 ---
+{{- end }}
 {{- end }}
 # The client Service: all nodes that are ready. Each accepts every request.
 apiVersion: v1
@@ -80,7 +82,13 @@ spec:
   {{- . | nindent 2 }}
   {{- end }}
   selector:
+    {{- if include "larder.sharded" . }}
+    # The nodes of all shards share only these labels with running pods of an earlier chart. The
+    # pods of backups and of `helm test` have them too, but lack the named ports and get no traffic.
+    {{- include "larder.releaseLabels" . | nindent 4 }}
+    {{- else }}
     {{- include "larder.selector" . | nindent 4 }}
+    {{- end }}
   ports:
     - name: client
       port: 7400

@@ -1,9 +1,11 @@
 {{- include "larder.defaults" . -}}
 {{- if eq .Values.mode "statefulset" }}
+{{- range .Shards }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "larder.fullname" . | quote }}
+  name: {{ include "larder.shardName" . | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "larder.labels" . | nindent 4 }}
@@ -22,7 +24,8 @@ spec:
     {{- include "larder.podTemplate" . | nindent 4 }}
   {{- if .Values.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
-    whenDeleted: {{ .Values.persistence.whenDeleted }}
+    {{- /* Lowering `shards` deletes StatefulSets. A rollback does it without any check. */}}
+    whenDeleted: {{ if .Shard }}Retain{{ else }}{{ .Values.persistence.whenDeleted }}{{ end }}
     whenScaled: {{ .Values.persistence.whenScaled }}
   volumeClaimTemplates:
     - apiVersion: v1
@@ -41,4 +44,5 @@ spec:
           requests:
             storage: {{ .Values.persistence.size | quote }}
   {{- end }}
+{{- end }}
 {{- end }}

@@ -12,6 +12,30 @@
 {{- fail (printf "the name %q has %d letters, but the CronJob for backups allows at most 45: choose a shorter release name, or set fullnameOverride" $fullname (len $fullname)) -}}
 {{- end -}}
 
+{{- $shards := len .Shards -}}
+{{- if or (lt $shards 1) (gt $shards 32) -}}
+{{- fail (printf "shards is %d: set a number from 1 to 32" (int $values.shards)) -}}
+{{- end -}}
+{{- if and (eq $values.mode "daemonset") (or (gt $shards 1) $values.shardReplicas) -}}
+{{- fail "shards or shardReplicas is set, but mode daemonset runs only one shard: remove them, or set mode to statefulset" -}}
+{{- end -}}
+{{- $longest := include "larder.shardName" (last .Shards) -}}
+{{- if gt (len $longest) 52 -}}
+{{- fail (printf "the name %q of the last shard has %d letters, but a StatefulSet allows at most 52: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
+{{- end -}}
+{{- /* `helm template` and `helm rollback` do not read the cluster, and so cannot refuse this. */ -}}
+{{- $noted := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname) -}}
+{{- range regexFindAll "[0-9]+" (dig "data" "used" "" $noted) -1 | reverse -}}
+{{- if ge (atoi .) $shards -}}
+{{- fail (printf "shards is %d, but shard %s still has a keyspace or receives one: `larder shards` lists them; move each with `larder keyspace move NAME --shard 0`, or keep shards=%d" $shards . (add1 (atoi .))) -}}
+{{- end -}}
+{{- end -}}
+{{- range $number, $_ := $values.shardReplicas -}}
+{{- if ge (atoi $number) $shards -}}
+{{- fail (printf "shardReplicas names shard %s, but the last shard is %d: raise shards, or set shardReplicas.%s=null" $number (sub $shards 1) $number) -}}
+{{- end -}}
+{{- end -}}
+
 {{- with $values.backup.schedule -}}
 {{- if not (include "larder.isSchedule" .) -}}
 {{- fail (printf "backup.schedule is %q, which is no schedule to Kubernetes: give minute, hour, day of the month, month and day of the week, such as `0 3 * * *`; backup.timeZone has the time zone" .) -}}
@@ -71,6 +95,9 @@
 {{- end -}}
 {{- if has .name (list "LARDER_PEERS" "LARDER_SEEDS" "LARDER_NAME" "LARDER_CLIENT_ADDR" "LARDER_PEER_ADDR" "LARDER_HTTP_ADDR" "LARDER_REDIS_ADDR") -}}
 {{- fail (printf "extraEnv sets %s, but the chart's Services and probes depend on its default: remove it" .name) -}}
+{{- end -}}
+{{- if has .name (list "LARDER_SHARD" "LARDER_SHARDS") -}}
+{{- fail (printf "extraEnv sets %s: set the value shards instead, which also creates the shards" .name) -}}
 {{- end -}}
 {{- if eq .name "LARDER_REDIS_CLUSTER_ADDR" -}}
 {{- fail "extraEnv sets LARDER_REDIS_CLUSTER_ADDR: set redis.cluster=true instead, which also opens the port in the Services" -}}

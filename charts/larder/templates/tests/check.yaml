@@ -26,9 +26,18 @@ spec:
       command: [/usr/local/bin/larder]
       args:
         - check
-        {{- if eq .Values.mode "statefulset" }}
+        {{- $voters := list }}
+        {{- range .Shards }}
+        {{- $voters = append $voters (include "larder.voters" .) | uniq }}
+        {{- end }}
+        {{- /* The flag applies to every shard. */}}
+        {{- if and (eq .Values.mode "statefulset") (eq (len $voters) 1) }}
         - --expect-voters
-        - {{ include "larder.voters" . | quote }}
+        - {{ first $voters | quote }}
+        {{- end }}
+        {{- if include "larder.sharded" . }}
+        - --expect-shards
+        - {{ len .Shards | quote }}
         {{- end }}
         - --timeout
         - 30s
