@@ -5,10 +5,11 @@
 | `kube` | kubectl and helm as functions, and waiting on conditions |
 | `watch` | the current pods of a release, and a way to reach each of them |
 | `load` | the client: writers, readers, and the ledger of acknowledged writes |
+| `jobs` | a Redis queue with producers and workers, and the record of its jobs |
 | `fleet` | one installation of the chart with its load |
 | `run` | a step, the run of all steps, and the table of results |
 | `planted` | the client against a faulty server, to show that its checks can fail |
-| `steps`, `faults`, `examples` | the steps |
+| `steps`, `faults`, `examples`, `shards` | the steps |
 
 The run works on any cluster. The program given by `--node-tool` stops and disconnects machines.
 """

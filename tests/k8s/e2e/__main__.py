@@ -7,7 +7,7 @@ import signal
 import sys
 from pathlib import Path
 
-from . import examples, faults, planted, steps  # noqa: F401  (most register their steps)
+from . import examples, faults, planted, shards, steps  # noqa: F401  (most register their steps)
 from .kube import Failed, command
 from .run import STEPS, Run
 
@@ -30,6 +30,12 @@ def options() -> argparse.Namespace:
         help="the image under test; default: %(default)s",
     )
     parser.add_argument(
+        "--earlier-image",
+        metavar="NAME:TAG",
+        help=f"the image of the commit {shards.EARLIER}, which the step `shards` upgrades; without "
+        "it, that step is skipped",
+    )
+    parser.add_argument(
         "--namespace",
         default="larder-e2e",
         help="the prefix of its namespaces",
@@ -38,7 +44,7 @@ def options() -> argparse.Namespace:
     parser.add_argument(
         "--short",
         action="store_true",
-        help="without the steps that show again, in another way, what others show",
+        help="without the slow steps, and those that show again what others show",
     )
     parser.add_argument("--list", action="store_true", help="names the steps")
     parser.add_argument(
@@ -76,8 +82,9 @@ def options() -> argparse.Namespace:
     )
     parser.add_argument("--helm", default="helm", help=argparse.SUPPRESS)
     chosen = parser.parse_args()
-    if not re.fullmatch(r".+:[A-Za-z0-9_][A-Za-z0-9_.-]*", chosen.image):
-        parser.error(f"--image {chosen.image}: write it as NAME:TAG")
+    for flag, image in (("--image", chosen.image), ("--earlier-image", chosen.earlier_image)):
+        if image is not None and not re.fullmatch(r".+:[A-Za-z0-9_][A-Za-z0-9_.-]*", image):
+            parser.error(f"{flag} {image}: write it as NAME:TAG")
     names = [step.name for step in STEPS]
     wanted = [name for name in (chosen.only or "").split(",") if name]
     unknown = [name for name in wanted if name not in names]
@@ -86,7 +93,7 @@ def options() -> argparse.Namespace:
     chosen.steps = [
         step
         for step in STEPS
-        if step.name in wanted or not wanted and not (chosen.short and step.again)
+        if step.name in wanted or not wanted and not (chosen.short and (step.again or step.slow))
     ]
     if chosen.node_tool and not shutil.which(chosen.node_tool):
         parser.error(f"--node-tool {chosen.node_tool}: there is no such program")

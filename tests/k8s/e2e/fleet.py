@@ -17,11 +17,20 @@ def voters_of(count: int, most: int = 5) -> int:
 
 
 class Fleet:
-    """The pods of one release, and the client that checks its acknowledged writes."""
+    """The pods of one shard of a release, and the client that checks its acknowledged writes."""
 
-    def __init__(self, kube: Kube, helm: Helm, release: str, values: list[str], reach: str):
+    def __init__(
+        self, kube: Kube, helm: Helm, release: str, values: list[str], reach: str, shard: int = 0
+    ):
         self.kube, self.helm, self.release, self.values = kube, helm, release, values
-        self.selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component=node"
+        suffix = f"-shard{shard}" if shard else ""
+        # The name of the shard's StatefulSet.
+        self.name = release + suffix
+        self.selector = (
+            f"app.kubernetes.io/instance={release},app.kubernetes.io/component=node{suffix}"
+        )
+        # In shard 0: the other shards.
+        self.others: list[Fleet] = []
         self.watch = Watch(kube, self.selector)
         secret = None if "keys.enabled=false" in values else f"{release}-keys"
         self.endpoints = Endpoints(kube, self.watch, reach, secret)
@@ -39,10 +48,18 @@ class Fleet:
         self.fault()
         self.helm.install(self.release, self.values + (more or []))
 
+    def add_shard(self) -> "Fleet":
+        """Follows the pods of the next shard. Does not create them."""
+        number = len(self.others) + 1
+        other = Fleet(self.kube, self.helm, self.release, self.values, self.endpoints.reach, number)
+        other.endpoints.token = self.endpoints.token
+        self.others.append(other)
+        return other
+
     def start_load(self) -> None:
         """Starts the writers and readers."""
         if self.load is None:
-            self.load = Load(self.endpoints, self.release)
+            self.load = Load(self.endpoints, self.name)
         self.load.resume()
 
     def uninstall(self) -> None:
@@ -56,6 +73,8 @@ class Fleet:
 
     def end_load(self) -> None:
         """Stops the writers, the readers and the watch."""
+        for other in self.others:
+            other.end_load()
         if self.load:
             self.load.stop()
         self.watch.stop()

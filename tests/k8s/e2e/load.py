@@ -38,14 +38,14 @@ class Keys:
     token: str
 
     @classmethod
-    def of(cls, kube: Kube, secret: str) -> "Keys | None":
-        """The keys in a Secret, or None if it does not exist."""
+    def of(cls, kube: Kube, secret: str, name: str = "password") -> "Keys | None":
+        """The keys in a Secret, with the token of this name. None if the Secret does not exist."""
         if not kube.exists("secret", secret):
             return None
         data = kube.get("secret", secret)["data"]
-        authority, token = (base64.b64decode(data[name]) for name in ("ca.crt", "password"))
-        # As it is, because a pod that takes it as a variable cannot cut it.
-        return cls(authority, token.decode())
+        authority, token = (base64.b64decode(data[key]) for key in ("ca.crt", name))
+        # The password stays as it is, because a pod that takes it as a variable cannot cut it.
+        return cls(authority, token.decode() if name == "password" else token.decode().split()[0])
 
     def channel(self, address: str, options: list[tuple]) -> grpc.Channel:
         """A channel with TLS that shows the token."""
@@ -98,6 +98,8 @@ class Endpoints:
 
     def __init__(self, kube: Kube, watch: Watch, reach: str, secret: str | None):
         self.kube, self.watch, self.reach, self.secret = kube, watch, reach, secret
+        # The name of the clients' token in the Secret.
+        self.token = "password"
         self.keys: Keys | None = None
         self.way: Direct | Forward | None = None
         self.lock = threading.Lock()
@@ -117,7 +119,7 @@ class Endpoints:
         self.way = eventually("a pod that answers on its client port", decided)
         if self.secret:
             self.keys = eventually(
-                f"the Secret {self.secret}", lambda: Keys.of(self.kube, self.secret)
+                f"the Secret {self.secret}", lambda: Keys.of(self.kube, self.secret, self.token)
             )
 
     def of(self, pod: Pod) -> Endpoint | None:

@@ -40,6 +40,8 @@ class Step:
     nodes: bool
     # Whether other steps cover the same behaviour, so that a short run can skip this one.
     again: bool
+    # Whether the step takes too long for a short run.
+    slow: bool
 
 
 def step(
@@ -49,13 +51,14 @@ def step(
     alone: bool = False,
     nodes: bool = False,
     again: bool = False,
+    slow: bool = False,
     values=lambda run: [],
     refused=None,
 ):
     """Registers a step. Steps run in the order of their definitions."""
 
     def register(function):
-        STEPS.append(Step(name, what, function, values, refused or {}, alone, nodes, again))
+        STEPS.append(Step(name, what, function, values, refused or {}, alone, nodes, again, slow))
         return function
 
     return register
@@ -245,7 +248,8 @@ class Run:
                     ]
                 )
             )
-            for pod in fleet.watch.running() if fleet else []:
+            fleets = [fleet, *fleet.others] if fleet else []
+            for pod in [pod for each in fleets for pod in each.watch.running()]:
                 print(f"--- {pod.name}\n{kube.logs(pod.name, '--tail', '40')}")
                 before = kube.run("logs", pod.name, "--previous", "--tail", "20", check=False)
                 if before.returncode == 0:
