@@ -278,16 +278,9 @@ def replace_every_pod(both: Installation) -> None:
 
 
 def lose_all_volumes(both: Installation) -> None:
-    """Shard 1 waits until an operator gives up its data. Then its keyspace is empty, and works."""
+    """Shard 1 founds a new cluster, because all its nodes are seeds. Its keyspace is empty."""
     second = both.fleets[1]
     before = delete_pods(second, second.names(), volumes=True)
-    record = f"{second.name}-cluster"
-
-    def waits() -> bool:
-        return any(f"delete configmap {record}" in both.kube.logs(p.name) for p in second.pods())
-
-    eventually("a pod of shard 1 to name the command for an empty cluster", waits, 180, every=1)
-    both.kube("delete", "configmap", record)
     second.whole(3, before)
     for pod in both.pods():
 
