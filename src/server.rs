@@ -44,7 +44,7 @@ use crate::{
     net::{PortGroup, PortOptions, Resolver, SystemResolver},
     observe::Metrics,
     raft::{self, LocalNode, PeerHost, Peers},
-    service::{Cache, ClusterView, DeferredCache, NodeView, Sampler},
+    service::{Cache, ClusterView, DeferredCache, NodeView, Routed, Sampler, ShardOptions, Shards},
     store::{
         self, Binding, ClockRecord, IdentityFile, Log, LogOptions, Snapshots, disk::DiskLimit,
     },
@@ -162,7 +162,7 @@ pub enum StopReason {
 /// A started node.
 pub struct Server {
     view: Arc<NodeView>,
-    cache: Arc<DeferredCache>,
+    cache: Arc<Routed>,
     host: Arc<PeerHost>,
     history: History,
     log: Log,
@@ -348,7 +348,8 @@ impl Server {
             "starting"
         );
         let booted_before = me.boot_counter > 1;
-        let peers = Peers::new(me, clock.clone(), Arc::new(config.discovery.clone()), resolver);
+        let peers =
+            Peers::new(me, clock.clone(), Arc::new(config.discovery.clone()), resolver.clone());
         recorded.into_iter().for_each(|record| peers.clock().resume(record));
         if let Some(tls) = security.to_peers.clone() {
             peers.use_tls(tls);
@@ -377,14 +378,25 @@ impl Server {
         let leaderless = watch::Sender::new(MissingVoters::default().sentence(0));
         // Holds one request, so a second one is refused.
         let (recoveries, recovery_asked) = mpsc::channel(1);
+        let cache = DeferredCache::new(bootstrap.waiting());
+        let options = ShardOptions {
+            number: config.settings.shard,
+            addresses: config.shards.clone(),
+            resolver,
+            tls: security.to_peers.clone(),
+            message_bytes: 2 * buffer(&config, api::grpc::Limits::default().answer_bytes),
+        };
+        let shards = Shards::new(options, host.clone(), cache.clone());
+        serving.spawn(shards.clone().run());
+        let routed = Routed::new(shards.clone());
         let view = NodeView::new(
             host.clone(),
             peers.clone(),
             bootstrap.waiting(),
             leaderless.subscribe(),
             recoveries,
+            shards.clone(),
         );
-        let cache = DeferredCache::new(bootstrap.waiting());
 
         let stop_clients = watch::Sender::new(false);
         let ports = 2 + usize::from(listeners.redis_cluster.is_some());
@@ -422,7 +434,7 @@ impl Server {
         let http = api::http::serve(probes.adopt(http)?, connections.others, deps, pending());
         serving.spawn_on(http, probes.handle());
         let served = clients::Served {
-            cache: cache.clone(),
+            cache: routed.clone(),
             cluster: view.clone(),
             metrics: metrics.clone(),
             security,
@@ -437,7 +449,7 @@ impl Server {
             tokio::spawn(clients::serve(&config, served, client, redis, &stop_clients));
 
         let (end, ended) = watch::channel(None);
-        let serving_cache = cache.clone();
+
         let lifecycle = Lifecycle {
             config,
             peers,
@@ -451,6 +463,7 @@ impl Server {
             metrics,
             history: history.clone(),
             cache,
+            shards,
             booted_before,
             recovery_asked,
         };
@@ -462,7 +475,7 @@ impl Server {
         });
         Ok(Self {
             view,
-            cache: serving_cache,
+            cache: routed,
             host,
             history,
             log,

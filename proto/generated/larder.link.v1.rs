@@ -13,7 +13,10 @@ pub struct Call {
     /// How long the caller waits.
     #[prost(uint64, tag = "4")]
     pub timeout_ms: u64,
-    #[prost(oneof = "call::Request", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(
+        oneof = "call::Request",
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+    )]
     pub request: ::core::option::Option<call::Request>,
 }
 /// Nested message and enum types in `Call`.
@@ -56,6 +59,9 @@ pub mod call {
         /// The shard finishes its upgrade. The answer is empty.
         #[prost(bool, tag = "16")]
         FinishUpgrade(bool),
+        /// The answer is a ReadAnswer whose strings and small hashes have no values.
+        #[prost(message, tag = "17")]
+        Heads(super::Read),
     }
 }
 impl ::prost::Name for Call {
@@ -231,16 +237,14 @@ impl ::prost::Name for ClaimAnswer {
 pub struct ReadChanges {
     #[prost(message, repeated, tag = "1")]
     pub ranges: ::prost::alloc::vec::Vec<Range>,
-    #[prost(message, optional, tag = "2")]
-    pub freshness: ::core::option::Option<Freshness>,
     /// Absent: no changes, but the present position.
-    #[prost(message, optional, tag = "3")]
+    #[prost(message, optional, tag = "2")]
     pub after: ::core::option::Option<Position>,
     /// How long to wait for the first change.
-    #[prost(uint64, tag = "4")]
+    #[prost(uint64, tag = "3")]
     pub wait_ms: u64,
     /// Whether strings and small hashes come without their values.
-    #[prost(bool, tag = "5")]
+    #[prost(bool, tag = "4")]
     pub keys_only: bool,
 }
 impl ::prost::Name for ReadChanges {
@@ -314,11 +318,8 @@ impl ::prost::Name for ChangesAnswer {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskReport {
-    /// Whether a majority must confirm that the report is current.
-    #[prost(bool, tag = "1")]
-    pub confirmed: bool,
     /// Whether to ask the members for their hits and misses.
-    #[prost(bool, tag = "2")]
+    #[prost(bool, tag = "1")]
     pub with_reads: bool,
 }
 impl ::prost::Name for AskReport {
@@ -334,14 +335,14 @@ impl ::prost::Name for AskReport {
 /// What a shard says about itself.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Report {
-    /// Its table; empty before it has one.
+    /// Its table; empty before it has one, and if no majority confirms that it is current.
     #[prost(bytes = "bytes", tag = "1")]
     pub table: ::prost::bytes::Bytes,
     /// The node's estimate of the replicated clock.
     #[prost(int64, tag = "2")]
     pub now_ms: i64,
-    #[prost(uint32, tag = "3")]
-    pub feature_level: u32,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
     #[prost(message, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<Member>,
     /// The keyspaces that it has, and the copies.
@@ -425,6 +426,10 @@ pub struct Keyspace {
     /// Why its move does not go on. Only the leader knows.
     #[prost(string, tag = "11")]
     pub waiting: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "12")]
+    pub cap: u64,
+    #[prost(string, tag = "13")]
+    pub policy: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Keyspace {
     const NAME: &'static str = "Keyspace";
@@ -536,26 +541,32 @@ impl ::prost::Name for Words {
 pub struct RedisCommand {
     #[prost(uint32, tag = "1")]
     pub database: u32,
-    /// The name of the client's role; empty if the role may read and write everything.
+    /// The name of the client's role.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     /// Whether the client speaks version 3 of the protocol.
     #[prost(bool, tag = "3")]
     pub is_three: bool,
-    /// One command, or those of a transaction.
-    #[prost(message, repeated, tag = "4")]
-    pub commands: ::prost::alloc::vec::Vec<Words>,
-    #[prost(bool, tag = "5")]
-    pub is_transaction: bool,
-    /// A command of the state whose compares are the conditions of the transaction; empty for none.
-    #[prost(bytes = "bytes", tag = "6")]
-    pub conditions: ::prost::bytes::Bytes,
-    /// Set for a command that waits for entries of streams.
-    #[prost(message, optional, tag = "7")]
-    pub wait: ::core::option::Option<StreamWait>,
-    /// Set for a step of MOVE or COPY between databases, in place of a command.
-    #[prost(message, optional, tag = "8")]
-    pub step: ::core::option::Option<Words>,
+    /// Whether the answer must name the keys that were written.
+    #[prost(bool, tag = "4")]
+    pub names_written: bool,
+    #[prost(oneof = "redis_command::Work", tags = "5, 6, 7, 8")]
+    pub work: ::core::option::Option<redis_command::Work>,
+}
+/// Nested message and enum types in `RedisCommand`.
+pub mod redis_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Work {
+        #[prost(message, tag = "5")]
+        One(super::RedisStep),
+        #[prost(message, tag = "6")]
+        Transaction(super::RedisTransaction),
+        #[prost(message, tag = "7")]
+        Wait(super::StreamWait),
+        /// A step of MOVE or COPY between databases.
+        #[prost(message, tag = "8")]
+        Between(super::Words),
+    }
 }
 impl ::prost::Name for RedisCommand {
     const NAME: &'static str = "RedisCommand";
@@ -568,16 +579,88 @@ impl ::prost::Name for RedisCommand {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StreamWait {
-    /// Only find the last entries, which `$` stands for.
-    #[prost(bool, tag = "1")]
-    pub notes_ends: bool,
-    /// Whether the client looks for the first time.
-    #[prost(bool, tag = "2")]
-    pub is_new: bool,
-    /// For each stream, the ID after which entries are wanted; empty for the last entry.
+pub struct RedisStep {
+    #[prost(oneof = "redis_step::Step", tags = "1, 2, 3")]
+    pub step: ::core::option::Option<redis_step::Step>,
+}
+/// Nested message and enum types in `RedisStep`.
+pub mod redis_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "1")]
+        Command(super::Words),
+        #[prost(message, tag = "2")]
+        Script(super::RedisScript),
+        /// The client's node has run the command, and this is its reply.
+        #[prost(bytes, tag = "3")]
+        Reply(::prost::bytes::Bytes),
+    }
+}
+impl ::prost::Name for RedisStep {
+    const NAME: &'static str = "RedisStep";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.RedisStep".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.RedisStep".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedisScript {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub text: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub arguments: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub only_reads: bool,
+}
+impl ::prost::Name for RedisScript {
+    const NAME: &'static str = "RedisScript";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.RedisScript".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.RedisScript".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RedisTransaction {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<RedisStep>,
+    /// A command of the state whose compares are the conditions of the transaction.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub conditions: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for RedisTransaction {
+    const NAME: &'static str = "RedisTransaction";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.RedisTransaction".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.RedisTransaction".into()
+    }
+}
+/// One look of a client that waits for entries of streams.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamWait {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub command: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Only find the last entries, which `$` stands for.
+    #[prost(bool, tag = "2")]
+    pub notes_ends: bool,
+    /// Whether the client has looked before.
+    #[prost(bool, tag = "3")]
+    pub has_looked: bool,
+    /// For each stream, the ID after which entries are wanted; empty to take that of the command.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
     pub after: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "5")]
+    pub freshness: ::core::option::Option<Freshness>,
 }
 impl ::prost::Name for StreamWait {
     const NAME: &'static str = "StreamWait";
@@ -591,13 +674,15 @@ impl ::prost::Name for StreamWait {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisAnswer {
-    /// As the client gets it; empty if a waiting client finds nothing.
+    /// As the client gets it; empty if there is none.
     #[prost(bytes = "bytes", tag = "1")]
     pub reply: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The last entries of streams, or the result of a step.
     #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub written: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The last entries of streams, or the result of a step between databases.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
     pub words: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 impl ::prost::Name for RedisAnswer {

@@ -39,6 +39,7 @@
 //!
 //! Not here: how a node makes a backup (`service`, `api`), and what a restore does (`cmd`).
 
+mod join;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -46,6 +47,7 @@ mod write;
 
 use serde::{Deserialize, Serialize};
 
+pub use join::{Joining, join_heads};
 pub use read::{BackupKey, BackupValue, Decoder, Keys, Part};
 pub use write::{KeysPart, Writer, key_parts};
 

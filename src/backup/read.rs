@@ -4,8 +4,8 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
     BackupError, CONTINUES, END, EXPIRES, EXPIRING_HASH, End, HASH, HEAD, Head, KEYS,
-    KEYS_HEAD_BYTES, MAGIC, MAX_PART_BYTES, PART_HEAD_BYTES, REQUIRED, START_BYTES, STRING,
-    VERSION, checksum,
+    KEYS_HEAD_BYTES, KeysPart, MAGIC, MAX_PART_BYTES, PART_HEAD_BYTES, REQUIRED, START_BYTES,
+    STRING, VERSION, checksum,
 };
 use crate::{
     state::{Elements, Score, ValueType},
@@ -222,6 +222,12 @@ impl Keys {
             return Err(BackupError::Damaged { at, why: "a part is longer than any can be" });
         }
         Ok(Self { keyspace, count, length, block: payload, at })
+    }
+
+    /// The same keys for another backup, where their keyspace has this place. Their bytes are not
+    /// counted.
+    pub(super) fn as_part(&self, keyspace: u32) -> KeysPart {
+        KeysPart::new([keyspace, self.count as u32, self.length as u32], &self.block, 0)
     }
 
     /// Unpacks the keys.

@@ -11,7 +11,7 @@ use crate::state::{Elements, Range, ValueType, View, ViewEntry};
 /// A backup in progress. Without [`Writer::finish`] it is recognized as truncated.
 #[derive(Debug)]
 pub struct Writer<W> {
-    out: W,
+    pub(super) out: W,
     pub(super) end: End,
     written: u64,
 }
@@ -22,6 +22,16 @@ pub struct KeysPart {
     keys: u32,
     bytes: u64,
     payload: Vec<u8>,
+}
+
+impl KeysPart {
+    /// `head` has the keyspace, the number of keys, and their length without compression.
+    pub(super) fn new(head: [u32; 3], block: &[u8], bytes: u64) -> Self {
+        let mut payload = Vec::with_capacity(KEYS_HEAD_BYTES + block.len());
+        head.iter().for_each(|number| payload.extend_from_slice(&number.to_le_bytes()));
+        payload.extend_from_slice(block);
+        Self { keys: head[1], bytes, payload }
+    }
 }
 
 impl<W: Write> Writer<W> {
@@ -52,8 +62,12 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If writing fails.
     pub fn finish(mut self) -> io::Result<u64> {
-        self.part(END, &serde_json::to_vec(&self.end)?, 0)?;
+        self.write_end()?;
         Ok(self.written)
+    }
+
+    pub(super) fn write_end(&mut self) -> io::Result<()> {
+        self.part(END, &serde_json::to_vec(&self.end)?, 0)
     }
 
     /// The bytes written so far.
@@ -131,13 +145,8 @@ pub fn key_parts(
             keys += u32::from(rest.is_none());
             bytes += (entry.key().len() + value.len()) as u64;
         }
-        let compressed = lz4_flex::block::compress(&part);
-        let mut payload = Vec::with_capacity(KEYS_HEAD_BYTES + compressed.len());
-        for number in [keyspace, keys, part.len() as u32] {
-            payload.extend_from_slice(&number.to_le_bytes());
-        }
-        payload.extend_from_slice(&compressed);
-        Some(KeysPart { keys, bytes, payload })
+        let head = [keyspace, keys, part.len() as u32];
+        Some(KeysPart::new(head, &lz4_flex::block::compress(&part), bytes))
     })
 }
 

@@ -88,6 +88,11 @@ impl NodeKeys {
         self.0.borrow().to_peers.clone()
     }
 
+    /// Whether these are the certificates of a node.
+    pub fn admit(&self, chain: &[CertificateDer<'_>]) -> bool {
+        self.0.borrow().verifier.admits(chain)
+    }
+
     /// Returns once another node with these certificates would be refused.
     pub async fn refuse(self, chain: Vec<CertificateDer<'static>>) {
         self.until_not(|verifier| verifier.admits(&chain)).await;

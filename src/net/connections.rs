@@ -96,6 +96,7 @@ pub struct Connection {
     address: SocketAddr,
     client: Arc<Client>,
     uses_tls: AtomicBool,
+    is_of_node: AtomicBool,
     /// The names in the client's certificate.
     names: OnceLock<Vec<String>>,
     /// Cancelled when the connection must end, after its requests in progress.
@@ -204,6 +205,7 @@ impl Connections {
             address,
             client,
             uses_tls: AtomicBool::new(false),
+            is_of_node: AtomicBool::new(false),
             names: OnceLock::new(),
             ending: self.closing.child_token(),
             is_ending: AtomicBool::new(false),
@@ -302,7 +304,8 @@ impl Connection {
     }
 
     /// Notes that the client uses TLS, and the names in its certificate.
-    pub(super) fn uses_tls(&self, names: Vec<String>) {
+    pub(super) fn uses_tls(&self, names: Vec<String>, is_of_node: bool) {
+        self.is_of_node.store(is_of_node, Relaxed);
         self.uses_tls.store(true, Relaxed);
         // Set only here, once for each connection.
         let _ = self.names.set(names);
@@ -312,6 +315,11 @@ impl Connection {
     /// trusts.
     pub fn names(&self) -> &[String] {
         self.names.get().map_or(&[], |names| names)
+    }
+
+    /// Whether the client has shown the certificate of a node.
+    pub fn is_of_node(&self) -> bool {
+        self.is_of_node.load(Relaxed)
     }
 
     /// Notes a wrong token. Ten of them end the connection.

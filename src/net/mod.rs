@@ -28,4 +28,4 @@ pub use http::{Handler, Http1, Http2, Protocol, http2_builder};
 pub use one_task::InPlace;
 pub use port::{Options as PortOptions, serve};
 pub use redis::{RedisConnection, RedisReply, redis_request};
-pub use tls::{PortTls, Refusal};
+pub use tls::{IsNode, PortTls, Refusal};

@@ -158,7 +158,7 @@ async fn begin(
     match &options.tls {
         Some(tls) if PortTls::is_spoken(first[0]) => {
             let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
-            connection.uses_tls(tls::names(&stream));
+            connection.uses_tls(tls::names(&stream), tls.is_of_node(&stream));
             Ok(stream)
         }
         Some(tls) if tls.plaintext.is_none() => Err(Refused::NeedsTls(stream)),
@@ -253,7 +253,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let config = Arc::new(|| unreachable!("the client does not speak TLS"));
-        let tls = Some(PortTls { config, plaintext: None, refusal: None });
+        let tls = Some(PortTls { config, plaintext: None, refusal: None, is_node: None });
         let group = PortGroup::default();
         let options = Options { tls, connections: 9, drain: Duration::ZERO, group };
         tokio::spawn(serve(listener, options, Echo, pending()));

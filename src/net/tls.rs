@@ -28,6 +28,9 @@ pub(super) fn names(stream: &Stream) -> Vec<String> {
 pub type Refusal =
     Arc<dyn Fn(Vec<CertificateDer<'static>>) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// Whether these certificates are those of a node.
+pub type IsNode = Arc<dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync>;
+
 /// TLS of a port.
 #[derive(Clone)]
 pub struct PortTls {
@@ -37,6 +40,8 @@ pub struct PortTls {
     pub plaintext: Option<Arc<dyn Fn() -> Box<dyn Send + Sync> + Send + Sync>>,
     /// Ends accepted connections whose certificates would be refused by now.
     pub refusal: Option<Refusal>,
+    /// Tells nodes from clients, on a port that has both.
+    pub is_node: Option<IsNode>,
 }
 
 impl PortTls {
@@ -57,6 +62,12 @@ impl PortTls {
             }
             _ => Box::pin(pending()),
         }
+    }
+
+    /// Whether the other end has shown the certificates of a node.
+    pub(super) fn is_of_node(&self, stream: &Stream) -> bool {
+        let (Some(is_node), Stream::Right(tls)) = (&self.is_node, stream) else { return false };
+        tls.get_ref().1.peer_certificates().is_some_and(|chain| is_node(chain))
     }
 
     /// Speaks TLS on an accepted connection.

@@ -106,7 +106,7 @@ pub use peers::{Directory, GROUP, LocalNode, Peers};
 pub use proposer::DispatchState;
 pub use reader::{ReadIndex, Round};
 pub use recover::Recovered;
-pub use relay::Published;
+pub use relay::{Published, Relay};
 pub use start::Hooks;
 pub use state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
 pub use types::{Outcomes, PeerNode, Proposal, TypeConfig};

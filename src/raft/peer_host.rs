@@ -112,7 +112,7 @@ impl PeerHost {
 
     /// Delivers a message that a client of another member published. A node that serves no
     /// subscribers drops it.
-    pub(super) fn deliver(&self, published: Published) {
+    pub fn deliver(&self, published: Published) {
         if let Some(deliver) = self.subscribers.get() {
             deliver(published);
         }
@@ -124,7 +124,7 @@ impl PeerHost {
     }
 
     /// The answer of this node's Redis port. `None` if it is closed, or does not know the words.
-    pub(super) fn answer_redis(&self, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> {
+    pub fn answer_redis(&self, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> {
         self.redis.get()?(from, words)
     }
 

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::node::Node;
-use crate::error::NodeRef;
+use crate::error::{NodeRef, Result};
 
 /// The most bytes that wait for one member.
 const MAX_WAITING_BYTES: usize = 8 * 1024 * 1024;
@@ -64,7 +64,7 @@ impl Published {
 
 /// The messages for other members.
 #[derive(Debug, Default)]
-pub(super) struct Relay(Mutex<Outboxes>);
+pub struct Relay(Mutex<Outboxes>);
 
 #[derive(Debug, Default)]
 struct Outboxes {
@@ -128,13 +128,28 @@ impl Relay {
     }
 
     /// Queues a message for a member. Returns true if the caller must start to send.
-    fn queue(&self, to: u64, published: Published) -> bool {
+    pub fn queue(&self, to: u64, published: Published) -> bool {
         let mut outboxes = self.lock();
         let is_new = !outboxes.by_member.contains_key(&to);
         if !outboxes.by_member.entry(to).or_default().push(published) {
             outboxes.lose();
         }
         is_new
+    }
+
+    /// Sends the messages for a member until none is left.
+    pub async fn send_all<T, F: Future<Output = Result<T>>>(
+        &self,
+        to: u64,
+        send: impl Fn(Vec<Published>, Instant) -> F,
+    ) {
+        while let Some(messages) = self.next(to) {
+            let lost = messages.len();
+            if let Some(error) = send(messages, Instant::now() + CALL_TIMEOUT).await.err() {
+                tracing::debug!(lost, %error, "a member did not take published messages");
+                sleep(FAILURE_PAUSE).await;
+            }
+        }
     }
 
     /// The messages for the next call to a member. `None` ends the sending.
@@ -158,20 +173,14 @@ impl Node {
         for (id, member) in members.nodes().filter(|(id, _)| **id != me) {
             if self.relay.queue(*id, published.clone()) {
                 let to = NodeRef { id: *id, name: member.name.clone() };
-                tokio::spawn(send_all(Arc::clone(self), to));
+                let node = Arc::clone(self);
+                tokio::spawn(async move {
+                    let client = node.client(&to);
+                    node.relay
+                        .send_all(to.id, |messages, deadline| client.publish(messages, deadline))
+                        .await;
+                });
             }
-        }
-    }
-}
-
-/// Sends messages to a member until none is left.
-async fn send_all(node: Arc<Node>, to: NodeRef) {
-    while let Some(messages) = node.relay.next(to.id) {
-        let lost = messages.len();
-        let deadline = Instant::now() + CALL_TIMEOUT;
-        if let Err(error) = node.client(&to).publish(messages, deadline).await {
-            tracing::debug!(lost, %error, "a member did not take published messages");
-            sleep(FAILURE_PAUSE).await;
         }
     }
 }

@@ -29,7 +29,9 @@ use crate::{
     history::History,
     observe::{Metrics, SnapshotKind},
     raft::{self, Hooks, Node, PeerHost, Peers, PendingRequest, SnapshotEvent, SnapshotEventKind},
-    service::{DeferredCache, RecoveryRequest, ReplicatedCache, event_recorder, maintenance},
+    service::{
+        DeferredCache, RecoveryRequest, ReplicatedCache, Shards, event_recorder, maintenance,
+    },
     store::{self, Binding, IdentityFile, Log, OpenedDir, Snapshots},
 };
 
@@ -61,6 +63,7 @@ pub(super) struct Lifecycle {
     pub(super) metrics: Arc<Metrics>,
     pub(super) history: History,
     pub(super) cache: Arc<DeferredCache>,
+    pub(super) shards: Arc<Shards>,
     pub(super) booted_before: bool,
     pub(super) recovery_asked: mpsc::Receiver<RecoveryRequest>,
 }
@@ -118,7 +121,17 @@ impl Lifecycle {
         });
         self.cache.set(ReplicatedCache::new(node.clone(), on_forward));
         let mut background = JoinSet::new();
-        background.spawn(cluster::bootstrap::activation::run(node.clone()));
+        let (shards, founded) = (self.shards.clone(), node.clone());
+        background.spawn(async move {
+            let prepare = || shards.propose_settings(&founded);
+            cluster::bootstrap::activation::run(founded.clone(), prepare).await;
+        });
+        let shards = self.shards.clone();
+        background.spawn(cluster::used_shards::keep(
+            node.clone(),
+            self.replicas.clone(),
+            move || shards.used(),
+        ));
         let seeds = self.peers.local_node().seeds.clone();
         let max_voters = self.config.settings.max_voters.into();
         let reconciling = reconciler::Options {
@@ -168,6 +181,7 @@ impl Lifecycle {
         );
         tokio::select! {
             error = node.failed() => Ok(StopReason::Failed(error)),
+            error = self.shards.wrong_number(&node) => Ok(StopReason::Failed(error)),
             () = given_up => self.give_up(&node, identity).await,
             asked = to_be_recovered(&mut self.recovery_asked, &node) => {
                 Ok(recover(&node, identity, &self.snapshots, Some(asked.answer)).await)

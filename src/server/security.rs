@@ -1,6 +1,7 @@
 //! Who gets in: the keys of a node, its roles, and TLS on its ports.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -16,7 +17,7 @@ use crate::{
     error::Result,
     keys::NodeKeys,
     kubernetes,
-    net::{DialTls, PortTls},
+    net::{DialTls, HostPort, PortTls},
     observe::Metrics,
     service::Access,
     time::{Clock, SystemClock},
@@ -47,7 +48,13 @@ impl Security {
             (config.keys_secret.clone(), config.settings.keys_dir.clone())
         {
             let secret = Arc::new(kubernetes::Secret::new(name));
-            let hosts = config.domain().map(|domain| format!("*.{domain}")).into_iter().collect();
+            // A node of any shard may be the first one.
+            let of_shards =
+                config.shards.values().flatten().filter_map(|address| address.parse().ok());
+            let of_shards =
+                of_shards.map(|address: HostPort| address.host.trim_end_matches('.').to_owned());
+            let domains: BTreeSet<String> = of_shards.chain(config.domain()).collect();
+            let hosts = domains.iter().map(|domain| format!("*.{domain}")).collect();
             let keys = CopiedKeys { secret, dir, tls_name: config.tls_name.clone(), hosts };
             keys.wait().await;
             serving.spawn(keys.follow());
@@ -85,7 +92,7 @@ impl Security {
         let count: Arc<dyn Fn() -> Box<dyn Send + Sync> + Send + Sync> =
             Arc::new(move || Box::new(metrics.plaintext_connection()));
         let (dialled, of_peers, checked) = (keys.clone(), keys.clone(), keys.clone());
-        let (of_clients, checked_clients) = (keys.clone(), keys);
+        let (of_clients, checked_clients, of_nodes) = (keys.clone(), keys.clone(), keys);
         let all = config.plaintext == Plaintext::All;
         Ok(Self {
             access,
@@ -94,6 +101,7 @@ impl Security {
                 config: Arc::new(move || of_peers.peer_port()),
                 refusal: Some(Arc::new(move |chain| Box::pin(checked.clone().refuse(chain)))),
                 plaintext: all.then(|| Arc::clone(&count)),
+                is_node: None,
             }),
             client_port: Some(PortTls {
                 config: Arc::new(move || of_clients.client_port()),
@@ -101,6 +109,7 @@ impl Security {
                     Box::pin(checked_clients.clone().refuse_client(chain))
                 })),
                 plaintext: (config.plaintext != Plaintext::None).then_some(count),
+                is_node: Some(Arc::new(move |chain| of_nodes.admit(chain))),
             }),
         })
     }

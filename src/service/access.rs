@@ -301,6 +301,33 @@ impl Access {
         }
     }
 
+    /// What a node of another shard has proved on a connection: all, like this node.
+    ///
+    /// # Errors
+    /// `Unauthenticated` without the certificate of a node, unless anyone may do everything.
+    pub fn admit_node(&self, connection: &Connection, metrics: &Metrics) -> Result<Login> {
+        if connection.is_of_node() || self.identify(None).is_ok_and(|role| self.is_admin(role)) {
+            return Ok(Login::new(RoleId::NODE));
+        }
+        let (role, from) = (RoleId::STRANGER, Some(connection.address()));
+        self.refused(metrics, Refusal { role, what: "login", from, why: Denial::NoToken });
+        Err(Error::Unauthenticated(
+            "only nodes may ask this; give the nodes of all shards the same keys".into(),
+        ))
+    }
+
+    /// The login of a client of another shard, whose node has found its role.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if this node has no such role.
+    pub fn login_as(&self, role: &str) -> Result<Login> {
+        self.current().named(role).map(Login::new).ok_or_else(|| {
+            Error::PermissionDenied(format!(
+                "the shard with this keyspace has no role {role}; give all nodes the same roles"
+            ))
+        })
+    }
+
     /// The role of a name in a client's certificate.
     fn of_certificate(&self, names: &[String]) -> Option<RoleId> {
         let rules = self.current();

@@ -86,6 +86,7 @@ impl Frontend {
             name: info.name.clone(),
             cap_bytes: info.cap,
             policy: info.policy.to_string(),
+            shard: self.shards().map_or(0, |shards| shards.number()),
         });
         let head = Head {
             release: env!("CARGO_PKG_VERSION").to_owned(),

@@ -22,6 +22,8 @@ use crate::{
 
 /// The longest time between two reads. The state reports changes, so this is only a safeguard.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The same for a keyspace on another shard, whose changes this node does not see.
+const ELSEWHERE_PAUSE: Duration = Duration::from_millis(10);
 
 /// How to fill a missing key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +104,7 @@ impl Frontend {
             if claim.is_some() {
                 // This node's state has all that the first read had.
                 consistency = Polling::FRESH;
-                polling.wait_for_change(left.timeout.min(LONGEST_PAUSE)).await;
+                polling.wait_for_change(left.timeout.min(self.longest_pause(id))).await;
                 continue;
             }
             let version = value.as_ref().map_or(0, |value| value.version);
@@ -124,6 +126,13 @@ impl Frontend {
                 Err(_) if value.is_some() => return Ok((got(value), None)),
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    fn longest_pause(&self, keyspace: u32) -> Duration {
+        match self.shards() {
+            Some(shards) if shards.shard_of(keyspace) != shards.number() => ELSEWHERE_PAUSE,
+            _ => LONGEST_PAUSE,
         }
     }
 
@@ -180,9 +189,8 @@ impl Frontend {
                 Query::Claim { keyspace, kind, name }
             };
             let read = self.read(keyspace, query, Polling::FRESH, ctx.remaining(begun));
-            let Found::Claim { claim, .. } = read.await?.1.found else {
-                return Err(wrong_answer());
-            };
+            let (id, answer) = read.await?;
+            let Found::Claim { claim, .. } = answer.found else { return Err(wrong_answer()) };
             polling.pause();
             let now = Instant::now();
             let is_over = now >= end;
@@ -197,7 +205,7 @@ impl Frontend {
                 }
                 kept = now;
             }
-            polling.wait_for_change((end - now).min(keep_after).min(LONGEST_PAUSE)).await;
+            polling.wait_for_change((end - now).min(keep_after).min(self.longest_pause(id))).await;
         }
     }
 

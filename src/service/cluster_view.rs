@@ -1,11 +1,11 @@
 //! [`ClusterView`]: a node's view of its cluster, and its administration.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::{Ctx, Scratch, ShardStatus};
+use super::{Ctx, Scratch, ShardStatus, Shards};
 pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedChange, Published, RaftStatus, Ran, Recovered, Role,
     RunChanges,
@@ -57,6 +57,8 @@ pub struct Status {
     pub disk_hung_ms: u64,
     /// Every write that was acknowledged longer ago is applied here. `None` if unknown.
     pub staleness: Option<Duration>,
+    /// The id of the cluster of this node's shard; empty before bootstrap.
+    pub shard_cluster_id: String,
 }
 
 /// A readiness check.
@@ -97,7 +99,8 @@ pub trait ClusterView: Send + Sync + 'static {
     /// This node's id and name.
     fn node(&self) -> NodeRef;
 
-    /// The cluster's id: 32 hexadecimal digits; empty before bootstrap.
+    /// The cluster's id: 32 hexadecimal digits; empty before bootstrap. All shards have that of the
+    /// first cluster of shard 0.
     fn cluster_id(&self) -> String;
 
     /// This node's status. Asks for the size of each file of the log, so errors and probes use
@@ -125,18 +128,38 @@ pub trait ClusterView: Send + Sync + 'static {
     /// The members, sorted by name; empty before bootstrap.
     fn members(&self) -> Vec<Member>;
 
-    /// All keyspaces that this node has applied, sorted by name; empty before bootstrap.
+    /// The keyspaces of its shard that this node has applied, sorted by name; empty before bootstrap.
     fn keyspaces(&self) -> Vec<KeyspaceInfo>;
+
+    /// The same with those of other shards, whose counts are a moment old.
+    fn all_keyspaces(&self) -> Vec<KeyspaceInfo> {
+        let mut all = self.keyspaces();
+        self.installation().inspect(|shards| shards.add_other_keyspaces(&mut all));
+        all
+    }
+
+    /// The other nodes of all shards.
+    fn other_nodes(&self) -> Vec<NodeRef> {
+        let (me, members) = (self.node().id, self.members().into_iter());
+        let elsewhere = self.installation().into_iter().flat_map(|shards| shards.other_nodes());
+        members.map(|member| member.node).filter(|node| node.id != me).chain(elsewhere).collect()
+    }
+
+    /// All shards, even if there is only one; `None` if this view knows no shards.
+    fn installation(&self) -> Option<&Arc<Shards>> {
+        None
+    }
 
     /// The number of this node's shard.
     fn shard(&self) -> u32 {
-        0
+        self.installation().map_or(0, |shards| shards.number())
     }
 
     /// All shards by their numbers, as this node knows them: what it says of others is a moment
     /// old. Empty if the installation has only one.
     fn shards(&self) -> Vec<ShardStatus> {
-        Vec::new()
+        let several = self.installation().filter(|shards| shards.are_several());
+        several.map(|shards| shards.statuses()).unwrap_or_default()
     }
 
     /// The hits and misses of all members. Waits only briefly for a member that does not answer.

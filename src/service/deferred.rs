@@ -2,8 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
 use tokio::sync::watch;
 
 use super::{Cache, Consistency, Ctx, Ran};
@@ -30,38 +33,66 @@ impl DeferredCache {
         let _ = self.cache.set(cache);
     }
 
-    fn cache(&self) -> Result<&Arc<dyn Cache>> {
-        self.cache.get().ok_or_else(|| {
-            let why = self.waiting_for.borrow().clone().unwrap_or_else(|| "it is starting".into());
-            Error::Starting(why)
-        })
+    /// The error while the node does not run.
+    pub(super) fn starting(&self) -> Error {
+        Error::Starting(
+            self.waiting_for.borrow().clone().unwrap_or_else(|| "it is starting".into()),
+        )
+    }
+
+    /// The future of the cache, without another one around it.
+    fn pass_on<'a, T: Send + 'a>(
+        &'a self,
+        call: impl FnOnce(&'a dyn Cache) -> BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        match self.cache.get() {
+            Some(cache) => call(&**cache),
+            None => ready(Err(self.starting())).boxed(),
+        }
     }
 }
 
-#[async_trait]
 impl Cache for DeferredCache {
-    async fn write(&self, command: Command, ctx: Ctx) -> Result<Applied> {
-        self.cache()?.write(command, ctx).await
+    fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
+        self.pass_on(|cache| cache.write(command, ctx))
     }
 
-    async fn run_on_leader(&self, commands: Bytes, ctx: Ctx) -> Result<Ran> {
-        self.cache()?.run_on_leader(commands, ctx).await
+    fn run_on_leader<'a: 'f, 'f>(
+        &'a self,
+        commands: Bytes,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Ran>> {
+        self.pass_on(|cache| cache.run_on_leader(commands, ctx))
     }
 
-    async fn write_round(&self, round: Command, term: u64, ctx: Ctx) -> Result<Applied> {
-        self.cache()?.write_round(round, term, ctx).await
+    fn write_round<'a: 'f, 'f>(
+        &'a self,
+        round: Command,
+        term: u64,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Applied>> {
+        self.pass_on(|cache| cache.write_round(round, term, ctx))
     }
 
-    async fn read(&self, query: Query, consistency: Consistency, ctx: Ctx) -> Result<Answer> {
-        self.cache()?.read(query, consistency, ctx).await
+    fn read<'a: 'f, 'f>(
+        &'a self,
+        query: Query,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Answer>> {
+        self.pass_on(|cache| cache.read(query, consistency, ctx))
     }
 
-    async fn read_at_call(&self, query: Query, ctx: Ctx) -> Result<Answer> {
-        self.cache()?.read_at_call(query, ctx).await
+    fn read_at_call<'a: 'f, 'f>(&'a self, query: Query, ctx: Ctx) -> BoxFuture<'f, Result<Answer>> {
+        self.pass_on(|cache| cache.read_at_call(query, ctx))
     }
 
-    async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32> {
-        self.cache()?.keyspace(name, ctx).await
+    fn keyspace<'a: 'f, 'b: 'f, 'f>(
+        &'a self,
+        name: &'b str,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<u32>> {
+        self.pass_on(|cache| cache.keyspace(name, ctx))
     }
 
     fn now(&self) -> Option<UnixMillis> {

@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     iter::repeat_n,
     sync::Arc,
+    time::Duration,
 };
 
 use tokio::time::Instant;
@@ -17,12 +18,13 @@ use super::{
     frontend::{Frontend, wrong_answer, wrong_outcome},
     group::{Group, KeyRead, Operations, Writes},
     request::{KeyspaceName, Request, Write},
+    shards::ReadAnywhere,
 };
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Elements, Extent, Found, Look, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation, Outcome,
-        Query, Right, Touched, Txn, TxnOperation, ValueType, Versioned,
+        Answer, Elements, Extent, Found, Look, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation,
+        Outcome, Query, Right, Touched, Txn, TxnOperation, ValueType, Versioned,
     },
     time::UnixMillis,
 };
@@ -113,17 +115,28 @@ impl Frontend {
                 let allowed = without(reads.iter().collect(), &refused);
                 let keys = || allowed.iter().map(|(key, _)| key.clone()).collect();
                 let query = |keyspace| Query::Get { keyspace, keys: keys() };
-                let (id, answer) = self.read(&keyspace, query, consistency, ctx).await?;
-                let Found::Values { values, elements, .. } = answer.found else {
-                    return Err(wrong_answer());
+                let read = match self.read(&keyspace, query, consistency, ctx).await {
+                    Ok((id, answer)) => ReadAnywhere::Here(id, answer),
+                    Err(refusal) => {
+                        let (of, room) = ((&keyspace, consistency), (&mut *value_bytes, overflow));
+                        Box::pin(self.read_anywhere(refusal, of, &allowed, room, ctx)).await?
+                    }
                 };
-                if values.len() != allowed.len() {
-                    return Err(wrong_answer());
-                }
-                let found = Values { values, elements, looks: &allowed };
-                let clock = answer.clock;
-                let results =
-                    work.run(|work| self.values(id, found, clock, value_bytes, overflow, work));
+                let (revision, clock, results) = match read {
+                    ReadAnywhere::Here(id, Answer { revision, clock, found }) => {
+                        let Found::Values { values, elements, .. } = found else {
+                            return Err(wrong_answer());
+                        };
+                        if values.len() != allowed.len() {
+                            return Err(wrong_answer());
+                        }
+                        let found = Values { values, elements, looks: &allowed };
+                        let results = work
+                            .run(|work| self.values(id, found, clock, value_bytes, overflow, work));
+                        (revision, clock, results)
+                    }
+                    ReadAnywhere::Elsewhere(done) => (done.revision, done.clock, done.results),
+                };
                 let results = merge(results, refused);
                 let rest = &reads[results.len()..];
                 let deferred = (!rest.is_empty()).then(|| Group {
@@ -131,7 +144,7 @@ impl Frontend {
                     operations: Operations::Reads { consistency, reads: rest.to_vec() },
                 });
                 let deferred = deferred.into_iter().collect();
-                Ok(GroupDone { revision: answer.revision, clock: answer.clock, results, deferred })
+                Ok(GroupDone { revision, clock, results, deferred })
             }
         }
     }
@@ -426,7 +439,9 @@ impl Frontend {
             TxnOperation::Write(_) => None,
         });
         let query = Query::Get { keyspace, keys: keys.collect() };
-        if let Ok(answer) = self.cache.read(query, Consistency::LOCAL, ctx).await
+        // It must not wait for a keyspace that has begun to move.
+        let at_once = Ctx { timeout: Duration::ZERO, ..ctx };
+        if let Ok(answer) = self.cache.read(query, Consistency::LOCAL, at_once).await
             && let Found::Values { values, .. } = answer.found
         {
             let hits = values.iter().flatten().count() as u64;

@@ -13,11 +13,12 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    Cache, Consistency, Ctx, Ran,
+    Cache, Completed, Consistency, Ctx, GroupDone, Overflow, Ran,
     leader_rounds::LeaderRounds,
     request::{KeyspaceName, Read, Write},
     rounds::Lines,
     scan_views::ScanViews,
+    shards::ReadAnywhere,
 };
 use crate::{
     error::{Bounded, Error, Rejection, Result},
@@ -27,7 +28,7 @@ use crate::{
 };
 
 /// A number that no keyspace ever gets: they are assigned from 0 up and never reused.
-const NO_KEYSPACE: u32 = u32::MAX;
+pub(super) const NO_KEYSPACE: u32 = u32::MAX;
 
 /// A cache, as protocols use it.
 pub struct Frontend {
@@ -84,11 +85,22 @@ impl Frontend {
         accepted(self.cache.write(Command::new(operation), ctx).await?)
     }
 
-    /// Has the leader run a change.
+    /// Has the leader of a keyspace's shard run a change.
     ///
     /// # Errors
     /// As [`Cache::run_on_leader`].
-    pub async fn run_on_leader(&self, commands: Bytes, ctx: Ctx) -> Result<Ran> {
+    pub async fn run_on_leader(
+        &self,
+        keyspace: &KeyspaceName,
+        commands: Bytes,
+        ctx: Ctx,
+    ) -> Result<Ran> {
+        if let Some(shards) = self.shards().filter(|_| self.cache.allows_all(ctx)) {
+            let id = self.keyspace(keyspace, ctx).await?;
+            if let Some(ran) = Box::pin(shards.run_elsewhere(id, &commands, ctx)).await? {
+                return Ok(ran);
+            }
+        }
         self.cache.run_on_leader(commands, ctx).await
     }
 
@@ -191,7 +203,10 @@ impl Frontend {
     }
 
     /// The number of a keyspace.
-    pub(super) async fn keyspace(&self, name: &KeyspaceName, ctx: Ctx) -> Result<u32> {
+    ///
+    /// # Errors
+    /// As [`Cache::keyspace`].
+    pub async fn keyspace(&self, name: &KeyspaceName, ctx: Ctx) -> Result<u32> {
         match name.other() {
             Some(name) => self.cache.keyspace(name, ctx).await,
             None => Ok(0),
@@ -205,7 +220,18 @@ impl Frontend {
     pub async fn get(&self, read: Read, ctx: Ctx) -> Result<Got> {
         let Read { keyspace, key, consistency, .. } = read;
         let query = |keyspace| Query::Get { keyspace, keys: vec![key.clone()] };
-        let (keyspace, answer) = self.read(&keyspace, query, consistency, ctx).await?;
+        let (keyspace, answer) = match self.read(&keyspace, query, consistency, ctx).await {
+            Ok(read) => read,
+            Err(refusal) => {
+                let (of, reads, mut all) = ((&keyspace, consistency), [&(key, None)], usize::MAX);
+                let read =
+                    self.read_anywhere(refusal, of, &reads, (&mut all, Overflow::Refuse), ctx);
+                match Box::pin(read).await? {
+                    ReadAnywhere::Here(keyspace, answer) => (keyspace, answer),
+                    ReadAnywhere::Elsewhere(done) => return got_elsewhere(done),
+                }
+            }
+        };
         let Answer { revision, clock, found } = answer;
         let Found::Values { values, elements, .. } = found else { return Err(wrong_answer()) };
         let Some(found) = values.into_iter().next() else { return Err(wrong_answer()) };
@@ -242,6 +268,12 @@ impl Frontend {
         self.cache.date_ahead_ms()
     }
 
+    /// The same for the shard of a keyspace.
+    pub fn date_ahead_ms_of(&self, keyspace: &KeyspaceName) -> i64 {
+        let elsewhere = self.shards().and_then(|shards| shards.date_ahead_ms(keyspace.other()));
+        elsewhere.unwrap_or_else(|| self.date_ahead_ms())
+    }
+
     /// The feature level of the cluster, or a lower one if it has just risen.
     pub fn feature_level(&self) -> u32 {
         self.cache.feature_level()
@@ -262,6 +294,13 @@ impl Frontend {
             _ => return,
         });
     }
+}
+
+/// The answer of another shard to the read of one key.
+fn got_elsewhere(GroupDone { revision, clock, mut results, .. }: GroupDone) -> Result<Got> {
+    let Completed { outcome, ttl_clock } = results.pop().ok_or_else(wrong_answer)?;
+    let Outcome::Got(found) = outcome? else { return Err(wrong_answer()) };
+    Ok(Got { revision, clock, ttl_clock, found })
 }
 
 /// Turns a rejection into an error.

@@ -26,7 +26,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{Cache, Consistency, Ctx, Ran, access::Access, audit::Refusal, tables::Tables};
+use super::{Cache, Consistency, Ctx, Ran, Shards, access::Access, audit::Refusal, tables::Tables};
 use crate::{
     error::{Error, Result},
     observe::{Denial, Metrics},
@@ -211,6 +211,10 @@ impl Cache for Guard {
             names.insert(id, name.into());
         }
         Ok(id)
+    }
+
+    fn shards(&self) -> Option<&Arc<Shards>> {
+        self.cache.shards()
     }
 
     fn now(&self) -> Option<UnixMillis> {

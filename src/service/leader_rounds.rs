@@ -185,7 +185,7 @@ impl Frontend {
         let (id, view) = match self.frozen(keyspace, Consistency::Lease, ctx).await {
             Ok(found) => found,
             // The client's node finds out the same, and whether the client may know it.
-            Err(Error::Rejected(Rejection::NoKeyspace)) => {
+            Err(Error::Rejected(Rejection::NoKeyspace | Rejection::Elsewhere { .. })) => {
                 parts.into_iter().for_each(WaitingPart::leave_apart);
                 return VecDeque::new();
             }

@@ -24,6 +24,7 @@
 //! | `leader_rounds` | runs the changes of all nodes on the leader, many in one log entry |
 //! | `staging` | sends transactions that are too large for one log entry in several |
 //! | `early_eviction` | evicts keys before a transaction that writes many |
+//! | `shards` | [`Cache`] of several shards: passes requests on, and moves keyspaces |
 //! | `deferred` | [`Cache`] of a node that has not joined its cluster yet |
 //! | `cluster_view`, `node_view` | status, members and administration |
 //! | `events`, `event_recorder` | the merged histories of all members; what this node records |
@@ -68,7 +69,7 @@ mod staging;
 mod tables;
 mod watch;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -111,7 +112,10 @@ pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use sampler::Sampler;
 pub use scan::{Chunk, ChunkEnd, MAX_CHUNK_BYTES, RunningScan, Scan, ScanEntry};
 pub use scan_views::{MAX_VIEWS, ReadPoint};
-pub use shards::{KeyspaceMove, PlacedKeyspace, ShardStatus};
+pub use shards::{
+    Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, Repeat, Routed, RunRedis, ShardOptions,
+    ShardStatus, Shards, consistency_of, freshness,
+};
 pub use staging::stage;
 pub use watch::{Changes, RunningWatch, Watch, WatchRange};
 
@@ -217,6 +221,12 @@ pub trait Cache: Send + Sync + 'static {
     /// [`Rejection::NoKeyspace`](crate::error::Rejection::NoKeyspace) if the name does not exist,
     /// and as [`Cache::read`].
     async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32>;
+
+    /// All shards, if there are several. Then a read of values, of a view or of changes fails with
+    /// [`Rejection::Elsewhere`](crate::error::Rejection::Elsewhere) if another shard has the keyspace.
+    fn shards(&self) -> Option<&Arc<Shards>> {
+        None
+    }
 
     /// An estimate of the replicated clock, never below the clock of an earlier answer. `None` if
     /// this cache cannot tell.

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     AnswerRedis, ClusterView, Ctx, Deliver, Member, Published, ReadCounts, ReadinessCheck,
-    Recovered, RunChanges, Scratch, Status,
+    Recovered, RunChanges, Scratch, Shards, Status,
 };
 use crate::{
     error::{Error, NodeRef, Result},
@@ -25,6 +25,7 @@ use crate::{
     observe::Figures,
     raft::{MembershipRequest, Node, PeerHost, Peers, handshake},
     state::{KeyspaceInfo, highest_level},
+    store::ClusterId,
 };
 
 /// How long [`ClusterView::leave`] waits until the directory is marked. That takes the answer of
@@ -56,6 +57,7 @@ pub struct NodeView {
     /// Why the cluster has no leader, if it has none.
     leaderless: watch::Receiver<String>,
     recoveries: mpsc::Sender<RecoveryRequest>,
+    shards: Arc<Shards>,
     /// Set once and never cleared, so that readiness does not flap under load.
     caught_up: AtomicBool,
     stopping: AtomicBool,
@@ -69,6 +71,7 @@ impl NodeView {
         waiting_for: watch::Receiver<Option<String>>,
         leaderless: watch::Receiver<String>,
         recoveries: mpsc::Sender<RecoveryRequest>,
+        shards: Arc<Shards>,
     ) -> Arc<Self> {
         Arc::new(Self {
             host,
@@ -76,6 +79,7 @@ impl NodeView {
             waiting_for,
             leaderless,
             recoveries,
+            shards,
             caught_up: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         })
@@ -124,7 +128,11 @@ impl ClusterView for NodeView {
     }
 
     fn cluster_id(&self) -> String {
-        self.peers.cluster().map(|id| id.to_string()).unwrap_or_default()
+        self.shards.installation().map(|id| ClusterId(id).to_string()).unwrap_or_default()
+    }
+
+    fn installation(&self) -> Option<&Arc<Shards>> {
+        Some(&self.shards)
     }
 
     fn status(&self) -> Status {
@@ -143,6 +151,7 @@ impl ClusterView for NodeView {
                 .and_then(|node| node.log().hung_for())
                 .map_or(0, |hung| hung.as_millis() as u64),
             staleness: node.and_then(|node| node.leader_view().staleness()),
+            shard_cluster_id: self.peers.cluster().map(|id| id.to_string()).unwrap_or_default(),
             ..Status::default()
         };
         if let Some(node) = node {
@@ -151,7 +160,7 @@ impl ClusterView for NodeView {
             status.raft.applied_index = machine.last_applied().map_or(0, |at| at.index);
             status.revision = machine.revision();
             status.clock_ms = machine.clock().0;
-            status.keys = machine.keys();
+            status.keys = machine.own_keys();
             status.bytes = machine.bytes();
             status.cap_bytes = machine.limits().effective_cap;
             status.over_cap_bytes = machine.bytes_over_caps();
@@ -186,14 +195,22 @@ impl ClusterView for NodeView {
                     .to_string(),
             ),
         };
-        vec![
+        let mut checks = vec![
             ReadinessCheck { name: "running", failing: running },
             ReadinessCheck { name: "member", failing: member },
             ReadinessCheck { name: "leader", failing: leader },
             ReadinessCheck { name: "open", failing: open },
             ReadinessCheck { name: "caught-up", failing: self.lag(node) },
             ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
-        ]
+        ];
+        if self.shards.are_several() {
+            let why =
+                || self.shards.problem().unwrap_or_else(|| "it has not heard shard 0 yet".into());
+            let is_new = self.shards.installation().is_none();
+            let failing = is_new.then(|| format!("the node's shard is new, and {}", why()));
+            checks.push(ReadinessCheck { name: "shards", failing });
+        }
+        checks
     }
 
     fn members(&self) -> Vec<Member> {
@@ -250,6 +267,9 @@ impl ClusterView for NodeView {
         if let Some(node) = self.host.node() {
             node.relay(published);
         }
+        if self.shards.are_several() {
+            self.shards.publish(published);
+        }
     }
 
     fn on_published(&self, deliver: Deliver) {
@@ -262,6 +282,9 @@ impl ClusterView for NodeView {
         words: Vec<Bytes>,
         timeout: Duration,
     ) -> Result<Vec<Bytes>> {
+        if self.shards.other_nodes().contains(member) {
+            return self.shards.ask_redis(member, words, timeout).await;
+        }
         self.running()?.client(member).ask_redis(words, Instant::now() + timeout).await
     }
 

@@ -512,6 +512,7 @@ impl Cache for ReplicatedCache {
         let answer = self.node.state().read().read(&query);
         match &answer.found {
             Found::NoKeyspace => return Err(Rejection::NoKeyspace.into()),
+            Found::Refused(rejection) => return Err(rejection.clone().into()),
             Found::Values { access_hints, .. } => {
                 access_hints.iter().for_each(|hint| self.node.access_hints().note(*hint))
             }
@@ -529,7 +530,7 @@ impl Cache for ReplicatedCache {
         };
         let index = self.read_index(false, deadline).await?;
         let was_current = applied.is_some_and(|applied| applied.index >= index);
-        if was_current && !matches!(answer.found, Found::NoKeyspace) {
+        if was_current && !matches!(answer.found, Found::NoKeyspace | Found::Refused(_)) {
             return Ok(answer);
         }
         self.apply_up_to(index, deadline).await?;

@@ -143,6 +143,19 @@ impl Frontend {
         Ok(self.run(ScanView { view: Arc::new(*view), since }, point, scan, after, ctx))
     }
 
+    /// Checks that the caller may read a range of keys.
+    ///
+    /// # Errors
+    /// `PermissionDenied`, and as [`Frontend::keyspace`].
+    pub async fn check_range(
+        &self,
+        keyspace: &KeyspaceName,
+        range: Extent<'_>,
+        ctx: Ctx,
+    ) -> Result<()> {
+        self.cache.check_right(self.keyspace(keyspace, ctx).await?, &range, Right::Read, ctx)
+    }
+
     /// Continues a scan after the key `after`, at the point where it started. `scan` must be the
     /// same as in the first call.
     ///

@@ -35,6 +35,8 @@ pub struct Watch {
     pub after: Option<Position>,
     /// How often to report the position while the keys do not change; 0 for the default.
     pub report_ms: u64,
+    /// Whether strings and small hashes may come without their values.
+    pub keys_only: bool,
 }
 
 /// A range of keys. Its keyspace has a name, and no id yet.
@@ -56,6 +58,7 @@ pub struct RunningWatch {
     /// When the caller last got an answer.
     reported: Option<Instant>,
     polling: Polling,
+    keys_only: bool,
 }
 
 /// Changes, in order.
@@ -101,27 +104,67 @@ impl Frontend {
             ranges.push(WatchedRange { keyspace, ..keys });
         }
         let ranges: Arc<[_]> = ranges.into();
-        let query = Query::Changes { ranges: Arc::clone(&ranges), after: None };
-        // This node may be behind the one that served the client before.
-        let fresh = Consistency::Linearizable;
-        let answer = self.cache.read(query, fresh, ctx.remaining(begun)).await?;
-        let position = watch.after.unwrap_or(Position::after(answer.revision));
-        if position.revision > answer.revision {
+        let now = self.present_position(&ranges, ctx.remaining(begun)).await?;
+        let position = watch.after.unwrap_or(now.position);
+        if position.revision > now.revision {
             return Err(Error::Invalid(format!(
                 "the watch begins after revision {}, but the latest one is {}; begin after a \
                  position that a response had",
-                position.revision, answer.revision
+                position.revision, now.revision
             )));
         }
-        Ok(RunningWatch {
-            cache: Arc::clone(&self.cache),
+        let running = self.resume_watch(ranges, position, Duration::from_millis(report_ms), ctx);
+        Ok(RunningWatch { reported: None, keys_only: watch.keys_only, ..running })
+    }
+
+    /// The position after all writes that were acknowledged, without changes.
+    pub(super) async fn present_position(
+        &self,
+        ranges: &Arc<[WatchedRange]>,
+        ctx: Ctx,
+    ) -> Result<Changes> {
+        let begun = Instant::now();
+        loop {
+            let (query, ctx) =
+                (Query::Changes { ranges: Arc::clone(ranges), after: None }, ctx.remaining(begun));
+            // This node may be behind the one that served the client before.
+            let refusal = match self.cache.read(query, Consistency::Linearizable, ctx).await {
+                Ok(Answer { revision, clock, .. }) => {
+                    let (changes, hashes) = Default::default();
+                    let position = Position::after(revision);
+                    return Ok(Changes { changes, hashes, position, revision, clock });
+                }
+                Err(refusal) => refusal,
+            };
+            let Some((shards, shard)) = self.shards().zip(refusal.elsewhere()) else {
+                return Err(refusal);
+            };
+            if let Some(now) = shards.changes_elsewhere(shard, (ranges, true), None, ctx).await? {
+                return Ok(now);
+            }
+        }
+    }
+
+    /// A watch that has just reported this position.
+    pub(super) fn resume_watch(
+        &self,
+        ranges: Arc<[WatchedRange]>,
+        position: Position,
+        report_pause: Duration,
+        ctx: Ctx,
+    ) -> RunningWatch {
+        let polling = Polling::new(self.cache.changes(), &self.waiting);
+        let (cache, reported) = (Arc::clone(&self.cache), Some(Instant::now()));
+        RunningWatch {
+            cache,
             ctx,
             ranges,
             position,
-            report_pause: Duration::from_millis(report_ms),
-            reported: None,
-            polling: Polling::new(self.cache.changes(), &self.waiting),
-        })
+            report_pause,
+            reported,
+            polling,
+            keys_only: false,
+        }
     }
 }
 
@@ -152,7 +195,13 @@ impl RunningWatch {
             let query =
                 Query::Changes { ranges: Arc::clone(&self.ranges), after: Some(self.position) };
             let Answer { revision, clock, found } =
-                self.cache.read(query, Polling::FRESH, self.ctx).await?;
+                match self.cache.read(query, Polling::FRESH, self.ctx).await {
+                    Ok(answer) => answer,
+                    Err(refusal) => match Box::pin(self.next_elsewhere(refusal)).await? {
+                        Some(changes) => return Ok(changes),
+                        None => continue,
+                    },
+                };
             let (changes, hashes, position, more) = match found {
                 Found::Changes { changes, hashes, position, more } => {
                     (changes, hashes, position, more)
@@ -178,5 +227,22 @@ impl RunningWatch {
             // Time passes without changes, too: then the next read is for the report.
             self.polling.wait_for_change(self.report_pause).await;
         }
+    }
+
+    /// Waits for the next changes on another shard, if `refusal` names one. `None` if the keyspaces
+    /// have come here.
+    async fn next_elsewhere(&mut self, refusal: Error) -> Result<Option<Changes>> {
+        let Some((shards, shard)) = self.cache.shards().zip(refusal.elsewhere()) else {
+            return Err(refusal);
+        };
+        let wait = self
+            .reported
+            .map_or(Duration::ZERO, |at| self.report_pause.saturating_sub(at.elapsed()));
+        let (wanted, after) = ((&*self.ranges, self.keys_only), Some((self.position, wait)));
+        let found = shards.changes_elsewhere(shard, wanted, after, self.ctx).await?;
+        if let Some(found) = &found {
+            (self.position, self.reported) = (found.position, Some(Instant::now()));
+        }
+        Ok(found)
     }
 }

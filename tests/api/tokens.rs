@@ -26,7 +26,9 @@ async fn a_new_token_is_used_without_an_error() {
     fs::remove_file(dir.join("admin-token")).unwrap();
     let keys = NodeKeys::open(&dir).unwrap();
     let config = Arc::new(move || keys.client_port());
-    let server = Server::start_with_tls(PortTls { config, plaintext: None, refusal: None }).await;
+    let server =
+        Server::start_with_tls(PortTls { config, plaintext: None, refusal: None, is_node: None })
+            .await;
     replace_token(&dir, &server, "the-first-token-of-the-client");
 
     let endpoint: Endpoint = server.grpc_address.parse().unwrap();

@@ -33,7 +33,8 @@ impl Api {
             // Who may guess short values could check a guess by the hash.
             status.state_hash = 0;
         }
-        Ok(status_response(self.status_header(&status), status))
+        let shards = self.cluster.installation().map_or(1, |shards| shards.numbers().len() as u32);
+        Ok(status_response(self.status_header(&status), status, (self.cluster.shard(), shards)))
     }
 
     pub(super) async fn members(
@@ -61,6 +62,9 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::FinishUpgradeResponse> {
         self.cluster.finish_upgrade(ctx).await?;
+        if let Some(shards) = self.frontend.shards() {
+            shards.finish_other_upgrades(ctx).await?;
+        }
         Ok(pb::FinishUpgradeResponse { header: self.current_header() })
     }
 
@@ -130,7 +134,11 @@ fn role(role: Role) -> pb::Role {
     }
 }
 
-fn status_response(header: Option<pb::ResponseHeader>, status: Status) -> pb::StatusResponse {
+fn status_response(
+    header: Option<pb::ResponseHeader>,
+    status: Status,
+    (shard, shards): (u32, u32),
+) -> pb::StatusResponse {
     let raft = status.raft;
     let not_ready_because: Vec<String> = status
         .checks
@@ -162,11 +170,13 @@ fn status_response(header: Option<pb::ResponseHeader>, status: Status) -> pb::St
         disk_hung_ms: status.disk_hung_ms,
         cap_bytes: status.cap_bytes,
         over_cap_bytes: status.over_cap_bytes,
-        ..Default::default()
+        shard,
+        shards,
+        shard_cluster_id: status.shard_cluster_id,
     }
 }
 
-fn member(member: Member) -> pb::Member {
+pub(super) fn member(member: Member) -> pb::Member {
     pb::Member {
         node: Some(node(member.node)),
         voter: member.voter,

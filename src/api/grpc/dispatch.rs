@@ -37,7 +37,7 @@ use crate::{
     error::{Error, Result},
     net::{AddressPlace, Connection, Handler},
     proto::v1::DESCRIPTORS,
-    service::{Ctx, Login, record_command},
+    service::{Answering, Ctx, LINK_PATH, Login, record_command},
 };
 
 type Pending = BoxFuture<'static, Answer>;
@@ -47,6 +47,8 @@ type Reflection = Arc<dyn Fn(Request<Arriving>) -> BoxFuture<'static, TonicAnswe
 /// All services of the client port.
 pub(super) struct Dispatch {
     api: Arc<Api>,
+    /// Answers the nodes of other shards.
+    link: Option<Arc<Answering>>,
     health: HealthServer<Health>,
     reflection: Reflection,
     reflection_alpha: Reflection,
@@ -60,6 +62,7 @@ impl Dispatch {
         let broken =
             |error| Error::Invalid(format!("cannot read the descriptors for reflection: {error}"));
         Ok(Self {
+            link: Answering::new(&deps.cluster, &deps.metrics, &deps.admission, stopping.clone()),
             api: Arc::new(Api::new(deps, stopping)),
             health: HealthServer::new(health),
             reflection: reflection(descriptors().build_v1().map_err(broken)?),
@@ -107,6 +110,8 @@ impl Dispatch {
             route.standard(request, |request| (self.reflection)(request))
         } else if path.starts_with("/grpc.reflection.v1alpha.ServerReflection/") {
             route.standard(request, |request| (self.reflection_alpha)(request))
+        } else if let Some(link) = self.link.as_ref().filter(|_| path == LINK_PATH) {
+            route.link(link, request)
         } else {
             route.unknown_method(path)
         }
@@ -228,6 +233,22 @@ impl Route {
     fn arriving(&self, request: Request<Incoming>) -> Request<Arriving> {
         let Caller { api, connection, .. } = &self.caller;
         request.map(|body| Arriving::new(body, &api.admission, connection))
+    }
+
+    /// Answers the calls of a node of another shard. They are counted where they came in.
+    fn link(&self, link: &Arc<Answering>, request: Request<Incoming>) -> Call {
+        let Caller { api, connection, .. } = &self.caller;
+        let admitted = api.access.admit_node(connection, &api.metrics);
+        match admitted.and_then(|_| api.admission.place(connection)) {
+            Ok(place) => {
+                let body = link.serve(Body::new(request.into_body()), Arc::clone(connection));
+                let body =
+                    Reply::Tonic { body, permits: StreamPermits::default(), _place: Some(place) };
+                let pending = Box::pin(ready((Code::Ok, Response::new(body))));
+                Call { caller: self.caller.clone(), pending, counted: None }
+            }
+            Err(error) => self.refuse(Method::Unknown, &error),
+        }
     }
 
     /// Calls a method of a standard service. It is not counted.

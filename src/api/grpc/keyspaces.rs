@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::{
@@ -32,7 +33,11 @@ impl Api {
         request: pb::CreateKeyspaceRequest,
         ctx: Ctx,
     ) -> Result<pb::CreateKeyspaceResponse> {
-        let done = self.frontend.command(convert::create_keyspace(request)?, ctx).await?;
+        let (shard, create) = (request.shard, convert::create_keyspace(request)?);
+        let done = match shard {
+            0 => self.frontend.command(create, ctx).await?,
+            _ => self.installation()?.create_on(shard, create, ctx).await?,
+        };
         Ok(pb::CreateKeyspaceResponse { header: self.header(done.revision, done.clock) })
     }
 
@@ -42,12 +47,24 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::ListKeyspacesResponse> {
         let begun = Instant::now();
-        let answer = self.frontend.query(Query::Keyspaces, ctx).await?;
+        let shards = self.frontend.shards();
+        let elsewhere = OptionFuture::from(shards.map(|shards| shards.ask_all(true, ctx))).await;
+        let answer = self.frontend.query(Query::Keyspaces, ctx.remaining(begun)).await?;
         let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
-        let reads = self.cluster.reads(ctx.remaining(begun)).await;
+        let mut reads = self.cluster.reads(ctx.remaining(begun)).await;
+        if let Some(elsewhere) = elsewhere {
+            reads.counts.extend(elsewhere.counts);
+            reads.unanswered.extend(elsewhere.unanswered);
+        }
         let keyspaces = keyspaces.into_iter().map(|info| {
             let count = reads.counts.get(&info.id).copied().unwrap_or_default();
-            pb::Keyspace { hits: count.hits, misses: count.misses, ..convert::keyspace_info(info) }
+            let shard = shards.map_or(0, |shards| shards.shard_of(info.id));
+            pb::Keyspace {
+                hits: count.hits,
+                misses: count.misses,
+                shard,
+                ..convert::keyspace_info(info)
+            }
         });
         Ok(pb::ListKeyspacesResponse {
             header: self.header(answer.revision, answer.clock),
@@ -93,7 +110,10 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::GetLimitsResponse> {
         let answer = self.frontend.query(Query::Limits, ctx).await?;
-        let Found::Limits(limits) = answer.found else { return Err(wrong_answer()) };
+        let Found::Limits(mut limits) = answer.found else { return Err(wrong_answer()) };
+        if let Some(shards) = self.frontend.shards() {
+            limits = shards.first_limits(ctx).await?;
+        }
         Ok(pb::GetLimitsResponse {
             header: self.header(answer.revision, answer.clock),
             cap_bytes: limits.cap,

@@ -149,6 +149,14 @@ methods! {
         Recover: Admins, None, Other,
             audited(Api::recover, |request| format!("cluster {}", request.cluster_id));
     }
+    Shards {
+        ListShards: Clients, None, Other, unary(Api::list_shards);
+        MoveKeyspace: Admins, Request, Other,
+            audited(Api::move_keyspace, |request| match request.cancel {
+                true => format!("{}, given up", keyspace(&request.name)),
+                false => format!("{} to shard {}", keyspace(&request.name), request.shard),
+            });
+    }
     Sessions {
         ListSessions: Admins, None, Other, unary(Api::list_sessions);
         CloseSessions: Admins, None, Other,

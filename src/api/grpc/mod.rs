@@ -7,7 +7,8 @@
 //! 3. `unary` reads the message. tonic reads those of a stream.
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
 //! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
-//!    `pipeline`, `events` and `backup`. `context` is what they share.
+//!    `pipeline`, `events` and `backup`. `context` is what they share. `elsewhere` has
+//!    another shard make a stream.
 //! 6. `convert` turns the outcome into a message, and `errors` an error into a status.
 //!
 //! # Invariants
@@ -29,6 +30,7 @@ mod cluster;
 mod context;
 mod convert;
 mod dispatch;
+mod elsewhere;
 mod errors;
 mod events;
 mod health;
@@ -43,6 +45,7 @@ mod rights;
 mod scan;
 mod server;
 mod sessions;
+mod shards;
 mod streams;
 mod unary;
 mod watch;

@@ -5,7 +5,7 @@
 
 use hyper::{HeaderMap, header::AUTHORIZATION};
 
-use super::{context::Api, methods::Method, paced::Caller};
+use super::{context::Api, elsewhere::SHARD_HEADER, methods::Method, paced::Caller};
 use crate::{
     error::{Error, Result},
     net::Connection,
@@ -20,6 +20,12 @@ impl Api {
     /// `Unauthenticated` without a valid token, or if an administrator's token came over a network
     /// in plain text.
     pub(super) fn identify(&self, headers: &HeaderMap, connection: &Connection) -> Result<Login> {
+        if let Some(meant) = headers.get(SHARD_HEADER) {
+            let login = self.access.admit_node(connection, &self.metrics)?;
+            let own = self.cluster.shard();
+            let wrong = || Error::Unavailable(format!("this node belongs to shard {own}"));
+            return (*meant == own.to_string()).then_some(login).ok_or_else(wrong);
+        }
         let token = headers.get(AUTHORIZATION).map(|header| {
             // Schemes are case-insensitive.
             let token = header.as_bytes().split_at_checked(7);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
@@ -21,17 +21,42 @@ use super::{
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
-    service::{ChunkEnd, Permit, RunningScan, ScanEntry},
+    service::{ChunkEnd, Ctx, Permit, RunningScan, Scan, ScanEntry},
+    state::WatchedRange,
     time::UnixMillis,
 };
 
 pub(super) async fn start(
     caller: Caller,
     request: Request<pb::ScanRequest>,
-) -> Result<Paced<ScanStream, pb::ScanResponse>> {
+) -> Result<impl Stream<Item = Result<pb::ScanResponse, Status>>> {
     let (metadata, _, request) = request.into_parts();
-    let ScanRequest { scan, page, page_token } = request.try_into()?;
-    let (api, ctx) = (&caller.api, caller.ctx(&metadata)?);
+    let (api, ctx, begun) = (&caller.api, caller.ctx(&metadata)?, Instant::now());
+    loop {
+        let refusal =
+            match start_here(&caller, request.clone().try_into()?, ctx.remaining(begun)).await {
+                Ok(stream) => return Ok(stream.left_stream()),
+                Err(refusal) => refusal,
+            };
+        let ScanRequest { scan: Scan { keyspace, prefix, start, end, .. }, .. } =
+            request.clone().try_into()?;
+        let keys = WatchedRange { prefix, start, end, ..WatchedRange::default() };
+        let permit = || api.admission.scan(ctx);
+        let passed =
+            caller.pass_on(refusal, &request, (&keyspace, &keys), permit, ctx.remaining(begun));
+        if let Some(stream) = passed.await? {
+            api.count(Method::Scan, Code::Ok, begun);
+            return Ok(stream.right_stream());
+        }
+    }
+}
+
+async fn start_here(
+    caller: &Caller,
+    request: ScanRequest,
+    ctx: Ctx,
+) -> Result<Paced<ScanStream, pb::ScanResponse>> {
+    let (ScanRequest { scan, page, page_token }, api) = (request, &caller.api);
     let permit = api.admission.scan(ctx)?;
     let begun = Instant::now();
     let elements = scan.elements;

@@ -4,7 +4,9 @@
 //! scan's revision follow. Each response is made when the client takes it.
 
 use bytes::Bytes;
+use futures::StreamExt;
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Request;
 
 use super::{
@@ -31,7 +33,32 @@ pub(super) async fn start(
     request: Request<pb::WatchRequest>,
 ) -> Result<AnswerStream<pb::WatchResponse>> {
     let (metadata, _, request) = request.into_parts();
-    let (api, ctx) = (&caller.api, caller.ctx(&metadata)?);
+    let (ctx, begun) = (caller.ctx(&metadata)?, Instant::now());
+    loop {
+        let started = start_here(&caller, request.clone(), ctx.remaining(begun), ctx).await;
+        // Only the present entries need a view.
+        let (refusal, first) = match (started, request.ranges.first()) {
+            (Err(refusal), Some(first)) if request.present => (refusal, first.clone()),
+            (started, _) => return started,
+        };
+        let WatchRange { keyspace, keys } = range(first)?;
+        let permit = || caller.api.admission.watch(1, ctx);
+        let passed =
+            caller.pass_on(refusal, &request, (&keyspace, &keys), permit, ctx.remaining(begun));
+        if let Some(stream) = passed.await? {
+            return Ok(stream.boxed());
+        }
+    }
+}
+
+/// `first` is the context for the present entries, and `ctx` that for each look for changes.
+async fn start_here(
+    caller: &Caller,
+    request: pb::WatchRequest,
+    first: Ctx,
+    ctx: Ctx,
+) -> Result<AnswerStream<pb::WatchResponse>> {
+    let api = &caller.api;
     let permit = api.admission.watch(request.ranges.len(), ctx)?;
     let pb::WatchRequest { ranges, after, present, previous, keys_only, report_ms } = request;
     let report_ms = convert::time("report_ms", report_ms)?;
@@ -45,14 +72,15 @@ pub(super) async fn start(
     let name = |range: &WatchRange| range.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME).into();
     let names = ranges.iter().map(name).collect();
     let scan = match &ranges[..] {
-        [range] if present => Some(scan(&caller, range, keys_only, ctx).await?),
+        [range] if present => Some(scan(caller, range, keys_only, first).await?),
         _ => None,
     };
     let after = match &scan {
         Some((scan, _)) => Some(Position::after(scan.point().revision)),
         None => after.map(Position::from),
     };
-    let watch = api.frontend.watch(Watch { ranges, after, report_ms }, ctx).await?;
+    let watch =
+        api.frontend.watch(Watch { ranges, after, report_ms, keys_only: false }, ctx).await?;
     Ok(caller.stream(WatchAnswers {
         caller: caller.clone(),
         scan,

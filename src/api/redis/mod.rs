@@ -9,7 +9,7 @@
 //!    the [`service`](crate::service).
 //! 4. `pipeline` executes neighbouring operations together. `changes` runs what must read before it
 //!    writes. `for_leader` sends small changes to the leader, where `on_leader` runs them; `remote`
-//!    has their messages. `reply` writes the replies.
+//!    has their messages. `elsewhere` has another shard run a change. `reply` writes the replies.
 //!
 //! # Parts
 //! - `session`: a client's connection, and how its commands run.

@@ -19,7 +19,7 @@ use super::{
     Deps,
     channels::{Channels, Notice},
     clients::Clients,
-    connection,
+    connection, elsewhere,
     functions::Functions,
     node::{Node, Rates},
     notifications::Notifications,
@@ -106,6 +106,13 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         }
         .boxed()
     }));
+    if let Some(shards) = node.cluster.installation() {
+        let running = Arc::downgrade(&node);
+        shards.on_redis(Box::new(move |command, connection, ctx| {
+            let node = running.upgrade().ok_or(Error::Shutdown);
+            async move { elsewhere::run(node?, command, connection, ctx).await }.boxed()
+        }));
+    }
     let shutdown = shutdown.shared();
     let serve = |listener: Option<TcpListener>, kind| {
         let protocol = Redis(Arc::clone(&node), kind);

@@ -7,12 +7,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::TryFutureExt;
 use tokio::time::Instant;
 
 use super::decision::{FOUNDING_INDEX, may_activate};
 use crate::{
     cluster::settings,
-    error::Error,
+    error::{Error, Result},
     raft::Node,
     state::{Command, Operation, codec::encode_command},
 };
@@ -22,8 +23,8 @@ const ROUND: Duration = Duration::from_millis(20);
 /// How long the proposal may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns once the cluster is active.
-pub async fn run(node: Arc<Node>) {
+/// Returns once the cluster is active. `prepare` proposes what else it needs before.
+pub async fn run<F: Future<Output = Result<()>>>(node: Arc<Node>, prepare: impl Fn() -> F) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !node.state().read().is_open() {
@@ -35,7 +36,7 @@ pub async fn run(node: Arc<Node>) {
         if !may_activate(&voters, &matched, FOUNDING_INDEX) {
             continue;
         }
-        if let Err(error) = settings::found(&node).await {
+        if let Err(error) = settings::found(&node).and_then(|()| prepare()).await {
             tracing::debug!(%error, "the settings are not ready for activation");
             continue;
         }

@@ -101,6 +101,11 @@ impl Rules {
         self.roles.get(&id)
     }
 
+    /// Any number of the role with a name.
+    pub(super) fn named(&self, name: &str) -> Option<RoleId> {
+        self.roles.iter().find(|(_, role)| role.name == name).map(|(id, _)| *id)
+    }
+
     /// Whether clients must prove who they are.
     pub(super) fn is_closed(&self) -> bool {
         self.keys.is_some()

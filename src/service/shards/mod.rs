@@ -1,5 +1,190 @@
-//! Several shards.
+//! Several shards: takes each request to the shard that has its keyspace, and moves keyspaces.
+//!
+//! The replicated state decides who has a keyspace (`state::shards`). A node asks its own state
+//! first. If that names another shard, the node passes the request on, and that shard's state has
+//! the last word. So an outdated table costs a hop, and never gives a wrong answer.
+//!
+//! | file | its job |
+//! |---|---|
+//! | `routed`, `way` | the cache above all shards; where a keyspace is, and how to get there |
+//! | `reads` | reads and watches of keyspaces that are elsewhere |
+//! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
+//! | `frames`, `wire` | the bytes of calls |
+//! | `answers` | what a node does with a call |
+//! | `reports`, `status` | what shards say about themselves, and how operators see it |
+//! | `keeper` | lets the table of this shard follow its settings and the other shards |
+//! | `mover` | takes a keyspace to another shard |
+//! | `sessions` | sessions of shard 0 on the other shards |
+//! | `commands` | what administrators ask of several shards |
+//! | `messages` | channels and Redis clients on other shards |
+//!
+//! # Invariants
+//! - The node of the client checks its rights. Only nodes may make calls.
+//! - A node never passes on a call. It names the shard, and the caller goes there.
+//! - A write is sent again only if it had no effect.
 
+mod answers;
+mod commands;
+mod frames;
+mod keeper;
+mod link;
+mod links;
+mod messages;
+mod mover;
+mod reads;
+mod reports;
+mod routed;
+mod sessions;
 mod status;
+mod way;
+mod wire;
 
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use tokio::time::Instant;
+
+pub use answers::Answering;
+pub use link::{LINK_PATH, Repeat};
+pub use messages::RunRedis;
+pub(super) use reads::ReadAnywhere;
+pub use routed::Routed;
 pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
+pub use wire::{consistency_of, freshness};
+
+use self::{links::Links, reports::Heard};
+use super::{DeferredCache, ResponseBudget};
+use crate::{
+    error::{Error, Result},
+    net::{DialTls, Resolver},
+    raft::{Node, PeerHost, Relay},
+    state::{MAX_SHARDS, ShardTable},
+};
+
+/// What a node is told about shards.
+pub struct ShardOptions {
+    /// The number of its own shard.
+    pub number: u32,
+    /// Client addresses of all shards; empty if there is only one.
+    pub addresses: BTreeMap<u32, Vec<String>>,
+    /// Resolves their names.
+    pub resolver: Arc<dyn Resolver>,
+    /// TLS for connections to other nodes.
+    pub tls: Option<DialTls>,
+    /// The most bytes of large messages from other shards that are in use, in each direction.
+    pub message_bytes: usize,
+}
+
+/// All shards, as one node sees them.
+pub struct Shards {
+    number: u32,
+    configured: BTreeMap<u32, Vec<String>>,
+    host: Arc<PeerHost>,
+    /// The cache of this shard.
+    local: Arc<DeferredCache>,
+    /// Whether there are other shards. Without any, requests do not look at the table.
+    are_several: AtomicBool,
+    links: Links,
+    /// Counts the large calls of other nodes.
+    calls: ResponseBudget,
+    /// What the other shards have said last.
+    heard: Mutex<BTreeMap<u32, Heard>>,
+    /// For each shard, when this node began the last question whose answer it has learned.
+    learned: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
+    /// Why moves do not go on, by keyspace.
+    obstacles: Mutex<BTreeMap<u32, String>>,
+    /// Published messages for the nodes of other shards.
+    relay: Relay,
+    run_redis: OnceLock<RunRedis>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shards {
+    /// The shards beside `local`, the cache of the node behind `host`.
+    pub fn new(options: ShardOptions, host: Arc<PeerHost>, local: Arc<DeferredCache>) -> Arc<Self> {
+        let ShardOptions { number, addresses, resolver, tls, message_bytes } = options;
+        Arc::new(Self {
+            number,
+            are_several: AtomicBool::new(addresses.len() > 1),
+            configured: addresses,
+            host,
+            local,
+            links: Links::new(resolver, tls, ResponseBudget::new(message_bytes)),
+            calls: ResponseBudget::new(message_bytes),
+            heard: Mutex::default(),
+            learned: Default::default(),
+            obstacles: Mutex::default(),
+            relay: Relay::default(),
+            run_redis: OnceLock::new(),
+        })
+    }
+
+    /// The number of this node's shard.
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// Whether the installation has other shards.
+    pub fn are_several(&self) -> bool {
+        self.are_several.load(Relaxed)
+    }
+
+    /// The addresses of all shards, this one included. Empty if there was never another one.
+    fn addresses(&self) -> BTreeMap<u32, Vec<String>> {
+        let of_table = self.with_table(|table| table.addresses().clone());
+        self.configured.clone().into_iter().chain(of_table.into_iter().flatten()).collect()
+    }
+
+    /// The numbers of the other shards.
+    fn others(&self) -> Vec<u32> {
+        self.addresses().into_keys().filter(|shard| *shard != self.number).collect()
+    }
+
+    /// The numbers of all shards, in order.
+    pub fn numbers(&self) -> Vec<u32> {
+        let mut all = [self.others(), vec![self.number]].concat();
+        all.sort_unstable();
+        all
+    }
+
+    /// The id of the installation: that of the first cluster of shard 0. `None` while this node
+    /// does not know it.
+    pub fn installation(&self) -> Option<[u8; 16]> {
+        if let Some(id) = self.with_table(ShardTable::installation) {
+            return id;
+        }
+        // Another cluster has its table before it opens.
+        let is_open = || self.node().is_ok_and(|node| node.state().read().is_open());
+        let is_first = self.configured.len() <= 1 || self.number == 0 && is_open();
+        self.host.peers().cluster().filter(|_| is_first).map(|cluster| cluster.0)
+    }
+
+    fn node(&self) -> Result<&Arc<Node>> {
+        self.host.node().ok_or_else(|| self.local.starting())
+    }
+
+    /// Looks at the table that this node has applied; `None` if there is none.
+    fn with_table<T>(&self, look: impl FnOnce(&ShardTable) -> T) -> Option<T> {
+        self.host.node()?.state().read().shard_table().map(look)
+    }
+
+    /// The shard that has a keyspace, as far as this node knows.
+    pub fn shard_of(&self, keyspace: u32) -> u32 {
+        self.with_table(|table| table.placement(keyspace).map(|one| one.shard))
+            .flatten()
+            .unwrap_or(0)
+    }
+}
+
+/// The error for bytes from another shard that make no sense.
+fn unreadable(why: impl std::fmt::Display) -> Error {
+    Error::OutcomeUnknown(format!("a message between shards cannot be read: {why}"))
+}

@@ -129,11 +129,9 @@ pub(crate) async fn everywhere(
     if is_refused || !access.is_admin(client.role()) {
         return reply;
     }
-    let (me, mut words) = (cluster.node().id, arguments.to_vec());
+    let (others, mut words) = (cluster.other_nodes(), arguments.to_vec());
     words[0] = Bytes::from_static(CLIENT);
-    let others: Vec<_> = cluster.members().into_iter().map(|member| member.node).collect();
-    let others = others.iter().filter(|member| member.id != me);
-    let asked = others.map(|member| cluster.ask_redis(member, words.clone(), PATIENCE));
+    let asked = others.iter().map(|member| cluster.ask_redis(member, words.clone(), PATIENCE));
     let answers = join_all(asked).await.into_iter().filter_map(|answer| answer.ok()?.pop());
     Ok(match reply {
         Ok(Reply::Text(format, text)) => {

@@ -169,6 +169,11 @@ pub(super) async fn database_of(
     })
 }
 
+/// The keyspace of a database.
+pub(crate) fn keyspace_of(database: u32) -> crate::error::Result<KeyspaceName> {
+    if database == 0 { Ok(KeyspaceName::default()) } else { database.to_string().try_into() }
+}
+
 fn select<'a>(
     client: &'a mut Client,
     arguments: &'a Arguments,

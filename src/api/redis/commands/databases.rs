@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
 use super::{
-    arguments::Arguments,
+    arguments::{Arguments, number},
     client::Client,
     command::{Change, Command, Flag, Keys, Run, write},
     connection_commands::database_of,
@@ -20,7 +20,8 @@ use super::{
 };
 use crate::{
     error::Error,
-    service::{CheckedDraft, KeyspaceName, Work},
+    proto::link::{Words, redis_command::Work as Wanted},
+    service::{CheckedDraft, KeyspaceName},
     state::{Operation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
 };
@@ -42,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 const MOST_ATTEMPTS: usize = 100;
 
 /// A value on its way, as DUMP returns it, and when its key expires.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 struct Copied {
     payload: Bytes,
     deadline: Option<UnixMillis>,
@@ -114,43 +115,129 @@ fn copied(
     Ok(Some(Copied { payload, deadline }))
 }
 
+/// A step in one of the two databases. It is made of words, because that may be on another shard.
+#[derive(Clone)]
+pub(crate) struct Between {
+    action: Action,
+    key: Bytes,
+    /// The value that is written or deleted.
+    value: Copied,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Read,
+    WriteIfAbsent,
+    Write,
+    DeleteIfSame,
+}
+
+impl Copied {
+    fn words(self) -> [Bytes; 2] {
+        [self.payload, self.deadline.map(|at| at.0.to_string().into()).unwrap_or_default()]
+    }
+
+    fn of_words(words: &[Bytes]) -> Option<Self> {
+        let [payload, deadline] = words else { return None };
+        Some(Self { payload: payload.clone(), deadline: number(deadline).map(UnixMillis) })
+    }
+}
+
+impl Between {
+    fn words(self) -> Vec<Bytes> {
+        let head = [Bytes::from(vec![self.action as u8]), self.key];
+        [head, self.value.words()].concat()
+    }
+
+    pub(crate) fn of_words(words: &[Bytes]) -> Option<Self> {
+        let [action, key, value @ ..] = words else { return None };
+        let all = [Action::Read, Action::WriteIfAbsent, Action::Write, Action::DeleteIfSame];
+        let action = all.into_iter().find(|one| action[..] == [*one as u8])?;
+        Some(Self { action, key: key.clone(), value: Copied::of_words(value)? })
+    }
+
+    /// Runs the step in the client's database. Returns the words of the value that it has read, or
+    /// one word if it has changed the key.
+    pub(crate) async fn run_here(
+        &self,
+        client: &mut Client,
+    ) -> Result<Result<Vec<Bytes>, Reply>, Error> {
+        let step = self.clone();
+        let change: Change = Box::new(move |draft, caller| {
+            let words = step.run(draft, caller.date_ahead_ms)?;
+            Ok(Reply::Array(words.into_iter().map(Reply::Bulk).collect()))
+        });
+        let word = |part| if let Reply::Bulk(word) = part { Some(word) } else { None };
+        Ok(match client.change_in_turn(&change).await? {
+            Reply::Array(parts) => Ok(parts.into_iter().filter_map(word).collect()),
+            error => Err(error),
+        })
+    }
+
+    fn run(&self, draft: &mut CheckedDraft<'_>, date_ahead_ms: i64) -> Result<Vec<Bytes>, Reply> {
+        let Self { action, key, value } = self;
+        match action {
+            Action::Read => {
+                let found = copied(draft, key, date_ahead_ms)?;
+                return Ok(found.into_iter().flat_map(Copied::words).collect());
+            }
+            Action::DeleteIfSame if copied(draft, key, date_ahead_ms)?.as_ref() != Some(value) => {
+                return Ok(Vec::new());
+            }
+            Action::DeleteIfSame => write(draft, delete(key))?,
+            Action::WriteIfAbsent | Action::Write => {
+                if draft.get(key)?.is_some() {
+                    if *action == Action::WriteIfAbsent {
+                        return Ok(Vec::new());
+                    }
+                    write(draft, delete(key))?;
+                }
+                put(draft, key, &rdb::decode(&value.payload)?, date_ahead_ms)?;
+                if let Some(deadline) = value.deadline {
+                    let (key, change) = (key.clone(), TtlChange::At(deadline));
+                    let condition = TouchCondition::None;
+                    write(draft, Operation::Touch { key, change, condition, return_value: false })?;
+                }
+            }
+        }
+        Ok(vec![Bytes::new()])
+    }
+}
+
 impl Client {
-    /// Runs a change in a database.
-    async fn change_in(
+    /// Runs a step in a database, on whichever shard.
+    async fn step_in(
         &mut self,
         (number, keyspace): &(u32, KeyspaceName),
-        change: Change,
-    ) -> Result<Reply, Reply> {
+        step: Between,
+    ) -> Result<Vec<Bytes>, Reply> {
+        validate_key(&step.key)?;
         let own = (self.database, self.keyspace.clone());
-        let mut work = Work::default();
+        self.select(*number, keyspace.clone());
+        let done = self.step_anywhere(step).await;
+        self.select(own.0, own.1);
+        done
+    }
+
+    async fn step_anywhere(&mut self, step: Between) -> Result<Vec<Bytes>, Reply> {
         loop {
-            self.select(*number, keyspace.clone());
-            let done = self.change(&change, &mut work).await;
-            self.select(own.0, own.1.clone());
-            if !work.must_wait() {
-                return match done? {
-                    error @ Reply::Error(_) => Err(error),
-                    reply => Ok(reply),
-                };
+            let refusal = match step.run_here(self).await {
+                Ok(done) => return done,
+                Err(refusal) => refusal,
+            };
+            let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
+            match self.pass_on(refusal, wanted, step.action != Action::Read).await? {
+                Some(answer) if answer.reply.is_empty() => return Ok(answer.words),
+                Some(answer) => return Err(Reply::Encoded(answer.reply)),
+                None => {}
             }
-            self.wait_for_turn(&mut work, None).await?;
         }
     }
 
     async fn take_copy(&mut self, key: &Bytes) -> Result<Option<Copied>, Reply> {
-        validate_key(key)?;
-        let (here, key) = ((self.database, self.keyspace.clone()), key.clone());
-        let read: Change = Box::new(move |draft, caller| {
-            let found = copied(draft, &key, caller.date_ahead_ms)?;
-            let parts = found.map(|Copied { payload, deadline }| {
-                vec![Reply::Bulk(payload), Reply::Integer(deadline.map_or(-1, |at| at.0))]
-            });
-            Ok(Reply::Array(parts.unwrap_or_default()))
-        });
-        let Reply::Array(parts) = self.change_in(&here, read).await? else { return Ok(None) };
-        let [Reply::Bulk(payload), Reply::Integer(deadline)] = &parts[..] else { return Ok(None) };
-        let deadline = (*deadline >= 0).then_some(UnixMillis(*deadline));
-        Ok(Some(Copied { payload: payload.clone(), deadline }))
+        let here = (self.database, self.keyspace.clone());
+        let step = Between { action: Action::Read, key: key.clone(), value: Copied::default() };
+        Ok(Copied::of_words(&self.step_in(&here, step).await?))
     }
 
     /// Writes a copy. Returns `false` if the key exists and stays.
@@ -158,28 +245,11 @@ impl Client {
         &mut self,
         target: &(u32, KeyspaceName),
         key: &Bytes,
-        found: Copied,
+        value: Copied,
         replaces: bool,
     ) -> Result<bool, Reply> {
-        validate_key(key)?;
-        let key = key.clone();
-        let change: Change = Box::new(move |draft, caller| {
-            if draft.get(&key)?.is_some() {
-                if !replaces {
-                    return Ok(Reply::Integer(0));
-                }
-                write(draft, delete(&key))?;
-            }
-            let value = rdb::decode(&found.payload)?;
-            put(draft, &key, &value, caller.date_ahead_ms)?;
-            if let Some(deadline) = found.deadline {
-                let (key, change) = (key.clone(), TtlChange::At(deadline));
-                let condition = TouchCondition::None;
-                write(draft, Operation::Touch { key, change, condition, return_value: false })?;
-            }
-            Ok(Reply::Integer(1))
-        });
-        Ok(self.change_in(target, change).await? == Reply::Integer(1))
+        let action = if replaces { Action::Write } else { Action::WriteIfAbsent };
+        Ok(!self.step_in(target, Between { action, key: key.clone(), value }).await?.is_empty())
     }
 
     /// Deletes a key if it still has this value. Returns whether it had.
@@ -187,17 +257,10 @@ impl Client {
         &mut self,
         database: &(u32, KeyspaceName),
         key: &Bytes,
-        found: Copied,
+        value: Copied,
     ) -> Result<bool, Reply> {
-        let key = key.clone();
-        let change: Change = Box::new(move |draft, caller| {
-            let is_same = copied(draft, &key, caller.date_ahead_ms)?.as_ref() == Some(&found);
-            if is_same {
-                write(draft, delete(&key))?;
-            }
-            Ok(Reply::Integer(is_same.into()))
-        });
-        Ok(self.change_in(database, change).await? == Reply::Integer(1))
+        let step = Between { action: Action::DeleteIfSame, key: key.clone(), value };
+        Ok(!self.step_in(database, step).await?.is_empty())
     }
 }
 

@@ -53,7 +53,7 @@ type Lines = Vec<(String, String)>;
 fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     let node = &client.node;
     let (traffic, status) = (&node.metrics.redis, node.cluster.status());
-    let keyspaces = node.cluster.keyspaces();
+    let keyspaces = node.cluster.all_keyspaces();
     let sum = |of: fn(&KeyspaceInfo) -> u64| keyspaces.iter().map(of).sum::<u64>();
     let reads = keyspaces.iter().map(|keyspace| node.metrics.reads.of(keyspace.id));
     let reads = reads.fold(ReadCount::default(), |sum, one| ReadCount {
@@ -227,7 +227,7 @@ fn settings(client: &Client) -> Vec<(&'static str, String)> {
 /// The keyspace of the client's database.
 fn selected(client: &Client) -> Option<KeyspaceInfo> {
     let name = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
-    client.node.cluster.keyspaces().into_iter().find(|keyspace| keyspace.name == name)
+    client.node.cluster.all_keyspaces().into_iter().find(|keyspace| keyspace.name == name)
 }
 
 /// The policy of Redis that comes closest.

@@ -12,6 +12,7 @@ use super::{
     caller::Caller,
     client::Client,
     command::{Answer, Command, Flag, Keys, Operations, Plan, Run, Source, Transaction},
+    elsewhere::{self, Origin},
     errors, lua,
     pipeline::{MAX_REPLY_BYTES, TOO_MANY_VALUES},
     queue::{Queue, Transactions},
@@ -176,8 +177,8 @@ pub(crate) fn for_leader(transactions: &Transactions) -> Option<Vec<Vec<Bytes>>>
     queue.commands.iter().all(is_on_data).then(|| queue.commands.clone())
 }
 
-/// Plans the commands since MULTI as one.
-pub(crate) fn exec(client: &mut Client) -> Result<Plan, Reply> {
+/// Plans the commands since MULTI as one. If that is a change, sets what it is made of.
+pub(crate) fn exec(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan, Reply> {
     if !client.transactions.is_open() {
         return Err(Reply::error("ERR EXEC without MULTI"));
     }
@@ -190,6 +191,13 @@ pub(crate) fn exec(client: &mut Client) -> Result<Plan, Reply> {
     }
     let steps: Vec<Step> =
         commands.into_iter().map(|arguments| Step::new(client, arguments)).collect();
+    let mut as_change = |watched: Vec<Compare>, steps: Vec<Step>| {
+        let is_needed = client.node.frontend.shards().is_some();
+        *origin = Origin::Transaction(
+            is_needed.then(|| elsewhere::transaction(&watched, &steps, client.version)),
+        );
+        as_change(watched, steps)
+    };
     let mut operations = Vec::new();
     for step in &steps {
         match step.plan() {
@@ -214,7 +222,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    fn new(client: &mut Client, arguments: Vec<Bytes>) -> Self {
+    pub(crate) fn new(client: &mut Client, arguments: Vec<Bytes>) -> Self {
         // Only known commands are queued.
         let Some(command) = table::find(&arguments[0]) else {
             return Self::Replied(errors::unknown_command(&arguments));

@@ -234,9 +234,8 @@ impl Audience {
         loop {
             let last = *changes.borrow_and_update();
             if last > 0 {
-                let (me, now) = (cluster.node().id, Instant::now());
-                let members = cluster.members().into_iter().map(|member| member.node);
-                for member in members.filter(|member| member.id != me) {
+                let now = Instant::now();
+                for member in cluster.other_nodes() {
                     let known = known.get(&member.id).copied().unwrap_or_default();
                     let is_due = known.next.is_none_or(|next| next <= now);
                     if is_due && busy.insert(member.id) {

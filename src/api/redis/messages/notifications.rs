@@ -5,6 +5,9 @@
 //! its own subscribers, whichever node the change came from. The channel `__keyspace@0__:KEY` gets
 //! the name of the event, and `__keyevent@0__:EVENT` gets the key.
 //!
+//! Changes on several shards have no common order. Then each database has a watch of its own, which
+//! follows it from shard to shard.
+//!
 //! # Invariants
 //! - The node watches the changes only while a client has subscribed to such a channel.
 //! - A subscriber gets all notifications of the changes after its subscription, or it loses its
@@ -15,27 +18,30 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::{
     sync::Mutex,
+    task::JoinHandle,
     time::{self, Instant, sleep},
 };
 
 use super::{
     arguments::number,
     channels::{Channels, Notice},
+    connection_commands::keyspace_of,
     tracking::{Tracking, keyspace_name},
     waiting::Lines,
 };
 use crate::{
     error::{Error, Rejection, Result},
-    service::{
-        ClusterView, Ctx, Frontend, KeyspaceName, Published, RunningWatch, Watch, WatchRange,
-    },
+    service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
     state::{Cause, KeyChange, MAX_WATCHED_RANGES, Position, ValueType, Versioned, WatchedRange},
 };
 
 /// How often to look for new databases.
 const DATABASES_PAUSE: Duration = Duration::from_secs(1);
+/// How long a client waits for the watches of all databases. A shard that is down has no changes.
+const SHARD_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause after a failed look for changes.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -73,9 +79,15 @@ impl Notifications {
             Error::Unavailable("this node cannot watch the changes of keys yet; try again".into())
         })?;
         if !*is_running {
-            let notifier = Notifier::new(self, None, timeout).await?;
-            notifier.follow(notifier.watch.position());
-            tokio::spawn(notifier.run());
+            if self.frontend.shards().is_some() {
+                let mut apart = Apart::new(self);
+                apart.add(None, timeout.min(SHARD_PATIENCE)).await;
+                tokio::spawn(apart.run());
+            } else {
+                let notifier = Notifier::new(self, self.databases(), None, timeout).await?;
+                notifier.follow(notifier.watch.position());
+                tokio::spawn(notifier.run());
+            }
             *is_running = true;
         }
         Ok(wanted)
@@ -83,11 +95,63 @@ impl Notifications {
 
     /// The numbers that SELECT takes now. Those above the limit of a watch are left out.
     fn databases(&self) -> Vec<u32> {
-        let keyspaces = self.cluster.keyspaces();
+        let keyspaces = self.cluster.all_keyspaces();
         let numbers = keyspaces.iter().filter_map(|keyspace| {
             u32::try_from(number(keyspace.name.as_bytes())?).ok().filter(|number| *number > 0)
         });
         std::iter::once(0).chain(numbers).take(MAX_WATCHED_RANGES).collect()
+    }
+
+    /// Ends the notifications if no client wants them. A client that begins meanwhile waits for the
+    /// lock.
+    async fn have_ended(&self, end: impl FnOnce()) -> bool {
+        let mut is_running = self.is_running.lock().await;
+        *is_running = Arc::strong_count(&self.wanted) > 1;
+        if !*is_running {
+            end();
+        }
+        !*is_running
+    }
+}
+
+/// A watch for each database, because they may be on several shards.
+struct Apart {
+    shared: Arc<Notifications>,
+    /// Each task ends with its database.
+    tasks: BTreeMap<u32, JoinHandle<()>>,
+}
+
+impl Apart {
+    fn new(shared: &Arc<Notifications>) -> Self {
+        Self { shared: Arc::clone(shared), tasks: BTreeMap::new() }
+    }
+
+    /// Watches the databases that have no watch, as far as that is possible now.
+    async fn add(&mut self, after: Option<Position>, timeout: Duration) {
+        self.tasks.retain(|_, task| !task.is_finished());
+        let new = self.shared.databases().into_iter().filter(|one| !self.tasks.contains_key(one));
+        let begun = new.map(|database| Notifier::new(&self.shared, vec![database], after, timeout));
+        for mut notifier in join_all(begun).await.into_iter().flatten() {
+            notifier.follow(notifier.watch.position());
+            let database = notifier.databases[0];
+            let task = tokio::spawn(async move { while notifier.notify_next().await {} });
+            self.tasks.insert(database, task);
+        }
+    }
+
+    /// Notifies until no client wants it.
+    async fn run(mut self) {
+        loop {
+            sleep(FAILURE_PAUSE).await;
+            let end = || {
+                self.tasks.values().for_each(JoinHandle::abort);
+                self.shared.tracking.lose(&self.tasks.keys().copied().collect::<Vec<_>>());
+            };
+            if self.shared.have_ended(end).await {
+                return;
+            }
+            self.add(None, SHARD_PATIENCE).await;
+        }
     }
 }
 
@@ -107,25 +171,24 @@ struct Notifier {
 }
 
 impl Notifier {
-    /// Watches all databases, from a position or from now on.
+    /// Watches some databases, from a position or from now on.
     async fn new(
         shared: &Arc<Notifications>,
+        databases: Vec<u32>,
         after: Option<Position>,
         timeout: Duration,
     ) -> Result<Self> {
-        let databases = shared.databases();
         let range = |number: &u32| {
-            let keyspace = match number {
-                0 => KeyspaceName::default(),
-                number => KeyspaceName::try_from(number.to_string())?,
-            };
-            Ok(WatchRange { keyspace, keys: WatchedRange::default() })
+            Ok(WatchRange { keyspace: keyspace_of(*number)?, keys: WatchedRange::default() })
         };
         let ranges = databases.iter().map(range).collect::<Result<_>>()?;
         // The subscribers' own rights count when a message is delivered.
         let watch = shared
             .frontend
-            .watch(Watch { ranges, after, ..Watch::default() }, Ctx::within(timeout))
+            .watch(
+                Watch { ranges, after, keys_only: true, ..Watch::default() },
+                Ctx::within(timeout),
+            )
             .await?;
         let ids = watch.ranges().iter().map(|range| range.keyspace);
         let numbers = ids.zip(databases.iter().copied()).collect();
@@ -134,39 +197,23 @@ impl Notifier {
         Ok(Self { shared, databases, numbers, watch, looked_at, known })
     }
 
-    /// Notifies until no client wants it.
+    /// Notifies of all databases until no client wants it.
     async fn run(mut self) {
         loop {
-            let mut has_dropped = false;
-            match self.watch.next().await {
-                Ok(found) => {
-                    found.changes.iter().for_each(|change| self.notify(change));
-                    self.follow(found.position);
-                }
-                Err(Error::Compacted { .. }) => {
-                    self.shared.tracking.lose();
-                    // Later subscribers miss nothing, because the new watch has begun.
-                    if self.restart(None).await {
-                        self.shared.channels.lose_notifications();
-                    }
-                }
-                Err(Error::Rejected(Rejection::NoKeyspace)) => {
-                    self.shared.tracking.lose();
-                    has_dropped = true;
-                }
-                Err(error) => {
-                    self.shared.tracking.lose();
-                    tracing::debug!(%error, "notifications of changed keys wait");
-                    sleep(FAILURE_PAUSE).await;
-                }
+            if self.shared.frontend.shards().is_some() {
+                let mut apart = Apart::new(&self.shared);
+                apart.add(Some(self.watch.position()), Ctx::DEFAULT_TIMEOUT).await;
+                drop(self);
+                return apart.run().await;
             }
-            if self.has_ended().await {
+            let has_dropped = !self.notify_next().await;
+            if self.shared.have_ended(|| self.shared.tracking.lose(&self.databases)).await {
                 return;
             }
             if has_dropped || self.looked_at.0.elapsed() >= DATABASES_PAUSE {
-                let position = self.watch.position();
-                if has_dropped || self.shared.databases() != self.databases {
-                    self.restart(Some(self.looked_at.1)).await;
+                let (position, databases) = (self.watch.position(), self.shared.databases());
+                if has_dropped || databases != self.databases {
+                    self.restart(databases, Some(self.looked_at.1)).await;
                 } else {
                     self.looked_at = (Instant::now(), position);
                 }
@@ -174,9 +221,36 @@ impl Notifier {
         }
     }
 
-    /// Watches the present databases. If that fails, the next look for changes shows it again.
-    async fn restart(&mut self, after: Option<Position>) -> bool {
-        match Self::new(&self.shared, after, Ctx::DEFAULT_TIMEOUT).await {
+    /// Notifies of the next changes. Returns false if a database was dropped.
+    async fn notify_next(&mut self) -> bool {
+        let error = match self.watch.next().await {
+            Ok(found) => {
+                found.changes.iter().for_each(|change| self.notify(change));
+                self.follow(found.position);
+                return true;
+            }
+            Err(error) => error,
+        };
+        self.shared.tracking.lose(&self.databases);
+        match error {
+            Error::Rejected(Rejection::NoKeyspace) => return false,
+            // Later subscribers miss nothing, because the new watch has begun.
+            Error::Compacted { .. } => {
+                if self.restart(self.databases.clone(), None).await {
+                    self.shared.channels.lose_notifications();
+                }
+            }
+            error => {
+                tracing::debug!(%error, "notifications of changed keys wait");
+                sleep(FAILURE_PAUSE).await;
+            }
+        }
+        true
+    }
+
+    /// Watches these databases. If that fails, the next look for changes shows it again.
+    async fn restart(&mut self, databases: Vec<u32>, after: Option<Position>) -> bool {
+        match Self::new(&self.shared, databases, after, Ctx::DEFAULT_TIMEOUT).await {
             Ok(next) => {
                 let known = (std::mem::take(&mut self.numbers), self.watch.position());
                 *self = Self { known, ..next };
@@ -188,15 +262,6 @@ impl Notifier {
                 false
             }
         }
-    }
-
-    /// Ends the notifications if no client wants them. A client that begins meanwhile waits for the
-    /// lock.
-    async fn has_ended(&self) -> bool {
-        let notifications = &self.shared;
-        let mut is_running = notifications.is_running.lock().await;
-        *is_running = Arc::strong_count(&notifications.wanted) > 1;
-        !*is_running
     }
 
     /// Tells the clients that cache keys how far the changes have arrived.

@@ -71,13 +71,11 @@ struct Table {
     held: Arc<Allowance>,
     /// Where to look next for a key that makes room.
     hand: Option<TrackedKey>,
-    /// The databases whose changes arrive.
-    databases: Vec<u32>,
+    /// The databases whose changes arrive, each with the revision up to which all have.
+    databases: BTreeMap<u32, u64>,
     /// The clients know the latest changes of these keys up to these revisions. Each change comes
     /// twice, in any order.
     notified: BTreeMap<TrackedKey, u64>,
-    /// All changes up to this revision have arrived.
-    arrived: u64,
 }
 
 /// A client that tracks keys.
@@ -304,7 +302,7 @@ impl Tracking {
         let mut table = self.lock();
         let Table { clients, readers, held, databases, .. } = &mut *table;
         let Some(tracker) = clients.get_mut(&peer.id) else { return };
-        if !databases.contains(&database) {
+        if !databases.contains_key(&database) {
             return tracker.uncacheable.extend(keys);
         }
         let mut tries = 0;
@@ -363,17 +361,18 @@ impl Tracking {
     /// Notes that the changes in these databases arrive, and have arrived up to this revision.
     pub(crate) fn follow(&self, databases: &[u32], revision: u64) {
         let mut table = self.lock();
-        if table.databases.is_empty() {
+        if !databases.iter().any(|one| table.databases.contains_key(one)) {
             // What these clients have read meanwhile is not known.
             let all = table.clients.values();
             all.filter(|one| one.options.prefixes.is_some()).for_each(Tracker::invalidate_all);
         }
-        if table.databases != databases {
-            table.databases = databases.to_vec();
-        }
         // The writers of the latest changes may still be about to report them.
-        let before = std::mem::replace(&mut table.arrived, revision);
-        table.notified.retain(|_, notified| *notified > before);
+        let Table { notified, databases: arrived, .. } = &mut *table;
+        notified.retain(|(database, _), notified| {
+            let has_arrived = |before: &u64| databases.contains(database) && *notified <= *before;
+            arrived.get(database).is_some_and(|before| !has_arrived(before))
+        });
+        arrived.extend(databases.iter().map(|database| (*database, revision)));
     }
 
     /// Makes all clients drop everything, because many keys have changed.
@@ -381,11 +380,11 @@ impl Tracking {
         self.lock().clients.values().for_each(Tracker::invalidate_all);
     }
 
-    /// Makes all clients drop everything, because changes may be missing from now on.
-    pub(crate) fn lose(&self) {
+    /// Makes all clients drop everything, because changes in these databases may be missing from
+    /// now on.
+    pub(crate) fn lose(&self, databases: &[u32]) {
         let mut table = self.lock();
-        if !table.databases.is_empty() {
-            table.databases = Vec::new();
+        if databases.iter().filter_map(|one| table.databases.remove(one)).count() > 0 {
             table.clients.values().for_each(Tracker::invalidate_all);
         }
     }
@@ -457,7 +456,7 @@ mod tests {
         assert_eq!(received(&peer), 0, "the reply comes first");
         tracking.has_read(peer.id);
         assert_eq!(received(&peer), 1);
-        tracking.lose();
+        tracking.lose(&[0]);
         assert_eq!(received(&peer), 1);
         tracking.reads(&peer, 0, &key);
         tracking.has_read(peer.id);

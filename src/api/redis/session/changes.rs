@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     error::Result,
-    service::{CheckedDraft, Presence, Work},
-    state::Compare,
+    service::{CheckedDraft, Consistency, Presence, Work},
+    state::{Compare, Test, Versioned},
 };
 
 impl Client {
@@ -31,7 +31,8 @@ impl Client {
             caller.date_ahead_ms = node.frontend.date_ahead_ms();
             // A command that fails midway changes nothing.
             let reply = draft.attempt(|draft| change(draft, &mut caller))?;
-            let written = node.tracking.is_active().then(|| draft.written().cloned().collect());
+            let is_wanted = node.tracking.is_active() || self.written_keys.is_some();
+            let written = is_wanted.then(|| draft.written().cloned().collect());
             Ok::<_, Reply>((reply, caller.messages, written.unwrap_or_default()))
         };
         let ctx = self.ctx();
@@ -48,6 +49,9 @@ impl Client {
             Ok(done) => done,
             Err(error) => return Ok(error),
         };
+        if let Some(all) = &mut self.written_keys {
+            all.extend_from_slice(&written);
+        }
         let written = written.into_iter().map(|key| WrittenKey { key, version: None });
         self.notify_written(written.collect(), revision);
         // The rights were checked.
@@ -74,10 +78,24 @@ impl Client {
         let mut work = Work::default();
         loop {
             let found = self.node.frontend.draft(&self.keyspace, read, &mut work, self.ctx()).await;
-            if !work.must_wait() {
-                return found?.1;
+            match found {
+                _ if work.must_wait() => self.wait_for_turn(&mut work, None).await?,
+                Err(refusal) if refusal.elsewhere().is_some() => {
+                    return self.watch_elsewhere(keys).await;
+                }
+                found => return found?.1,
             }
-            self.wait_for_turn(&mut work, None).await?;
         }
+    }
+
+    async fn watch_elsewhere(&self, keys: &[Bytes]) -> Result<Vec<Compare>> {
+        let found =
+            self.node.frontend.heads(&self.keyspace, keys, Consistency::Linearizable, self.ctx());
+        let compare = |(key, found): (&Bytes, Option<Versioned>)| {
+            let (version, deadline) =
+                found.map_or((0, None), |found| (found.version, found.deadline));
+            Compare { key: key.clone(), test: Test::Unchanged { version, deadline } }
+        };
+        Ok(keys.iter().zip(found.await?).map(compare).collect())
     }
 }

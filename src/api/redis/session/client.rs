@@ -64,6 +64,10 @@ pub(crate) struct Client {
     pub(crate) reads_locally: bool,
     /// The revision of its last write.
     written: u64,
+    /// The keys that its changes have written, if it stands in for a client whose node wants them.
+    pub(crate) written_keys: Option<Vec<Bytes>>,
+    /// How long a command may take.
+    timeout: std::time::Duration,
     is_leaving: bool,
     room: Room,
 }
@@ -113,11 +117,28 @@ impl Client {
             keyspace: KeyspaceName::default(),
             reads_locally: false,
             written: 0,
+            written_keys: None,
+            timeout: TIMEOUT,
             is_leaving: false,
             room: Room::default(),
         };
         client.show("");
         client
+    }
+
+    /// Stands in for a client of another shard, for one command.
+    pub(crate) fn stand_in(
+        node: Arc<Node>,
+        connection: Arc<Connection>,
+        login: Login,
+        timeout: std::time::Duration,
+    ) -> Self {
+        let (peer, term) = (node.clients.unlisted(&connection), Arc::new(node.access.term(login)));
+        Self {
+            login: Some((login, term)),
+            timeout,
+            ..Self::new(node, connection, peer, Port::Usual)
+        }
     }
 
     /// Shows other clients its present state, and the command that it has run.
@@ -142,7 +163,7 @@ impl Client {
     }
 
     pub(crate) fn ctx(&self) -> Ctx {
-        Ctx { timeout: TIMEOUT, role: self.role(), from: Some(self.connection.address()) }
+        Ctx { timeout: self.timeout, role: self.role(), from: Some(self.connection.address()) }
     }
 
     pub(crate) fn is_stranger(&self) -> bool {
@@ -313,6 +334,8 @@ impl Client {
             keyspace: _,
             reads_locally: _,
             written: _,
+            written_keys: _,
+            timeout: _,
             is_leaving: _,
             room: _,
         } = self;

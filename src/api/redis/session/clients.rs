@@ -89,8 +89,19 @@ impl Clients {
 
     /// Adds a client that has connected.
     pub(crate) fn add(&self, connection: &Connection, local_address: SocketAddr) -> Arc<Peer> {
-        let peer = Arc::new(Peer {
-            id: self.next.fetch_add(1, Relaxed),
+        let peer = self.peer(self.next.fetch_add(1, Relaxed), connection, local_address);
+        self.lock().insert(peer.id, Arc::clone(&peer));
+        peer
+    }
+
+    /// A client of another node, which is in no list here.
+    pub(crate) fn unlisted(&self, connection: &Connection) -> Arc<Peer> {
+        self.peer(0, connection, connection.address())
+    }
+
+    fn peer(&self, id: u64, connection: &Connection, local_address: SocketAddr) -> Arc<Peer> {
+        Arc::new(Peer {
+            id,
             address: connection.address(),
             local_address,
             since: Instant::now(),
@@ -98,9 +109,7 @@ impl Clients {
             profile: Mutex::new(Profile { role: RoleId::STRANGER, ..Profile::default() }),
             waits: Mutex::default(),
             gone: CancellationToken::new(),
-        });
-        self.lock().insert(peer.id, Arc::clone(&peer));
-        peer
+        })
     }
 
     /// Removes a client whose connection has ended.

@@ -16,6 +16,7 @@ use super::{
     client::{Client, TIMEOUT},
     client_command,
     command::{Command, Flag, Operations, Plan, Run},
+    elsewhere::Origin,
     ends::{self, End},
     for_leader::{CommandOrReply, ForLeader, short_script},
     functions,
@@ -299,7 +300,7 @@ impl Handler<'_> {
                 Err(error) => error.into(),
             });
         }
-        if let Err(error) = self.client.note_ends(&mut wait).await {
+        if let Err(error) = self.client.note_ends_anywhere(&mut wait).await {
             return Ok(error.into());
         }
         if let Err(error) = self.wire.rest() {
@@ -376,7 +377,7 @@ impl Handler<'_> {
     ) -> Result<Result<Option<Found>, Error>, End> {
         let mut work = Work::default();
         loop {
-            let found = self.client.take_in_turn(wait, ticket, consistency, &mut work).await;
+            let found = self.client.take_anywhere(wait, ticket, consistency, &mut work).await;
             if !work.must_wait() {
                 return Ok(found);
             }
@@ -408,7 +409,8 @@ impl Handler<'_> {
                 }
                 plan => {
                     let writes = command.may_write();
-                    Box::pin(self.place(&arguments, Some(command), plan, writes, None)).await
+                    let origin = Origin::Command(&arguments);
+                    Box::pin(self.place(origin, Some(command), plan, writes, None)).await
                 }
             };
         }
@@ -426,7 +428,7 @@ impl Handler<'_> {
             let own = copied(&arguments);
             drop(arguments);
             match wait(&own) {
-                Ok(wait) => self.wait_for(wait).await?,
+                Ok(wait) => self.wait_for(wait.of_command(own)).await?,
                 Err(error) => self.reply(error),
             }
         }
@@ -447,6 +449,7 @@ impl Handler<'_> {
         let mut writes = command.is_some_and(Command::may_write);
         // How the leader would run the command.
         let mut remote = None;
+        let mut origin = Origin::Command(arguments);
         // The script that calls a function.
         let mut call = Ok(None);
         let plan = match admitted.map(|command| command.run_for(arguments)) {
@@ -468,7 +471,7 @@ impl Handler<'_> {
                     // The transaction may begin with replies that depend on earlier commands.
                     self.settle().await?;
                 }
-                transactions::exec(&mut self.client)
+                transactions::exec(&mut self.client, &mut origin)
             }
             Ok(Run::Publish(topics)) => Ok(Plan::Publish(pubsub::message(topics, arguments))),
             Ok(Run::Script(_)) => {
@@ -521,8 +524,8 @@ impl Handler<'_> {
             Ok(Run::Subcommand(_)) => Err(other_subcommand(arguments)),
             Err(refusal) => Err(refusal),
         };
-        let arguments = call.as_ref().ok().and_then(Option::as_deref).unwrap_or(arguments);
-        self.place(arguments, command, plan, writes, remote).await?;
+        let origin = call.as_ref().ok().and_then(Option::as_deref).map_or(origin, Origin::Command);
+        self.place(origin, command, plan, writes, remote).await?;
         Ok(None)
     }
 
@@ -539,7 +542,7 @@ impl Handler<'_> {
     /// the commands of its transaction.
     async fn place(
         &mut self,
-        arguments: &Arguments,
+        origin: Origin<'_>,
         command: Option<&Command>,
         plan: Result<Plan, Reply>,
         writes: bool,
@@ -549,13 +552,15 @@ impl Handler<'_> {
             Err(error) if self.for_leader.is_empty() => self.pipeline.push_reply(error),
             Err(error) => self.for_leader.push_reply(error),
             Ok(plan) if self.goes_to_leader(&plan, writes) => {
-                let remote = match (queued, command.map(|command| command.run)) {
-                    (Some(queued), _) => RemoteCommand::Transaction(queued),
-                    (None, Some(Run::Script(_))) => RemoteCommand::One(short_script(arguments)),
-                    (None, Some(Run::Exec) | None) => {
-                        return self.run_plan(plan).await;
+                let remote = match (queued, command.map(|command| command.run), &origin) {
+                    (Some(queued), ..) => RemoteCommand::Transaction(queued),
+                    (None, Some(Run::Script(_)), Origin::Command(words)) => {
+                        RemoteCommand::One(short_script(words))
                     }
-                    (None, Some(_)) => RemoteCommand::One(arguments.to_vec()),
+                    (None, Some(run), Origin::Command(words)) if !matches!(run, Run::Exec) => {
+                        RemoteCommand::One(words.to_vec())
+                    }
+                    _ => return self.run_plan(plan, (&origin, writes)).await,
                 };
                 self.settle_pipeline().await?;
                 self.for_leader.push(remote, plan);
@@ -565,7 +570,7 @@ impl Handler<'_> {
             }
             Ok(plan) => {
                 self.settle_leader().await?;
-                self.run_plan(plan).await?;
+                self.run_plan(plan, (&origin, writes)).await?;
             }
         }
         Ok(())
@@ -609,8 +614,8 @@ impl Handler<'_> {
         self.pipeline.push(&self.client, operations);
     }
 
-    /// Runs a command on this node.
-    async fn run_plan(&mut self, plan: Plan) -> Result<(), End> {
+    /// Runs a command without the leader. `origin` also says whether it may write.
+    async fn run_plan(&mut self, plan: Plan, origin: (&Origin<'_>, bool)) -> Result<(), End> {
         match plan {
             Plan::Operations(operations) => self.join(operations).await,
             Plan::Change(change) => {
@@ -620,11 +625,11 @@ impl Handler<'_> {
                 let mut work = Work::default();
                 let mut reply = match self.wire.is_over() {
                     true => Err(unread()),
-                    false => self.client.change(&change, &mut work).await,
+                    false => self.client.change_anywhere(&change, origin, &mut work).await,
                 };
                 while work.must_wait() {
                     reply = match self.wait_for_turn(&mut work).await? {
-                        Ok(()) => self.client.change(&change, &mut work).await,
+                        Ok(()) => self.client.change_anywhere(&change, origin, &mut work).await,
                         Err(error) => Err(error),
                     };
                 }
@@ -697,8 +702,8 @@ impl Handler<'_> {
 
     /// Runs a command that the leader does not.
     async fn run_next_here(&mut self) -> Result<(), End> {
-        if let Some(CommandOrReply::Command(_, plan)) = self.for_leader.next() {
-            self.run_plan(plan).await?;
+        if let Some(CommandOrReply::Command(command, plan)) = self.for_leader.next() {
+            self.run_plan(plan, (&Origin::ForLeader(command), true)).await?;
             self.settle_pipeline().await?;
         }
         Ok(())

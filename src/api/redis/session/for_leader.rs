@@ -132,7 +132,7 @@ impl Client {
             names_written: self.node.tracking.is_active(),
             commands,
         };
-        let ran = frontend.run_on_leader(commands.encode(), self.ctx()).await?;
+        let ran = frontend.run_on_leader(&self.keyspace, commands.encode(), self.ctx()).await?;
         let replies = RemoteReplies::decode(&ran.answer);
         if !replies.replies.is_empty() {
             self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());

@@ -9,6 +9,7 @@ pub(super) mod changes;
 pub(super) mod client;
 pub(super) mod clients;
 pub(super) mod connection;
+pub(super) mod elsewhere;
 pub(super) mod ends;
 pub(super) mod for_leader;
 pub(super) mod on_leader;

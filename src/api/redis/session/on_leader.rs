@@ -152,16 +152,19 @@ fn run_one(
 
 /// A command as a step of a transaction.
 fn step(node: &Node, words: &[Bytes]) -> std::result::Result<Step, Refusal> {
+    if let Some(step) = data_step(words) {
+        return Ok(step);
+    }
     let command = words.first().and_then(|name| table::find(name)).ok_or(Refusal::Apart)?;
     command.check(words).map_err(|_| Refusal::Apart)?;
-    match command.run_for(words) {
-        run @ (Run::Data(_) | Run::Waiting(_) | Run::Publish(_)) => {
-            Ok(Step::Data(run, words.to_vec()))
-        }
-        Run::Script(_) => {
-            let script = node.scripts.of_command(words, String::new);
-            script.map(Step::Script).map_err(|_| Refusal::NeedsText)
-        }
-        _ => Err(Refusal::Apart),
-    }
+    let Run::Script(_) = command.run_for(words) else { return Err(Refusal::Apart) };
+    node.scripts.of_command(words, String::new).map(Step::Script).map_err(|_| Refusal::NeedsText)
+}
+
+/// The same for a command that needs no script; `None` for others.
+pub(crate) fn data_step(words: &[Bytes]) -> Option<Step> {
+    let command = table::find(words.first()?).filter(|command| command.check(words).is_ok())?;
+    let run = command.run_for(words);
+    matches!(run, Run::Data(_) | Run::Waiting(_) | Run::Publish(_))
+        .then(|| Step::Data(run, words.to_vec()))
 }

@@ -66,7 +66,7 @@ impl Pipeline {
     /// Adds a command of a client.
     pub(crate) fn push(&mut self, client: &Client, operations: Operations) {
         let frontend = &client.node.frontend;
-        let operations = operations.by_date(frontend.date_ahead_ms());
+        let operations = operations.by_date(frontend.date_ahead_ms_of(client.keyspace()));
         let operations = operations.for_level(|| frontend.feature_level());
         let Operations { list, transaction, mut answer } = operations;
         let (keyspace, consistency) = (client.keyspace(), client.consistency());

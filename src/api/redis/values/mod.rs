@@ -20,5 +20,6 @@ pub(super) mod pending;
 pub(super) mod rdb;
 pub(super) mod scores;
 pub(super) mod waiting;
+pub(super) mod waiting_elsewhere;
 
 use super::*;

@@ -66,6 +66,8 @@ pub(crate) struct Wait {
     pub(crate) nothing: Reply,
     /// Whether the command waits.
     pub(crate) waits: bool,
+    /// Its words, if another shard may need them.
+    pub(crate) command: Vec<Bytes>,
 }
 
 enum Aim {
@@ -153,7 +155,7 @@ impl Wait {
     ) -> std::result::Result<Self, Reply> {
         keys.iter().try_for_each(|key| validate_key(key))?;
         let (keys, nothing, aim) = (keys.to_vec(), Reply::NullArray, Aim::Take(take, reply));
-        Ok(Self { keys, value_type, aim, timeout, nothing, waits: true })
+        Ok(Self { keys, value_type, aim, timeout, nothing, waits: true, command: Vec::new() })
     }
 
     /// XREAD. Without `block` it does not wait.
@@ -182,7 +184,7 @@ impl Wait {
         keys.iter().try_for_each(|key| validate_key(key))?;
         let (waits, timeout) = (block.is_some(), block.flatten());
         let (keys, value_type, nothing) = (keys.to_vec(), ValueType::Stream, Reply::NullArray);
-        Ok(Self { keys, value_type, aim, timeout, nothing, waits })
+        Ok(Self { keys, value_type, aim, timeout, nothing, waits, command: Vec::new() })
     }
 
     /// A command with some keys and a time, such as BLPOP.
@@ -218,6 +220,25 @@ impl Wait {
     /// The same for a command whose reply is a single element.
     pub(crate) fn of_one(self) -> Self {
         Self { nothing: Reply::Null, ..self }
+    }
+
+    /// The same with the words of its command.
+    pub(crate) fn of_command(self, command: Vec<Bytes>) -> Self {
+        Self { command, ..self }
+    }
+
+    /// Whether it reads entries of streams.
+    pub(crate) fn is_on_streams(&self) -> bool {
+        !matches!(self.aim, Aim::Take(..))
+    }
+
+    /// After which entries XREAD reads.
+    pub(crate) fn after(&self) -> &[After] {
+        if let Aim::Read(newer) = &self.aim { &newer.after } else { &[] }
+    }
+
+    pub(crate) fn after_mut(&mut self) -> &mut [After] {
+        if let Aim::Read(newer) = &mut self.aim { &mut newer.after } else { &mut [] }
     }
 
     /// The same for a command that never waits.
@@ -509,8 +530,9 @@ impl Client {
                 return self.read_group(read, ticket, consistency, work).await;
             }
         };
-        let found = self.values(&wait.keys, consistency).await?;
-        for (key, (found, _)) in wait.keys.iter().zip(found) {
+        let found =
+            self.node.frontend.heads(&self.keyspace, &wait.keys, consistency, self.ctx()).await?;
+        for (key, found) in wait.keys.iter().zip(found) {
             let Some(found) = found else { continue };
             if found.value_type != wait.value_type {
                 // It may have become another type while the client waits.
@@ -762,11 +784,11 @@ impl Ticket {
         Arc::ptr_eq(&place.wake, &self.wake)
     }
 
-    fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.looks.load(Relaxed) == 0
     }
 
-    fn has_looked(&self) {
+    pub(crate) fn has_looked(&self) {
         self.looks.fetch_add(1, Relaxed);
     }
 }

@@ -1,0 +1,158 @@
+//! Streams that a node of another shard makes, because they need a view of its keys.
+//!
+//! This node checks the client's rights, and calls the same method there as a node.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream::unfold};
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Request, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery};
+use tonic_prost::ProstCodec;
+
+use super::{
+    context::Api,
+    paced::{Caller, Paced},
+    streams::AnswerStream,
+};
+use crate::{
+    error::{Error, Result},
+    proto::v1 as pb,
+    service::{Ctx, KeyspaceName, Permit, RoleId},
+    state::WatchedRange,
+    time::UnixMillis,
+};
+
+/// The header of such a call, with the number of the shard that is meant.
+pub(super) const SHARD_HEADER: &str = "larder-for-shard";
+/// The pause before another attempt.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// A request whose stream another shard can make.
+pub(super) trait Passed: Message + Clone + 'static {
+    type Answer: Message + Default + Unpin + 'static;
+    const PATH: &'static str;
+
+    fn header(answer: &mut Self::Answer) -> &mut Option<pb::ResponseHeader>;
+}
+
+macro_rules! passed {
+    ($($request:ident => $answer:ident, $path:literal;)+) => {$(
+        impl Passed for pb::$request {
+            type Answer = pb::$answer;
+            const PATH: &'static str = $path;
+
+            fn header(answer: &mut pb::$answer) -> &mut Option<pb::ResponseHeader> {
+                &mut answer.header
+            }
+        }
+    )+};
+}
+
+passed! {
+    ScanRequest => ScanResponse, "/larder.v1.Cache/Scan";
+    WatchRequest => WatchResponse, "/larder.v1.Cache/Watch";
+    BackupRequest => BackupResponse, "/larder.v1.Cluster/Backup";
+}
+
+/// Whether a status comes from Larder, and not from a broken connection.
+fn has_details(status: &Status) -> bool {
+    !status.details().is_empty()
+}
+
+/// The error for a stream of another shard that has failed.
+pub(super) fn failure(shard: u32, status: &Status) -> Error {
+    let why = format!("shard {shard}: {}", status.message());
+    match status.code() {
+        Code::ResourceExhausted if has_details(status) => Error::ResourceExhausted(why),
+        _ => Error::Unavailable(why),
+    }
+}
+
+impl Api {
+    /// Opens a stream at a node of another shard.
+    pub(super) async fn open_at<Q: Passed>(
+        &self,
+        shard: u32,
+        request: &Q,
+        ctx: Ctx,
+    ) -> Result<Streaming<Q::Answer>, Status> {
+        let shards = self.frontend.shards().ok_or_else(|| Status::unavailable("it is gone"))?;
+        let channel =
+            shards.channel(shard).map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut request = Request::new(request.clone());
+        request.metadata_mut().insert(SHARD_HEADER, shard.into());
+        let open = async {
+            let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            let path = PathAndQuery::from_static(Q::PATH);
+            Ok(grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner())
+        };
+        let late = |_| Status::unavailable("it does not answer");
+        timeout(ctx.timeout, open).await.map_err(late)?
+    }
+}
+
+impl Caller {
+    /// Whether it is a node of another shard.
+    pub(super) fn is_node(&self) -> bool {
+        self.login.role == RoleId::NODE
+    }
+
+    /// Has another shard make a stream, if `refusal` names one. `None` if the caller should try
+    /// again, because the keyspace may be on another one by now.
+    pub(super) async fn pass_on<Q: Passed>(
+        &self,
+        refusal: Error,
+        request: &Q,
+        (keyspace, keys): (&KeyspaceName, &WatchedRange),
+        permit: impl FnOnce() -> Result<Permit>,
+        ctx: Ctx,
+    ) -> Result<Option<Paced<AnswerStream<Q::Answer>, Q::Answer>>> {
+        let Some(shard) = refusal.elsewhere().filter(|_| !self.is_node()) else {
+            return Err(refusal);
+        };
+        let begun = Instant::now();
+        self.api.frontend.check_range(keyspace, keys.extent(), ctx).await?;
+        let permit = permit()?;
+        let stream = match self.api.open_at(shard, request, ctx).await {
+            Err(status) if status.code() == Code::Unavailable || !has_details(&status) => {
+                if ctx.remaining(begun).timeout <= 2 * RETRY_PAUSE {
+                    return Err(failure(shard, &status));
+                }
+                sleep(RETRY_PAUSE).await;
+                return Ok(None);
+            }
+            opened => opened,
+        };
+        let (api, range) = (self.api.clone(), (keyspace.clone(), keys.clone()));
+        let answers =
+            unfold(Some((stream, self.ended(), api, range, permit)), move |state| async move {
+                let (stream, mut ended, api, range, permit) = state?;
+                let mut stream = match stream {
+                    Ok(stream) => stream,
+                    Err(status) => return Some((Err(status), None)),
+                };
+                let next = tokio::select! {
+                    next = stream.next() => next?,
+                    error = &mut ended => Err(api.status(&error)),
+                };
+                // The caller may have lost its rights since.
+                let allowed = api.frontend.check_range(&range.0, range.1.extent(), ctx).await;
+                let status = match (next, allowed) {
+                    (Ok(mut answer), Ok(())) => {
+                        let header = Q::header(&mut answer);
+                        *header = header
+                            .take()
+                            .and_then(|of| api.header(of.revision, UnixMillis(of.clock_ms)));
+                        return Some((Ok(answer), Some((Ok(stream), ended, api, range, permit))));
+                    }
+                    (Err(status), _) if has_details(&status) => status,
+                    (Err(status), _) => api.status(&failure(shard, &status)),
+                    (_, Err(error)) => api.status(&error),
+                };
+                Some((Err(status), None))
+            });
+        Ok(Some(self.pace(answers.boxed())))
+    }
+}

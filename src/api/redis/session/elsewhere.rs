@@ -1,0 +1,216 @@
+//! Commands that need a copy of a keyspace on another shard: both ends of the call.
+//!
+//! The client stays with its node, which keeps all that belongs to a connection. A node of the
+//! other shard runs the one command for a stand-in with the same role, and answers with the bytes of
+//! the reply. Plain reads and writes, and most changes, take shorter ways: see the service.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::{
+    client::Client,
+    command::{Change, Plan},
+    connection_commands::keyspace_of,
+    databases::Between,
+    node::Node,
+    on_leader,
+    remote::RemoteCommand,
+    reply::{Output, Reply, Version},
+    script::Script,
+    tracking::WrittenKey,
+    transactions::{Step, as_change},
+};
+use crate::{
+    error::{Error, Result},
+    net::Connection,
+    proto::link::{
+        self as pb, RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted,
+        redis_step,
+    },
+    service::{Ctx, Repeat, Work, wrong_answer},
+    state::{
+        Command, Compare, Operation, Txn,
+        codec::{decode_command, encode_command},
+    },
+};
+
+/// What a change was made of, in case another shard must run it.
+pub(crate) enum Origin<'a> {
+    Command(&'a [Bytes]),
+    ForLeader(RemoteCommand),
+    /// A transaction that this node has begun to run; `None` if there is only one shard.
+    Transaction(Option<pb::RedisTransaction>),
+}
+
+/// A transaction for another shard.
+pub(crate) fn transaction(
+    watched: &[Compare],
+    steps: &[Step],
+    of: Version,
+) -> pb::RedisTransaction {
+    let conditions = Operation::Txn(Txn { compares: watched.to_vec(), ..Txn::default() });
+    pb::RedisTransaction {
+        steps: steps.iter().map(|step| encode_step(step, of)).collect(),
+        conditions: encode_command(&Command::new(conditions)),
+    }
+}
+
+fn encode_step(step: &Step, version: Version) -> pb::RedisStep {
+    let step = match step {
+        Step::Data(_, words) => {
+            redis_step::Step::Command(pb::Words { from: 0, words: words.clone() })
+        }
+        Step::Script(script) => {
+            let Script { text, keys, arguments, only_reads } = script.clone();
+            redis_step::Step::Script(pb::RedisScript { text, keys, arguments, only_reads })
+        }
+        Step::Replied(reply) => redis_step::Step::Reply(encoded(reply.clone(), version)),
+    };
+    pb::RedisStep { step: Some(step) }
+}
+
+fn decode_step(step: pb::RedisStep) -> Result<Step> {
+    Ok(match step.step.ok_or_else(unknown)? {
+        redis_step::Step::Command(command) => {
+            on_leader::data_step(&command.words).ok_or_else(unknown)?
+        }
+        redis_step::Step::Script(pb::RedisScript { text, keys, arguments, only_reads }) => {
+            Step::Script(Script { text, keys, arguments, only_reads })
+        }
+        redis_step::Step::Reply(reply) => Step::Replied(Reply::Encoded(reply)),
+    })
+}
+
+/// The error for what only a later release knows.
+pub(crate) fn unknown() -> Error {
+    Error::Unimplemented(
+        "the shard with this keyspace does not know the command; upgrade it".into(),
+    )
+}
+
+fn encoded(reply: Reply, version: Version) -> Bytes {
+    let mut output = Output::default();
+    output.write(version, reply);
+    output.into_bytes()
+}
+
+impl Client {
+    /// Runs a change on the shard that has the keyspace, as [`Self::change`] does here.
+    pub(crate) async fn change_anywhere(
+        &mut self,
+        change: &Change,
+        (origin, writes): (&Origin<'_>, bool),
+        work: &mut Work,
+    ) -> Result<Reply> {
+        loop {
+            let refusal = match self.change(change, work).await {
+                Err(refusal) if refusal.elsewhere().is_some() => refusal,
+                done => return done,
+            };
+            let mut step = |words: &[Bytes]| Step::new(self, words.to_vec());
+            let wanted = match origin {
+                Origin::Command(words) => Wanted::One(encode_step(&step(words), self.version)),
+                Origin::ForLeader(RemoteCommand::One(words)) => {
+                    Wanted::One(encode_step(&step(words), self.version))
+                }
+                Origin::ForLeader(RemoteCommand::Transaction(queued)) => {
+                    let steps: Vec<_> = queued.iter().map(|words| step(words)).collect();
+                    Wanted::Transaction(transaction(&[], &steps, self.version))
+                }
+                Origin::Transaction(Some(begun)) => Wanted::Transaction(begun.clone()),
+                Origin::Transaction(None) => return Err(refusal),
+            };
+            if let Some(answer) = Box::pin(self.pass_on(refusal, wanted, writes)).await? {
+                return Ok(Reply::Encoded(answer.reply));
+            }
+        }
+    }
+
+    /// Has the shard that `refusal` names do something. `None` if the keyspace has come here.
+    pub(crate) async fn pass_on(
+        &mut self,
+        refusal: Error,
+        wanted: Wanted,
+        writes: bool,
+    ) -> Result<Option<RedisAnswer>> {
+        let Node { frontend, access, tracking, .. } = &*self.node;
+        let request = Request::Redis(RedisCommand {
+            database: self.database,
+            role: access.name(self.role()),
+            is_three: self.version == Version::Three,
+            names_written: tracking.is_active(),
+            work: Some(wanted),
+        });
+        let repeat = if writes { Repeat::Never } else { Repeat::Safe };
+        let Some(answer) = frontend.pass_on(refusal, &request, repeat, self.ctx()).await? else {
+            return Ok(None);
+        };
+        let mut answer = RedisAnswer::decode(answer).map_err(|_| wrong_answer())?;
+        self.wrote(answer.revision);
+        let written = answer.written.drain(..).map(|key| WrittenKey { key, version: None });
+        self.notify_written(written.collect(), answer.revision);
+        Ok(Some(answer))
+    }
+
+    /// Runs a change here, and waits for its turn if it takes long.
+    pub(crate) async fn change_in_turn(&mut self, change: &Change) -> Result<Reply> {
+        let mut work = Work::default();
+        loop {
+            let done = self.change(change, &mut work).await;
+            if !work.must_wait() {
+                return done;
+            }
+            self.wait_for_turn(&mut work, None).await?;
+        }
+    }
+}
+
+/// Runs a command for a client of another shard.
+pub(crate) async fn run(
+    node: Arc<Node>,
+    command: RedisCommand,
+    connection: Arc<Connection>,
+    ctx: Ctx,
+) -> Result<RedisAnswer> {
+    let RedisCommand { database, role, is_three, names_written, work } = command;
+    let login = node.access.login_as(&role)?;
+    let mut client = Client::stand_in(node, connection, login, ctx.timeout);
+    client.select(database, keyspace_of(database)?);
+    client.version = if is_three { Version::Three } else { Version::Two };
+    client.written_keys = names_written.then(Vec::new);
+    let as_reply = async |client: &mut Client, plan: Plan| match plan {
+        Plan::Change(change) => Ok((Some(client.change_in_turn(&change).await?), Vec::new())),
+        // The client's node has refused the command.
+        Plan::Operations(_) | Plan::Publish(_) => Err(unknown()),
+    };
+    let (reply, words) = match work.ok_or_else(unknown)? {
+        Wanted::One(step) => match decode_step(step)? {
+            Step::Replied(reply) => (Some(reply), Vec::new()),
+            step => as_reply(&mut client, step.plan()).await?,
+        },
+        Wanted::Transaction(pb::RedisTransaction { steps, conditions }) => {
+            let conditions = decode_command(conditions).map_err(|_| unknown())?;
+            let Operation::Txn(Txn { compares, .. }) = conditions.operation else {
+                return Err(unknown());
+            };
+            let steps = steps.into_iter().map(decode_step).collect::<Result<_>>()?;
+            as_reply(&mut client, as_change(compares, steps)).await?
+        }
+        Wanted::Wait(wait) => client.look_for_other(wait).await?,
+        Wanted::Between(step) => {
+            let step = Between::of_words(&step.words).ok_or_else(unknown)?;
+            match step.run_here(&mut client).await? {
+                Ok(words) => (None, words),
+                Err(error) => (Some(error), Vec::new()),
+            }
+        }
+    };
+    Ok(RedisAnswer {
+        reply: reply.map(|reply| encoded(reply, client.version)).unwrap_or_default(),
+        revision: client.written(),
+        written: client.written_keys.take().unwrap_or_default(),
+        words,
+    })
+}

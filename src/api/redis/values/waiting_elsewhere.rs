@@ -1,0 +1,120 @@
+//! Clients that wait for entries of streams on another shard.
+//!
+//! The client waits at its own node, which notifications wake. Each look is a call.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{
+    client::Client,
+    command::Run,
+    elsewhere::unknown,
+    reply::Reply,
+    table,
+    waiting::{After, Found, Lines, Ticket, Wait},
+};
+use crate::{
+    error::{Error, Result},
+    proto::link::{StreamWait, redis_command::Work as Wanted},
+    service::{Consistency, Work, consistency_of, freshness},
+};
+
+fn encode(after: &[After]) -> Vec<Bytes> {
+    let word = |after: &After| match after {
+        After::Entry(id) => id.to_string().into(),
+        After::End | After::AllButLast => Bytes::new(),
+    };
+    after.iter().map(word).collect()
+}
+
+fn decode(words: &[Bytes], into: &mut [After]) {
+    for (word, after) in words.iter().zip(into) {
+        if let Some(id) = std::str::from_utf8(word).ok().and_then(|text| text.parse().ok()) {
+            *after = After::Entry(id);
+        }
+    }
+}
+
+impl Client {
+    /// As [`Self::note_ends`], on the shard that has the keyspace.
+    pub(crate) async fn note_ends_anywhere(&mut self, wait: &mut Wait) -> Result<()> {
+        loop {
+            let refusal = match self.note_ends(wait).await {
+                Err(refusal) if refusal.elsewhere().is_some() => refusal,
+                done => return done,
+            };
+            let asked = StreamWait {
+                command: wait.command.clone(),
+                notes_ends: true,
+                ..Default::default()
+            };
+            if let Some(answer) =
+                Box::pin(self.pass_on(refusal, Wanted::Wait(asked), false)).await?
+            {
+                decode(&answer.words, wait.after_mut());
+                return Ok(());
+            }
+        }
+    }
+
+    /// As [`Self::take_in_turn`], on the shard that has the keyspace.
+    pub(crate) async fn take_anywhere(
+        &mut self,
+        wait: &Wait,
+        ticket: Option<&Ticket>,
+        consistency: Consistency,
+        work: &mut Work,
+    ) -> Result<Option<Found>> {
+        loop {
+            let refusal = match self.take_in_turn(wait, ticket, consistency, work).await {
+                Err(refusal) if refusal.elsewhere().is_some() && wait.is_on_streams() => refusal,
+                done => return done,
+            };
+            let asked = Wanted::Wait(StreamWait {
+                command: wait.command.clone(),
+                notes_ends: false,
+                has_looked: ticket.is_some_and(|ticket| !ticket.is_new()),
+                after: encode(wait.after()),
+                freshness: freshness(consistency),
+            });
+            let passed = Box::pin(self.pass_on(refusal, asked, wait.wants() > 0));
+            if let Some(answer) = passed.await? {
+                ticket.inspect(|ticket| ticket.has_looked());
+                return Ok((!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into()));
+            }
+        }
+    }
+
+    /// Looks once for a client of another shard. Returns the reply if there is one, and the entries
+    /// after which the client waits.
+    pub(crate) async fn look_for_other(
+        &mut self,
+        asked: StreamWait,
+    ) -> Result<(Option<Reply>, Vec<Bytes>)> {
+        let words = &asked.command;
+        let command = words.first().and_then(|name| table::find(name));
+        let command = command.filter(|command| command.check(words).is_ok()).ok_or_else(unknown)?;
+        let Run::Waiting(begin) = command.run_for(words) else { return Err(unknown()) };
+        let mut wait = begin(words).ok().filter(Wait::is_on_streams).ok_or_else(unknown)?;
+        if asked.notes_ends {
+            self.note_ends(&mut wait).await?;
+            return Ok((None, encode(wait.after())));
+        }
+        decode(&asked.after, wait.after_mut());
+        // The client's own node keeps the order of those who wait.
+        let ticket =
+            Arc::<Lines>::default().join(self.database, &wait.keys, wait.kind(), wait.wants());
+        if asked.has_looked {
+            ticket.has_looked();
+        }
+        let (mut work, consistency) = (Work::default(), consistency_of(asked.freshness));
+        loop {
+            let found = self.take_in_turn(&wait, Some(&ticket), consistency, &mut work).await;
+            if !work.must_wait() {
+                return Ok::<_, Error>((found?.map(|found| found.reply), Vec::new()));
+            }
+            self.wait_for_turn(&mut work, None).await?;
+        }
+    }
+}

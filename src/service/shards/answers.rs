@@ -1,0 +1,241 @@
+//! What a node does with the calls of other shards.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::{sync::Semaphore, time::Instant};
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+
+use super::{
+    Routed, Shards,
+    frames::{Inbox, Outbox},
+    reads::{changes_answer, group_of, read_answer},
+    unreadable,
+    wire::{encode, reply},
+};
+use crate::{
+    error::{Error, Rejection, Result},
+    net::Connection,
+    observe::Metrics,
+    proto::link::{self as pb, Call, Reply, call::Request},
+    service::{Admission, ClusterView, Ctx, Frontend, Overflow, Published, Ran, ResponsePermit},
+    state::{
+        KeyChange, Outcome,
+        codec::{decode_command, encode_applied},
+    },
+    store::ClusterId,
+};
+
+/// The most calls of one node in progress. Its own limits on clients are lower.
+const MAX_CALLS: usize = 64 * 1024;
+
+/// Answers the nodes of other shards.
+pub struct Answering {
+    shards: Arc<Shards>,
+    cluster: Arc<dyn ClusterView>,
+    /// It checks no rights, and passes nothing on.
+    frontend: Arc<Frontend>,
+    admission: Arc<Admission>,
+    /// Cancelled when the node stops.
+    stopping: CancellationToken,
+}
+
+/// The stream to one node. It ends when nothing refers to it any more.
+struct Asker {
+    outbox: Arc<Outbox>,
+    connection: Arc<Connection>,
+}
+
+impl Drop for Asker {
+    fn drop(&mut self) {
+        self.outbox.close();
+    }
+}
+
+/// An answer. A large one has its part of the budget for responses before it is encoded.
+type Answered = (Bytes, Option<ResponsePermit>);
+
+impl Answering {
+    /// Answers for the node behind `cluster`; `None` if that knows no shards.
+    pub fn new(
+        cluster: &Arc<dyn ClusterView>,
+        metrics: &Arc<Metrics>,
+        admission: &Arc<Admission>,
+        stopping: CancellationToken,
+    ) -> Option<Arc<Self>> {
+        let shards = Arc::clone(cluster.installation()?);
+        let cache = Routed::for_calls(Arc::clone(&shards));
+        let frontend = Arc::new(Frontend::new(cache, Arc::clone(metrics), 0));
+        let (cluster, admission) = (Arc::clone(cluster), Arc::clone(admission));
+        Some(Arc::new(Self { shards, cluster, frontend, admission, stopping }))
+    }
+
+    /// Answers the calls in a body. Returns the body with the replies.
+    pub fn serve(self: &Arc<Self>, calls: Body, connection: Arc<Connection>) -> Body {
+        let asker = Arc::new(Asker { outbox: Arc::default(), connection });
+        let replies = Arc::clone(&asker.outbox).body();
+        let (this, mut inbox) = (Arc::clone(self), Inbox::new(calls, self.shards.calls.clone()));
+        let receive = {
+            let asker = Arc::clone(&asker);
+            async move {
+                let places = Arc::new(Semaphore::new(MAX_CALLS));
+                while let Ok(place) = Arc::clone(&places).acquire_owned().await
+                    && let Some(call) = inbox.next::<Call>().await
+                {
+                    let (this, asker) = (Arc::clone(&this), Arc::clone(&asker));
+                    tokio::spawn(async move {
+                        this.reply(call, &asker).await;
+                        drop(place);
+                    });
+                }
+            }
+        };
+        let stopping = self.stopping.child_token();
+        tokio::spawn(async move {
+            let announce = async {
+                stopping.cancelled().await;
+                asker.outbox.push(&Reply::default(), None);
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = receive => {}
+                () = announce => {}
+            }
+        });
+        replies
+    }
+
+    async fn reply(&self, call: Call, asker: &Asker) {
+        let (id, ctx) = (call.id, Ctx::within(Duration::from_millis(call.timeout_ms)));
+        let answered = match self.check(&call) {
+            Ok(()) => match call.request {
+                // The other futures are several times as large.
+                Some(Request::Write(command)) => self.write(command, asker, ctx).await,
+                Some(Request::Read(read)) => Box::pin(self.read(read, asker, ctx)).await,
+                Some(other) => Box::pin(self.answer(other, asker, ctx)).await,
+                None => Err(Error::Unimplemented("this release does not know the call".into())),
+            },
+            Err(error) => Err(error),
+        };
+        match answered {
+            Ok((answer, permit)) => asker.outbox.push(&reply(id, Ok(answer)), permit),
+            Err(error) => asker.outbox.push(&reply(id, Err(error)), None),
+        }
+    }
+
+    /// Checks that a call is meant for this node.
+    fn check(&self, call: &Call) -> Result<()> {
+        let (number, theirs) = (self.shards.number, &call.installation);
+        if call.shard != number {
+            return Err(Error::Unavailable(format!(
+                "the node belongs to shard {number}; correct the setting `shards`"
+            )));
+        }
+        match self.shards.installation() {
+            Some(own) if own[..] == theirs[..] => Ok(()),
+            Some(own) if !theirs.is_empty() => Err(Error::Unavailable(format!(
+                "the node belongs to another installation, {}; correct the setting `shards`",
+                ClusterId(own)
+            ))),
+            _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),
+            _ => Err(Error::Unavailable("the two shards have not heard each other yet".into())),
+        }
+    }
+
+    async fn reserve(&self, bytes: usize, asker: &Asker) -> Option<ResponsePermit> {
+        if !ResponsePermit::is_needed(bytes) {
+            return None;
+        }
+        Box::pin(self.admission.responses.reserve(bytes, Some(&asker.connection))).await
+    }
+
+    async fn write(&self, command: Bytes, asker: &Asker, ctx: Ctx) -> Result<Answered> {
+        let command = decode_command(command).map_err(|error| Error::Invalid(error.to_string()))?;
+        let applied = self.frontend.cache.write(command, ctx).await?;
+        if applied.outcome == Outcome::Rejected(Rejection::NoKeyspace) {
+            return Err(Rejection::NoKeyspace.into());
+        }
+        let permit = self.reserve(applied.outcome.value_bytes(), asker).await;
+        Ok((encode_applied(&applied), permit))
+    }
+
+    async fn read(&self, read: pb::Read, asker: &Asker, ctx: Ctx) -> Result<Answered> {
+        let overflow = if read.defers { Overflow::Defer } else { Overflow::Refuse };
+        let (mut left, long_work) = (read.value_bytes as usize, &self.admission.long_work);
+        let group = group_of(read)?;
+        let done =
+            self.frontend.execute_in_turn(group, &mut left, overflow, long_work, ctx).await?;
+        let outcomes = done.results.iter().filter_map(|one| one.outcome.as_ref().ok());
+        let permit = self.reserve(outcomes.map(Outcome::value_bytes).sum(), asker).await;
+        Ok((read_answer(done, left), permit))
+    }
+
+    async fn answer(&self, request: Request, asker: &Asker, ctx: Ctx) -> Result<Answered> {
+        let Self { shards, frontend, .. } = self;
+        let answer = match request {
+            Request::Write(_) | Request::Read(_) => return Err(unreadable("it has two kinds")),
+            Request::Heads(read) => frontend.answer_heads(read, ctx).await?,
+            Request::Claim(read) => frontend.answer_claim(read, ctx).await?,
+            Request::Changes(read) => {
+                let changes = self.stopping.run_until_cancelled(frontend.changes_for(&read, ctx));
+                let changes = changes.await.ok_or(Error::Shutdown)??;
+                let bytes =
+                    |change: &KeyChange| change.after().map_or(0, |after| after.value.len());
+                let bytes =
+                    if read.keys_only { 0 } else { changes.changes.iter().map(bytes).sum() };
+                let permit = self.reserve(bytes, asker).await;
+                return Ok((changes_answer(&changes, read.keys_only), permit));
+            }
+            Request::Report(pb::AskReport { with_reads }) => self.report(with_reads, ctx).await?,
+            Request::Sessions(asked) => shards.answer_sessions(asked.used, ctx).await?,
+            Request::RunOnLeader(commands) => {
+                let Ran { revision, answer } = frontend.cache.run_on_leader(commands, ctx).await?;
+                encode(&pb::Ran { revision, answer })
+            }
+            Request::Redis(command) => {
+                let run = shards.run_redis.get().ok_or_else(|| {
+                    Error::Unavailable("the node serves no Redis clients; give it a port".into())
+                })?;
+                encode(&run(command, Arc::clone(&asker.connection), ctx).await?)
+            }
+            Request::Words(pb::Words { from, words }) => {
+                let unknown = || Error::Unavailable("the node does not know these words".into());
+                let words = shards.host.answer_redis(from, &words).ok_or_else(unknown)?;
+                encode(&pb::Words { from: 0, words })
+            }
+            Request::Publish(pb::Words { words, .. }) => {
+                let messages = words.chunks_exact(2);
+                messages.for_each(|one| shards.host.deliver(Published::copied(&one[0], &one[1])));
+                Bytes::new()
+            }
+            Request::LearnFrom(shard) => {
+                shards.learn_from(shard, ctx).await.map(|()| Bytes::new())?
+            }
+            Request::FinishUpgrade(_) => {
+                self.cluster.finish_upgrade(ctx).await.map(|()| Bytes::new())?
+            }
+        };
+        let permit = self.reserve(answer.len(), asker).await;
+        Ok((answer, permit))
+    }
+
+    async fn report(&self, with_reads: bool, ctx: Ctx) -> Result<Bytes> {
+        let (begun, half) = (Instant::now(), Ctx::within(ctx.timeout / 2));
+        let has_leader = self.shards.node()?.live_leader().is_some();
+        let is_confirmed = has_leader && self.shards.catch_up(half).await.is_ok();
+        let mut report = self.shards.report(is_confirmed)?;
+        if !is_confirmed && report.problem.is_empty() {
+            report.problem = "no majority of its nodes answers".into();
+        }
+        if with_reads {
+            let reads = self.cluster.reads(half.remaining(begun)).await;
+            for keyspace in &mut report.keyspaces {
+                let count = reads.counts.get(&keyspace.id).copied().unwrap_or_default();
+                (keyspace.hits, keyspace.misses) = (count.hits, count.misses);
+            }
+            report.unanswered = reads.unanswered;
+        }
+        Ok(encode(&report))
+    }
+}

@@ -1,0 +1,250 @@
+//! What administrators ask of several shards. The caller has checked their rights.
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::{
+    Repeat, Shards,
+    reports::{REPORT_TIMEOUT, counts, limits_of},
+    unreadable,
+};
+use crate::{
+    error::{Error, Rejection, Result},
+    proto::link::{Report, call::Request},
+    service::{Cache, Ctx, frontend::accepted},
+    state::{
+        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, ShardStep,
+        codec::{decode_applied, decode_table, encode_command},
+    },
+};
+
+/// The keyspaces that stay on shard 0, because every node needs them.
+const RESIDENT: [&str; 3] = [DEFAULT_KEYSPACE_NAME, "redis-scripts", "redis-functions"];
+
+impl Shards {
+    /// Writes on a shard, whichever keyspaces it has. A rejection is an error.
+    pub(super) async fn write_on(
+        &self,
+        shard: u32,
+        command: Command,
+        repeat: Repeat,
+        ctx: Ctx,
+    ) -> Result<Applied> {
+        if shard == self.number {
+            return accepted(self.local.write(command, ctx).await?);
+        }
+        command.validate()?;
+        let request = Request::Write(encode_command(&command));
+        drop(command);
+        accepted(
+            decode_applied(self.call(shard, &request, repeat, ctx).await?).map_err(unreadable)?,
+        )
+    }
+
+    /// Takes a step on a shard.
+    pub(super) async fn step_on(&self, shard: u32, step: ShardStep, ctx: Ctx) -> Result<Applied> {
+        let repeat =
+            if matches!(step, ShardStep::Create { .. }) { Repeat::Never } else { Repeat::Safe };
+        self.write_on(shard, Command::new(Operation::Step(step)), repeat, ctx).await
+    }
+
+    /// Writes on one shard after the other. Returns the result with the highest revision.
+    pub(super) async fn write_everywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
+        let (begun, others) = (Instant::now(), self.others());
+        // What would fail on the way is refused before anything changes.
+        for shard in &others {
+            let limits = limits_of(&self.fresh_report(*shard, ctx.remaining(begun)).await?);
+            if let Operation::SetLimits { cap: cap @ 1.., evict: false } = command.operation
+                && limits.bytes > cap
+            {
+                let (stored, excess) = (limits.bytes, limits.bytes - cap);
+                return Err(Rejection::CapBelowUsage { stored, cap, excess }.into());
+            }
+        }
+        let mut highest =
+            self.write_on(self.number, command.clone(), Repeat::Safe, ctx.remaining(begun)).await?;
+        for shard in others {
+            let written = self.write_on(shard, command.clone(), Repeat::Safe, ctx.remaining(begun));
+            let applied = written.await.map_err(|error| {
+                Error::OutcomeUnknown(format!(
+                    "only some shards have the change, because of this error on shard {shard}: \
+                     {error}; send the request again"
+                ))
+            })?;
+            highest = std::cmp::max_by_key(highest, applied, |one| one.revision);
+        }
+        Ok(highest)
+    }
+
+    /// Whether other shards should learn of an operation before its caller does.
+    pub(super) fn concerns_all(operation: &Operation) -> bool {
+        matches!(
+            operation,
+            Operation::CreateKeyspace { .. }
+                | Operation::DropKeyspace
+                | Operation::CloseSession { .. }
+        )
+    }
+
+    /// Tells the other shards of such an operation. Those that do not answer learn it later.
+    pub(super) async fn announce(&self, operation: &Operation) {
+        let Operation::CloseSession { session } = operation else {
+            return self.spread(self.number).await;
+        };
+        let forget = |shard| {
+            self.step_on(
+                shard,
+                ShardStep::ForgetSessions(vec![*session]),
+                Ctx::within(REPORT_TIMEOUT),
+            )
+        };
+        join_all(self.others().into_iter().map(forget)).await;
+    }
+
+    /// The report of a shard that should get a keyspace.
+    async fn target(&self, shard: u32, ctx: Ctx) -> Result<Report> {
+        if shard != self.number && !self.others().contains(&shard) {
+            let highest = self.others().into_iter().fold(self.number, u32::max);
+            return Err(Error::Invalid(format!(
+                "there is no shard {shard}; the highest number is {highest}, and `larder shards` \
+                 shows all; docs/shards.md says how to add one"
+            )));
+        }
+        let own = self.problem().filter(|_| self.with_table(|_| ()).is_none());
+        let report = self.fresh_report(shard, ctx).await?;
+        match (own, &report.problem) {
+            (Some(why), _) => Err(Error::Unavailable(format!("shard {}: {why}", self.number))),
+            (None, why) if !why.is_empty() => {
+                Err(Error::Unavailable(format!("shard {shard}: {why}")))
+            }
+            _ => Ok(report),
+        }
+    }
+
+    /// Creates a keyspace on a shard other than shard 0.
+    ///
+    /// # Errors
+    /// `Invalid` if the shard does not exist, and as for any new keyspace.
+    pub async fn create_on(&self, shard: u32, create: Operation, ctx: Ctx) -> Result<Applied> {
+        let begun = Instant::now();
+        Command::new(create.clone()).validate()?;
+        let Operation::CreateKeyspace { name, cap, policy } = create else {
+            return Err(Error::Invalid("the operation creates no keyspace".into()));
+        };
+        check_may_leave(&name)?;
+        if let Some(available) = self.target(shard, ctx).await?.available_bytes
+            && !(1..=available).contains(&cap)
+        {
+            return Err(Rejection::CapsTooLarge { available }.into());
+        }
+        let step = ShardStep::Create { name, cap, policy, shard };
+        let applied = self.step_on(0, step, ctx.remaining(begun)).await?;
+        // Each node also finds the keyspace when it is first used.
+        let _ = tokio::join!(self.spread(0), self.learn_from(0, Ctx::within(REPORT_TIMEOUT)));
+        Ok(applied)
+    }
+
+    /// Lets a keyspace move to a shard, or gives its move up. Returns once its shard has the wish.
+    ///
+    /// # Errors
+    /// `Invalid` if it cannot move there, and `Unavailable` if a shard does not serve.
+    pub async fn want(&self, (id, name): (u32, &str), target: Option<u32>, ctx: Ctx) -> Result<()> {
+        let begun = Instant::now();
+        let mut source = self.shard_of(id);
+        // A keyspace has moved at most once for each shard since this node's table was current.
+        for _ in 0..=self.numbers().len() {
+            let report = self.fresh_report(source, ctx.remaining(begun)).await?;
+            let table = (!report.table.is_empty()).then(|| decode_table(report.table.clone()));
+            let table = table.transpose().map_err(unreadable)?;
+            let placement = table.as_ref().and_then(|table| table.placement(id));
+            if let Some(elsewhere) = placement.filter(|one| one.shard != source) {
+                source = elsewhere.shard;
+                continue;
+            }
+            let moving = placement.and_then(|one| one.target());
+            match (target, moving) {
+                (None, None) => return Ok(()),
+                (Some(target), None) if target == source => return Ok(()),
+                (Some(target), Some(moving)) if target == moving => return Ok(()),
+                (Some(_), Some(moving)) => {
+                    return Err(Error::Invalid(format!(
+                        "the keyspace {name} is on its way to shard {moving}; wait for that, or \
+                         give it up with `larder keyspace move {name} --cancel`"
+                    )));
+                }
+                (Some(target), None) => {
+                    let room = self.target(target, ctx.remaining(begun)).await?;
+                    check_may_leave(name)?;
+                    check_room(
+                        name,
+                        counts(&report, id).map_or((0, 0), |one| (one.cap, one.bytes)),
+                        target,
+                        &room,
+                        id,
+                    )?;
+                }
+                (None, Some(_)) => {}
+            }
+            let step = ShardStep::Want { keyspace: id, target };
+            match self.step_on(source, step, ctx.remaining(begun)).await {
+                Err(Error::Rejected(Rejection::Elsewhere { shard })) => source = shard,
+                done => return done.map(drop),
+            }
+        }
+        Err(Rejection::OutOfStep.into())
+    }
+
+    /// Has the other shards finish their upgrades.
+    ///
+    /// # Errors
+    /// That of the first shard that cannot.
+    pub async fn finish_other_upgrades(&self, ctx: Ctx) -> Result<()> {
+        let admitted =
+            |shard: &u32| self.with_table(|table| table.cluster_of(*shard)).flatten().is_some();
+        for shard in self.others().into_iter().filter(admitted) {
+            match self.call(shard, &Request::FinishUpgrade(true), Repeat::Safe, ctx).await {
+                Err(Error::Invalid(why)) => {
+                    return Err(Error::Invalid(format!("shard {shard}: {why}")));
+                }
+                done => drop(done?),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_may_leave(name: &str) -> Result<()> {
+    if !RESIDENT.contains(&name) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the keyspace {name} always is on shard 0; give the data a keyspace of their own, and move \
+         that"
+    )))
+}
+
+/// Checks that a shard has room for a keyspace with this cap and size.
+fn check_room(
+    name: &str,
+    (cap, bytes): (u64, u64),
+    shard: u32,
+    of: &Report,
+    id: u32,
+) -> Result<()> {
+    // What is left of an earlier move has its room already.
+    let Some(available) = of.available_bytes.filter(|_| counts(of, id).is_none()) else {
+        return Ok(());
+    };
+    Err(Error::Invalid(match cap {
+        0 => format!(
+            "shard {shard} has a cap on its memory, so the keyspace {name} needs one, too; it has \
+             {bytes} bytes, and {available} are available there; set one with `larder keyspace \
+             set {name} --cap`"
+        ),
+        _ if cap > available => format!(
+            "shard {shard} has no room for the keyspace {name}: its cap is {cap} bytes, and \
+             {available} are available there; lower a cap, or give the shard more memory"
+        ),
+        _ => return Ok(()),
+    }))
+}

@@ -1,0 +1,257 @@
+//! Lets the table of this shard follow its settings, and what the other shards know.
+//!
+//! Every node asks each other shard for its report, a few times a second. The leader proposes what
+//! follows from it. Nobody pushes a table, so a cluster becomes a shard only if it answers at an
+//! address from the settings.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::time::{Instant, interval, sleep, timeout};
+
+use super::{
+    Repeat, Shards, lock,
+    reports::{LEVEL, REPORT_TIMEOUT},
+};
+use crate::{
+    error::{Error, Result},
+    proto::link::call::Request,
+    raft::Node,
+    service::{Cache, Ctx, frontend::accepted},
+    state::{Command, Operation, ShardStep, ShardTable, codec::encode_command},
+};
+
+/// The pause between two looks at the settings, and between two questions to a shard.
+pub(super) const ROUND: Duration = Duration::from_millis(250);
+/// How long a step may take.
+pub(super) const STEP: Ctx = Ctx::within(Duration::from_secs(3));
+
+impl Shards {
+    /// Follows the other shards and moves keyspaces, for ever.
+    pub async fn run(self: Arc<Self>) {
+        let mut rounds = interval(ROUND);
+        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut followed, mut following) = (BTreeSet::new(), FuturesUnordered::new());
+        let follow = async {
+            loop {
+                tokio::select! {
+                    _ = rounds.tick() => {}
+                    Some(gone) = following.next() => { followed.remove(&gone); }
+                }
+                let others = self.others();
+                self.are_several.store(!others.is_empty(), Relaxed);
+                let new = others.into_iter().filter(|shard| followed.insert(*shard));
+                following.extend(new.map(|shard| self.follow(shard)));
+            }
+        };
+        tokio::join!(follow, self.keep_addresses(), self.keep_sessions(), self.move_keyspaces());
+    }
+
+    /// Returns once this node leads, after a pause.
+    pub(super) async fn next_round_as_leader(&self) -> &Arc<Node> {
+        loop {
+            sleep(ROUND).await;
+            if let Some(node) = self.host.node().filter(|node| node.is_leader()) {
+                return node;
+            }
+        }
+    }
+
+    async fn keep_addresses(&self) {
+        loop {
+            let node = self.next_round_as_leader().await;
+            let is_open = node.state().read().is_open();
+            if is_open && let Err(error) = self.propose_settings(node).await {
+                tracing::debug!(%error, "the addresses of the shards are not in the log yet");
+            }
+        }
+    }
+
+    /// Proposes the settings of this node, if the table differs. Only the leader can. A new cluster
+    /// must not open before.
+    ///
+    /// # Errors
+    /// If the proposal fails, or the cluster cannot be a shard yet.
+    pub async fn propose_settings(&self, node: &Node) -> Result<()> {
+        let (shard, addresses) = (self.number, self.configured.clone());
+        let Some(cluster) = node.peers().cluster().map(|cluster| cluster.0) else { return Ok(()) };
+        let differs = |table: &ShardTable| {
+            table.cluster() != cluster || table.addresses_with(&addresses) != *table.addresses()
+        };
+        if !self.with_table(differs).unwrap_or(addresses.len() > 1) {
+            return Ok(());
+        }
+        if self.local.feature_level() < LEVEL {
+            // Shard 0 serves alone until its upgrade is finished.
+            let why = "a member runs a release without shards";
+            return if shard == 0 { Ok(()) } else { Err(Error::Unimplemented(why.into())) };
+        }
+        let count = addresses.len().max(1);
+        let command = Command::new(Operation::SetShards { shard, cluster, addresses });
+        accepted(node.propose(encode_command(&command), Instant::now() + STEP.timeout).await?)?;
+        tracing::info!(shard, shards = count, "the log has the addresses of the shards");
+        Ok(())
+    }
+
+    /// Returns once the data of this node turn out to belong to another shard.
+    pub async fn wrong_number(&self, node: &Node) -> Error {
+        let mut changes = node.state().changes();
+        loop {
+            let found = {
+                let machine = node.state().read();
+                let of_table = machine.shard_table().map(ShardTable::shard);
+                of_table.or(machine.is_open().then_some(0))
+            };
+            match found {
+                Some(found) if found != self.number => {
+                    return Error::Invalid(format!(
+                        "this node was started as one of shard {}, but its cluster is shard \
+                         {found}; start it with --shard {found}, or with an empty data directory \
+                         and the seeds of its own shard",
+                        self.number
+                    ));
+                }
+                None if changes.changed().await.is_ok() => {}
+                _ => return std::future::pending().await,
+            }
+        }
+    }
+
+    /// Asks a shard again and again, until it is none any more. Returns its number.
+    async fn follow(&self, shard: u32) -> u32 {
+        while self.others().contains(&shard) {
+            if let Err(error) = self.hear(shard).await {
+                tracing::debug!(shard, %error, "another shard was not heard");
+            }
+            sleep(ROUND).await;
+        }
+        lock(&self.heard).remove(&shard);
+        self.links.set(shard, &[], &[]);
+        shard
+    }
+
+    /// Asks a shard once. The leader takes the steps that follow.
+    async fn hear(&self, shard: u32) -> Result<()> {
+        // Before the question, so that the answer is the later one.
+        let own = self.with_table(ShardTable::clone);
+        let told = self.ask(shard, false, Ctx::within(REPORT_TIMEOUT)).await?;
+        let Some(own) = own.filter(|_| self.node().is_ok_and(|node| node.is_leader())) else {
+            return Ok(());
+        };
+        let is_current = self.host.peers().cluster().is_some_and(|id| id.0 == own.cluster());
+        if !is_current || !own.addresses().contains_key(&shard) {
+            return Ok(());
+        }
+        for step in steps_after(&own, told) {
+            match &step {
+                ShardStep::Admit { replaces: Some(_), .. } => {
+                    tracing::warn!(shard, "a new cluster replaces that of another shard");
+                }
+                ShardStep::Withdraw => {
+                    tracing::warn!(
+                        shard,
+                        "another shard has replaced this cluster; serving no more"
+                    );
+                }
+                _ => {}
+            }
+            self.step(step, STEP).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a step on this shard.
+    pub(super) async fn step(&self, step: ShardStep, ctx: Ctx) -> Result<()> {
+        accepted(self.local.write(Command::new(Operation::Step(step)), ctx).await?).map(drop)
+    }
+
+    /// Makes this node's table know all that another shard knew at the call. Callers share their
+    /// questions.
+    pub(super) async fn learn_from(&self, shard: u32, ctx: Ctx) -> Result<()> {
+        let called = Instant::now();
+        let Some(learned) = self.learned.get(shard as usize).filter(|_| shard != self.number)
+        else {
+            return self.catch_up(ctx).await;
+        };
+        let late = |_| Error::Unavailable(format!("shard {shard} does not answer"));
+        let mut learned = timeout(ctx.timeout, learned.lock()).await.map_err(late)?;
+        if learned.is_none_or(|asked| asked < called) {
+            let asked = Instant::now();
+            let told = self.ask(shard, false, ctx.remaining(called)).await?;
+            self.learn(told, ctx.remaining(called)).await?;
+            *learned = Some(asked);
+        }
+        Ok(())
+    }
+
+    /// The same for all other shards.
+    ///
+    /// # Errors
+    /// `Unavailable` if one of them does not serve.
+    pub async fn learn_from_all(&self, ctx: Ctx) -> Result<()> {
+        join_all(self.others().into_iter().map(|shard| self.learn_from(shard, ctx)))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    /// Takes over what another shard has told, if it is news.
+    pub(super) async fn learn(&self, told: ShardTable, ctx: Ctx) -> Result<()> {
+        if self.with_table(|own| is_news(own, &told)) == Some(true) {
+            let begun = Instant::now();
+            self.step(ShardStep::Learn(Box::new(told)), ctx).await?;
+            if !self.node()?.is_leader() {
+                self.catch_up(ctx.remaining(begun)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Has all other shards learn from one at once. Those that do not answer learn it later.
+    pub(super) async fn spread(&self, from: u32) {
+        let (request, ctx) = (Request::LearnFrom(from), Ctx::within(REPORT_TIMEOUT));
+        let others = self.others().into_iter().filter(|shard| *shard != from);
+        join_all(others.map(|shard| self.call(shard, &request, Repeat::Safe, ctx))).await;
+    }
+}
+
+/// Whether a shard may learn a table, and would know more afterwards.
+fn is_news(own: &ShardTable, told: &ShardTable) -> bool {
+    if own.unheard().contains(&told.shard()) {
+        let has_name = told.shard() != 0 || told.installation().is_some();
+        return has_name && told.cluster_of(own.shard()) == Some(own.cluster());
+    }
+    own.cluster_of(told.shard()) == Some(told.cluster())
+        && told.unheard().is_empty()
+        && own.lacks_news_of(told)
+}
+
+/// What a shard does after another one has told its table. `own` is as of before the question.
+fn steps_after(own: &ShardTable, told: ShardTable) -> Vec<ShardStep> {
+    let (me, shard, cluster) = (own.shard(), told.shard(), told.cluster());
+    let (replaces, waits_for_me) = (own.cluster_of(shard), told.unheard().contains(&me));
+    if replaces != Some(cluster) {
+        // A cluster that has been replaced does not come back before it has withdrawn.
+        let is_new = replaces.is_none() || waits_for_me;
+        return is_new
+            .then_some(ShardStep::Admit { shard, cluster, replaces })
+            .into_iter()
+            .collect();
+    }
+    let is_replaced = told.cluster_of(me).is_some_and(|known| known != own.cluster());
+    if is_replaced && !own.unheard().contains(&shard) {
+        return vec![ShardStep::Withdraw];
+    }
+    let is_given_up = |keyspace: u32| {
+        told.placement(keyspace).is_some_and(|one| one.shard == shard && one.target() != Some(me))
+    };
+    let copies = own.placements().filter(|one| is_given_up(one.id) && own.unheard().is_empty());
+    let drop = |keyspace| Some(ShardStep::DropCopy { keyspace, run: own.copy_run(keyspace)? });
+    let drops: Vec<_> = copies.filter_map(|one| drop(one.id)).collect();
+    let learn = is_news(own, &told).then(|| ShardStep::Learn(Box::new(told)));
+    learn.into_iter().chain(drops).collect()
+}

@@ -1,0 +1,235 @@
+//! Calls to one node of another shard. All share one stream to its client port.
+
+use std::{
+    collections::HashMap,
+    error::Error as _,
+    future::poll_fn,
+    net::IpAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout, timeout_at},
+};
+use tonic::{
+    codegen::Service,
+    transport::{Channel, Endpoint},
+};
+
+use super::{
+    frames::{Inbox, Outbox},
+    lock, wire,
+};
+use crate::{
+    error::Error,
+    net::Connector,
+    proto::link::{Call, Reply},
+    service::ResponseBudget,
+};
+
+/// The path of the stream.
+pub const LINK_PATH: &str = "/larder.link.v1/Link";
+
+/// After so much silence the node gets a ping, and has so long to answer it.
+const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+/// How long the node may take to accept the stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a failure, callers get its reason for so long, without another attempt.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+/// What a stream may bring before it is read. The connection's window is never the limit, so a
+/// scan that nobody reads delays no other stream.
+const WINDOW_BYTES: (u32, u32) = (1024 * 1024, i32::MAX as u32);
+/// Calls are refused while so many bytes wait for the node.
+const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
+/// The most time by which the node answers before its caller gives up.
+const ANSWER_MARGIN: Duration = Duration::from_millis(100);
+
+/// Whether a call may be sent again after its answer was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repeat {
+    /// It only reads, or has no effect the second time.
+    Safe,
+    /// It would take effect twice.
+    Never,
+}
+
+/// Why a call has no result.
+pub(super) enum Failed {
+    /// The node has not got it.
+    NotSent(String),
+    /// The node may have got it.
+    Lost(String),
+    Refused(Error),
+}
+
+/// The way to a node.
+pub(super) struct Link {
+    /// Its client address.
+    pub(super) address: String,
+    pub(super) channel: Channel,
+    /// Where its shard has seen it last. Its name may lead to an earlier address.
+    pub(super) seen: Arc<Mutex<Option<IpAddr>>>,
+    open: Mutex<Option<Arc<OpenLink>>>,
+    /// Locked while a stream is opened. Has the last failure of that.
+    opening: tokio::sync::Mutex<Option<(Instant, String)>>,
+    /// When the node was last of no use.
+    pub(super) failed_at: Mutex<Option<Instant>>,
+    replies: ResponseBudget,
+}
+
+/// A stream, with the calls that wait for their replies.
+#[derive(Default)]
+struct OpenLink {
+    outbox: Arc<Outbox>,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Default)]
+struct Calls {
+    waiting: HashMap<u64, oneshot::Sender<Reply>>,
+    last_id: u64,
+    /// Whether new calls need another stream.
+    is_over: bool,
+}
+
+/// Forgets a call whose caller has gone.
+struct Awaited<'a>(&'a OpenLink, u64);
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.calls).waiting.remove(&self.1);
+    }
+}
+
+impl OpenLink {
+    fn end(&self) {
+        lock(&self.calls).is_over = true;
+        self.outbox.close();
+    }
+
+    /// Hands out the replies until the stream ends.
+    async fn receive(self: Arc<Self>, mut inbox: Inbox) {
+        while let Some(reply) = inbox.next::<Reply>().await {
+            if reply.id == 0 {
+                self.end();
+            }
+            let caller = lock(&self.calls).waiting.remove(&reply.id);
+            if let Some(caller) = caller {
+                // It may give up just now.
+                drop(caller.send(reply));
+            }
+        }
+        self.end();
+        lock(&self.calls).waiting.clear();
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        lock(&self.open).take().inspect(|open| open.end());
+    }
+}
+
+impl Link {
+    /// `None` if the address is not `host:port`.
+    pub(super) fn new(address: &str, to: Connector, replies: ResponseBudget) -> Option<Self> {
+        let seen = Arc::<Mutex<Option<IpAddr>>>::default();
+        let where_seen = Arc::clone(&seen);
+        let channel = Endpoint::from_shared(format!("http://{address}"))
+            .ok()?
+            .http2_keep_alive_interval(KEEPALIVE.0)
+            .keep_alive_timeout(KEEPALIVE.1)
+            .initial_stream_window_size(WINDOW_BYTES.0)
+            .initial_connection_window_size(WINDOW_BYTES.1)
+            .connect_with_connector_lazy(to.or_where_seen(move || *lock(&where_seen)));
+        let (open, opening, failed_at) = Default::default();
+        Some(Self { address: address.to_owned(), channel, seen, open, opening, failed_at, replies })
+    }
+
+    /// Lets callers prefer other nodes for a while.
+    pub(super) fn fail(&self) {
+        *lock(&self.failed_at) = Some(Instant::now());
+    }
+
+    /// Makes a call, and returns its answer.
+    pub(super) async fn call(&self, mut call: Call, deadline: Instant) -> Result<Bytes, Failed> {
+        let late = || format!("{} does not answer", self.address);
+        let open = match self.present() {
+            Some(open) => open,
+            None => {
+                let opened = timeout_at(deadline, Box::pin(self.reopen())).await;
+                opened.unwrap_or_else(|_| Err(late())).map_err(Failed::NotSent)?
+            }
+        };
+        if open.outbox.bytes() > MAX_WAITING_BYTES {
+            let why = "too many requests are waiting for another shard; send fewer at a time";
+            return Err(Failed::Refused(Error::ResourceExhausted(why.into())));
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        call.timeout_ms = (left - (left / 10).min(ANSWER_MARGIN)).as_millis() as u64;
+        let (caller, reply) = oneshot::channel();
+        {
+            // Under this lock, so that the stream does not end before the call is in it.
+            let mut calls = lock(&open.calls);
+            if calls.is_over {
+                return Err(Failed::NotSent(format!("{} stops", self.address)));
+            }
+            calls.last_id += 1;
+            call.id = calls.last_id;
+            calls.waiting.insert(call.id, caller);
+            open.outbox.push(&call, None);
+        }
+        let _awaited = Awaited(&open, call.id);
+        drop(call);
+        match timeout_at(deadline, reply).await {
+            Ok(Ok(reply)) => wire::result_of(reply).map_err(Failed::Refused),
+            Ok(Err(_)) => Err(Failed::Lost(format!("the connection to {} broke", self.address))),
+            Err(_) => Err(Failed::Lost(late())),
+        }
+    }
+
+    fn present(&self) -> Option<Arc<OpenLink>> {
+        lock(&self.open).clone().filter(|open| !lock(&open.calls).is_over)
+    }
+
+    async fn reopen(&self) -> Result<Arc<OpenLink>, String> {
+        let mut failure = self.opening.lock().await;
+        if let Some(open) = self.present() {
+            return Ok(open);
+        }
+        if let Some((_, why)) = failure.as_ref().filter(|(at, _)| at.elapsed() < FAILURE_PAUSE) {
+            return Err(why.clone());
+        }
+        let opened = timeout(OPEN_TIMEOUT, self.open_stream()).await;
+        let opened = opened.unwrap_or_else(|_| Err("no answer".into()));
+        let opened = opened.map_err(|why| format!("{}: {why}", self.address));
+        *failure = opened.as_ref().err().map(|why| (Instant::now(), why.clone()));
+        *lock(&self.open) = opened.as_ref().ok().cloned();
+        opened
+    }
+
+    async fn open_stream(&self) -> Result<Arc<OpenLink>, String> {
+        let cause = |error: tonic::transport::Error| {
+            let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+            causes.last().map_or_else(|| error.to_string(), ToString::to_string)
+        };
+        let (open, mut channel) = (Arc::<OpenLink>::default(), self.channel.clone());
+        let request = hyper::Request::post(LINK_PATH).body(Arc::clone(&open.outbox).body());
+        let request = request.map_err(|error| error.to_string())?;
+        poll_fn(|cx| channel.poll_ready(cx)).await.map_err(cause)?;
+        let response = channel.call(request).await.map_err(cause)?;
+        if let Some(refusal) = tonic::Status::from_header_map(response.headers()) {
+            open.end();
+            return Err(match refusal.code() {
+                tonic::Code::Unimplemented => "its release has no shards; upgrade it".into(),
+                _ => refusal.message().to_owned(),
+            });
+        }
+        let inbox = Inbox::new(response.into_body(), self.replies.clone());
+        tokio::spawn(Arc::clone(&open).receive(inbox));
+        Ok(open)
+    }
+}

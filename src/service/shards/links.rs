@@ -1,0 +1,182 @@
+//! Which node of another shard gets a call.
+//!
+//! The leader comes first, because that saves a hop. Any other node will do. The configured
+//! addresses come last: they lead to a shard that was founded again, whose members nobody knows.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
+
+use super::{
+    Shards,
+    link::{Failed, Link, Repeat},
+    lock,
+};
+use crate::{
+    error::{Error, Result},
+    net::{Connector, DialTls, Resolver},
+    proto::link::{Call, Member, call::Request},
+    service::{Ctx, ResponseBudget},
+};
+
+/// For so long after a failure, other nodes are preferred.
+const DISTRUST: Duration = Duration::from_secs(3);
+/// The pause before a node is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The links to the nodes of all other shards.
+pub(super) struct Links {
+    /// For each shard, in the order of preference.
+    by_shard: RwLock<BTreeMap<u32, Vec<Arc<Link>>>>,
+    resolver: Arc<dyn Resolver>,
+    tls: Option<DialTls>,
+    replies: ResponseBudget,
+}
+
+impl Links {
+    pub(super) fn new(
+        resolver: Arc<dyn Resolver>,
+        tls: Option<DialTls>,
+        replies: ResponseBudget,
+    ) -> Self {
+        Self { by_shard: RwLock::default(), resolver, tls, replies }
+    }
+
+    /// Sets the nodes of a shard. Links to those that stay are kept.
+    pub(super) fn set(&self, shard: u32, members: &[Member], configured: &[String]) {
+        let mut members: Vec<_> = members.iter().collect();
+        members.sort_by_key(|member| (!member.leader, !member.voter));
+        let members = members.iter().map(|one| (&one.client_address, one.last_ip.parse().ok()));
+        let all = members.chain(configured.iter().map(|address| (address, None::<IpAddr>)));
+        let mut by_shard = self.by_shard.write().unwrap_or_else(PoisonError::into_inner);
+        let before = by_shard.remove(&shard).unwrap_or_default();
+        let mut links: Vec<Arc<Link>> = Vec::new();
+        for (address, seen) in all.filter(|(address, _)| !address.is_empty()) {
+            let has_address = |link: &&Arc<Link>| link.address == *address;
+            if links.iter().any(|link| has_address(&link)) {
+                continue;
+            }
+            let link = before.iter().find(has_address).cloned().or_else(|| {
+                let to = Connector::to(Arc::clone(&self.resolver), address);
+                Link::new(address, to.with_tls(self.tls.clone()), self.replies.clone())
+                    .map(Arc::new)
+            });
+            if let (Some(link), Some(_)) = (&link, seen) {
+                *lock(&link.seen) = seen;
+            }
+            links.extend(link);
+        }
+        if !links.is_empty() {
+            by_shard.insert(shard, links);
+        }
+    }
+
+    /// The best node of a shard, and whether all have failed lately.
+    fn best(&self, shard: u32) -> Option<(Arc<Link>, bool)> {
+        let by_shard = self.by_shard.read().unwrap_or_else(PoisonError::into_inner);
+        let links = by_shard.get(&shard)?;
+        let is_trusted =
+            |link: &&Arc<Link>| lock(&link.failed_at).is_none_or(|at| at.elapsed() >= DISTRUST);
+        match links.iter().find(is_trusted) {
+            Some(link) => Some((Arc::clone(link), false)),
+            None => links
+                .iter()
+                .min_by_key(|link| *lock(&link.failed_at))
+                .map(|link| (Arc::clone(link), true)),
+        }
+    }
+
+    /// The link to the node of a shard with this address.
+    pub(super) fn to(&self, shard: u32, address: &str) -> Option<Arc<Link>> {
+        let by_shard = self.by_shard.read().unwrap_or_else(PoisonError::into_inner);
+        by_shard.get(&shard)?.iter().find(|link| link.address == address).cloned()
+    }
+}
+
+impl Shards {
+    /// The best node of another shard, and whether all have failed lately.
+    fn best_link(&self, shard: u32) -> Result<(Arc<Link>, bool)> {
+        let set = || {
+            self.links.set(shard, &[], self.addresses().get(&shard)?);
+            self.links.best(shard)
+        };
+        self.links.best(shard).or_else(set).ok_or_else(|| {
+            Error::Unavailable(format!(
+                "this node has no address of shard {shard}; add one to the setting `shards`"
+            ))
+        })
+    }
+
+    /// A connection to a node of another shard, for the streams of the client API.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node knows none.
+    pub fn channel(&self, shard: u32) -> Result<Channel> {
+        Ok(self.best_link(shard)?.0.channel.clone())
+    }
+
+    pub(super) fn addressed(&self, shard: u32, request: Request) -> Call {
+        let installation = self.installation().map(|id| Bytes::copy_from_slice(&id));
+        let installation = installation.unwrap_or_default();
+        Call { shard, installation, request: Some(request), ..Call::default() }
+    }
+
+    /// Makes a call to any node of another shard, and returns the answer.
+    ///
+    /// # Errors
+    /// Those of the node. `Unavailable` if none serves in time, and `OutcomeUnknown` if the answer
+    /// to a call that may not be repeated is lost.
+    pub(super) async fn call(
+        &self,
+        shard: u32,
+        request: &Request,
+        repeat: Repeat,
+        ctx: Ctx,
+    ) -> Result<Bytes> {
+        Ok(self.call_any(shard, request, repeat, ctx).await?.0)
+    }
+
+    /// The same, with the node that has answered.
+    pub(super) async fn call_any(
+        &self,
+        shard: u32,
+        request: &Request,
+        repeat: Repeat,
+        ctx: Ctx,
+    ) -> Result<(Bytes, Arc<Link>)> {
+        let deadline = Instant::now() + ctx.timeout;
+        let (mut link, _) = self.best_link(shard)?;
+        loop {
+            let why = match link.call(self.addressed(shard, request.clone()), deadline).await {
+                Ok(answer) => {
+                    *lock(&link.failed_at) = None;
+                    return Ok((answer, link));
+                }
+                Err(Failed::Lost(why)) if repeat == Repeat::Never => {
+                    link.fail();
+                    let why = format!("it was passed on to shard {shard}, and {why}");
+                    return Err(Error::OutcomeUnknown(why));
+                }
+                Err(Failed::NotSent(why) | Failed::Lost(why)) => why,
+                Err(Failed::Refused(Error::Unavailable(why))) => format!("{}: {why}", link.address),
+                Err(Failed::Refused(error)) => return Err(error),
+            };
+            link.fail();
+            if Instant::now() + 2 * RETRY_PAUSE >= deadline {
+                return Err(Error::Unavailable(format!("shard {shard} does not serve: {why}")));
+            }
+            let has_failed;
+            (link, has_failed) = self.best_link(shard)?;
+            if has_failed {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}

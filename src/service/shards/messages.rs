@@ -1,0 +1,84 @@
+//! Channels and Redis clients on the nodes of other shards.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::{Shards, link::Failed, lock, wire::decode};
+use crate::{
+    error::{Error, NodeRef, Result},
+    net::Connection,
+    proto::link::{RedisAnswer, RedisCommand, Words, call::Request},
+    service::{Ctx, Published},
+};
+
+/// Runs a command of a client of another shard, which has come over this connection.
+pub type RunRedis = Box<
+    dyn Fn(RedisCommand, Arc<Connection>, Ctx) -> BoxFuture<'static, Result<RedisAnswer>>
+        + Send
+        + Sync,
+>;
+
+impl Shards {
+    /// Runs commands of Redis clients in this way from now on. Only the first call counts.
+    pub fn on_redis(&self, run: RunRedis) {
+        let _ = self.run_redis.set(run);
+    }
+
+    /// The nodes of all other shards.
+    pub fn other_nodes(&self) -> Vec<NodeRef> {
+        let heard = lock(&self.heard);
+        let members = heard.values().flat_map(|heard| &heard.report.members);
+        members.map(|one| NodeRef { id: one.id, name: one.name.clone() }).collect()
+    }
+
+    /// Makes a call to one node of another shard.
+    async fn call_node(&self, id: u64, request: Request, deadline: Instant) -> Result<Bytes> {
+        let found = lock(&self.heard).iter().find_map(|(shard, heard)| {
+            let member = heard.report.members.iter().find(|one| one.id == id)?;
+            Some((*shard, self.links.to(*shard, &member.client_address)?))
+        });
+        let (shard, link) = found.ok_or_else(|| Error::Unavailable("it has no address".into()))?;
+        link.call(self.addressed(shard, request), deadline).await.map_err(|failed| match failed {
+            Failed::NotSent(why) | Failed::Lost(why) => Error::Unavailable(why),
+            Failed::Refused(error) => error,
+        })
+    }
+
+    fn words(&self, words: Vec<Bytes>) -> Words {
+        Words { from: self.host.peers().local_node().raft_id, words }
+    }
+
+    /// As [`ClusterView::ask_redis`](crate::service::ClusterView::ask_redis), of another shard.
+    pub(in crate::service) async fn ask_redis(
+        &self,
+        node: &NodeRef,
+        words: Vec<Bytes>,
+        timeout: Duration,
+    ) -> Result<Vec<Bytes>> {
+        let request = Request::Words(self.words(words));
+        let answer = self.call_node(node.id, request, Instant::now() + timeout).await?;
+        Ok(decode::<Words>(answer)?.words)
+    }
+
+    /// Sends a message to the subscribers on all other shards. Never waits, and it may be lost.
+    pub(in crate::service) fn publish(self: &Arc<Self>, published: &Published) {
+        let heard = lock(&self.heard);
+        for id in heard.values().flat_map(|heard| &heard.report.members).map(|one| one.id) {
+            if !self.relay.queue(id, published.clone()) {
+                continue;
+            }
+            let shards = Arc::clone(self);
+            tokio::spawn(async move {
+                let send = |messages: Vec<Published>, deadline| {
+                    let words = messages.into_iter().flat_map(|one| [one.channel, one.message]);
+                    let request = Request::Publish(shards.words(words.collect()));
+                    shards.call_node(id, request, deadline)
+                };
+                shards.relay.send_all(id, send).await;
+            });
+        }
+    }
+}

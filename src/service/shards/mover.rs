@@ -1,0 +1,299 @@
+//! Takes keyspaces to other shards, on the leader of their own.
+//!
+//! # Flow
+//! 1. Send all of the keyspace, and then what has changed meanwhile, until that is little.
+//! 2. Freeze it, and send the rest.
+//! 3. Ask the target to decide, and learn its decision.
+//!
+//! Clients wait from the freeze on. The leader keeps nothing that matters: a new one that finds a
+//! keyspace frozen goes on with step 3, and otherwise begins again.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use super::{
+    Repeat, Shards,
+    keeper::{ROUND, STEP},
+    lock,
+};
+use crate::{
+    error::{Error, Rejection, Result},
+    proto::link::call::Request,
+    raft::Node,
+    service::Ctx,
+    state::{Command, CopyBatch, CopyRun, Departing, Operation, ShardStep, ShardTable},
+};
+
+/// The size of a batch at first, and at most. The writes of the target's clients wait for one.
+const BATCH_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
+/// How long the target may take for a batch. It may have to elect a leader.
+const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
+/// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
+const REST: f64 = 3.0;
+/// The pause after a failed attempt.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How fast a copy goes. It gets faster while the keyspace changes too fast for it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Pace {
+    rest: f64,
+    batch_bytes: usize,
+    /// The keyspace is frozen after a round with at most so many bytes.
+    few_bytes: usize,
+}
+
+impl Pace {
+    const FIRST: Self = Self { rest: REST, batch_bytes: BATCH_BYTES.0, few_bytes: BATCH_BYTES.0 };
+
+    /// The pace after a round that has not halved what is left. In the end, clients wait longer.
+    fn faster(self) -> Self {
+        match self {
+            Self { rest, .. } if rest > 0.0 => Self { rest: (rest - 1.0).max(0.0), ..self },
+            Self { batch_bytes, .. } if batch_bytes < BATCH_BYTES.1 => {
+                Self { batch_bytes: 2 * batch_bytes, few_bytes: 2 * batch_bytes, ..self }
+            }
+            Self { few_bytes, .. } => Self { few_bytes: few_bytes + few_bytes / 2, ..self },
+        }
+    }
+}
+
+/// A copy in progress.
+struct Copying<'a> {
+    shards: &'a Shards,
+    node: &'a Node,
+    keyspace: u32,
+    target: u32,
+    /// `None` while a thread has it.
+    run: Option<CopyRun>,
+    /// The target's revision after the last batch.
+    revision: u64,
+    /// How many bytes the state had released when the copy was frozen that the target has.
+    released: u64,
+}
+
+impl Shards {
+    /// Moves the keyspaces that should, for ever.
+    pub(super) async fn move_keyspaces(&self) {
+        // One copy at a time. A decision never waits for it.
+        let turn = Semaphore::new(1);
+        let (mut busy, mut moves) = (BTreeSet::new(), FuturesUnordered::new());
+        loop {
+            let node = tokio::select! {
+                node = self.next_round_as_leader() => node,
+                Some(ended) = moves.next() => {
+                    busy.remove(&ended);
+                    continue;
+                }
+            };
+            let leaving = |table: &ShardTable| {
+                let all = table.placements().filter(|one| one.target().is_some());
+                all.map(|one| one.id).collect::<Vec<_>>()
+            };
+            let new = self.with_table(leaving).into_iter().flatten().filter(|id| busy.insert(*id));
+            moves.extend(new.map(|id| self.move_keyspace(node, id, &turn)));
+        }
+    }
+
+    /// Tries until a keyspace has moved, the move is given up, or this node leads no more.
+    async fn move_keyspace(&self, node: &Node, id: u32, turn: &Semaphore) -> u32 {
+        let note = |why: String| lock(&self.obstacles).insert(id, why);
+        let mut pace = Pace::FIRST;
+        while let Some((target, frozen)) = self.destination(id).filter(|_| node.is_leader()) {
+            let moved = match (frozen, turn.try_acquire()) {
+                (Some(number), _) => self.decide(id, number, target).await,
+                (None, Ok(_turn)) => self.copy(node, id, target, &mut pace).await,
+                (None, Err(_)) => {
+                    note("another keyspace of its shard moves first".into());
+                    sleep(ROUND).await;
+                    continue;
+                }
+            };
+            let Err(error) = moved else { continue };
+            if self.destination(id).is_none() {
+                break;
+            }
+            let why = obstacle(target, error);
+            if note(why.clone()).as_ref() != Some(&why) {
+                tracing::warn!(keyspace = id, target, why, "the move of a keyspace waits");
+            }
+            let is_frozen = self.destination(id).is_some_and(|(_, frozen)| frozen.is_some());
+            sleep(if is_frozen { ROUND / 10 } else { FAILURE_PAUSE }).await;
+        }
+        lock(&self.obstacles).remove(&id);
+        id
+    }
+
+    /// Where a keyspace of this shard goes, and the number of its freeze if it has one.
+    fn destination(&self, id: u32) -> Option<(u32, Option<u64>)> {
+        self.with_table(|table| {
+            let placement = table.placement(id)?;
+            Some((placement.target()?, placement.frozen.map(|(number, _)| number)))
+        })?
+    }
+
+    /// Copies a keyspace and freezes it.
+    async fn copy(&self, node: &Node, keyspace: u32, target: u32, pace: &mut Pace) -> Result<()> {
+        self.call(target, &Request::LearnFrom(self.number), Repeat::Safe, STEP).await?;
+        let run = Some(CopyRun::new(rand::random(), self.clock_ahead_ms(target, STEP).await?));
+        let released = *node.state().released().borrow();
+        let mut copy = Copying { shards: self, node, keyspace, target, run, revision: 0, released };
+        let (begun, mut before) = (Instant::now(), usize::MAX);
+        loop {
+            let bytes = copy.round(pace).await?;
+            if bytes <= pace.few_bytes {
+                break;
+            }
+            if bytes > before / 2 {
+                *pace = pace.faster();
+            }
+            before = bytes;
+        }
+        let frozen_at = Instant::now();
+        self.step(ShardStep::Freeze { keyspace, target, target_revision: copy.revision }, STEP)
+            .await?;
+        let Some((_, Some(number))) = self.destination(keyspace) else {
+            return Err(Rejection::OutOfStep.into());
+        };
+        // Without the rest, the target decides that the keyspace stays.
+        let completed =
+            copy.round(&mut Pace { rest: 0.0, batch_bytes: BATCH_BYTES.1, ..*pace }).await;
+        self.decide(keyspace, number, target).await?;
+        let (took, frozen) = (begun.elapsed(), frozen_at.elapsed());
+        completed?;
+        if self.shard_of(keyspace) == self.number {
+            return Err(Error::Unavailable("its copy was not complete; copying again".into()));
+        }
+        tracing::info!(keyspace, target, ?took, ?frozen, "a keyspace has moved to another shard");
+        self.spread(target).await;
+        Ok(())
+    }
+
+    /// Has the target decide a move, and learns the decision.
+    async fn decide(&self, keyspace: u32, number: u64, target: u32) -> Result<()> {
+        let cluster = self.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
+        let step = ShardStep::Decide { keyspace, number, shard: self.number, cluster };
+        match self.step_on(target, step, STEP).await {
+            // It may have decided before.
+            Ok(_) | Err(Error::Rejected(Rejection::OutOfStep)) => {}
+            Err(error) => return Err(error),
+        }
+        self.learn(self.ask(target, false, STEP).await?, STEP).await?;
+        match self.destination(keyspace) {
+            Some((_, frozen)) if frozen == Some(number) => Err(Rejection::OutOfStep.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Copying<'_> {
+    /// Brings the target's copy to the present state. Returns how many bytes that took.
+    async fn round(&mut self, pace: &mut Pace) -> Result<usize> {
+        let released = *self.node.state().released().borrow();
+        let now = self.node.state().read().departing(self.keyspace);
+        let (Some(now), Some(mut run)) = (now, self.run.take()) else {
+            return Err(Rejection::OutOfStep.into());
+        };
+        let (is_frozen, batch_bytes) = (Departing::freeze(&now).is_some(), pace.batch_bytes);
+        let (made, mut batches) = mpsc::channel::<CopyBatch>(1);
+        let making = spawn_blocking(move || {
+            let before =
+                run.catch_up(now, batch_bytes, |batch| made.blocking_send(batch).map_err(drop));
+            // Freeing the earlier copy may take a while, and nobody waits for that.
+            before.map(|before| spawn_blocking(|| drop(before))).ok().map(|_| run)
+        });
+        let (mut bytes, mut rest) = (0, Duration::ZERO);
+        while let Some(batch) = batches.recv().await {
+            if !is_frozen {
+                sleep(rest).await;
+                self.check(pace)?;
+            }
+            bytes += batch.bytes();
+            let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
+            let ctx = if is_frozen { STEP } else { BATCH };
+            self.revision =
+                self.shards.write_on(self.target, command, Repeat::Safe, ctx).await?.revision;
+            // A slow batch usually means a slow disk, which a rest does not help.
+            rest = begun.elapsed().min(ROUND / 5).mul_f64(pace.rest);
+            lock(&self.shards.obstacles).remove(&self.keyspace);
+        }
+        (self.run, self.released) = (making.await.ok().flatten(), released);
+        Ok(bytes)
+    }
+
+    /// Checks that the copy may go on. Frozen copies keep what clients replace meanwhile, so it gets
+    /// faster as that grows.
+    fn check(&self, pace: &mut Pace) -> Result<()> {
+        if !self.node.is_leader()
+            || self.shards.destination(self.keyspace) != Some((self.target, None))
+        {
+            return Err(Rejection::OutOfStep.into());
+        }
+        let (limits, own) = {
+            let machine = self.node.state().read();
+            (machine.limits(), machine.keyspace_bytes(self.keyspace))
+        };
+        // As much as a backup may keep. Each of the two copies keeps at most all of the keyspace.
+        let kept = (*self.node.state().released().borrow() - self.released).min(2 * own);
+        let most = if limits.budget == 0 { u64::MAX } else { limits.budget / 2 };
+        if kept > most / 2 {
+            pace.rest = 0.0;
+        }
+        if kept > most {
+            return Err(Error::ResourceExhausted(
+                "clients replace more data during the copy than the leader may keep in memory; it \
+                 begins again, and ends when they write less"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Copying<'_> {
+    fn drop(&mut self) {
+        // It may have the last copy of the keyspace.
+        if let (Some(run), Ok(runtime)) = (self.run.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn_blocking(|| drop(run));
+        }
+    }
+}
+
+/// Why a move waits, for operators.
+fn obstacle(target: u32, error: Error) -> String {
+    match error {
+        Error::Unavailable(why) | Error::ResourceExhausted(why) => why,
+        Error::Rejected(Rejection::CapsTooLarge { .. } | Rejection::CapBelowUsage { .. }) => {
+            format!(
+                "shard {target} has no room for the keyspace; lower a cap, or give it more memory"
+            )
+        }
+        Error::Rejected(Rejection::Unheard) => {
+            "a new cluster waits for the other shards; see what the shards say".into()
+        }
+        Error::Rejected(Rejection::OutOfStep) => {
+            format!("shard {target} or this one has changed meanwhile; trying again")
+        }
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_wait_longer_only_after_the_copy_has_its_full_speed() {
+        let paces = std::iter::successors(Some(Pace::FIRST), |pace| Some(pace.faster()));
+        let paces: Vec<_> = paces.take(40).collect();
+        let waits_longer = |pace: &&Pace| pace.few_bytes > pace.batch_bytes;
+        let first = paces.iter().find(waits_longer).unwrap();
+        assert_eq!((first.rest, first.batch_bytes), (0.0, BATCH_BYTES.1));
+        assert!(paces[39].few_bytes > 100 << 30, "every copy ends");
+    }
+}

@@ -1,0 +1,298 @@
+//! Reads of keyspaces that are on other shards: both ends of each call.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{
+    Repeat, Shards, consistency_of, freshness, unreadable,
+    wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
+};
+use crate::{
+    error::{Error, Result},
+    proto::link::{self as pb, call::Request},
+    service::{
+        Changes, Completed, Consistency, Ctx, Frontend, Group, GroupDone, KeyspaceName, Overflow,
+        group::{KeyRead, Operations},
+        wrong_answer,
+    },
+    state::{
+        Answer, Applied, Claim, ClaimKind, Found, Look, MAX_QUERY_KEYS, Outcome, Position, Query,
+        TxnOperation, Versioned, WatchedRange,
+        codec::{
+            decode_applied, decode_changes, decode_txn_operation, encode_applied, encode_changes,
+            encode_txn_operation,
+        },
+    },
+    time::UnixMillis,
+};
+
+/// The answer to a read of keys, from whichever shard has them.
+pub(in crate::service) enum ReadAnywhere {
+    Here(u32, Answer),
+    Elsewhere(GroupDone),
+}
+
+fn read_request<'a>(
+    keyspace: &KeyspaceName,
+    consistency: Consistency,
+    reads: impl Iterator<Item = (&'a Bytes, Option<&'a Look>)>,
+) -> pb::Read {
+    let encode = |(key, look): (&Bytes, Option<&Look>)| {
+        encode_txn_operation(&match look {
+            Some(look) => TxnOperation::Look(key.clone(), look.clone()),
+            None => TxnOperation::Get(key.clone()),
+        })
+    };
+    pb::Read {
+        keyspace: keyspace.other().unwrap_or_default().to_owned(),
+        freshness: freshness(consistency),
+        reads: reads.map(encode).collect(),
+        ..pb::Read::default()
+    }
+}
+
+/// The reads of a call.
+pub(super) fn group_of(read: pb::Read) -> Result<Group> {
+    let one = |bytes| match decode_txn_operation(bytes).map_err(unreadable)? {
+        TxnOperation::Get(key) => Ok((key, None)),
+        TxnOperation::Look(key, look) => Ok((key, Some(look))),
+        TxnOperation::Write(_) => Err(unreadable("a read writes")),
+    };
+    let reads = read.reads.into_iter().map(one).collect::<Result<_>>()?;
+    let operations = Operations::Reads { consistency: consistency_of(read.freshness), reads };
+    Ok(Group { keyspace: read.keyspace.try_into()?, operations })
+}
+
+/// The answer to these reads.
+pub(super) fn read_answer(done: GroupDone, value_bytes: usize) -> Bytes {
+    let ttl_clock = done.results.first().map_or(done.clock, |first| first.ttl_clock);
+    let result = |one: Completed| reply(0, one.outcome.map(encode_outcome));
+    encode(&pb::ReadAnswer {
+        revision: done.revision,
+        clock_ms: done.clock.0,
+        ttl_clock_ms: ttl_clock.0,
+        results: done.results.into_iter().map(result).collect(),
+        value_bytes: value_bytes as u64,
+    })
+}
+
+/// The results in an answer, and the bytes of values that are left.
+fn done_of(answer: Bytes) -> Result<(GroupDone, usize)> {
+    let pb::ReadAnswer { revision, clock_ms, ttl_clock_ms, results, value_bytes } = decode(answer)?;
+    let (clock, ttl_clock) = (UnixMillis(clock_ms), UnixMillis(ttl_clock_ms));
+    let result = |one| Completed { outcome: result_of(one).and_then(decode_outcome), ttl_clock };
+    let (results, deferred) = (results.into_iter().map(result).collect(), Default::default());
+    Ok((GroupDone { revision, clock, results, deferred }, value_bytes as usize))
+}
+
+impl Frontend {
+    /// Reads keys after this shard has refused them. `value_bytes` and `overflow` are as for
+    /// [`Self::execute`], and only count elsewhere.
+    pub(in crate::service) async fn read_anywhere(
+        &self,
+        mut refusal: Error,
+        (keyspace, consistency): (&KeyspaceName, Consistency),
+        reads: &[&KeyRead],
+        (value_bytes, overflow): (&mut usize, Overflow),
+        ctx: Ctx,
+    ) -> Result<ReadAnywhere> {
+        let begun = Instant::now();
+        let all = reads.iter().map(|(key, look)| (key, look.as_ref()));
+        let request = Request::Read(pb::Read {
+            value_bytes: *value_bytes as u64,
+            defers: overflow == Overflow::Defer,
+            ..read_request(keyspace, consistency, all)
+        });
+        let keys = || reads.iter().map(|(key, _)| key.clone()).collect();
+        loop {
+            let passed = self.pass_on(refusal, &request, Repeat::Safe, ctx.remaining(begun));
+            if let Some(answer) = passed.await? {
+                let done;
+                (done, *value_bytes) = done_of(answer)?;
+                return Ok(ReadAnywhere::Elsewhere(done));
+            }
+            let query = |keyspace| Query::Get { keyspace, keys: keys() };
+            match self.read(keyspace, query, consistency, ctx.remaining(begun)).await {
+                Ok((id, answer)) => return Ok(ReadAnywhere::Here(id, answer)),
+                Err(error) => refusal = error,
+            }
+        }
+    }
+
+    /// What keys have, on whichever shard. Only collections have a value: their summary.
+    ///
+    /// # Errors
+    /// As [`Frontend::read`].
+    pub async fn heads(
+        &self,
+        keyspace: &KeyspaceName,
+        keys: &[Bytes],
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> Result<Vec<Option<Versioned>>> {
+        let (begun, mut all) = (Instant::now(), Vec::with_capacity(keys.len()));
+        let mut parts = keys.chunks(MAX_QUERY_KEYS).peekable();
+        while let Some(keys) = parts.peek() {
+            let query = |keyspace| Query::Get { keyspace, keys: keys.to_vec() };
+            match self.read(keyspace, query, consistency, ctx.remaining(begun)).await {
+                Ok((_, Answer { found: Found::Values { values, .. }, .. })) => {
+                    all.extend(values.into_iter().map(|found| found.map(head)));
+                }
+                Ok(_) => return Err(wrong_answer()),
+                Err(refusal) => {
+                    let reads = keys.iter().map(|key| (key, None));
+                    let request = Request::Heads(read_request(keyspace, consistency, reads));
+                    let passed =
+                        self.pass_on(refusal, &request, Repeat::Safe, ctx.remaining(begun));
+                    let Some(answer) = Box::pin(passed).await? else { continue };
+                    for one in done_of(answer)?.0.results {
+                        let Outcome::Got(found) = one.outcome? else { return Err(wrong_answer()) };
+                        all.push(found);
+                    }
+                }
+            }
+            parts.next();
+        }
+        Ok(all)
+    }
+
+    /// Answers the same for another node.
+    pub(super) async fn answer_heads(&self, read: pb::Read, ctx: Ctx) -> Result<Bytes> {
+        let Group { keyspace, operations: Operations::Reads { consistency, reads } } =
+            group_of(read)?
+        else {
+            return Err(wrong_answer());
+        };
+        let keys: Vec<_> = reads.into_iter().map(|(key, _)| key).collect();
+        let found = self.heads(&keyspace, &keys, consistency, ctx).await?;
+        let results = found.into_iter().map(|one| reply(0, Ok(encode_outcome(Outcome::Got(one)))));
+        Ok(encode(&pb::ReadAnswer { results: results.collect(), ..Default::default() }))
+    }
+
+    /// Answers who has a claim, for another node.
+    pub(super) async fn answer_claim(&self, read: pb::ReadClaim, ctx: Ctx) -> Result<Bytes> {
+        let pb::ReadClaim { keyspace, freshness, is_lock, name } = read;
+        let kind = if is_lock { ClaimKind::Lock } else { ClaimKind::Fill };
+        let query = Query::Claim { keyspace, kind, name };
+        let Answer { revision, clock, found } =
+            self.cache.read(query, consistency_of(freshness), ctx).await?;
+        let Found::Claim { claim, value } = found else { return Err(wrong_answer()) };
+        // Who waits for a lock has no use for a value with its name.
+        let outcome = Outcome::Got(value.filter(|_| !is_lock));
+        Ok(encode(&pb::ClaimAnswer {
+            value: encode_applied(&Applied { revision, clock, outcome }),
+            token: claim.map_or(0, |claim| claim.token),
+            deadline_ms: claim.map_or(0, |claim| claim.deadline.0),
+        }))
+    }
+}
+
+fn head(found: Versioned) -> Versioned {
+    let value = if found.value_type.has_elements() { found.value } else { Bytes::new() };
+    Versioned { value, ..found }
+}
+
+impl Shards {
+    /// Asks another shard who has a claim; `None` if the keyspace has come here.
+    pub(super) async fn claim_elsewhere(
+        &self,
+        shard: u32,
+        query: &Query,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> Result<Option<Answer>> {
+        let Query::Claim { keyspace, kind, name } = query.clone() else {
+            return Err(wrong_answer());
+        };
+        let (freshness, is_lock) = (freshness(consistency), kind == ClaimKind::Lock);
+        let request = Request::Claim(pb::ReadClaim { keyspace, freshness, is_lock, name });
+        let Some(answer) = self.pass_on(shard, &request, Repeat::Safe, ctx).await? else {
+            return Ok(None);
+        };
+        let pb::ClaimAnswer { value, token, deadline_ms } = decode(answer)?;
+        let applied = decode_applied(value).map_err(unreadable)?;
+        let Outcome::Got(value) = applied.outcome else { return Err(wrong_answer()) };
+        let claim = (token != 0).then_some(Claim { token, deadline: UnixMillis(deadline_ms) });
+        let found = Found::Claim { claim, value };
+        Ok(Some(Answer { revision: applied.revision, clock: applied.clock, found }))
+    }
+
+    /// Asks another shard for the changes after a position, or for its present one. It waits so
+    /// long for the first change. `None` if the keyspaces have come here.
+    pub(in crate::service) async fn changes_elsewhere(
+        &self,
+        shard: u32,
+        (ranges, keys_only): (&[WatchedRange], bool),
+        after: Option<(Position, Duration)>,
+        ctx: Ctx,
+    ) -> Result<Option<Changes>> {
+        let shards: BTreeSet<u32> = ranges.iter().map(|one| self.shard_of(one.keyspace)).collect();
+        if shards.len() > 1 {
+            return Err(Error::Invalid(
+                "the keyspaces of the watch are on several shards, whose changes have no common \
+                 order; watch those of each shard in a call of its own"
+                    .into(),
+            ));
+        }
+        let range = |range: &WatchedRange| {
+            let WatchedRange { keyspace, prefix, start, end } = range.clone();
+            pb::Range { keyspace, prefix, start, end }
+        };
+        let wait = after.map_or(Duration::ZERO, |(_, wait)| wait);
+        let request = Request::Changes(pb::ReadChanges {
+            ranges: ranges.iter().map(range).collect(),
+            after: after.map(|(at, _)| pb::Position { revision: at.revision, changes: at.changes }),
+            wait_ms: wait.as_millis() as u64,
+            keys_only,
+        });
+        let ctx = Ctx { timeout: ctx.timeout + wait, ..ctx };
+        let Some(answer) = self.pass_on(shard, &request, Repeat::Safe, ctx).await? else {
+            return Ok(None);
+        };
+        let pb::ChangesAnswer { revision, clock_ms, changes, position } = decode(answer)?;
+        let position = position_of(position.unwrap_or_default());
+        let (changes, clock) = (decode_changes(changes).map_err(unreadable)?, UnixMillis(clock_ms));
+        Ok(Some(Changes { changes, hashes: Default::default(), position, revision, clock }))
+    }
+}
+
+fn position_of(position: pb::Position) -> Position {
+    Position { revision: position.revision, changes: position.changes }
+}
+
+impl Frontend {
+    /// The changes that another node asks for.
+    pub(super) async fn changes_for(&self, read: &pb::ReadChanges, ctx: Ctx) -> Result<Changes> {
+        let range = |range: &pb::Range| {
+            let pb::Range { keyspace, prefix, start, end } = range.clone();
+            WatchedRange { keyspace, prefix, start, end }
+        };
+        let ranges: Arc<[_]> = read.ranges.iter().map(range).collect();
+        match read.after.map(position_of) {
+            Some(after) => {
+                let wait = Duration::from_millis(read.wait_ms);
+                self.resume_watch(ranges, after, wait, ctx).next().await
+            }
+            None => self.present_position(&ranges, ctx).await,
+        }
+    }
+}
+
+/// The answer with these changes.
+pub(super) fn changes_answer(found: &Changes, keys_only: bool) -> Bytes {
+    let Changes {
+        changes,
+        hashes,
+        position: Position { revision: at, changes: count },
+        revision,
+        clock,
+    } = found;
+    encode(&pb::ChangesAnswer {
+        revision: *revision,
+        clock_ms: clock.0,
+        changes: encode_changes(changes, hashes, keys_only),
+        position: Some(pb::Position { revision: *at, changes: *count }),
+    })
+}

@@ -1,0 +1,247 @@
+//! What shards say about themselves, and what a node makes of it.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::{Repeat, Shards, lock, unreadable, wire::decode};
+use crate::{
+    error::{Error, Result},
+    observe::ReadCount,
+    proto::link::{self as pb, Report, call::Request},
+    service::{Cache, Ctx, Member, ReadCounts},
+    state::{
+        LimitsInfo, ShardTable,
+        codec::{decode_table, encode_table},
+    },
+    store::ClusterId,
+};
+
+/// How long a shard may take for a report that nobody waits for, or that only people read.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The feature level that has shards.
+pub(super) const LEVEL: u32 = 3;
+
+/// What another shard has said last.
+#[derive(Default)]
+pub(super) struct Heard {
+    pub(super) report: Report,
+    /// The last table that its majority has confirmed.
+    pub(super) table: Option<ShardTable>,
+    /// Why the last question got no answer.
+    pub(super) silence: Option<String>,
+}
+
+impl Shards {
+    /// What this shard says about itself. Only a confirmed report has the table.
+    pub(super) fn report(&self, is_confirmed: bool) -> Result<Report> {
+        let node = self.node()?;
+        let member = |member: Member| pb::Member {
+            id: member.node.id,
+            name: member.node.name,
+            voter: member.voter,
+            leader: member.leader,
+            peer_address: member.peer_address,
+            client_address: member.client_address,
+            last_ip: member.last_ip.map(|ip| ip.to_string()).unwrap_or_default(),
+        };
+        let members = node.members().into_iter().map(member).collect();
+        let (problem, obstacles) = (self.problem(), lock(&self.obstacles).clone());
+        let (cluster, now_ms) = (node.peers().cluster(), node.clock_estimate().0);
+        let date_ahead_ms = self.local.date_ahead_ms();
+        let machine = node.state().read();
+        let own = machine.keyspaces().into_iter().map(|info| pb::Keyspace {
+            id: info.id,
+            cap: info.cap,
+            policy: info.policy.to_string(),
+            effective_cap: info.effective_cap,
+            keys: info.keys,
+            expiring: info.expiring,
+            bytes: info.bytes,
+            evictions: info.evictions,
+            expirations: info.expirations,
+            waiting: obstacles.get(&info.id).cloned().unwrap_or_default(),
+            ..pb::Keyspace::default()
+        });
+        let copy = |(id, bytes)| pb::Keyspace { id, bytes, is_copy: true, ..Default::default() };
+        // A recovered cluster has the table of the lost one at first.
+        let is_own = |table: &ShardTable| Some(ClusterId(table.cluster())) == cluster;
+        let table = machine.told().filter(|table| is_confirmed && is_own(table));
+        Ok(Report {
+            table: table.map(|table| encode_table(&table)).unwrap_or_default(),
+            now_ms,
+            revision: machine.revision(),
+            members,
+            keyspaces: own.chain(machine.copies().map(copy)).collect(),
+            limits: numbers_of(&mut machine.limits()).map(|number| *number).into(),
+            available_bytes: machine.available_bytes(),
+            problem: problem.unwrap_or_default(),
+            cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
+            date_ahead_ms,
+            unanswered: Vec::new(),
+        })
+    }
+
+    /// Why this shard does not serve its keyspaces.
+    pub fn problem(&self) -> Option<String> {
+        let node = self.host.node()?;
+        if node.live_leader().is_none() {
+            return Some("it has no leader; make sure that a majority of its nodes runs".into());
+        }
+        let Some(table) = self.with_table(ShardTable::clone) else {
+            let is_held = node.state().read().is_open() && self.local.feature_level() < LEVEL;
+            return (is_held && self.are_several()).then(|| {
+                "it can still go back to a release without shards; once all its nodes run this \
+                 release, run `larder upgrade finish`"
+                    .into()
+            });
+        };
+        let (other, me) = (*table.unheard().first()?, self.number);
+        let heard = lock(&self.heard);
+        let heard = heard.get(&other);
+        let told = heard.filter(|heard| heard.silence.is_none()).and_then(|one| one.table.as_ref());
+        let why = match (heard.and_then(|heard| heard.silence.as_ref()), told) {
+            (Some(why), _) => format!(": {why}"),
+            (None, Some(told)) if !told.addresses().contains_key(&me) => {
+                format!(", which has no shard {me}; add it to the setting `shards` there")
+            }
+            (None, Some(told)) if told.cluster_of(me).is_some_and(|id| id != table.cluster()) => {
+                format!(
+                    ", which knows another cluster as shard {me}; if that still runs, give this \
+                     one a number of its own"
+                )
+            }
+            _ => String::new(),
+        };
+        Some(format!("it waits for shard {other}{why}"))
+    }
+
+    /// Asks another shard for its report, and notes it. Returns its table.
+    ///
+    /// # Errors
+    /// `Unavailable` unless a majority of the shard confirms the table.
+    pub(super) async fn ask(&self, shard: u32, with_reads: bool, ctx: Ctx) -> Result<ShardTable> {
+        let request = Request::Report(pb::AskReport { with_reads });
+        let answer = self.call_any(shard, &request, Repeat::Safe, ctx).await;
+        let answer = answer.and_then(|(answer, link)| Ok((decode::<Report>(answer)?, link)));
+        let configured = self.addresses().remove(&shard).unwrap_or_default();
+        let mut all = lock(&self.heard);
+        let heard = all.entry(shard).or_default();
+        heard.silence = answer.as_ref().err().map(|error| match error {
+            Error::Unavailable(why) => why.clone(),
+            other => other.to_string(),
+        });
+        let (report, link) = answer.inspect_err(|_| {
+            self.links.set(shard, &heard.report.members, &configured);
+        })?;
+        self.links.set(shard, &report.members, &configured);
+        heard.report = report;
+        let Report { table, problem, .. } = &heard.report;
+        if table.is_empty() {
+            // Another of its nodes may reach a majority.
+            link.fail();
+            let why = if problem.is_empty() { "it is starting" } else { problem };
+            return Err(Error::Unavailable(format!("shard {shard} does not serve: {why}")));
+        }
+        let table = decode_table(table.clone()).map_err(unreadable)?;
+        heard.table = Some(table.clone());
+        Ok(table)
+    }
+
+    /// Asks all other shards for their reports. Returns the hits and misses of their keyspaces, if
+    /// these are wanted.
+    pub async fn ask_all(&self, with_reads: bool, ctx: Ctx) -> ReadCounts {
+        let ctx = Ctx::within(ctx.timeout.min(REPORT_TIMEOUT));
+        let ask = |shard| async move {
+            let asked = self.ask(shard, with_reads, ctx).await;
+            (shard, asked.ok().and_then(|_| self.last_report(shard)))
+        };
+        let mut all = ReadCounts::default();
+        for (shard, report) in join_all(self.others().into_iter().map(ask)).await {
+            let Some(Report { keyspaces, unanswered, .. }) = report else {
+                all.unanswered.push(format!("shard {shard}"));
+                continue;
+            };
+            let own = keyspaces.iter().filter(|one| !one.is_copy);
+            all.add(own.map(|one| (one.id, ReadCount { hits: one.hits, misses: one.misses })));
+            all.unanswered.extend(unanswered.iter().map(|name| format!("{name} of shard {shard}")));
+        }
+        all
+    }
+
+    pub(super) fn last_report(&self, shard: u32) -> Option<Report> {
+        lock(&self.heard).get(&shard).map(|heard| heard.report.clone())
+    }
+
+    /// A report of any shard that is as of now.
+    pub(super) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
+        if shard == self.number {
+            self.catch_up(ctx).await?;
+            return self.report(true);
+        }
+        self.ask(shard, false, ctx).await?;
+        Ok(self.last_report(shard).unwrap_or_default())
+    }
+
+    /// How far the clock of another shard is ahead, in milliseconds: 0 unless a report proves that
+    /// the two differ, and else as much as it may be. So no key expires early after a move.
+    pub(super) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<i64> {
+        /// The estimates of two nodes differ by so much.
+        const BLUR_MS: i64 = 50;
+        let (before, begun) = (self.node()?.clock_estimate().0, Instant::now());
+        let most = self.fresh_report(shard, ctx).await?.now_ms - before;
+        let least = most - begun.elapsed().as_millis() as i64;
+        Ok(if least > BLUR_MS || most < -BLUR_MS { most } else { 0 })
+    }
+
+    /// How far the date is ahead of the clock of a keyspace's shard; `None` if that is this one.
+    pub fn date_ahead_ms(&self, keyspace: Option<&str>) -> Option<i64> {
+        let id =
+            keyspace.map_or(Some(0), |name| self.node().ok()?.state().read().keyspace_id(name));
+        let shard = Some(self.shard_of(id?)).filter(|shard| *shard != self.number)?;
+        lock(&self.heard).get(&shard).map(|heard| heard.report.date_ahead_ms)
+    }
+
+    /// The limits of shard 0.
+    ///
+    /// # Errors
+    /// `Unavailable` if it does not serve.
+    pub async fn first_limits(&self, ctx: Ctx) -> Result<LimitsInfo> {
+        Ok(limits_of(&self.fresh_report(0, ctx).await?))
+    }
+
+    /// Counts the sessions of shard 0 in place of those that this shard has adopted.
+    pub(super) fn count_all_sessions(&self, limits: &mut LimitsInfo) {
+        if let Some(first) = lock(&self.heard).get(&0) {
+            limits.sessions = limits.sessions.max(limits_of(&first.report).sessions);
+        }
+    }
+}
+
+pub(super) fn counts(report: &Report, keyspace: u32) -> Option<&pb::Keyspace> {
+    report.keyspaces.iter().find(|one| one.id == keyspace)
+}
+
+/// The limits in the order of a report.
+fn numbers_of(limits: &mut LimitsInfo) -> [&mut u64; 11] {
+    [
+        &mut limits.cap,
+        &mut limits.budget,
+        &mut limits.effective_cap,
+        &mut limits.bytes,
+        &mut limits.sessions,
+        &mut limits.session_bytes,
+        &mut limits.session_bytes_limit,
+        &mut limits.history_bytes,
+        &mut limits.history_bytes_limit,
+        &mut limits.claims_bytes,
+        &mut limits.claims_bytes_limit,
+    ]
+}
+
+pub(super) fn limits_of(report: &Report) -> LimitsInfo {
+    let mut limits = LimitsInfo::default();
+    numbers_of(&mut limits).into_iter().zip(&report.limits).for_each(|(to, from)| *to = *from);
+    limits
+}

@@ -1,0 +1,287 @@
+//! [`Routed`]: the cache of all shards.
+//!
+//! It takes writes and small queries to their shard. For values, views and changes it only names
+//! the shard, because they refer to the memory of a node: see `reads`.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use tokio::{sync::watch, time::Instant};
+
+use super::{Repeat, Shards, unreadable};
+use crate::{
+    error::{Error, Rejection, Result},
+    proto::link::call::Request,
+    service::{Cache, Consistency, Ctx, Ran, frontend::NO_KEYSPACE, staging::needs_stage},
+    state::{
+        Answer, Applied, Command, Found, Operation, Outcome, Query,
+        codec::{decode_applied, encode_command},
+    },
+    time::UnixMillis,
+};
+
+/// The pause before a query of all keyspaces is tried again, because one of them is frozen.
+const FROZEN_PAUSE: Duration = Duration::from_millis(5);
+
+/// The cache of all shards. With only one, it adds nothing to a request.
+#[derive(Clone)]
+pub struct Routed {
+    shards: Arc<Shards>,
+    /// False for the calls of other nodes, which go to the next shard themselves.
+    passes_on: bool,
+}
+
+impl Routed {
+    /// The cache for the clients of this node.
+    pub fn new(shards: Arc<Shards>) -> Arc<Self> {
+        Arc::new(Self { shards, passes_on: true })
+    }
+
+    /// The cache for the calls of other nodes.
+    pub(super) fn for_calls(shards: Arc<Shards>) -> Arc<Self> {
+        Arc::new(Self { shards, passes_on: false })
+    }
+
+    /// Makes sure that this node is not behind when it names another shard to a node.
+    async fn locate(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
+        self.shards.hear_of(keyspace, ctx).await?;
+        if !self.passes_on
+            && matches!(self.shards.place(keyspace), Err(Rejection::Elsewhere { .. }))
+        {
+            self.shards.catch_up(ctx).boxed().await?;
+        }
+        Ok(())
+    }
+
+    async fn write_anywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
+        let (shards, begun) = (&self.shards, Instant::now());
+        if !command.operation.has_place() {
+            return match command.operation {
+                Operation::SetLimits { .. } | Operation::RaiseRevision(_) if self.passes_on => {
+                    shards.write_everywhere(command, ctx).boxed().await
+                }
+                _ => shards.local.write(command, ctx).await,
+            };
+        }
+        loop {
+            let shard = match self.write_here(&command, ctx.remaining(begun)).await {
+                Err(Error::Rejected(Rejection::Elsewhere { shard })) if self.passes_on => shard,
+                done => return done,
+            };
+            if !needs_stage(&command) {
+                command.validate()?;
+            }
+            let request = Request::Write(encode_command(&command));
+            let passed = shards.pass_on(shard, &request, Repeat::Never, ctx.remaining(begun));
+            if let Some(answer) = passed.await? {
+                return decode_applied(answer).map_err(unreadable);
+            }
+        }
+    }
+
+    /// Writes on this shard, once it serves the keyspace.
+    async fn write_here(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
+        let (shards, begun) = (&self.shards, Instant::now());
+        let mut unadopted = command.session.filter(|_| shards.number != 0);
+        self.locate(command.keyspace, ctx).await?;
+        loop {
+            shards.wait_for(command.keyspace, ctx.remaining(begun)).await?;
+            let written = shards.local.write(command.clone(), ctx.remaining(begun)).await;
+            let (Ok(Applied { outcome: Outcome::Rejected(rejection), .. })
+            | Err(Error::Rejected(rejection))) = &written
+            else {
+                if written.is_ok() && Shards::concerns_all(&command.operation) {
+                    shards.announce(&command.operation).boxed().await;
+                }
+                return written;
+            };
+            let ctx = ctx.remaining(begun);
+            match (rejection, unadopted) {
+                (Rejection::Elsewhere { .. } | Rejection::Frozen | Rejection::Unheard, _) => {
+                    shards.catch_up(ctx).boxed().await?;
+                    // A new keyspace waits for all shards, and "default" does not.
+                    if command.keyspace == 0 && shards.place(0).is_ok() {
+                        return Err(rejection.clone().into());
+                    }
+                }
+                (Rejection::SessionExpired, Some(id)) => {
+                    unadopted = None;
+                    shards.adopt(id.session, ctx).boxed().await?;
+                }
+                _ => return written,
+            }
+        }
+    }
+
+    async fn read_anywhere(&self, query: Query, fresh: Consistency, ctx: Ctx) -> Result<Answer> {
+        let (shards, begun) = (&self.shards, Instant::now());
+        if query == Query::Sessions && shards.number != 0 {
+            return shards.sessions_of_first(ctx).boxed().await;
+        }
+        let mut answer = loop {
+            match (self.read_here(&query, fresh, ctx.remaining(begun)).await, &query) {
+                (Err(Error::Rejected(Rejection::Elsewhere { shard })), Query::Claim { .. })
+                    if self.passes_on =>
+                {
+                    let passed = shards.claim_elsewhere(shard, &query, fresh, ctx.remaining(begun));
+                    if let Some(answer) = passed.boxed().await? {
+                        break answer;
+                    }
+                }
+                (read, _) => break read?,
+            }
+        };
+        match &mut answer.found {
+            Found::Keyspaces(all) => shards.add_other_keyspaces(all),
+            Found::Limits(limits) => shards.count_all_sessions(limits),
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// Reads on this shard, once it serves the keyspace.
+    async fn read_here(&self, query: &Query, mut fresh: Consistency, ctx: Ctx) -> Result<Answer> {
+        let (shards, begun) = (&self.shards, Instant::now());
+        let keyspace = match query {
+            Query::Get { keyspace, .. }
+            | Query::Claim { keyspace, .. }
+            | Query::Scan { keyspace } => Some(*keyspace),
+            Query::Changes { ranges, .. } => ranges.iter().map(|range| range.keyspace).max(),
+            _ => None,
+        };
+        if let Some(keyspace) = keyspace {
+            self.locate(keyspace, ctx).await?;
+            if let Err(elsewhere @ Rejection::Elsewhere { .. }) = shards.place(keyspace) {
+                query.validate()?;
+                return Err(elsewhere.into());
+            }
+        }
+        // The revision may be that of another shard, which this one never reaches.
+        if let Consistency::Local { min_revision: least @ 1.., .. } = fresh
+            && shards.node()?.state().read().revision() < least
+        {
+            fresh = Consistency::Linearizable;
+        }
+        loop {
+            let ctx = ctx.remaining(begun);
+            match shards.local.read(query.clone(), fresh, ctx).await {
+                Err(Error::Rejected(Rejection::Frozen | Rejection::Unheard))
+                    if ctx.timeout > FROZEN_PAUSE =>
+                {
+                    match keyspace.filter(|keyspace| shards.place(*keyspace).is_err()) {
+                        Some(keyspace) => shards.wait_for(keyspace, ctx).await?,
+                        None => tokio::time::sleep(FROZEN_PAUSE).await,
+                    }
+                }
+                read => return read,
+            }
+        }
+    }
+
+    /// Reads the state at the time of the call, or later if the keyspace moves.
+    async fn read_soon(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+        match self.shards.local.read_at_call(query.clone(), ctx).await {
+            Err(Error::Rejected(rejection)) if rejection.passes() => {
+                self.read_anywhere(query, Consistency::Linearizable, ctx).await
+            }
+            read => read,
+        }
+    }
+
+    async fn find(&self, name: &str, ctx: Ctx) -> Result<u32> {
+        let (shards, begun) = (&self.shards, Instant::now());
+        let found = shards.local.keyspace(name, ctx).await;
+        if found != Err(Rejection::NoKeyspace.into()) {
+            return found;
+        }
+        // Shard 0 knows every keyspace, unless it has just lost its data.
+        match shards.number {
+            0 => shards.wait_for(NO_KEYSPACE, ctx.remaining(begun)).await?,
+            _ => shards.learn_from(0, ctx.remaining(begun)).boxed().await?,
+        }
+        let found = shards.node()?.state().read().keyspace_id(name);
+        found.ok_or_else(|| shards.place(NO_KEYSPACE).err().unwrap_or(Rejection::NoKeyspace).into())
+    }
+}
+
+// Without `async_trait`, so that a single shard gets the futures of its cache, and no box around them.
+impl Cache for Routed {
+    fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
+        match self.shards.are_several() {
+            true => self.write_anywhere(command, ctx).boxed(),
+            false => self.shards.local.write(command, ctx),
+        }
+    }
+
+    fn run_on_leader<'a: 'f, 'f>(
+        &'a self,
+        commands: Bytes,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Ran>> {
+        self.shards.local.run_on_leader(commands, ctx)
+    }
+
+    fn write_round<'a: 'f, 'f>(
+        &'a self,
+        round: Command,
+        term: u64,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Applied>> {
+        self.shards.local.write_round(round, term, ctx)
+    }
+
+    fn read<'a: 'f, 'f>(
+        &'a self,
+        query: Query,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Answer>> {
+        match self.shards.are_several() {
+            true => self.read_anywhere(query, consistency, ctx).boxed(),
+            false => self.shards.local.read(query, consistency, ctx),
+        }
+    }
+
+    fn read_at_call<'a: 'f, 'f>(&'a self, query: Query, ctx: Ctx) -> BoxFuture<'f, Result<Answer>> {
+        match self.shards.are_several() {
+            true => self.read_soon(query, ctx).boxed(),
+            false => self.shards.local.read_at_call(query, ctx),
+        }
+    }
+
+    fn keyspace<'a: 'f, 'b: 'f, 'f>(
+        &'a self,
+        name: &'b str,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<u32>> {
+        match self.shards.are_several() {
+            true => self.find(name, ctx).boxed(),
+            false => self.shards.local.keyspace(name, ctx),
+        }
+    }
+
+    fn shards(&self) -> Option<&Arc<Shards>> {
+        Some(&self.shards).filter(|shards| self.passes_on && shards.are_several())
+    }
+
+    fn now(&self) -> Option<UnixMillis> {
+        self.shards.local.now()
+    }
+
+    fn date_ahead_ms(&self) -> i64 {
+        self.shards.local.date_ahead_ms()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.shards.local.feature_level()
+    }
+
+    fn changes(&self) -> Option<watch::Receiver<u64>> {
+        self.shards.local.changes()
+    }
+
+    fn released(&self) -> Option<watch::Receiver<u64>> {
+        self.shards.local.released()
+    }
+}

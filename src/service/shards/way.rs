@@ -1,0 +1,139 @@
+//! Where a keyspace is, and how a request gets there.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Repeat, Shards, wire::decode};
+use crate::{
+    error::{Error, Rejection, Result},
+    proto::link::{self as pb, call::Request},
+    service::{Cache, Consistency, Ctx, Frontend, Ran, frontend::NO_KEYSPACE},
+    state::Query,
+};
+
+/// The pause when shards name each other, until one of them has learned the news.
+const CIRCLE_PAUSE: Duration = Duration::from_millis(2);
+
+impl Shards {
+    /// Whether this shard serves a keyspace, by the state of this node.
+    pub(super) fn place(&self, keyspace: u32) -> Result<(), Rejection> {
+        self.host.node().map_or(Ok(()), |node| node.state().read().check_place(keyspace))
+    }
+
+    /// Waits until this node has applied all that its shard has acknowledged.
+    pub(super) async fn catch_up(&self, ctx: Ctx) -> Result<()> {
+        self.local.read(Query::Limits, Consistency::Linearizable, ctx).await.map(drop)
+    }
+
+    /// Makes sure that this shard has heard of a keyspace whose id another one has found.
+    pub(super) async fn hear_of(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
+        let is_new = || self.with_table(|table| !table.has_seen(keyspace)) == Some(true);
+        if keyspace != NO_KEYSPACE && is_new() {
+            Box::pin(self.learn_from(0, ctx)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits while a keyspace is frozen, or this shard has not heard the others.
+    ///
+    /// # Errors
+    /// `Elsewhere`, or the reason for the wait if the time runs out.
+    pub(super) async fn wait_for(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
+        let waits = |place: &Result<(), Rejection>| {
+            matches!(place, Err(Rejection::Frozen | Rejection::Unheard))
+        };
+        let mut place = self.place(keyspace);
+        if waits(&place) {
+            let mut changes = self.node()?.state().changes();
+            let deadline = Instant::now() + ctx.timeout;
+            loop {
+                changes.mark_unchanged();
+                place = self.place(keyspace);
+                if !waits(&place)
+                    || !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(())))
+                {
+                    break;
+                }
+            }
+        }
+        Ok(place?)
+    }
+
+    /// Has the leader of another shard run a change. `None` if this shard has the keyspace.
+    pub(in crate::service) async fn run_elsewhere(
+        &self,
+        keyspace: u32,
+        commands: &Bytes,
+        ctx: Ctx,
+    ) -> Result<Option<Ran>> {
+        let Err(Rejection::Elsewhere { shard }) = self.place(keyspace) else { return Ok(None) };
+        let request = Request::RunOnLeader(commands.clone());
+        let pb::Ran { revision, answer } =
+            decode(self.call(shard, &request, Repeat::Never, ctx).await?)?;
+        Ok(Some(Ran { revision, answer }))
+    }
+
+    /// Takes a request to the shard that has its keyspace, and begins with the given one. `None`
+    /// if the keyspace has come to this shard.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub(super) async fn pass_on(
+        &self,
+        mut shard: u32,
+        request: &Request,
+        repeat: Repeat,
+        ctx: Ctx,
+    ) -> Result<Option<Bytes>> {
+        let (begun, first) = (Instant::now(), shard);
+        loop {
+            let ctx = ctx.remaining(begun);
+            if ctx.timeout <= CIRCLE_PAUSE {
+                return Err(Rejection::Elsewhere { shard }.into());
+            }
+            if shard == self.number {
+                sleep(CIRCLE_PAUSE).await;
+                return Box::pin(self.catch_up(ctx)).await.map(|()| None);
+            }
+            match self.call(shard, request, repeat, ctx).await {
+                Err(Error::Rejected(Rejection::Elsewhere { shard: next })) => shard = next,
+                Err(error @ Error::Rejected(Rejection::NoKeyspace)) => {
+                    // Another keyspace may have its name by now.
+                    Box::pin(self.learn_from(shard, ctx.remaining(begun))).await?;
+                    return Err(error);
+                }
+                done => return done.map(Some),
+            }
+            if shard == first {
+                sleep(CIRCLE_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Frontend {
+    /// All shards, if there are several and this frontend passes requests on to them.
+    pub fn shards(&self) -> Option<&Arc<Shards>> {
+        self.cache.shards()
+    }
+
+    /// Passes a request on, if `refusal` names another shard. The caller has checked its rights.
+    /// `None` if the keyspace has come to this shard, so that the caller must begin again.
+    ///
+    /// # Errors
+    /// The refusal if it names no shard, or the error of the shard.
+    pub async fn pass_on(
+        &self,
+        refusal: Error,
+        request: &Request,
+        repeat: Repeat,
+        ctx: Ctx,
+    ) -> Result<Option<Bytes>> {
+        match (self.shards(), refusal.elsewhere()) {
+            (Some(shards), Some(shard)) => shards.pass_on(shard, request, repeat, ctx).await,
+            _ => Err(refusal),
+        }
+    }
+}
