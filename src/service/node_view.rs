@@ -204,10 +204,7 @@ impl ClusterView for NodeView {
             ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
         ];
         if self.shards.are_several() {
-            let why =
-                || self.shards.problem().unwrap_or_else(|| "it has not heard shard 0 yet".into());
-            let is_new = self.shards.installation().is_none();
-            let failing = is_new.then(|| format!("the node's shard is new, and {}", why()));
+            let failing = self.shards.why_not_ready();
             checks.push(ReadinessCheck { name: "shards", failing });
         }
         checks

@@ -286,6 +286,7 @@ impl FakeCluster {
     /// A cluster of voters with ids from 1.
     pub fn of(voters: u64, leader: u64) -> Arc<Self> {
         let status = Status {
+            shard_cluster_id: self.cluster_id(),
             raft: RaftStatus {
                 role: Role::None,
                 term: 7,

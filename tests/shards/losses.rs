@@ -130,9 +130,9 @@ async fn a_recovered_shard_does_not_serve_a_keyspace_that_has_left_it() {
     all.shards[1].kill_all();
     all.shards[2].kill_all();
     all.shards[1].nodes[survivor].start();
-    eventually("the survivor to ask for a recovery", PATIENCE, async || {
+    eventually("the survivor to miss the others", PATIENCE, async || {
         let (_, body) = all.node(1).http("/readyz").await?;
-        ensure(body.contains("larder recover"), body)
+        ensure(body.contains("does not answer"), body)
     })
     .await;
     let recover = pb::RecoverRequest { cluster_id: own_id.clone() };
@@ -166,9 +166,9 @@ async fn the_command_line_recovers_a_shard_by_its_own_id() {
     all.shards[1].converged().await;
     let own_id = all.at(1).status().await.unwrap().shard_cluster_id;
     all.shards[1].nodes[1..].iter_mut().for_each(|node| node.kill());
-    eventually("the survivor to ask for a recovery", PATIENCE, async || {
+    eventually("the survivor to miss the others", PATIENCE, async || {
         let (_, body) = all.node(1).http("/readyz").await?;
-        ensure(body.contains("larder recover"), body)
+        ensure(body.contains("does not answer"), body)
     })
     .await;
     cli(all.node(1), &["recover", "--confirm", &own_id]).await;

@@ -47,7 +47,7 @@ async fn impossible_moves_and_places_are_refused() {
         for name in ["default", ""] {
             assert_refused(client.call(move_to(name, 1)).await, invalid, &["default"]);
         }
-        assert_refused(client.call(move_to("missing", 1)).await, Code::NotFound, &["missing"]);
+        assert_refused(client.call(move_to("missing", 1)).await, Code::NotFound, &["keyspace"]);
     }
     assert_eq!(placement(&all).await, before);
 }

@@ -83,8 +83,19 @@ impl Shards {
         })
     }
 
+    /// Why clients should ask other nodes: this shard is new or was recovered, and has nothing to
+    /// serve yet. Shard 0 always has "default".
+    pub fn why_not_ready(&self) -> Option<String> {
+        let waits =
+            self.number != 0 && self.with_table(|table| table.unheard().is_empty()) != Some(true);
+        (waits || self.installation().is_none()).then(|| {
+            let why = self.problem().unwrap_or_else(|| "it has not heard the other shards".into());
+            format!("shard {} does not serve yet: {why}", self.number)
+        })
+    }
+
     /// Why this shard does not serve its keyspaces.
-    pub fn problem(&self) -> Option<String> {
+    pub(super) fn problem(&self) -> Option<String> {
         let node = self.host.node()?;
         if node.live_leader().is_none() {
             return Some("it has no leader; make sure that a majority of its nodes runs".into());

@@ -12,6 +12,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{Repeat, Shards, unreadable};
 use crate::{
     error::{Error, Rejection, Result},
+    planted::{self, Bug},
     proto::link::call::Request,
     service::{Cache, Consistency, Ctx, Ran, frontend::NO_KEYSPACE, staging::needs_stage},
     state::{
@@ -86,7 +87,11 @@ impl Routed {
         let mut unadopted = command.session.filter(|_| shards.number != 0);
         self.locate(command.keyspace, ctx).await?;
         loop {
-            shards.wait_for(command.keyspace, ctx.remaining(begun)).await?;
+            if !planted::has(Bug::FrozenWrites)
+                || shards.place(command.keyspace) != Err(Rejection::Frozen)
+            {
+                shards.wait_for(command.keyspace, ctx.remaining(begun)).await?;
+            }
             let written = shards.local.write(command.clone(), ctx.remaining(begun)).await;
             let (Ok(Applied { outcome: Outcome::Rejected(rejection), .. })
             | Err(Error::Rejected(rejection))) = &written

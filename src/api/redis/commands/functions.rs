@@ -342,14 +342,14 @@ fn library_name(code: &[u8]) -> Result<String, Reply> {
 }
 
 /// Runs a library once, to learn its functions.
-async fn registered(client: &mut Client, library: &Library) -> Result<Vec<Function>, Reply> {
+async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>, Reply> {
     let arguments = vec![Bytes::new()];
     let text = library.script.clone();
     let plan = lua::plan(&Script { text, keys: Vec::new(), arguments, only_reads: true });
     let Plan::Change(change) = plan else { return Ok(Vec::new()) };
     let mut work = Work::default();
     let reply = loop {
-        let reply = client.change(&change, &mut work).await?;
+        let reply = client.run_without_keys(&change, &mut work)?;
         if !work.must_wait() {
             break reply;
         }

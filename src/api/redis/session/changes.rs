@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     error::Result,
-    service::{CheckedDraft, Consistency, Presence, Work},
-    state::{Compare, Test, Versioned},
+    service::{CheckedDraft, Consistency, Presence, Work, wrong_answer},
+    state::{Compare, Draft, Extent, Found, Machine, Query, Test, Versioned},
 };
 
 impl Client {
@@ -57,6 +57,24 @@ impl Client {
         // The rights were checked.
         messages.iter().for_each(|message| drop(self.publish(message)));
         Ok(reply)
+    }
+
+    /// Runs a change on an empty keyspace, and forgets what it writes. So it needs no shard.
+    pub(crate) fn run_without_keys(&self, change: &Change, work: &mut Work) -> Result<Reply> {
+        let Found::View(view) = Machine::default().read(&Query::Scan { keyspace: 0 }).found else {
+            return Err(wrong_answer());
+        };
+        let (mut draft, mut denied) = (Draft::new(*view), None);
+        let mut caller = Caller::new(
+            self.node.frontend.ttl_clock(draft.clock()),
+            &self.node.channels,
+            Some(self),
+        );
+        let allow = |_: &Extent<'_>, _| Ok(());
+        let reply = work.run(|work| {
+            change(&mut CheckedDraft::new(&mut draft, &allow, &mut denied, work), &mut caller)
+        });
+        Ok(reply.unwrap_or_else(|error| error))
     }
 
     /// Waits until long work may begin again.
