@@ -13,7 +13,7 @@
 //! | 1 | [`keys`] | certificates and tokens, kept up to date with their directory |
 //! | 2 | [`backup`] | the file of a backup: its format, how it is written and read |
 //! | 2 | [`raft`] | joins `state` and `store` through openraft: proposals, reads, peers. Nothing else names openraft |
-//! | 3 | [`service`] | the `Cache` trait: run a request here or on the leader |
+//! | 3 | [`service`] | the `Cache` trait: run a request here, on the leader, or on another shard |
 //! | 3 | [`cluster`] | this node's identity, its peers, and cluster bootstrap |
 //! | 3 | [`kubernetes`] | the Kubernetes API: the desired replicas and the bootstrap record |
 //! | 4 | [`api`], [`client`] | gRPC, Redis and HTTP; the Rust client, a crate of its own in `client` |

@@ -65,7 +65,7 @@ pub struct Settings {
     /// the cluster.
     #[arg(long, value_name = "NAMESPACE/NAME")]
     pub statefulset: Option<String>,
-    /// The number of this node's shard. It never changes. docs/shards.md says when one needs shards.
+    /// The number of this node's shard. It never changes. See docs/shards.md.
     #[arg(long, value_name = "N", default_value = "0")]
     pub shard: u32,
     /// Client addresses of all shards, including this one: number=host:port, separated by commas.

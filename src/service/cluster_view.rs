@@ -128,7 +128,8 @@ pub trait ClusterView: Send + Sync + 'static {
     /// The members, sorted by name; empty before bootstrap.
     fn members(&self) -> Vec<Member>;
 
-    /// The keyspaces of its shard that this node has applied, sorted by name; empty before bootstrap.
+    /// The keyspaces of its shard that this node has applied, sorted by name; empty before
+    /// bootstrap.
     fn keyspaces(&self) -> Vec<KeyspaceInfo>;
 
     /// The same with those of other shards, whose counts are a moment old.

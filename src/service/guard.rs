@@ -160,7 +160,7 @@ impl Cache for Guard {
     async fn write(&self, command: Command, ctx: Ctx) -> Result<Applied> {
         self.check_command(&command, ctx)?;
         let Self { tables, cache, metrics, .. } = self;
-        let effect = tables.enter(&command.operation, ctx, &**cache, metrics).await?;
+        let effect = tables.enter(&command, ctx, &**cache, metrics).await?;
         let written = cache.write(command, ctx).await;
         effect.settle(&written);
         written

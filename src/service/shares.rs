@@ -60,6 +60,8 @@ struct Part {
     owner: Owner,
     amount: u64,
     since: Instant,
+    /// Set for a part in the state of another shard: it counts until then, unless it ends here.
+    until: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -104,7 +106,7 @@ impl Shares {
         let mut held = self.lock();
         let fits = held.sum_with(owner, amount) <= few && held.parts.len() < MANY;
         if fits {
-            held.add(number, Part { owner, amount, since: Instant::now() });
+            held.add(number, Part { owner, amount, since: Instant::now(), until: None });
         }
         fits
     }
@@ -117,7 +119,7 @@ impl Shares {
         let left = level.limit.saturating_sub(own.max(level.used));
         let fits = own <= left;
         if fits {
-            held.add(number, Part { owner, amount, since: Instant::now() });
+            held.add(number, Part { owner, amount, since: Instant::now(), until: None });
         }
         fits
     }
@@ -127,6 +129,13 @@ impl Shares {
         let mut held = self.lock();
         if let Some(part) = held.remove(from) {
             held.add(to, part);
+        }
+    }
+
+    /// The part is on another shard, and ends there after this time.
+    pub(super) fn count_for(&self, number: u64, time: Duration) {
+        if let Some(part) = self.lock().parts.get_mut(&number) {
+            part.until = Instant::now().checked_add(time);
         }
     }
 
@@ -149,7 +158,11 @@ impl Shares {
     pub(super) fn retain(&self, is_open: impl Fn(u64) -> bool) {
         let mut held = self.lock();
         let ended = |(number, part): (&u64, &Part)| {
-            (part.since.elapsed() >= ARRIVAL && !is_open(*number)).then_some(*number)
+            let has_ended = match part.until {
+                Some(until) => until <= Instant::now(),
+                None => part.since.elapsed() >= ARRIVAL && !is_open(*number),
+            };
+            has_ended.then_some(*number)
         };
         let ended: Vec<_> = held.parts.iter().filter_map(ended).collect();
         for number in ended {
@@ -170,6 +183,19 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_part_on_another_shard_counts_until_its_time_is_over() {
+        let (shares, owner) =
+            (Shares::default(), Owner { role: RoleId::NODE, address: [1, 2, 3, 4].into() });
+        assert!(shares.take_few(owner, 1, 1, 1));
+        shares.count_for(1, 3 * ARRIVAL);
+        for expected in [Some(owner), None] {
+            tokio::time::advance(2 * ARRIVAL).await;
+            shares.retain(|_| false);
+            assert_eq!(shares.owner(1), expected);
+        }
+    }
 
     const LIMIT: u64 = 1000;
 

@@ -5,6 +5,7 @@ use std::{
     collections::HashSet,
     net::IpAddr,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use futures::FutureExt;
@@ -17,7 +18,9 @@ use super::{
 use crate::{
     error::{Error, Result},
     observe::{Limit, Metrics},
-    state::{Applied, Found, LimitsInfo, MAX_SESSIONS, Operation, Outcome, Query, TableChange},
+    state::{
+        Applied, Command, Found, LimitsInfo, MAX_SESSIONS, Operation, Outcome, Query, TableChange,
+    },
 };
 
 /// What the callers of this node hold.
@@ -85,7 +88,7 @@ impl Tables {
     /// `ResourceExhausted` beyond the caller's share.
     pub(super) async fn enter(
         &self,
-        operation: &Operation,
+        Command { operation, keyspace, .. }: &Command,
         ctx: Ctx,
         cache: &dyn Cache,
         metrics: &Metrics,
@@ -102,11 +105,23 @@ impl Tables {
                 return Ok(Effect::Ends(&self.claims.shares, token));
             }
             // Caps limit what other operations write, or only administrators may send them.
-            TableChange::None => return Ok(Effect::None),
+            TableChange::None => {
+                if let Operation::KeepLock { token, ttl_ms, .. } = operation
+                    && is_elsewhere(cache, *keyspace)
+                {
+                    self.claims.shares.count_for(*token, Duration::from_millis(*ttl_ms));
+                }
+                return Ok(Effect::None);
+            }
         };
         let Some(owner) = Owner::of(ctx) else { return Ok(Effect::None) };
         // Boxed, because most writes do not need its room.
-        table.take(owner, number, amount, ctx, cache, metrics).boxed().await?;
+        table.take(owner, (number, amount), *keyspace, ctx, cache, metrics).boxed().await?;
+        if let Operation::Lock { ttl_ms, .. } | Operation::ClaimFill { ttl_ms, .. } = operation
+            && is_elsewhere(cache, *keyspace)
+        {
+            table.shares.count_for(number, Duration::from_millis(*ttl_ms));
+        }
         Ok(Effect::Opens(&table.shares, number))
     }
 
@@ -120,8 +135,8 @@ impl Table {
     async fn take(
         &self,
         owner: Owner,
-        number: u64,
-        amount: u64,
+        (number, amount): (u64, u64),
+        keyspace: u32,
         ctx: Ctx,
         cache: &dyn Cache,
         metrics: &Metrics,
@@ -140,6 +155,8 @@ impl Table {
         let Found::Limits(limits) = look(cache, Query::Limits, ctx).await? else {
             return Err(wrong_answer());
         };
+        let limits =
+            cache.shards().and_then(|shards| shards.limits_for(keyspace)).unwrap_or(limits);
         if self.shares.take(owner, number, amount, (self.level)(&limits)) {
             return Ok(());
         }
@@ -150,6 +167,10 @@ impl Table {
             self.what
         )))
     }
+}
+
+fn is_elsewhere(cache: &dyn Cache, keyspace: u32) -> bool {
+    cache.shards().is_some_and(|shards| shards.shard_of(keyspace) != shards.number())
 }
 
 /// Asks this node's own state, whatever the caller's rights.

@@ -26,6 +26,9 @@ use crate::{
 /// change. It also checks then that this node still hears from the leader.
 const REPORT_MS: (u64, u64, u64) = (10, 1000, 60_000);
 
+/// How long another shard waits for changes. It does not learn when the client goes.
+const LONGEST_CALL: Duration = Duration::from_secs(1);
+
 /// What to watch, and from where.
 #[derive(Debug, Default)]
 pub struct Watch {
@@ -225,24 +228,30 @@ impl RunningWatch {
                 continue;
             }
             // Time passes without changes, too: then the next read is for the report.
-            self.polling.wait_for_change(self.report_pause).await;
+            self.polling.wait_for_change(self.until_report()).await;
         }
     }
 
-    /// Waits for the next changes on another shard, if `refusal` names one. `None` if the keyspaces
-    /// have come here.
+    /// Waits for the next changes on another shard, if `refusal` names one. `None` if there is
+    /// nothing to return yet.
     async fn next_elsewhere(&mut self, refusal: Error) -> Result<Option<Changes>> {
         let Some((shards, shard)) = self.cache.shards().zip(refusal.elsewhere()) else {
             return Err(refusal);
         };
-        let wait = self
-            .reported
-            .map_or(Duration::ZERO, |at| self.report_pause.saturating_sub(at.elapsed()));
+        let wait = self.until_report().min(LONGEST_CALL);
         let (wanted, after) = ((&*self.ranges, self.keys_only), Some((self.position, wait)));
-        let found = shards.changes_elsewhere(shard, wanted, after, self.ctx).await?;
-        if let Some(found) = &found {
-            (self.position, self.reported) = (found.position, Some(Instant::now()));
+        let Some(found) = shards.changes_elsewhere(shard, wanted, after, self.ctx).await? else {
+            return Ok(None);
+        };
+        self.position = found.position;
+        if found.changes.is_empty() && !self.until_report().is_zero() {
+            return Ok(None);
         }
-        Ok(found)
+        self.reported = Some(Instant::now());
+        Ok(Some(found))
+    }
+
+    fn until_report(&self) -> Duration {
+        self.reported.map_or(Duration::ZERO, |at| self.report_pause.saturating_sub(at.elapsed()))
     }
 }

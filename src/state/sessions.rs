@@ -12,8 +12,8 @@
 //! protect clients that share one credential from each other, which an owner in the session would
 //! not.
 //!
-//! With several shards, shard 0 decides how long a session is open. Another shard adopts it with its
-//! first write there, and keeps it until shard 0 has closed it. If that shard let it expire and
+//! With several shards, shard 0 decides how long a session is open. Another shard adopts it with
+//! its first write there, and keeps it until shard 0 has closed it. If that shard let it expire and
 //! adopted it again, it would have lost the outcomes.
 //!
 //! # Invariants

@@ -286,7 +286,6 @@ impl FakeCluster {
     /// A cluster of voters with ids from 1.
     pub fn of(voters: u64, leader: u64) -> Arc<Self> {
         let status = Status {
-            shard_cluster_id: self.cluster_id(),
             raft: RaftStatus {
                 role: Role::None,
                 term: 7,
@@ -316,6 +315,7 @@ impl FakeCluster {
             disk_bytes: 4096,
             disk_hung_ms: 0,
             staleness: None,
+            shard_cluster_id: String::new(),
         };
         let member = |id: u64| Member {
             node: node(id),

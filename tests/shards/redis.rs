@@ -2,6 +2,8 @@
 //!
 //! Database 1 is on shard 1. Databases 0 and 2 are on shard 0.
 
+use larder::proto::v1 as pb;
+
 use crate::{
     harness::{PATIENCE, eventually},
     resp::Redis,
@@ -285,4 +287,18 @@ async fn info_flushall_and_the_list_of_clients_concern_all_shards() {
         }
     }
     assert_everywhere(&all, "no-database", "key", Some("stays")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_change_in_a_new_database_is_reported() {
+    let all = two_shards().await;
+    let mut subscriber = Redis::connect(&all, 0).await;
+    subscriber.is("PSUBSCRIBE __keyspace@*", "[psubscribe __keyspace@* 1]").await;
+    for (database, shard) in [("7", 0), ("8", 1)] {
+        let create =
+            pb::CreateKeyspaceRequest { name: database.into(), shard, ..Default::default() };
+        all.at(0).call(create).await.unwrap();
+        all.at(0).call(set(database, "key", "value")).await.unwrap();
+        subscriber.gets(&format!("[pmessage __keyspace@* __keyspace@{database}__:key set]")).await;
+    }
 }

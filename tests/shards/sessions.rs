@@ -101,3 +101,19 @@ async fn writes_on_one_shard_keep_a_session_open_on_all() {
         assert_eq!(client.call(increment(idle, "once", nth(session, 1))).await.unwrap().value, 1);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_finds_its_outcome_after_the_keyspace_was_dropped() {
+    let all = two_shards().await;
+    let session = open_session(&all.at(0)).await;
+    for (sequence, name) in [(1, "1"), (2, "2")] {
+        let write = increment(name, "n", nth(session, sequence));
+        let first = all.at(0).call(write.clone()).await.unwrap();
+        all.at(0).call(pb::DropKeyspaceRequest { name: name.into() }).await.unwrap();
+        for through in 0..2 {
+            assert_eq!(all.at(through).call(write.clone()).await.unwrap().version, first.version);
+        }
+    }
+    let new = all.at(0).call(increment("1", "n", nth(session, 3))).await;
+    assert_eq!(new.unwrap_err().reason, "NO_KEYSPACE");
+}

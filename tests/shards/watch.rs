@@ -183,3 +183,15 @@ async fn a_watch_has_no_gap_across_a_move() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quiet_watch_on_another_shard_reports_in_time() {
+    let all = two_shards().await;
+    let rare = pb::WatchRequest { report_ms: 1500, ..request(&["1"]) };
+    let (mut changes, first) = watch(&all.at(0), rare).await.unwrap();
+    all.create("other", 1).await;
+    all.at(1).call(set("other", "key", "value")).await.unwrap();
+    let report = timeout(PATIENCE, next(&mut changes)).await.unwrap().unwrap();
+    let revision = |response: &pb::WatchResponse| response.position.unwrap().revision;
+    assert!(report.changes.is_empty() && revision(&report) > revision(&first), "{report:?}");
+}

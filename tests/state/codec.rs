@@ -430,7 +430,7 @@ fn unknown_tags_and_flags_are_refused() {
         matches!(codec::decode_command(Bytes::from_static(bytes)), Err(DecodeError::Unknown { .. }))
     };
     assert!(unknown(&[1, 32, 0, 5]), "a flag of the command");
-    assert!(unknown(&[1, 0, 0, 32]), "an operation");
+    assert!(unknown(&[1, 0, 0, 200]), "an operation");
     assert!(unknown(&[1, 0, 0, 1, 7, 0, 1, b'k', 0]), "a condition");
     assert!(unknown(&[1, 0, 0, 1, 0, 64, 1, b'k', 0]), "a flag of Set");
     assert!(unknown(&[1, 0, 0, 1, 0, 5, 1, 1, b'k', 0]), "a time to live that is set and kept");

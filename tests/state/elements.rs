@@ -107,7 +107,7 @@ fn key() -> impl Strategy<Value = Bytes> {
     prop::sample::select(vec!["k", "l", "m", "n"]).prop_map(Bytes::from)
 }
 
-fn operation() -> impl Strategy<Value = Operation> {
+pub(crate) fn operation() -> impl Strategy<Value = Operation> {
     let take = (key(), prop::sample::select(TYPES.to_vec()), end(), 0..4_u64, any::<u64>())
         .prop_map(|(key, value_type, from, count, seed)| {
             let from = (value_type != ValueType::Set).then_some(from);

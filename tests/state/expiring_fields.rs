@@ -56,7 +56,7 @@ fn elements(machine: &Machine) -> Option<Elements> {
     elements.remove(&0)
 }
 
-fn any_edit() -> impl Strategy<Value = HashEdit> {
+pub(crate) fn any_edit() -> impl Strategy<Value = HashEdit> {
     let name = || prop::sample::select(vec!["", "a", "b", "c", "d", "e"]).prop_map(Bytes::from);
     let value = || prop_oneof![Just("7"), Just("")].prop_map(Bytes::from);
     let ttl = prop_oneof![

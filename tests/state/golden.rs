@@ -607,7 +607,7 @@ fn version_1_of_a_full_snapshot_is_written_and_read() {
 
 /// Compares the encoded records with the golden file, and prints the lines that it should have.
 #[track_caller]
-fn assert_golden(written: Vec<(String, Bytes)>, file: &str) {
+pub(crate) fn assert_golden(written: Vec<(String, Bytes)>, file: &str) {
     let golden = parse(file);
     let missing: Vec<String> = written
         .iter()
@@ -744,7 +744,7 @@ fn version_1_of_a_snapshot_with_elements_is_written_and_read() {
     is_written_and_read(&machine_with_expiring_fields(), SNAPSHOT_FIELDS);
 }
 
-fn is_written_and_read(machine: &Machine, golden: &str) {
+pub(crate) fn is_written_and_read(machine: &Machine, golden: &str) {
     let written = sections(machine);
     let named = written
         .iter()

@@ -14,6 +14,7 @@ mod hashes;
 mod joined;
 mod limits;
 mod model;
+mod moves;
 mod scripts;
 mod snapshot;
 mod staged;

@@ -192,7 +192,7 @@ fn sections_of_another_state_are_detected() {
 fn unknown_sections_are_skipped_only_if_optional() {
     let written = sections(&small_machine());
     for place in 1..written.len() {
-        for (kind, version) in [(15, 1), (4242, 9), (10, 3)] {
+        for (kind, version) in [(100, 1), (4242, 9), (10, 3)] {
             let mut newer = written.clone();
             newer.insert(place, section(kind, version, 0, b"what comes next"));
             let restored = restore(&reseal(newer.clone())).unwrap();

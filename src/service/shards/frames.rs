@@ -4,6 +4,7 @@ use std::{
     collections::VecDeque,
     convert::Infallible,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -11,7 +12,7 @@ use futures::stream::unfold;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use tokio::{sync::Notify, task::yield_now};
+use tokio::{sync::Notify, task::yield_now, time::timeout};
 use tonic::body::Body;
 
 use super::lock;
@@ -20,6 +21,10 @@ use crate::service::{ResponseBudget, ResponsePermit};
 const LENGTH_BYTES: usize = 4;
 /// The longest message. The elements in the answer to one read take at most half of it.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024 * 1024;
+
+/// How long a large message waits for room. All behind it wait too, so it then comes without: that
+/// slows the stream down, while the clients that do not read lose their connections.
+const BUDGET_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
 #[derive(Default)]
@@ -118,12 +123,17 @@ impl Inbox {
         Self { body, rest: Bytes::new(), budget }
     }
 
-    /// The next message; `None` once the stream has ended, or is broken. A large one waits until
-    /// the budget has room.
+    /// The next message; `None` once the stream has ended, or is broken. A large one waits a while
+    /// for room in the budget.
     pub(super) async fn next<M: Message + Default>(&mut self) -> Option<M> {
         let length = u32::from_be_bytes(self.take(LENGTH_BYTES).await?[..].try_into().ok()?);
         let length = Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES)?;
-        let permit = self.budget.reserve(length, None).await;
+        let permit = match ResponsePermit::is_needed(length) {
+            true => {
+                timeout(BUDGET_PATIENCE, self.budget.reserve(length, None)).await.ok().flatten()
+            }
+            false => None,
+        };
         let bytes = self.take(length).await?;
         M::decode(permit.into_iter().fold(bytes, |bytes, permit| permit.hold(bytes))).ok()
     }
@@ -156,6 +166,18 @@ mod tests {
 
     use super::*;
     use crate::proto::link::Reply;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_that_is_kept_does_not_stop_the_others() {
+        let (outbox, bytes) = (Arc::<Outbox>::default(), 100_000);
+        (0..2).for_each(|id| {
+            outbox.push(&Reply { id, answer: vec![7; bytes].into(), failure: None }, None)
+        });
+        let mut inbox = Inbox::new(outbox.body(), ResponseBudget::new(bytes));
+        let (kept, begun) = (inbox.next::<Reply>().await, tokio::time::Instant::now());
+        assert_eq!(inbox.next::<Reply>().await.unwrap().id, 1);
+        assert_eq!((kept.unwrap().id, begun.elapsed()), (0, BUDGET_PATIENCE));
+    }
 
     #[tokio::test]
     async fn messages_arrive_in_order_however_the_frames_are_cut() {

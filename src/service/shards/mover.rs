@@ -35,7 +35,7 @@ const BATCH_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
 /// How long the target may take for a batch. It may have to elect a leader.
 const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
 /// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
-const REST: f64 = 3.0;
+const REST: f64 = 2.0;
 /// The pause after a failed attempt.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -226,8 +226,8 @@ impl Copying<'_> {
         Ok(bytes)
     }
 
-    /// Checks that the copy may go on. Frozen copies keep what clients replace meanwhile, so it gets
-    /// faster as that grows.
+    /// Checks that the copy may go on. Frozen copies keep what clients replace meanwhile, so it
+    /// gets faster as that grows.
     fn check(&self, pace: &mut Pace) -> Result<()> {
         if !self.node.is_leader()
             || self.shards.destination(self.keyspace) != Some((self.target, None))

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -135,7 +136,9 @@ impl Shards {
     pub(super) async fn ask(&self, shard: u32, with_reads: bool, ctx: Ctx) -> Result<ShardTable> {
         let request = Request::Report(pb::AskReport { with_reads });
         let answer = self.call_any(shard, &request, Repeat::Safe, ctx).await;
-        let answer = answer.and_then(|(answer, link)| Ok((decode::<Report>(answer)?, link)));
+        // It is kept for long, so it must not share the memory of the stream.
+        let own = |answer: Bytes| decode::<Report>(Bytes::copy_from_slice(&answer));
+        let answer = answer.and_then(|(answer, link)| Ok((own(answer)?, link)));
         let configured = self.addresses().remove(&shard).unwrap_or_default();
         let mut all = lock(&self.heard);
         let heard = all.entry(shard).or_default();
@@ -181,6 +184,15 @@ impl Shards {
         all
     }
 
+    /// For each shard that has answered, a revision that it has reached.
+    pub fn revisions(&self) -> impl Iterator<Item = (u32, u64)> + use<> {
+        let own = self.node().map(|node| (self.number, node.state().read().revision()));
+        let heard = lock(&self.heard);
+        let answered = heard.iter().filter(|(_, heard)| heard.table.is_some());
+        let all: Vec<_> = answered.map(|(shard, heard)| (*shard, heard.report.revision)).collect();
+        all.into_iter().chain(own)
+    }
+
     pub(super) fn last_report(&self, shard: u32) -> Option<Report> {
         lock(&self.heard).get(&shard).map(|heard| heard.report.clone())
     }
@@ -222,11 +234,11 @@ impl Shards {
         Ok(limits_of(&self.fresh_report(0, ctx).await?))
     }
 
-    /// Counts the sessions of shard 0 in place of those that this shard has adopted.
-    pub(super) fn count_all_sessions(&self, limits: &mut LimitsInfo) {
-        if let Some(first) = lock(&self.heard).get(&0) {
-            limits.sessions = limits.sessions.max(limits_of(&first.report).sessions);
-        }
+    /// The last known limits of the shard that has a keyspace; `None` if that is this one.
+    pub(in crate::service) fn limits_for(&self, keyspace: u32) -> Option<LimitsInfo> {
+        let shard = self.shard_of(keyspace);
+        let limits = lock(&self.heard).get(&shard).map(|heard| limits_of(&heard.report));
+        limits.filter(|limits| *limits != LimitsInfo::default())
     }
 }
 

@@ -65,15 +65,24 @@ impl Routed {
                 _ => shards.local.write(command, ctx).await,
             };
         }
+        let written = self.write_at_owner(&command, ctx).await;
+        if self.passes_on && command.session.is_some() && is_gone(&written) {
+            return shards.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
+        }
+        written
+    }
+
+    async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
+        let (shards, begun) = (&self.shards, Instant::now());
         loop {
-            let shard = match self.write_here(&command, ctx.remaining(begun)).await {
+            let shard = match self.write_here(command, ctx.remaining(begun)).await {
                 Err(Error::Rejected(Rejection::Elsewhere { shard })) if self.passes_on => shard,
                 done => return done,
             };
-            if !needs_stage(&command) {
+            if !needs_stage(command) {
                 command.validate()?;
             }
-            let request = Request::Write(encode_command(&command));
+            let request = Request::Write(encode_command(command));
             let passed = shards.pass_on(shard, &request, Repeat::Never, ctx.remaining(begun));
             if let Some(answer) = passed.await? {
                 return decode_applied(answer).map_err(unreadable);
@@ -137,10 +146,8 @@ impl Routed {
                 (read, _) => break read?,
             }
         };
-        match &mut answer.found {
-            Found::Keyspaces(all) => shards.add_other_keyspaces(all),
-            Found::Limits(limits) => shards.count_all_sessions(limits),
-            _ => {}
+        if let Found::Keyspaces(all) = &mut answer.found {
+            shards.add_other_keyspaces(all);
         }
         Ok(answer)
     }
@@ -210,7 +217,16 @@ impl Routed {
     }
 }
 
-// Without `async_trait`, so that a single shard gets the futures of its cache, and no box around them.
+fn is_gone(written: &Result<Applied>) -> bool {
+    matches!(
+        written,
+        Ok(Applied { outcome: Outcome::Rejected(Rejection::NoKeyspace), .. })
+            | Err(Error::Rejected(Rejection::NoKeyspace))
+    )
+}
+
+// Without `async_trait`, so that a single shard gets the futures of its cache, and no box around
+// them.
 impl Cache for Routed {
     fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
         match self.shards.are_several() {

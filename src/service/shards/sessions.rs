@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::future::join_all;
 
 use super::{
     Repeat, Shards,
@@ -15,8 +16,8 @@ use super::{
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
-    service::{Cache, Consistency, Ctx, wrong_answer},
-    state::{Answer, Found, Query, SessionInfo, ShardStep},
+    service::{Cache, Consistency, Ctx, frontend::NO_KEYSPACE, wrong_answer},
+    state::{Answer, Applied, Command, Found, Query, SessionInfo, ShardStep},
     time::UnixMillis,
 };
 
@@ -97,6 +98,20 @@ impl Shards {
         let open = open.first().filter(|one| one.left_ms > 0).ok_or(Rejection::SessionExpired)?;
         let step = ShardStep::AdoptSession { session, idle_ms: open.idle_ms };
         self.step(step, ctx).await.map_err(not_applied)
+    }
+
+    /// The outcome of an earlier attempt of a write whose keyspace is gone. Only the shard that had
+    /// the keyspace knows it.
+    ///
+    /// # Errors
+    /// `NoKeyspace` if none does.
+    pub(super) async fn earlier_outcome(&self, command: Command, ctx: Ctx) -> Result<Applied> {
+        let command = Command { keyspace: NO_KEYSPACE, ..command };
+        let ask = |shard| self.write_on(shard, command.clone(), Repeat::Safe, ctx);
+        let answers = join_all(self.others().into_iter().map(ask)).await;
+        let gone = Err(Rejection::NoKeyspace.into());
+        let known = answers.into_iter().filter(|answer| *answer != gone);
+        known.min_by_key(Result::is_err).unwrap_or(gone)
     }
 
     /// Lets the sessions of this shard end with those of shard 0, for ever.

@@ -124,7 +124,8 @@ impl RecordMap {
         Records(Some(self.0.iter()))
     }
 
-    /// The records that differ from those of an earlier copy, in key order: the old and the new one.
+    /// The records that differ from those of an earlier copy, in key order: the old and the new
+    /// one.
     pub(in crate::state) fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,

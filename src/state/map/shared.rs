@@ -3,6 +3,7 @@
 //! A change copies only the nodes on its path. So two copies differ only where their pointers
 //! differ, and the cost of a comparison grows with the changes between them.
 
+// lookup only: by the addresses of nodes
 use std::{cmp::Ordering, collections::HashSet};
 
 /// A node of a tree whose leaves all have the same depth.
@@ -20,8 +21,8 @@ pub(super) fn divide<'a, N: Branch>(roots: [Option<&'a N>; 2]) -> [Vec<Marked<'a
     let heights = roots.map(height);
     let mut rows = roots.map(|root| Vec::from_iter(root.map(|root| (root, false))));
     for level in (1..=heights[0].max(heights[1])).rev() {
+        // lookup only: never iterated
         let own = |row: &Vec<Marked<'a, N>>| -> HashSet<*const N> {
-            // lookup only: no order matters
             row.iter().filter(|(_, shared)| !shared).map(|(node, _)| &raw const **node).collect()
         };
         let others = [own(&rows[1]), own(&rows[0])];

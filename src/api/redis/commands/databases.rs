@@ -12,6 +12,7 @@ use super::{
     client::Client,
     command::{Change, Command, Flag, Keys, Run, write},
     connection_commands::database_of,
+    date::date_of,
     dumps::{put, whole},
     errors::SYNTAX,
     keys::{SAME_KEY, copy, copy_options},
@@ -42,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// How often MOVE begins again while others change the key.
 const MOST_ATTEMPTS: usize = 100;
 
-/// A value on its way, as DUMP returns it, and when its key expires.
+/// A value on its way, as DUMP returns it, and the date when its key expires.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Copied {
     payload: Bytes,
@@ -110,7 +111,7 @@ fn copied(
     date_ahead_ms: i64,
 ) -> Result<Option<Copied>, Reply> {
     let Some(found) = draft.get(key)? else { return Ok(None) };
-    let deadline = found.deadline;
+    let deadline = found.deadline.map(|at| date_of(at, date_ahead_ms));
     let payload = rdb::encode(&whole(draft, key, found, date_ahead_ms)?);
     Ok(Some(Copied { payload, deadline }))
 }
@@ -194,7 +195,8 @@ impl Between {
                 }
                 put(draft, key, &rdb::decode(&value.payload)?, date_ahead_ms)?;
                 if let Some(deadline) = value.deadline {
-                    let (key, change) = (key.clone(), TtlChange::At(deadline));
+                    let (key, change) =
+                        (key.clone(), TtlChange::At(date_of(deadline, -date_ahead_ms)));
                     let condition = TouchCondition::None;
                     write(draft, Operation::Touch { key, change, condition, return_value: false })?;
                 }

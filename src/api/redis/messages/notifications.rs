@@ -95,11 +95,17 @@ impl Notifications {
 
     /// The numbers that SELECT takes now. Those above the limit of a watch are left out.
     fn databases(&self) -> Vec<u32> {
+        self.keyspaces().into_iter().map(|(database, _)| database).collect()
+    }
+
+    /// The same with the ids of their keyspaces.
+    fn keyspaces(&self) -> Vec<(u32, u32)> {
         let keyspaces = self.cluster.all_keyspaces();
         let numbers = keyspaces.iter().filter_map(|keyspace| {
-            u32::try_from(number(keyspace.name.as_bytes())?).ok().filter(|number| *number > 0)
+            let database = u32::try_from(number(keyspace.name.as_bytes())?).ok();
+            Some((database.filter(|number| *number > 0)?, keyspace.id))
         });
-        std::iter::once(0).chain(numbers).take(MAX_WATCHED_RANGES).collect()
+        std::iter::once((0, 0)).chain(numbers).take(MAX_WATCHED_RANGES).collect()
     }
 
     /// Ends the notifications if no client wants them. A client that begins meanwhile waits for the
@@ -119,19 +125,50 @@ struct Apart {
     shared: Arc<Notifications>,
     /// Each task ends with its database.
     tasks: BTreeMap<u32, JoinHandle<()>>,
+    /// For each shard, a position before the last look for databases. A new one has no earlier
+    /// changes.
+    looked_at: BTreeMap<u32, Position>,
+    /// Where the watches begin that could not so far.
+    late: BTreeMap<u32, Option<Position>>,
 }
 
 impl Apart {
     fn new(shared: &Arc<Notifications>) -> Self {
-        Self { shared: Arc::clone(shared), tasks: BTreeMap::new() }
+        Self {
+            shared: Arc::clone(shared),
+            tasks: BTreeMap::new(),
+            looked_at: BTreeMap::new(),
+            late: BTreeMap::new(),
+        }
     }
 
     /// Watches the databases that have no watch, as far as that is possible now.
     async fn add(&mut self, after: Option<Position>, timeout: Duration) {
+        let Some(shards) = self.shared.cluster.installation() else { return };
+        let positions = shards.revisions().map(|(shard, at)| (shard, Position::after(at)));
+        let before = std::mem::replace(&mut self.looked_at, positions.collect());
         self.tasks.retain(|_, task| !task.is_finished());
-        let new = self.shared.databases().into_iter().filter(|one| !self.tasks.contains_key(one));
-        let begun = new.map(|database| Notifier::new(&self.shared, vec![database], after, timeout));
-        for mut notifier in join_all(begun).await.into_iter().flatten() {
+        let (all, late) = (self.shared.keyspaces(), std::mem::take(&mut self.late));
+        let new = all.into_iter().filter(|(database, _)| !self.tasks.contains_key(database));
+        let (shared, now) = (&self.shared, &self.looked_at);
+        let begin = async |(database, id): (u32, u32)| {
+            let shard = shards.shard_of(id);
+            let known = late.get(&database).copied().flatten();
+            let after = known.or(after).or(before.get(&shard).copied());
+            match Notifier::new(shared, vec![database], after, timeout).await {
+                // The position is that of another cluster.
+                Err(Error::Invalid(_)) => Err((database, None)),
+                begun => begun.map_err(|_| (database, after.or(now.get(&shard).copied()))),
+            }
+        };
+        for begun in join_all(new.map(begin)).await {
+            let mut notifier = match begun {
+                Ok(notifier) => notifier,
+                Err((database, after)) => {
+                    self.late.insert(database, after);
+                    continue;
+                }
+            };
             notifier.follow(notifier.watch.position());
             let database = notifier.databases[0];
             let task = tokio::spawn(async move { while notifier.notify_next().await {} });

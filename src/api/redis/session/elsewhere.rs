@@ -1,8 +1,8 @@
 //! Commands that need a copy of a keyspace on another shard: both ends of the call.
 //!
 //! The client stays with its node, which keeps all that belongs to a connection. A node of the
-//! other shard runs the one command for a stand-in with the same role, and answers with the bytes of
-//! the reply. Plain reads and writes, and most changes, take shorter ways: see the service.
+//! other shard runs the one command for a stand-in with the same role, and answers with the bytes
+//! of the reply. Plain reads and writes, and most changes, take shorter ways: see the service.
 
 use std::sync::Arc;
 
