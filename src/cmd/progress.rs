@@ -89,7 +89,11 @@ impl Progress {
         };
         let Some(total) = self.total else { return format!("{}, {details}", shown(done)) };
         let (begun, before) = self.begun;
-        let share = total.saturating_sub(done) as f64 / done.saturating_sub(before).max(1) as f64;
+        if done <= before {
+            // There is no speed yet.
+            return format!("{} of {}, {details}", shown(done), shown(total));
+        }
+        let share = total.saturating_sub(done) as f64 / (done - before) as f64;
         let left = (begun.elapsed().as_secs_f64() * share).min(1e9) as u64;
         let left = humantime::format_duration(Duration::from_secs(left));
         format!("{} of {}, {details}, {left} left", shown(done), shown(total))
@@ -131,7 +135,7 @@ mod tests {
         let progress = Progress::new(printer, Unit::Bytes, Some(4096), 1024);
         tokio::time::advance(Duration::from_secs(70)).await;
         assert_eq!(progress.line(2048, "7 keys"), "2.00 KiB of 4.00 KiB, 7 keys, 2m 20s left");
-        assert!(progress.line(1024, "0 keys").ends_with(" left"));
+        assert_eq!(progress.line(1024, "0 keys"), "1.00 KiB of 4.00 KiB, 0 keys");
         let progress = Progress::new(printer, Unit::Keys, None, 0);
         assert_eq!(progress.line(1, "3 expired"), "1 key, 3 expired");
     }

@@ -451,7 +451,7 @@ fn byte_sizes_accept_unambiguous_units() {
 }
 
 /// Settings in the packages' file whose lines are examples, because they have no default.
-const EXAMPLES: [&str; 11] = [
+const EXAMPLES: [&str; 12] = [
     "peer_template",
     "seeds",
     "scale_file",
@@ -463,6 +463,7 @@ const EXAMPLES: [&str; 11] = [
     "redis_cluster_addr",
     "advertise_client",
     "keys_secret",
+    "shards",
 ];
 
 #[test]

@@ -80,6 +80,7 @@ const ADMIN: [&str; 15] = [
     "Cluster/RaiseRevision",
     "Sessions/ListSessions",
     "Sessions/CloseSessions",
+    "Shards/MoveKeyspace",
 ];
 
 /// Every method that reflection lists, as `Service/Method`.

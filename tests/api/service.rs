@@ -433,6 +433,7 @@ async fn reflection_lists_the_client_services_only() {
             "larder.v1.Keyspaces",
             "larder.v1.Locks",
             "larder.v1.Sessions",
+            "larder.v1.Shards",
         ]
         .map(str::to_owned)
     };

@@ -302,3 +302,24 @@ async fn the_first_change_in_a_new_database_is_reported() {
         subscriber.gets(&format!("[pmessage __keyspace@* __keyspace@{database}__:key set]")).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_never_read_stop_nobody_on_either_shard() {
+    let (all, value) = (two_shards().await, "v".repeat(1 << 20));
+    all.at(1).call(set("1", "large", &value)).await.unwrap();
+    let (mut other, mut deaf) = (Redis::at(&all, 0, 1).await, Vec::new());
+    for count in 1..=200 {
+        let mut client = Redis::at(&all, 0, 1).await;
+        client.send(&["GET large"; 20].join("\n")).await;
+        deaf.push(client);
+        other.is("INCR count", &count.to_string()).await;
+    }
+    drop(deaf);
+    for shard in 0..2 {
+        let mut client = Redis::at(&all, shard, 1).await;
+        eventually("a large reply", PATIENCE, async || {
+            ensure(client.ask("GET large").await == value, "another reply")
+        })
+        .await;
+    }
+}

@@ -75,7 +75,8 @@ impl Answering {
     pub fn serve(self: &Arc<Self>, calls: Body, connection: Arc<Connection>) -> Body {
         let asker = Arc::new(Asker { outbox: Arc::default(), connection });
         let replies = Arc::clone(&asker.outbox).body();
-        let (this, mut inbox) = (Arc::clone(self), Inbox::new(calls, self.shards.calls.clone()));
+        let (this, mut inbox) =
+            (Arc::clone(self), Inbox::new(calls, Some(self.shards.calls.clone())));
         let receive = {
             let asker = Arc::clone(&asker);
             async move {

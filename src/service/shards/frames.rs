@@ -22,8 +22,7 @@ const LENGTH_BYTES: usize = 4;
 /// The longest message. The elements in the answer to one read take at most half of it.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024 * 1024;
 
-/// How long a large message waits for room. All behind it wait too, so it then comes without: that
-/// slows the stream down, while the clients that do not read lose their connections.
+/// How long a large message waits for room. All behind it wait too, so it then comes without.
 const BUDGET_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
@@ -40,6 +39,17 @@ struct Waiting {
     last: BytesMut,
     bytes: usize,
     is_closed: bool,
+    /// Whether the stream has gone. Nothing may wait then, because it would keep its permit.
+    is_gone: bool,
+}
+
+/// The stream of an outbox.
+struct Sending(Arc<Outbox>);
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        *lock(&self.0.waiting) = Waiting { is_gone: true, ..Waiting::default() };
+    }
 }
 
 impl Outbox {
@@ -58,6 +68,7 @@ impl Outbox {
         });
         let mut waiting = lock(&self.waiting);
         match large {
+            _ if waiting.is_gone => return,
             Some(large) => {
                 let before = waiting.last.split().freeze();
                 waiting.parts.extend([before, large].into_iter().filter(|part| !part.is_empty()));
@@ -85,8 +96,8 @@ impl Outbox {
 
     /// The body with all messages.
     pub(super) fn body(self: Arc<Self>) -> Body {
-        Body::new(StreamBody::new(unfold(self, async |outbox| {
-            let part = outbox.next().await?;
+        Body::new(StreamBody::new(unfold(Sending(self), async |outbox| {
+            let part = outbox.0.next().await?;
             Some((Ok::<_, Infallible>(Frame::data(part)), outbox))
         })))
     }
@@ -114,12 +125,12 @@ pub(super) struct Inbox {
     body: Body,
     /// What is left of the last frame.
     rest: Bytes,
-    /// Counts the large messages that are in use.
-    budget: ResponseBudget,
+    /// Counts the large messages that are in use, unless their receivers do that.
+    budget: Option<ResponseBudget>,
 }
 
 impl Inbox {
-    pub(super) fn new(body: Body, budget: ResponseBudget) -> Self {
+    pub(super) fn new(body: Body, budget: Option<ResponseBudget>) -> Self {
         Self { body, rest: Bytes::new(), budget }
     }
 
@@ -128,11 +139,11 @@ impl Inbox {
     pub(super) async fn next<M: Message + Default>(&mut self) -> Option<M> {
         let length = u32::from_be_bytes(self.take(LENGTH_BYTES).await?[..].try_into().ok()?);
         let length = Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES)?;
-        let permit = match ResponsePermit::is_needed(length) {
-            true => {
-                timeout(BUDGET_PATIENCE, self.budget.reserve(length, None)).await.ok().flatten()
+        let permit = match self.budget.as_ref().filter(|_| ResponsePermit::is_needed(length)) {
+            Some(budget) => {
+                timeout(BUDGET_PATIENCE, budget.reserve(length, None)).await.ok().flatten()
             }
-            false => None,
+            None => None,
         };
         let bytes = self.take(length).await?;
         M::decode(permit.into_iter().fold(bytes, |bytes, permit| permit.hold(bytes))).ok()
@@ -173,10 +184,23 @@ mod tests {
         (0..2).for_each(|id| {
             outbox.push(&Reply { id, answer: vec![7; bytes].into(), failure: None }, None)
         });
-        let mut inbox = Inbox::new(outbox.body(), ResponseBudget::new(bytes));
+        let mut inbox = Inbox::new(outbox.body(), Some(ResponseBudget::new(bytes)));
         let (kept, begun) = (inbox.next::<Reply>().await, tokio::time::Instant::now());
         assert_eq!(inbox.next::<Reply>().await.unwrap().id, 1);
         assert_eq!((kept.unwrap().id, begun.elapsed()), (0, BUDGET_PATIENCE));
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_has_gone_keeps_no_permit() {
+        let (outbox, budget) = (Arc::<Outbox>::default(), ResponseBudget::new(100_000));
+        let reply = Reply { answer: vec![7; 90_000].into(), ..Reply::default() };
+        let mut body = Some(Arc::clone(&outbox).body());
+        for _ in 0..3 {
+            let mut permit = None;
+            assert!(budget.resize(&mut permit, 90_000));
+            outbox.push(&reply, permit);
+            drop(body.take());
+        }
     }
 
     #[tokio::test]
@@ -192,7 +216,7 @@ mod tests {
             let frames = all.chunks(cut).map(|part| Frame::data(all.slice_ref(part)));
             let frames: Vec<_> = frames.map(Ok::<_, Infallible>).collect();
             let body = Body::new(StreamBody::new(stream::iter(frames)));
-            let mut inbox = Inbox::new(body, ResponseBudget::new(1 << 20));
+            let mut inbox = Inbox::new(body, None);
             for one in &sent {
                 assert_eq!(inbox.next::<Reply>().await.as_ref(), Some(one));
             }

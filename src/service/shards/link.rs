@@ -27,7 +27,6 @@ use crate::{
     error::Error,
     net::Connector,
     proto::link::{Call, Reply},
-    service::ResponseBudget,
 };
 
 /// The path of the stream.
@@ -77,7 +76,6 @@ pub(super) struct Link {
     opening: tokio::sync::Mutex<Option<(Instant, String)>>,
     /// When the node was last of no use.
     pub(super) failed_at: Mutex<Option<Instant>>,
-    replies: ResponseBudget,
 }
 
 /// A stream, with the calls that wait for their replies.
@@ -135,7 +133,7 @@ impl Drop for Link {
 
 impl Link {
     /// `None` if the address is not `host:port`.
-    pub(super) fn new(address: &str, to: Connector, replies: ResponseBudget) -> Option<Self> {
+    pub(super) fn new(address: &str, to: Connector) -> Option<Self> {
         let seen = Arc::<Mutex<Option<IpAddr>>>::default();
         let where_seen = Arc::clone(&seen);
         let channel = Endpoint::from_shared(format!("http://{address}"))
@@ -146,7 +144,7 @@ impl Link {
             .initial_connection_window_size(WINDOW_BYTES.1)
             .connect_with_connector_lazy(to.or_where_seen(move || *lock(&where_seen)));
         let (open, opening, failed_at) = Default::default();
-        Some(Self { address: address.to_owned(), channel, seen, open, opening, failed_at, replies })
+        Some(Self { address: address.to_owned(), channel, seen, open, opening, failed_at })
     }
 
     /// Lets callers prefer other nodes for a while.
@@ -228,7 +226,8 @@ impl Link {
                 _ => refusal.message().to_owned(),
             });
         }
-        let inbox = Inbox::new(response.into_body(), self.replies.clone());
+        // A reply that waited for memory would stop those behind it.
+        let inbox = Inbox::new(response.into_body(), None);
         tokio::spawn(Arc::clone(&open).receive(inbox));
         Ok(open)
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use super::{
@@ -37,6 +37,7 @@ pub(super) struct Links {
     by_shard: RwLock<BTreeMap<u32, Vec<Arc<Link>>>>,
     resolver: Arc<dyn Resolver>,
     tls: Option<DialTls>,
+    /// Counts the large answers that are in use.
     replies: ResponseBudget,
 }
 
@@ -65,8 +66,7 @@ impl Links {
             }
             let link = before.iter().find(has_address).cloned().or_else(|| {
                 let to = Connector::to(Arc::clone(&self.resolver), address);
-                Link::new(address, to.with_tls(self.tls.clone()), self.replies.clone())
-                    .map(Arc::new)
+                Link::new(address, to.with_tls(self.tls.clone())).map(Arc::new)
             });
             if let (Some(link), Some(_)) = (&link, seen) {
                 *lock(&link.seen) = seen;
@@ -140,10 +140,25 @@ impl Shards {
         repeat: Repeat,
         ctx: Ctx,
     ) -> Result<Bytes> {
-        Ok(self.call_any(shard, request, repeat, ctx).await?.0)
+        let (begun, budget, mut permit) = (Instant::now(), &self.links.replies, None);
+        loop {
+            let (answer, _) = self.call_any(shard, request, repeat, ctx.remaining(begun)).await?;
+            let bytes = answer.len();
+            // The outcome of a write must not be lost.
+            if budget.resize(&mut permit, bytes) || repeat == Repeat::Never {
+                return Ok(permit.into_iter().fold(answer, |answer, permit| permit.hold(answer)));
+            }
+            // The caller waits for room without the answer, and then asks again.
+            drop((answer, permit));
+            let room = timeout(ctx.remaining(begun).timeout / 2, budget.reserve(bytes, None));
+            permit = Box::pin(room).await.map_err(|_| {
+                let why = "too many large answers of other shards are unread; try again";
+                Error::ResourceExhausted(why.into())
+            })?;
+        }
     }
 
-    /// The same, with the node that has answered.
+    /// The same, with the node that has answered. The answer counts in no budget.
     pub(super) async fn call_any(
         &self,
         shard: u32,

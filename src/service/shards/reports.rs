@@ -143,7 +143,9 @@ impl Shards {
         let mut all = lock(&self.heard);
         let heard = all.entry(shard).or_default();
         heard.silence = answer.as_ref().err().map(|error| match error {
-            Error::Unavailable(why) => why.clone(),
+            Error::Unavailable(why) => {
+                why.replace(&format!("shard {shard} does not serve"), "it does not serve")
+            }
             other => other.to_string(),
         });
         let (report, link) = answer.inspect_err(|_| {
@@ -174,7 +176,7 @@ impl Shards {
         let mut all = ReadCounts::default();
         for (shard, report) in join_all(self.others().into_iter().map(ask)).await {
             let Some(Report { keyspaces, unanswered, .. }) = report else {
-                all.unanswered.push(format!("shard {shard}"));
+                all.unanswered.push(format!("of shard {shard}"));
                 continue;
             };
             let own = keyspaces.iter().filter(|one| !one.is_copy);

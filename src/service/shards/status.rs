@@ -111,7 +111,9 @@ impl Shards {
                     waiting: counts(&owner.report, one.id)
                         .map(|counts| counts.waiting.clone())
                         .filter(|why| !why.is_empty())
-                        .or_else(|| heard(target).silence.clone()),
+                        .or_else(|| {
+                            Some(format!("shard {target}: {}", heard(target).silence.as_ref()?))
+                        }),
                 })
             });
             PlacedKeyspace { info: info_of(there.unwrap_or(one), Some(&owner.report)), moving }
