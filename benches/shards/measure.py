@@ -43,6 +43,8 @@ VALUE_BYTES, JOB_BYTES = 1000, 100
 ENTRY_BYTES = 12 + VALUE_BYTES + 96
 # The source frees the keyspace after the move. Waits in these seconds count as those of the move.
 AFTERMATH = 3
+# The target then writes a snapshot. For a large keyspace, the clients go on for so many seconds.
+SNAPSHOT_SECONDS = 45
 
 MOST_WAIT_MS, LEAST_SHARE, LEAST_HOP_RATIO = 100, 0.7, 0.6
 
@@ -187,7 +189,7 @@ class Load:
         return max((wait for at, _, _, wait in self.lines if begin < at <= until), default=0)
 
 
-def move_under(installation, options, database, loads):
+def move_under(installation, options, database, loads, afterwards=0):
     """Moves a database to shard 1. The first load uses it. Returns what the clients saw."""
     time.sleep(2)
     before = time.monotonic()
@@ -195,16 +197,17 @@ def move_under(installation, options, database, loads):
     begin = time.monotonic()
     installation.larder("keyspace", "move", database, "--shard", 1)
     arrival = time.monotonic()
-    time.sleep(AFTERMATH)
+    time.sleep(AFTERMATH + afterwards)
     for load in loads:
         load.finish()
     usual = sum(load.rate(before, begin) for load in loads)
     during = sum(load.rate(begin, arrival) for load in loads)
-    waits = [load.longest_wait(begin, float("inf")) for load in loads]
+    waits = [load.longest_wait(begin, arrival + AFTERMATH) for load in loads]
     return {
         "seconds": arrival - begin,
         "longest_wait_ms": waits[0],
         "longest_wait_before_ms": loads[0].longest_wait(before, begin),
+        "longest_wait_afterwards_ms": loads[0].longest_wait(arrival + AFTERMATH, float("inf")),
         "longest_wait_in_other_keyspaces_ms": max(waits[1:], default=None),
         "operations_per_s_before": usual,
         "operations_per_s_during": during,
@@ -233,9 +236,11 @@ def measure_move(installation, options, judge):
         Load(installation, options, "keys", 2, 16, 1000, SHARDS[0]),
         Load(installation, options, "keys", 3, 16, 1000, SHARDS[1]),
     ]
-    seen = move_under(installation, options, 1, loads)
+    afterwards = SNAPSHOT_SECONDS * options.megabytes / 1000
+    seen = move_under(installation, options, 1, loads, afterwards)
     describe(f"A keyspace of {options.megabytes:,} MB", seen)
     print(f"  longest wait in other keyspaces: {seen['longest_wait_in_other_keyspaces_ms']:.0f} ms")
+    print(f"  longest wait in {afterwards:.0f} s more: {seen['longest_wait_afterwards_ms']:.0f} ms")
     wait, share = seen["longest_wait_ms"], seen["share_of_before"]
     judge(f"longest wait {wait:.0f} ms, at most {MOST_WAIT_MS} ms", wait <= MOST_WAIT_MS)
     judge(f"throughput {share:.0%} of before, at least {LEAST_SHARE:.0%}", share >= LEAST_SHARE)

@@ -95,7 +95,10 @@ async fn compact(node: &Node, asked_at: &mut Option<u64>, no_room: &mut bool) {
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
-        (state.last_applied(), state.bytes(), state.snapshot_bytes())
+        // A copy that arrives from another shard is as large in the log as in the state. Snapshots
+        // of its parts would save nothing.
+        let arriving: u64 = state.copies().map(|(_, bytes)| bytes).sum();
+        (state.last_applied(), state.bytes() + 3 * arriving, state.snapshot_bytes())
     };
     let log = node.log().clone();
     let since = snapshot.unwrap_or(0);

@@ -140,6 +140,12 @@ impl Answering {
                 ClusterId(own)
             ))),
             _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),
+            // A new shard waits for that.
+            _ if matches!(call.request, Some(Request::FinishUpgrade(_)))
+                && self.shards.are_several() =>
+            {
+                Ok(())
+            }
             _ => Err(Error::Unavailable("the two shards have not heard each other yet".into())),
         }
     }

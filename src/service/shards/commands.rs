@@ -201,7 +201,8 @@ impl Shards {
     pub async fn finish_other_upgrades(&self, ctx: Ctx) -> Result<()> {
         let admitted =
             |shard: &u32| self.with_table(|table| table.cluster_of(*shard)).flatten().is_some();
-        for shard in self.others().into_iter().filter(admitted) {
+        // Shard 0 admits nobody before its upgrade is finished. A new shard needs no upgrade.
+        for shard in self.others().into_iter().filter(|shard| *shard == 0 || admitted(shard)) {
             match self.call(shard, &Request::FinishUpgrade(true), Repeat::Safe, ctx).await {
                 Err(Error::Invalid(why)) => {
                     return Err(Error::Invalid(format!("shard {shard}: {why}")));

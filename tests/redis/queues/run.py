@@ -1,6 +1,6 @@
 """A job queue on three nodes, while leaders are killed and workers restart.
 
-    run.py celery|sidekiq [--own]
+    run.py celery|sidekiq [--own|--shards]
 
 No client is connected to a node that is killed. Each acknowledged job must run, and run only once.
 Celery itself sometimes runs a job twice, with Redis too: a worker that is told to stop puts a job
@@ -8,6 +8,9 @@ back although one of its processes runs it, or has just done so. Such jobs are c
 
 With --own, the nodes of the clients are killed instead, and the last line has the jobs that were
 lost or ran twice.
+
+With --shards, no node is killed. A fourth one is shard 1, and the queue's database moves back and
+forth between the shards.
 """
 
 import os
@@ -46,6 +49,7 @@ class Queue:
     def __init__(self, name: str, nodes: Nodes, home: Path):
         self.nodes, self.home = nodes, home
         self.service: Service | None = None
+        self.database = 0
         self.worker, self.sender, self.key = QUEUES[name]
         self.done, self.end, self.sent = home / "done", home / "end", home / "sent"
         self.done.touch()
@@ -54,7 +58,7 @@ class Queue:
 
     def start(self, command: list[str], ordinal: int, output: Path) -> subprocess.Popen:
         port = self.service.port if self.service else self.nodes.port(ordinal, 3)
-        url = f"redis://{self.nodes.address}:{port}/0"
+        url = f"redis://{self.nodes.address}:{port}/{self.database}"
         env = os.environ | {"REDIS_URL": url, "JOBS_DONE": str(self.done), "JOBS_END": str(self.end)}
         with open(output, "ab") as stdout, open(self.home / "log", "ab") as log:
             process = subprocess.Popen(command, cwd=HERE, env=env, stdout=stdout, stderr=log)
@@ -70,6 +74,7 @@ class Queue:
     def is_empty(self) -> bool:
         node = Connection(self.nodes.address, self.nodes.port(min(self.nodes.processes), 3))
         try:
+            node.ask("SELECT", str(self.database))
             return node.ask("LLEN", self.key) == b":0\r\n"
         finally:
             node.close()
@@ -127,34 +132,70 @@ def run(queue: Queue, nodes: Nodes, own: bool) -> str:
         restarted = others[turn % 2]
         queue.stop_worker(workers[restarted])
         workers[restarted] = queue.start_worker(restarted)
+    whose = "nodes of the clients" if own else "leaders"
+    events = f"{ROUNDS} {whose} were killed and workers restarted"
+    return finish(queue, sender, list(workers.values()), events, may_lose=own)
+
+
+def run_on_shards(queue: Queue, nodes: Nodes) -> str:
+    listed = ",".join(f"{ordinal // 3}={nodes.endpoint(ordinal)}" for ordinal in range(4))
+    nodes.extra = {ordinal: {"SHARDS": listed} for ordinal in range(4)}
+    nodes.extra[3] |= {"SHARD": 1, "PEERS": f"3={nodes.address}:{nodes.port(3, 1)}"}
+    nodes.start(3)
+    nodes.start_all()
+
+    def keyspace(*words: str) -> None:
+        command = [nodes.binary, "--endpoints", nodes.endpoint(0), "keyspace", *words]
+        done = subprocess.run(command, capture_output=True, timeout=PATIENCE, check=False)
+        assert done.returncode == 0, done.stderr
+
+    keyspace("create", "1")
+    queue.database = 1
+    workers, sender = [queue.start_worker(0), queue.start_worker(3)], queue.start_sender(1)
+    for turn in range(1, 2 * ROUNDS + 1):
+        queue.more("before a move")
+        keyspace("move", "1", "--shard", str(turn % 2))
+    return finish(queue, sender, workers, f"the database moved {2 * ROUNDS} times", may_lose=False)
+
+
+def finish(
+    queue: Queue,
+    sender: subprocess.Popen,
+    workers: list[subprocess.Popen],
+    events: str,
+    may_lose: bool,
+) -> str:
+    """Lets the queue run empty, and says what became of its jobs."""
     queue.more("after it all")
     queue.end.touch()
     assert sender.wait(PATIENCE) == 0, "the sender failed"
     eventually("an empty queue", queue.is_empty, PATIENCE)
-    for worker in workers.values():
+    for worker in workers:
         queue.stop_worker(worker)
     sent, runs = set(queue.sent.read_text().split()), queue.runs()
     lost = sorted(sent - runs.keys(), key=int)
     twice = {job for job, count in runs.items() if count > 1}
     by_celery = twice & queue.runs_of_stopping_workers() if queue.key == "celery" else set()
     twice = sorted(twice - by_celery, key=int)
-    assert own or not lost + twice, f"lost: {lost[:20]}; ran twice: {twice[:20]}"
-    whose = "nodes of the clients" if own else "leaders"
+    assert may_lose or not lost + twice, f"lost: {lost[:20]}; ran twice: {twice[:20]}"
     return (
-        f"of {len(sent)} jobs, {len(lost)} were lost and {len(twice)} ran twice, while {ROUNDS} "
-        f"{whose} were killed and workers restarted; Celery itself repeated {len(by_celery)}"
+        f"of {len(sent)} jobs, {len(lost)} were lost and {len(twice)} ran twice, while {events}; "
+        f"Celery itself repeated {len(by_celery)}"
     )
 
 
-def main(name: str, *own: str) -> None:
+def main(name: str, *options: str) -> None:
     begun = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="larder-queue-") as folder:
         home = Path(folder)
         with Nodes(os.environ["LARDER_BIN"], home) as nodes:
             queue = Queue(name, nodes, home)
             try:
-                nodes.start_all()
-                result = run(queue, nodes, own == ("--own",))
+                if options == ("--shards",):
+                    result = run_on_shards(queue, nodes)
+                else:
+                    nodes.start_all()
+                    result = run(queue, nodes, options == ("--own",))
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 said = (home / "log").read_text()[-8000:]
                 sys.exit(f"{nodes.logs()}\n{said}\nFAILED: {name}: {error}")
