@@ -64,7 +64,7 @@ fn role(name: &str, rights: &str) -> String {
 }
 
 /// The methods that need the token of an administrator.
-const ADMIN: [&str; 15] = [
+const ADMIN: [&str; 16] = [
     "Keyspaces/CreateKeyspace",
     "Keyspaces/SetKeyspace",
     "Keyspaces/DropKeyspace",

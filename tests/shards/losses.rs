@@ -233,3 +233,25 @@ async fn one_listed_address_of_a_shard_is_enough_to_find_its_other_nodes() {
     all.shards[1].nodes[0].kill();
     Redis::at(&all, 0, 1).await.becomes("GET key", "value").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_is_being_founded_does_not_answer_for_shard_0() {
+    let mut all = Installation::start(&[1, 3]).await;
+    all.at(0).call(set("", "key", "value")).await.unwrap();
+    all.shards[1].kill_all();
+    all.shards[1].nodes.iter_mut().for_each(|node| node.wipe());
+    all.shards[1].start_all();
+    let first_answer = async |node| {
+        let (client, mut turns) = (all.shards[1].client(node), pace(2));
+        loop {
+            if let Ok(found) = value(&client, "", "key").await {
+                return found;
+            }
+            turns.tick().await;
+        }
+    };
+    let answers = futures::future::join_all((0..3).map(first_answer));
+    for found in tokio::time::timeout(PATIENCE, answers).await.unwrap() {
+        assert_eq!(found.as_deref(), Some("value"));
+    }
+}

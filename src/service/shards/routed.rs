@@ -46,6 +46,7 @@ impl Routed {
 
     /// Makes sure that this node is not behind when it names another shard to a node.
     async fn locate(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
+        self.shards.node()?;
         self.shards.hear_of(keyspace, ctx).await?;
         if !self.passes_on
             && matches!(self.shards.place(keyspace), Err(Rejection::Elsewhere { .. }))
@@ -164,10 +165,15 @@ impl Routed {
         };
         if let Some(keyspace) = keyspace {
             self.locate(keyspace, ctx).await?;
-            if let Err(elsewhere @ Rejection::Elsewhere { .. }) = shards.place(keyspace) {
+            if let Err(refusal @ (Rejection::Elsewhere { .. } | Rejection::NotOpen)) =
+                shards.place(keyspace)
+            {
                 query.validate()?;
-                return Err(elsewhere.into());
+                return Err(refusal.into());
             }
+        } else if *query == Query::Keyspaces && shards.installation().is_none() {
+            shards.node()?;
+            return Err(Rejection::Unheard.into());
         }
         // The revision may be that of another shard, which this one never reaches.
         if let Consistency::Local { min_revision: least @ 1.., .. } = fresh
@@ -193,6 +199,9 @@ impl Routed {
 
     /// Reads the state at the time of the call, or later if the keyspace moves.
     async fn read_soon(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+        if self.shards.place(0) == Err(Rejection::NotOpen) {
+            return Err(Rejection::NotOpen.into());
+        }
         match self.shards.local.read_at_call(query.clone(), ctx).await {
             Err(Error::Rejected(rejection)) if rejection.passes() => {
                 self.read_anywhere(query, Consistency::Linearizable, ctx).await

@@ -19,7 +19,9 @@ const CIRCLE_PAUSE: Duration = Duration::from_millis(2);
 impl Shards {
     /// Whether this shard serves a keyspace, by the state of this node.
     pub(super) fn place(&self, keyspace: u32) -> Result<(), Rejection> {
-        self.host.node().map_or(Ok(()), |node| node.state().read().check_place(keyspace))
+        let machine = self.host.node().ok_or(Rejection::NotOpen)?.state().read();
+        // A new cluster has no table at first, and would take itself for the only one.
+        if machine.is_open() { machine.check_place(keyspace) } else { Err(Rejection::NotOpen) }
     }
 
     /// Waits until this node has applied all that its shard has acknowledged.
@@ -39,7 +41,7 @@ impl Shards {
     /// Waits while a keyspace is frozen, or this shard has not heard the others.
     ///
     /// # Errors
-    /// `Elsewhere`, or the reason for the wait if the time runs out.
+    /// `Elsewhere`, `NotOpen`, or the reason for the wait if the time runs out.
     pub(super) async fn wait_for(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
         let waits = |place: &Result<(), Rejection>| {
             matches!(place, Err(Rejection::Frozen | Rejection::Unheard))
