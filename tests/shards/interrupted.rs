@@ -107,6 +107,7 @@ async fn a_move_to_a_stopped_shard_says_why_it_waits_and_can_be_given_up() {
 async fn a_move_goes_on_after_all_nodes_restart_from_snapshots() {
     let args = ["--snapshot-log-bytes", "1Mi"];
     let mut all = Installation::prepare(&[1, 3], &args).with_network(1).started().await;
+    all.create("busy", 1).await;
     // This follower misses the copy, so it gets a snapshot with a part of it.
     let absent = (all.shards[1].leader().await + 1) % 3;
     let missed = all.shards[1].status(absent).await.unwrap().last_log_index;
@@ -114,6 +115,8 @@ async fn a_move_goes_on_after_all_nodes_restart_from_snapshots() {
     begin_half(&all).await;
     for (shard, least) in [(0, 0), (1, missed)] {
         eventually("a snapshot", PATIENCE, async || {
+            // A copy alone causes none.
+            fill(&all.at(1), "busy", 256).await;
             let index = all.at(shard).status().await?.snapshot_index;
             ensure(index > least, format!("a snapshot at {index}, and none after {least}"))
         })

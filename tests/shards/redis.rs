@@ -125,9 +125,11 @@ async fn scripts_and_functions_are_known_on_all_shards() {
             client.script("FCALL count 1 n => 2\nDEL n => 1").await;
         }
         loader.script("FUNCTION DELETE counting => OK\nSCRIPT FLUSH => OK").await;
+        // Other nodes may still remember the script, as within one shard.
+        loader.is(&format!("SCRIPT EXISTS {sha}"), "[0]").await;
         for through in 0..2 {
             let mut client = Redis::at(&all, through, 1).await;
-            client.becomes(&format!("SCRIPT EXISTS {sha}"), "[0]").await;
+
             client.is("FCALL count 1 n", "-ERR Function not found").await;
         }
     }
