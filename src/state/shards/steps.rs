@@ -1,6 +1,6 @@
 //! The commands that change the table of shards, and what they do to the keyspaces.
 //!
-//! [`rules`](super::rules) decides who has a keyspace. This file adds what the rules leave to their
+//! [`rules`] decides who has a keyspace. This file adds what the rules leave to their
 //! caller: names and settings, drops, the records, and sessions.
 
 use std::{
