@@ -1411,8 +1411,9 @@ def domain(render):
 
 
 def metric_names():
-    """Every metric name in src/observe/metrics.rs: written out, or registered without prefix."""
-    source = (REPOSITORY / "src/observe/metrics.rs").read_text()
+    """Every metric name in src/observe: written out, or registered without prefix."""
+    files = [REPOSITORY / "src/observe" / name for name in ("metrics.rs", "shards.rs")]
+    source = "".join(file.read_text() for file in files)
     registered = re.findall(r'(?:registry,|register\()\s*"([a-z_]+)"', source)
     return set(re.findall(r"\blarder_[a-z_]+", source)) | {f"larder_{n}_total" for n in registered}
 
