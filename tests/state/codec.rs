@@ -438,7 +438,7 @@ fn unknown_tags_and_flags_are_refused() {
     assert!(unknown(&[1, 0, 0, 7, 3, 12, 1, b'k']), "a flag of Touch");
     assert!(unknown(&[1, 0, 0, 8, 1, 0, 0, 9, 1, b'k']), "a test");
     assert!(unknown(&[1, 0, 0, 8, 1, 0, 0, 3, 5, 0, 1, b'k']), "a relation");
-    assert!(unknown(&[1, 0, 0, 8, 0, 1, 0, 32]), "an operation of a transaction");
+    assert!(unknown(&[1, 0, 0, 8, 0, 1, 0, 200]), "an operation of a transaction");
     assert!(unknown(&[1, 0, 0, 12, 1, b'n', 0, 4]), "a policy");
     assert!(unknown(&[1, 0, 0, 13, 8]), "a flag of SetKeyspace");
 }
