@@ -3,6 +3,8 @@
 //! Only `api` and the client use `v1`, the client API. Only `raft` uses `raft`, the peer protocol.
 //! `link` is what the nodes of different shards ask each other.
 
+pub mod parts;
+
 pub use larder_client::{details::Details, proto::Unary};
 
 /// The client API, `larder.v1`.

@@ -3477,7 +3477,8 @@ pub struct ListKeyspacesResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
-    /// The names of nodes that did not answer. Their hits and misses are not included.
+    /// The names of nodes that did not answer. Their hits and misses are not included. "shard N"
+    /// stands for a whole shard, whose counts are the last known ones.
     #[prost(string, repeated, tag = "3")]
     pub unanswered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

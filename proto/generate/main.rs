@@ -27,6 +27,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     peers.file = public.file.extract_if(.., |file| file.package() != "larder.v1").collect();
     // gRPC reflection serves only the client API.
     fs::write(Path::new(SERVER).join("larder.v1.descriptors.bin"), public.encode_to_vec())?;
+    let mut link = peers.clone();
+    link.file.retain(|file| file.package() == "larder.link.v1");
+    link.file.iter_mut().for_each(|file| file.source_code_info = None);
+    fs::write(Path::new(SERVER).join("larder.link.v1.descriptors.bin"), link.encode_to_vec())?;
     for (out, descriptors) in [(CLIENT, &public), (SERVER, &peers)] {
         for (package, code) in unary(descriptors)? {
             fs::write(Path::new(out).join(format!("{package}.unary.rs")), code)?;
@@ -37,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn write(builder: Builder, descriptors: &FileDescriptorSet) -> Result<(), Box<dyn Error>> {
-    // `api::grpc::parts` finds the descriptor of a message by its name.
+    // `proto::parts` finds the descriptor of a message by its name.
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     Ok(builder.bytes(".").compile_fds_with_config(descriptors.clone(), config)?)

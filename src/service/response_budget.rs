@@ -48,7 +48,19 @@ impl ResponseBudget {
         if !ResponsePermit::is_needed(bytes) {
             return None;
         }
+        self.reserve_any(bytes, connection).await
+    }
+
+    /// The same, but a small one takes a permit too.
+    pub(super) async fn reserve_any(
+        &self,
+        bytes: usize,
+        connection: Option<&Connection>,
+    ) -> Option<ResponsePermit> {
         let units = bytes.div_ceil(UNIT).min(self.units);
+        if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(units as u32) {
+            return Some(ResponsePermit(permit));
+        }
         let mut permit = pin!(Arc::clone(&self.free).acquire_many_owned(units as u32));
         loop {
             tokio::select! {
@@ -106,16 +118,21 @@ impl ResponsePermit {
 
     /// The response, which keeps its permit until it is written to the socket.
     pub fn hold(self, response: Bytes) -> Bytes {
-        Bytes::from_owner(Held { response, _permit: self })
+        Bytes::from_owner(Held { response, _permits: self })
+    }
+
+    /// The same for several permits.
+    pub(super) fn hold_all(permits: Vec<Self>, response: Bytes) -> Bytes {
+        Bytes::from_owner(Held { response, _permits: permits })
     }
 }
 
-struct Held {
+struct Held<P> {
     response: Bytes,
-    _permit: ResponsePermit,
+    _permits: P,
 }
 
-impl AsRef<[u8]> for Held {
+impl<P> AsRef<[u8]> for Held<P> {
     fn as_ref(&self) -> &[u8] {
         &self.response
     }

@@ -4,7 +4,8 @@
 //! - [`honest`] measures honest clients before and during an attack, and judges what they saw.
 //! - [`http2`] writes the frames.
 //! - The other files have the attacks: those that hold [`connections`], those that send valid
-//!   [`requests`], those that [`abuse`] frames, and those of [`redis`] clients.
+//!   [`requests`], those that [`abuse`] frames, those of [`redis`] clients, and those on the
+//!   [`link`] between shards.
 //!
 //! All attacks go to loopback, and end with the measurement.
 
@@ -22,5 +23,6 @@ mod http2;
 
 mod abuse;
 mod connections;
+mod link;
 mod redis;
 mod requests;

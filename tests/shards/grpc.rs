@@ -343,3 +343,20 @@ async fn the_rust_client_takes_the_nodes_of_all_shards_as_one_cluster() {
         all.move_to("1", shard).await;
     }
 }
+
+/// Five nodes each have 5 MB in flight, and the owner has room for 16 MB.
+#[tokio::test(flavor = "multi_thread")]
+async fn more_large_writes_than_the_owner_has_room_for_get_clear_answers() {
+    let all = Installation::prepare(&[1, 5], &["--memory-limit", "512Mi"]).started().await;
+    let write = async |number: usize| {
+        let client = all.shards[1].client(number % 5);
+        let request = set("", number, "x".repeat(1_000_000));
+        eventually("room for a large write", PATIENCE, async || {
+            let Err(refused) = client.call(request.clone()).await else { return Ok(()) };
+            assert!(refused.surely_not_applied, "{refused:?}");
+            Err(refused.text)
+        })
+        .await;
+    };
+    futures::future::join_all((0..25).map(write)).await;
+}

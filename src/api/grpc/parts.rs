@@ -1,16 +1,9 @@
-//! Limits the parts of a request before it is decoded.
-//!
-//! A part is a nested message, or an element of a list. An empty one takes two bytes in a request,
-//! and up to some 200 bytes in memory: without this limit, a request of 4 MiB could take 500 MiB.
+//! Limits the parts of a request before it is decoded. See [`crate::proto::parts::has_more_parts`].
 
-use std::{collections::HashMap, marker::PhantomData, sync::LazyLock};
+use std::marker::PhantomData;
 
 use bytes::Buf;
-use prost::{
-    Message, Name,
-    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
-};
-use prost_types::{FileDescriptorSet, field_descriptor_proto::Label};
+use prost::{Message, Name};
 use tonic::{
     Status,
     codec::{BufferSettings, Codec, DecodeBuf, Decoder},
@@ -20,78 +13,22 @@ use tonic_prost::ProstCodec;
 use super::errors;
 use crate::{
     error::{Error, Result},
-    proto::v1::DESCRIPTORS,
+    proto::parts::has_more_parts,
 };
 
 /// The most parts of a request: enough for the largest transaction, whose operations have up to
 /// three parts each, and for 6 hashes with as many fields as possible.
 pub(super) const MAX_PARTS: usize = 70_000;
 
-/// The fields of a message that hold parts, by number. The value is the type of the part: empty if
-/// it is not a message.
-type Fields = HashMap<u32, String>;
-
-/// All messages of the client API, by type.
-static MESSAGES: LazyLock<HashMap<String, Fields>> = LazyLock::new(|| {
-    let files = FileDescriptorSet::decode(DESCRIPTORS).expect("the build wrote the descriptors");
-    let messages = files.file.into_iter().flat_map(|file| {
-        let package = file.package().to_owned();
-        file.message_type.into_iter().map(move |message| {
-            let parts = message
-                .field
-                .iter()
-                .filter(|field| field.type_name.is_some() || field.label() == Label::Repeated);
-            let fields = parts.map(|field| {
-                (
-                    field.number().unsigned_abs(),
-                    field.type_name().trim_start_matches('.').to_owned(),
-                )
-            });
-            (format!("{package}.{}", message.name()), fields.collect())
-        })
-    });
-    messages.collect()
-});
-
 /// Decodes a message that does not have too many parts.
 pub(super) fn decode<Q: Name + Default>(message: impl Buf) -> Result<Q> {
-    // Only a long message can have that many: each takes a byte for its field, and one for its
-    // length.
-    if message.remaining() > 2 * MAX_PARTS
-        && count(message.chunk(), &Q::full_name(), MAX_PARTS) > MAX_PARTS
-    {
+    if has_more_parts::<Q>(message.chunk(), MAX_PARTS) {
         return Err(Error::Invalid(format!(
             "the request has more than {MAX_PARTS} parts (operations, fields of hashes, and other \
              nested messages); split it"
         )));
     }
     Q::decode(message).map_err(|error| errors::unreadable(&error.to_string()))
-}
-
-/// Counts the parts of a message: all, or some number above `most`. An unreadable message counts up
-/// to its error, because decoding it ends there too.
-fn count(mut message: &[u8], kind: &str, most: usize) -> usize {
-    let Some(fields) = MESSAGES.get(kind) else { return 0 };
-    let mut found = 0;
-    while found <= most
-        && let Ok((number, wire)) = decode_key(&mut message)
-    {
-        let part = fields.get(&number).filter(|_| wire == WireType::LengthDelimited);
-        let Some(part) = part else {
-            if skip_field(wire, number, &mut message, DecodeContext::default()).is_err() {
-                break;
-            }
-            continue;
-        };
-        let length =
-            decode_varint(&mut message).ok().and_then(|length| usize::try_from(length).ok());
-        let Some((inner, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
-            break;
-        };
-        found += 1 + count(inner, part, most - found);
-        message = rest;
-    }
-    found
 }
 
 /// tonic's codec for a stream of requests, with the same limit.
@@ -149,7 +86,8 @@ mod tests {
         let batch = pb::BatchRequest { operations: vec![set(3), set(5)], ..Default::default() };
         let bytes = batch.encode_to_vec();
         // Each operation has itself, its `set` and its `hash`.
-        assert_eq!(count(&bytes, "larder.v1.BatchRequest", MAX_PARTS), 2 * 3 + 3 + 5);
+        let has_more = |most| has_more_parts::<pb::BatchRequest>(&bytes, most);
+        assert_eq!([13, 14].map(has_more), [true, false]);
         assert_eq!(decode::<pb::BatchRequest>(&bytes[..]).unwrap(), batch);
     }
 

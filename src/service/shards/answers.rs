@@ -3,13 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use super::{
     Routed, Shards,
-    frames::{Inbox, Outbox},
+    arrivals::{Arrival, Arrivals, CALL_BYTES},
+    frames::Outbox,
     reads::{changes_answer, group_of, read_answer},
     unreadable,
     wire::{encode, reply},
@@ -27,8 +28,8 @@ use crate::{
     store::ClusterId,
 };
 
-/// The most calls of one node in progress. Its own limits on clients are lower.
-const MAX_CALLS: usize = 64 * 1024;
+/// The most time for a call: that of a request, and as much to wait for changes.
+const MAX_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Answers the nodes of other shards.
 pub struct Answering {
@@ -53,7 +54,7 @@ impl Drop for Asker {
     }
 }
 
-/// An answer. A large one has its part of the budget for responses before it is encoded.
+/// An answer. Beyond what its call counts, it has a part of the budget for responses.
 type Answered = (Bytes, Option<ResponsePermit>);
 
 impl Answering {
@@ -75,20 +76,14 @@ impl Answering {
     pub fn serve(self: &Arc<Self>, calls: Body, connection: Arc<Connection>) -> Body {
         let asker = Arc::new(Asker { outbox: Arc::default(), connection });
         let replies = Arc::clone(&asker.outbox).body();
-        let (this, mut inbox) =
-            (Arc::clone(self), Inbox::new(calls, Some(self.shards.calls.clone())));
         let receive = {
-            let asker = Arc::clone(&asker);
+            let (this, asker) = (Arc::clone(self), Arc::clone(&asker));
+            let mut arrivals =
+                Arrivals::new(calls, self.shards.calls.clone(), Arc::clone(&asker.connection));
             async move {
-                let places = Arc::new(Semaphore::new(MAX_CALLS));
-                while let Ok(place) = Arc::clone(&places).acquire_owned().await
-                    && let Some(call) = inbox.next::<Call>().await
-                {
+                while let Some(arrival) = arrivals.next().await {
                     let (this, asker) = (Arc::clone(&this), Arc::clone(&asker));
-                    tokio::spawn(async move {
-                        this.reply(call, &asker).await;
-                        drop(place);
-                    });
+                    tokio::spawn(async move { this.reply(arrival, &asker).await });
                 }
             }
         };
@@ -107,21 +102,24 @@ impl Answering {
         replies
     }
 
-    async fn reply(&self, call: Call, asker: &Asker) {
-        let (id, ctx) = (call.id, Ctx::within(Duration::from_millis(call.timeout_ms)));
-        let answered = match self.check(&call) {
-            Ok(()) => match call.request {
-                // The other futures are several times as large.
-                Some(Request::Write(command)) => self.write(command, asker, ctx).await,
-                Some(Request::Read(read)) => Box::pin(self.read(read, asker, ctx)).await,
-                Some(other) => Box::pin(self.answer(other, asker, ctx)).await,
-                None => Err(Error::Unimplemented("this release does not know the call".into())),
-            },
-            Err(error) => Err(error),
+    async fn reply(&self, Arrival { id, call, permit }: Arrival, asker: &Asker) {
+        let (answer, more) = match self.run(call, asker).await {
+            Ok((answer, more)) => (Ok(answer), more),
+            Err(error) => (Err(error), None),
         };
-        match answered {
-            Ok((answer, permit)) => asker.outbox.push(&reply(id, Ok(answer)), permit),
-            Err(error) => asker.outbox.push(&reply(id, Err(error)), None),
+        asker.outbox.push(&reply(id, answer), more.into_iter().chain([permit]));
+    }
+
+    async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
+        let call = call?;
+        self.check(&call)?;
+        let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
+        match call.request {
+            // The other futures are several times as large.
+            Some(Request::Write(command)) => self.write(command, asker, ctx).await,
+            Some(Request::Read(read)) => Box::pin(self.read(read, asker, ctx)).await,
+            Some(other) => Box::pin(self.answer(other, asker, ctx)).await,
+            None => Err(Error::Unimplemented("this release does not know the call".into())),
         }
     }
 
@@ -151,10 +149,10 @@ impl Answering {
     }
 
     async fn reserve(&self, bytes: usize, asker: &Asker) -> Option<ResponsePermit> {
-        if !ResponsePermit::is_needed(bytes) {
+        if bytes <= CALL_BYTES {
             return None;
         }
-        Box::pin(self.admission.responses.reserve(bytes, Some(&asker.connection))).await
+        Box::pin(self.admission.responses.reserve_any(bytes, Some(&asker.connection))).await
     }
 
     async fn write(&self, command: Bytes, asker: &Asker, ctx: Ctx) -> Result<Answered> {

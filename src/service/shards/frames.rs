@@ -4,26 +4,22 @@ use std::{
     collections::VecDeque,
     convert::Infallible,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::unfold;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use tokio::{sync::Notify, task::yield_now, time::timeout};
+use tokio::{sync::Notify, task::yield_now};
 use tonic::body::Body;
 
 use super::lock;
-use crate::service::{ResponseBudget, ResponsePermit};
+use crate::{proto::link::Reply, service::ResponsePermit};
 
 const LENGTH_BYTES: usize = 4;
-/// The longest message. The elements in the answer to one read take at most half of it.
-const MAX_MESSAGE_BYTES: usize = 256 * 1024 * 1024;
-
-/// How long a large message waits for room. All behind it wait too, so it then comes without.
-const BUDGET_PATIENCE: Duration = Duration::from_millis(200);
+/// The longest reply. The elements in the answer to one read take at most half of it.
+const MAX_REPLY_BYTES: usize = 256 * 1024 * 1024;
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
 #[derive(Default)]
@@ -37,10 +33,22 @@ struct Waiting {
     parts: VecDeque<Bytes>,
     /// Small messages after these parts.
     last: BytesMut,
+    /// Their permits.
+    permits: Vec<ResponsePermit>,
     bytes: usize,
     is_closed: bool,
     /// Whether the stream has gone. Nothing may wait then, because it would keep its permit.
     is_gone: bool,
+}
+
+impl Waiting {
+    fn take_last(&mut self) -> Bytes {
+        let last = self.last.split().freeze();
+        if self.permits.is_empty() {
+            return last;
+        }
+        ResponsePermit::hold_all(std::mem::take(&mut self.permits), last)
+    }
 }
 
 /// The stream of an outbox.
@@ -53,8 +61,12 @@ impl Drop for Sending {
 }
 
 impl Outbox {
-    /// Adds a message. A large one keeps its permit until it is written to the socket.
-    pub(super) fn push(&self, message: &impl Message, permit: Option<ResponsePermit>) {
+    /// Adds a message. It keeps its permits until it is written to the socket.
+    pub(super) fn push(
+        &self,
+        message: &impl Message,
+        permits: impl IntoIterator<Item = ResponsePermit>,
+    ) {
         let length = message.encoded_len();
         let encode = |to: &mut BytesMut| {
             to.reserve(LENGTH_BYTES + length);
@@ -64,16 +76,20 @@ impl Outbox {
         let large = ResponsePermit::is_needed(length).then(|| {
             let mut own = BytesMut::new();
             encode(&mut own);
-            permit.into_iter().fold(own.freeze(), |bytes, permit| permit.hold(bytes))
+            own.freeze()
         });
         let mut waiting = lock(&self.waiting);
         match large {
             _ if waiting.is_gone => return,
             Some(large) => {
-                let before = waiting.last.split().freeze();
-                waiting.parts.extend([before, large].into_iter().filter(|part| !part.is_empty()));
+                let large = ResponsePermit::hold_all(permits.into_iter().collect(), large);
+                let parts = [waiting.take_last(), large];
+                waiting.parts.extend(parts.into_iter().filter(|part| !part.is_empty()));
             }
-            None => encode(&mut waiting.last),
+            None => {
+                encode(&mut waiting.last);
+                waiting.permits.extend(permits);
+            }
         }
         let was_empty = waiting.bytes == 0;
         waiting.bytes += LENGTH_BYTES + length;
@@ -107,7 +123,7 @@ impl Outbox {
             {
                 let waiting = &mut *lock(&self.waiting);
                 let part = waiting.parts.pop_front();
-                let part = part.unwrap_or_else(|| waiting.last.split().freeze());
+                let part = part.unwrap_or_else(|| waiting.take_last());
                 waiting.bytes -= part.len();
                 if !part.is_empty() || waiting.is_closed {
                     return Some(part).filter(|part| !part.is_empty());
@@ -120,40 +136,51 @@ impl Outbox {
     }
 }
 
-/// The messages that arrive in a body.
+/// The messages that arrive in a body. Each method returns `None` once the stream has ended, or is
+/// broken.
 pub(super) struct Inbox {
     body: Body,
     /// What is left of the last frame.
     rest: Bytes,
-    /// Counts the large messages that are in use, unless their receivers do that.
-    budget: Option<ResponseBudget>,
 }
 
 impl Inbox {
-    pub(super) fn new(body: Body, budget: Option<ResponseBudget>) -> Self {
-        Self { body, rest: Bytes::new(), budget }
+    pub(super) fn new(body: Body) -> Self {
+        Self { body, rest: Bytes::new() }
     }
 
-    /// The next message; `None` once the stream has ended, or is broken. A large one waits a while
-    /// for room in the budget.
-    pub(super) async fn next<M: Message + Default>(&mut self) -> Option<M> {
-        let length = u32::from_be_bytes(self.take(LENGTH_BYTES).await?[..].try_into().ok()?);
-        let length = Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES)?;
-        let permit = match self.budget.as_ref().filter(|_| ResponsePermit::is_needed(length)) {
-            Some(budget) => {
-                timeout(BUDGET_PATIENCE, budget.reserve(length, None)).await.ok().flatten()
-            }
-            None => None,
-        };
-        let bytes = self.take(length).await?;
-        M::decode(permit.into_iter().fold(bytes, |bytes, permit| permit.hold(bytes))).ok()
+    /// The next reply.
+    pub(super) async fn reply(&mut self) -> Option<Reply> {
+        let length = self.length().await.filter(|length| *length <= MAX_REPLY_BYTES)?;
+        Reply::decode(self.take(length).await?).ok()
     }
 
-    async fn take(&mut self, length: usize) -> Option<Bytes> {
+    /// The length of the next message.
+    pub(super) async fn length(&mut self) -> Option<usize> {
+        Some(u32::from_be_bytes(self.take(LENGTH_BYTES).await?[..].try_into().ok()?) as usize)
+    }
+
+    /// Whether so many bytes have arrived.
+    pub(super) fn has(&self, length: usize) -> bool {
+        length <= self.rest.len()
+    }
+
+    /// Reads so many bytes without keeping them.
+    pub(super) async fn skip(&mut self, mut length: usize) -> Option<()> {
+        while !self.has(length) {
+            length -= self.rest.len();
+            self.rest = self.frame().await?;
+        }
+        self.rest.advance(length);
+        Some(())
+    }
+
+    /// The next so many bytes.
+    pub(super) async fn take(&mut self, length: usize) -> Option<Bytes> {
         if self.rest.is_empty() && length > 0 {
             self.rest = self.frame().await?;
         }
-        if length <= self.rest.len() {
+        if self.has(length) {
             return Some(self.rest.split_to(length));
         }
         let mut whole = BytesMut::with_capacity(length);
@@ -173,21 +200,21 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
-    use futures::stream;
+    use futures::{FutureExt, stream};
 
     use super::*;
-    use crate::proto::link::Reply;
+    use crate::service::ResponseBudget;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_message_that_is_kept_does_not_stop_the_others() {
-        let (outbox, bytes) = (Arc::<Outbox>::default(), 100_000);
-        (0..2).for_each(|id| {
-            outbox.push(&Reply { id, answer: vec![7; bytes].into(), failure: None }, None)
-        });
-        let mut inbox = Inbox::new(outbox.body(), Some(ResponseBudget::new(bytes)));
-        let (kept, begun) = (inbox.next::<Reply>().await, tokio::time::Instant::now());
-        assert_eq!(inbox.next::<Reply>().await.unwrap().id, 1);
-        assert_eq!((kept.unwrap().id, begun.elapsed()), (0, BUDGET_PATIENCE));
+    #[tokio::test]
+    async fn small_messages_keep_their_permits_until_they_are_written() {
+        let (outbox, budget) = (Arc::<Outbox>::default(), ResponseBudget::new(2048));
+        for id in 0..2 {
+            outbox.push(&Reply { id, ..Reply::default() }, budget.reserve_any(1, None).await);
+        }
+        let frame = outbox.next().await;
+        assert!(budget.reserve_any(1, None).now_or_never().is_none());
+        drop(frame);
+        assert!(budget.reserve_any(2048, None).now_or_never().is_some());
     }
 
     #[tokio::test]
@@ -216,11 +243,11 @@ mod tests {
             let frames = all.chunks(cut).map(|part| Frame::data(all.slice_ref(part)));
             let frames: Vec<_> = frames.map(Ok::<_, Infallible>).collect();
             let body = Body::new(StreamBody::new(stream::iter(frames)));
-            let mut inbox = Inbox::new(body, None);
+            let mut inbox = Inbox::new(body);
             for one in &sent {
-                assert_eq!(inbox.next::<Reply>().await.as_ref(), Some(one));
+                assert_eq!(inbox.reply().await.as_ref(), Some(one));
             }
-            assert_eq!(inbox.next::<Reply>().await, None);
+            assert_eq!(inbox.reply().await, None);
         }
     }
 }

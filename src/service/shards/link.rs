@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},
@@ -20,6 +21,7 @@ use tonic::{
 };
 
 use super::{
+    arrivals::{ID_BYTES, MAX_CALL_BYTES},
     frames::{Inbox, Outbox},
     lock, wire,
 };
@@ -110,7 +112,7 @@ impl OpenLink {
 
     /// Hands out the replies until the stream ends.
     async fn receive(self: Arc<Self>, mut inbox: Inbox) {
-        while let Some(reply) = inbox.next::<Reply>().await {
+        while let Some(reply) = inbox.reply().await {
             if reply.id == 0 {
                 self.end();
             }
@@ -168,6 +170,11 @@ impl Link {
         }
         let left = deadline.saturating_duration_since(Instant::now());
         call.timeout_ms = (left - (left / 10).min(ANSWER_MARGIN)).as_millis() as u64;
+        // The node would end the stream, with the calls of all other clients.
+        if call.encoded_len() + ID_BYTES > MAX_CALL_BYTES {
+            let why = "the request is too large to pass it on to another shard; split it";
+            return Err(Failed::Refused(Error::Invalid(why.into())));
+        }
         let (caller, reply) = oneshot::channel();
         {
             // Under this lock, so that the stream does not end before the call is in it.
@@ -226,8 +233,8 @@ impl Link {
                 _ => refusal.message().to_owned(),
             });
         }
-        // A reply that waited for memory would stop those behind it.
-        let inbox = Inbox::new(response.into_body(), None);
+        // Callers count the replies. One that waited for memory here would stop those behind it.
+        let inbox = Inbox::new(response.into_body());
         tokio::spawn(Arc::clone(&open).receive(inbox));
         Ok(open)
     }

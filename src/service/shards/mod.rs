@@ -10,7 +10,7 @@
 //! | `reads` | reads and watches of keyspaces that are elsewhere |
 //! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
 //! | `frames`, `wire` | the bytes of calls |
-//! | `answers` | what a node does with a call |
+//! | `arrivals`, `answers` | which calls a node has room for; what it does with one |
 //! | `reports`, `status` | what shards say about themselves, and how operators see it |
 //! | `keeper` | lets the table of this shard follow its settings and the other shards |
 //! | `mover` | takes a keyspace to another shard |
@@ -24,6 +24,7 @@
 //! - A write is sent again only if it had no effect.
 
 mod answers;
+mod arrivals;
 mod commands;
 mod frames;
 mod keeper;
@@ -57,7 +58,7 @@ pub use routed::Routed;
 pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
 pub use wire::{consistency_of, freshness};
 
-use self::{links::Links, reports::Heard};
+use self::{arrivals::Room, links::Links, reports::Heard};
 use super::{DeferredCache, ResponseBudget};
 use crate::{
     error::{Error, Result},
@@ -90,8 +91,8 @@ pub struct Shards {
     /// Whether there are other shards. Without any, requests do not look at the table.
     are_several: AtomicBool,
     links: Links,
-    /// Counts the large calls of other nodes.
-    calls: ResponseBudget,
+    /// For the calls of other nodes.
+    calls: Room,
     /// What the other shards have said last.
     heard: Mutex<BTreeMap<u32, Heard>>,
     /// For each shard, when this node began the last question whose answer it has learned.
@@ -118,7 +119,7 @@ impl Shards {
             host,
             local,
             links: Links::new(resolver, tls, ResponseBudget::new(message_bytes)),
-            calls: ResponseBudget::new(message_bytes),
+            calls: Room::new(message_bytes),
             heard: Mutex::default(),
             learned: Default::default(),
             obstacles: Mutex::default(),

@@ -272,7 +272,7 @@ impl Frontend {
         let ranges: Arc<[_]> = read.ranges.iter().map(range).collect();
         match read.after.map(position_of) {
             Some(after) => {
-                let wait = Duration::from_millis(read.wait_ms);
+                let wait = Duration::from_millis(read.wait_ms).min(ctx.timeout);
                 self.resume_watch(ranges, after, wait, ctx).next().await
             }
             None => self.present_position(&ranges, ctx).await,

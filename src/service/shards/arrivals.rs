@@ -1,0 +1,171 @@
+//! Takes in the calls of other nodes, as far as this node has room for them.
+//!
+//! Without keys, any client of the port can make calls. So all streams share two budgets. Every
+//! call counts in the first one until its reply is written, and waits for room there. The bytes of
+//! a large call count in the second one, so that they never keep out the steps of a move.
+
+use std::{sync::Arc, time::Duration};
+
+use prost::Message;
+use tokio::time::timeout;
+use tonic::body::Body;
+
+use super::frames::Inbox;
+use crate::{
+    error::{Error, Result},
+    net::Connection,
+    proto::{link::Call, parts::has_more_parts},
+    service::{ResponseBudget, ResponsePermit},
+};
+
+/// The longest call. That for the largest queue of MULTI has about a quarter of it.
+pub(super) const MAX_CALL_BYTES: usize = 32 * 1024 * 1024;
+/// The most parts of a call. That queue has up to half as many arguments.
+const MAX_PARTS: usize = 512 * 1024;
+/// What a call counts besides its bytes. It includes a reply of this size.
+pub(super) const CALL_BYTES: usize = 1024;
+/// The first field of a call, its id, has at most so many bytes.
+pub(super) const ID_BYTES: usize = 11;
+/// How long a large call waits for room. All behind it wait too, so it is then refused.
+const ROOM_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a call may take from its length to its last byte.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The room for the calls of all other nodes.
+#[derive(Clone)]
+pub(super) struct Room {
+    all: ResponseBudget,
+    large: ResponseBudget,
+}
+
+impl Room {
+    /// Large calls get so many bytes. The others get twice that, because many of them only wait
+    /// for changes.
+    pub(super) fn new(bytes: usize) -> Self {
+        Self { all: ResponseBudget::new(2 * bytes), large: ResponseBudget::new(bytes) }
+    }
+}
+
+/// A call that has arrived.
+pub(super) struct Arrival {
+    pub(super) id: u64,
+    /// The call, or why it is refused.
+    pub(super) call: Result<Call>,
+    /// The reply must keep this.
+    pub(super) permit: ResponsePermit,
+}
+
+/// The calls on one stream.
+pub(super) struct Arrivals {
+    inbox: Inbox,
+    room: Room,
+    connection: Arc<Connection>,
+}
+
+impl Arrivals {
+    pub(super) fn new(body: Body, room: Room, connection: Arc<Connection>) -> Self {
+        Self { inbox: Inbox::new(body), room, connection }
+    }
+
+    /// The next call; `None` once the stream has ended, is broken, or stalls within a call.
+    pub(super) async fn next(&mut self) -> Option<Arrival> {
+        let length = self.inbox.length().await.filter(|length| *length <= MAX_CALL_BYTES)?;
+        let is_large = ResponsePermit::is_needed(length);
+        let counted = CALL_BYTES + if is_large { 0 } else { length };
+        let permit = self.room.all.reserve_any(counted, Some(&self.connection)).await?;
+        let (id, call) = if !is_large && self.inbox.has(length) {
+            let call = Call::decode(self.inbox.take(length).await?).ok()?;
+            (call.id, Ok(call))
+        } else {
+            Box::pin(timeout(ARRIVAL_TIMEOUT, self.await_call(length))).await.ok()??
+        };
+        Some(Arrival { id, call, permit })
+    }
+
+    /// Waits for a call of this length, and for room if it is large.
+    async fn await_call(&mut self, length: usize) -> Option<(u64, Result<Call>)> {
+        let room = timeout(ROOM_TIMEOUT, self.room.large.reserve(length, None)).await;
+        let _turn = self.connection.wait();
+        let Ok(permit) = room else {
+            let id = id_of(&self.inbox.take(ID_BYTES).await?);
+            self.inbox.skip(length - ID_BYTES).await?;
+            let why = "too many large requests of other shards are in progress; try again";
+            return Some((id, Err(Error::Unavailable(why.into()))));
+        };
+        let bytes = self.inbox.take(length).await?;
+        if has_more_parts::<Call>(&bytes, MAX_PARTS) {
+            let why = format!("the request has more than {MAX_PARTS} parts; split it");
+            return Some((id_of(&bytes[..ID_BYTES]), Err(Error::Invalid(why))));
+        }
+        let call =
+            Call::decode(permit.into_iter().fold(bytes, |bytes, one| one.hold(bytes))).ok()?;
+        Some((call.id, Ok(call)))
+    }
+}
+
+/// The id of the call that begins with these bytes.
+fn id_of(beginning: &[u8]) -> u64 {
+    let mut call = Call::default();
+    // It fails where the bytes end, after the id.
+    drop(call.merge(beginning));
+    call.id
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::FutureExt;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::{
+        proto::link::{Words, call::Request},
+        service::shards::frames::Outbox,
+    };
+
+    const ROOM: usize = 100 * 1024;
+
+    fn write(id: u64, bytes: usize) -> Call {
+        Call { id, request: Some(Request::Write(vec![7; bytes].into())), ..Call::default() }
+    }
+
+    fn stream(room: &Room, calls: impl IntoIterator<Item = Call>) -> Arrivals {
+        let outbox = Arc::<Outbox>::default();
+        calls.into_iter().for_each(|call| outbox.push(&call, None));
+        Arrivals::new(outbox.body(), room.clone(), Connection::alone())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_call_without_room_is_refused_and_does_not_stop_the_others() {
+        let calls = [write(1, ROOM), write(u64::MAX, ROOM), write(3, 10), write(4, ROOM)];
+        let mut arrivals = stream(&Room::new(ROOM), calls.clone());
+        let (kept, begun) = (arrivals.next().await.unwrap(), Instant::now());
+        let refused = arrivals.next().await.unwrap();
+        assert!(matches!(refused, Arrival { id: u64::MAX, call: Err(Error::Unavailable(_)), .. }));
+        assert_eq!(arrivals.next().await.unwrap().call.as_ref(), Ok(&calls[2]));
+        assert_eq!(begun.elapsed(), ROOM_TIMEOUT);
+        drop(kept);
+        assert_eq!(arrivals.next().await.unwrap().call.as_ref(), Ok(&calls[3]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_calls_of_all_streams_wait_for_replies() {
+        let (room, mut kept) = (Room::new(ROOM), Vec::new());
+        let mut first = stream(&room, (1..1000).map(|id| write(id, 10)));
+        kept.extend(std::iter::from_fn(|| first.next().now_or_never()));
+        assert_eq!(kept.len(), ROOM / CALL_BYTES);
+        let mut second = stream(&room, [write(1, 10)]);
+        let mut next = Box::pin(second.next());
+        assert!(futures::poll!(&mut next).is_pending());
+        kept.pop();
+        assert!(next.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn a_call_with_too_many_parts_is_refused() {
+        let words = Words { from: 0, words: vec![Bytes::new(); MAX_PARTS] };
+        let call = Call { id: 5, request: Some(Request::Publish(words)), ..Call::default() };
+        let refused = stream(&Room::new(ROOM), [call]).next().await.unwrap();
+        assert!(matches!(refused, Arrival { id: 5, call: Err(Error::Invalid(_)), .. }));
+    }
+}
