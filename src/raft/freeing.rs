@@ -1,8 +1,4 @@
-//! Frees what the state has let go of, so that clients do not notice it.
-//!
-//! A thread takes it apart in small steps, and rests as long as it has worked. All nodes free the
-//! same data at the same time. Without the pauses, three of them would take all processors of a
-//! small machine for a while.
+//! Frees what the state has let go of, in small steps, so that clients do not notice it.
 
 use std::{
     sync::{
@@ -14,16 +10,16 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use crate::{state::Garbage, store::Pace};
 
-use crate::state::Garbage;
-
-/// How long the thread works before it rests.
-const STEP: Duration = Duration::from_micros(500);
-/// With more bytes to free, the thread does not rest: memory comes before speed.
+/// With more bytes in the queue, the thread does not rest: memory comes before speed.
 const MANY_BYTES: u64 = 64 * 1024 * 1024;
 
+/// Data of that size waits so long. The clients of a keyspace that has just moved away come first.
+const HEAD_START: Duration = Duration::from_millis(250);
+
 /// The thread's queue. The thread ends with it.
+#[derive(Debug)]
 pub(super) struct Freeing {
     queue: Sender<Garbage>,
     waiting: Arc<AtomicU64>,
@@ -55,17 +51,13 @@ impl Freeing {
 
 fn run(queue: Receiver<Garbage>, waiting: &AtomicU64) {
     for garbage in queue {
-        let bytes = garbage.bytes();
-        let mut begun = Instant::now();
-        garbage.free(&mut || {
-            let worked = begun.elapsed();
-            if worked >= STEP {
-                if waiting.load(Relaxed) < MANY_BYTES {
-                    thread::sleep(worked);
-                }
-                begun = Instant::now();
-            }
-        });
-        waiting.fetch_sub(bytes, Relaxed);
+        waiting.fetch_sub(garbage.bytes(), Relaxed);
+        // Even with rests, freeing is much faster than clients can write.
+        let is_urgent = || waiting.load(Relaxed) >= MANY_BYTES;
+        if garbage.bytes() >= MANY_BYTES && !is_urgent() {
+            thread::sleep(HEAD_START);
+        }
+        let mut pace = Pace::begin();
+        garbage.free(&mut || pace.rest(is_urgent));
     }
 }

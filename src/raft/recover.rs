@@ -89,7 +89,7 @@ fn write(
         membership_at: membership_at.map(position),
         membership: encode_membership(membership),
     };
-    let file = write_sections(into, head, &machine.freeze())?;
+    let file = write_sections(into, head, machine.freeze().sections())?;
     let read = decode_snapshot(&file)?;
     let essence = |machine: &Machine| {
         (machine.state_hash(), machine.last_applied(), machine.revision(), machine.keys())

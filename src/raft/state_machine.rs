@@ -10,7 +10,10 @@
 
 use std::{
     io,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{
+        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -34,10 +37,10 @@ use super::{
 use crate::{
     planted::{self, Bug},
     state::{
-        self, Applied, Command, Frozen, LogPosition, Machine, Operation, SnapshotDecoder, Stamp,
-        highest_level,
+        self, Applied, Command, Frozen, Garbage, LogPosition, Machine, Operation, SnapshotDecoder,
+        Stamp, highest_level,
     },
-    store::{self, Log, SnapshotFile, Snapshots},
+    store::{self, Log, Pace, SnapshotFile, Snapshots},
     time::{Clock, SystemClock},
 };
 
@@ -54,6 +57,9 @@ pub struct SharedState {
     released: watch::Sender<u64>,
     own_writes: Arc<OwnWrites>,
     held_keys: Arc<HeldKeys>,
+    freeing: Freeing,
+    /// The size of the entries that were applied since this node started.
+    applied_bytes: AtomicU64,
 }
 
 impl SharedState {
@@ -61,8 +67,13 @@ impl SharedState {
     pub fn new() -> Arc<Self> {
         let (applied, released) = (watch::Sender::new(0), watch::Sender::new(0));
         let (machine, own_writes) = (RwLock::new(Machine::new()), OwnWrites::new());
-        let held_keys = Arc::default();
-        Arc::new(Self { machine, applied, released, own_writes, held_keys })
+        let (held_keys, freeing, applied_bytes) = (Arc::default(), Freeing::new(), 0.into());
+        Arc::new(Self { machine, applied, released, own_writes, held_keys, freeing, applied_bytes })
+    }
+
+    /// Frees data soon, so that clients do not notice it.
+    pub fn free(&self, garbage: Garbage) {
+        self.freeing.free(garbage);
     }
 
     /// The writes of this node.
@@ -157,7 +168,6 @@ pub(crate) struct StateMachine {
     shared: Arc<SharedState>,
     snapshots: SnapshotDir,
     on_snapshot: OnSnapshot,
-    freeing: Freeing,
 }
 
 /// A snapshot was built, installed or sent. For metrics and the event history.
@@ -201,7 +211,7 @@ impl StateMachine {
         snapshots: SnapshotDir,
         on_snapshot: OnSnapshot,
     ) -> Self {
-        Self { shared, snapshots, on_snapshot, freeing: Freeing::new() }
+        Self { shared, snapshots, on_snapshot }
     }
 
     /// Restores the committed state from the newest snapshot and the log after it.
@@ -233,11 +243,14 @@ impl StateMachine {
         if let Some(last) = last {
             self.shared.publish(&convert::from_state_position(last));
         }
-        self.freeing.free(old.into_garbage());
+        self.shared.free(old.into_garbage());
     }
 
     fn apply_one(&self, entry: Entry, leads: bool) -> io::Result<Outcomes> {
         let log_id = entry.log_id;
+        if let openraft::EntryPayload::Normal(proposal) = &entry.payload {
+            self.shared.applied_bytes.fetch_add(proposal.0.len() as u64, Relaxed);
+        }
         // Decode before taking the lock.
         let change = Change::decode(entry)?;
         let term = log_id.leader_id.term;
@@ -250,7 +263,7 @@ impl StateMachine {
             let outcomes = change.apply(&mut machine);
             (outcomes, machine.clock(), machine.take_released(), machine.take_garbage())
         };
-        self.freeing.free(garbage);
+        self.shared.free(garbage);
         self.shared.release(released);
         self.snapshots.peers.clock().applied(clock, stamped_in);
         self.shared.publish(&log_id);
@@ -464,6 +477,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
             frozen: Some(self.shared.read().freeze()),
+            shared: Arc::clone(&self.shared),
             snapshots: self.snapshots.clone(),
             on_snapshot: self.on_snapshot.clone(),
         }
@@ -493,13 +507,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 /// Writes one frozen state to a snapshot file.
 pub(crate) struct SnapshotBuilder {
     frozen: Option<Frozen>,
+    shared: Arc<SharedState>,
     snapshots: SnapshotDir,
     on_snapshot: OnSnapshot,
 }
 
+/// Whether a snapshot must go on without a rest. The log keeps what arrives meanwhile, and the
+/// frozen state keeps what that replaces, so both may grow only by a small part of the snapshot.
+fn is_behind(written_bytes: u64, arrived_bytes: u64) -> bool {
+    arrived_bytes > written_bytes / 16
+}
+
 fn write_snapshot(
     dir: &SnapshotDir,
-    frozen: &Frozen,
+    frozen: Frozen,
+    shared: &SharedState,
 ) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
     let (at, membership) = frozen.membership();
     let meta = SnapshotMeta {
@@ -509,17 +531,25 @@ fn write_snapshot(
     let (membership_at, membership) = membership_of(&meta);
     let head =
         dir.head(meta.last_log_id.as_ref().map(convert::position), membership_at, membership)?;
-    Ok((meta, write_sections(&dir.snapshots, head, frozen)?))
+    let (mut pace, mut written, before) = (Pace::begin(), 0, shared.applied_bytes.load(Relaxed));
+    let mut rest = |bytes: usize| {
+        written += bytes as u64;
+        pace.rest(|| is_behind(written, shared.applied_bytes.load(Relaxed) - before));
+    };
+    let sections = frozen.sections().inspect(|section| rest(section.len()));
+    let file = write_sections(&dir.snapshots, head, sections)?;
+    frozen.into_garbage().free(&mut || rest(0));
+    Ok((meta, file))
 }
 
 /// Writes the sections of a frozen state behind the head that describes it.
 pub(super) fn write_sections(
     snapshots: &Snapshots,
     head: store::SnapshotMeta,
-    frozen: &Frozen,
+    sections: impl Iterator<Item = bytes::Bytes>,
 ) -> io::Result<SnapshotFile> {
     let mut writer = snapshots.begin(head).map_err(failed)?;
-    for section in frozen.sections() {
+    for section in sections {
         writer.write_section(&section).map_err(failed)?;
     }
     writer.finish().map_err(failed)
@@ -532,7 +562,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let frozen =
             self.frozen.take().ok_or_else(|| io::Error::other("a snapshot builder builds once"))?;
         let (begun, snapshots) = (Instant::now(), self.snapshots.clone());
-        let (meta, snapshot) = off_the_runtime(move || write_snapshot(&snapshots, &frozen)).await?;
+        let shared = Arc::clone(&self.shared);
+        let (meta, snapshot) =
+            off_the_runtime(move || write_snapshot(&snapshots, frozen, &shared)).await?;
         let (kind, bytes) = (SnapshotEventKind::Built, snapshot.size());
         (self.on_snapshot)(SnapshotEvent { kind, bytes, duration: begun.elapsed() });
         tracing::info!(last = ?meta.last_log_id, "snapshot written");

@@ -5,6 +5,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::time::Instant;
+
 use crate::raft::{Node, PeerHost, hello};
 
 /// How often the tasks check whether something is due.
@@ -13,6 +15,9 @@ const ROUND: Duration = Duration::from_millis(50);
 const QUICK_ROUND: Duration = Duration::from_millis(5);
 /// How often the leader advances the clock while disks are nearly full.
 const LOW_DISK_TICK: Duration = Duration::from_secs(1);
+/// A snapshot is due at the end of a move, because the state has become smaller than its log. It
+/// waits so long, until the clients are served and the keyspace is freed.
+const SETTLING: Duration = Duration::from_secs(2);
 /// How often members with an unknown client address are asked.
 const LEARN_ROUND: Duration = Duration::from_millis(500);
 
@@ -20,12 +25,11 @@ const LEARN_ROUND: Duration = Duration::from_millis(500);
 pub async fn compact_log(node: Arc<Node>) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut snapshot_asked_at = None;
-    let mut no_room = false;
+    let mut compaction = Compaction::default();
     loop {
         rounds.tick().await;
         load_boot_records(&node);
-        compact(&node, &mut snapshot_asked_at, &mut no_room).await;
+        compact(&node, &mut compaction).await;
     }
 }
 
@@ -89,9 +93,29 @@ fn snapshot_every(configured: u64, state: u64, log_max: u64) -> u64 {
     configured.max(state / 2).min(log_max / 2)
 }
 
+/// What a node remembers from one round of [`compact`] to the next.
+#[derive(Default)]
+struct Compaction {
+    /// The index of the snapshot whose successor is being written.
+    asked_at: Option<u64>,
+    no_room: bool,
+    size: LateSize,
+}
+
+/// The size of the state, which shrinks only after [`SETTLING`].
+#[derive(Default)]
+struct LateSize(Option<(u64, Instant)>);
+
+impl LateSize {
+    fn of(&mut self, bytes: u64) -> u64 {
+        let earlier = self.0.filter(|(more, at)| *more > bytes && at.elapsed() < SETTLING);
+        self.0.insert(earlier.unwrap_or((bytes, Instant::now()))).0
+    }
+}
+
 /// Writes a snapshot if the log has grown enough. Then purges the entries up to the *previous*
 /// snapshot, so that a follower that is slightly behind still finds the entries it needs.
-async fn compact(node: &Node, asked_at: &mut Option<u64>, no_room: &mut bool) {
+async fn compact(node: &Node, Compaction { asked_at, no_room, size: late }: &mut Compaction) {
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
@@ -105,7 +129,7 @@ async fn compact(node: &Node, asked_at: &mut Option<u64>, no_room: &mut bool) {
     if *asked_at != Some(since) {
         log.expect_snapshot(0);
     }
-    let every = snapshot_every(node.options().snapshot_log_bytes, state, log.max_bytes());
+    let every = snapshot_every(node.options().snapshot_log_bytes, late.of(state), log.max_bytes());
     let due =
         log.bytes_since(since) >= every && applied.is_some_and(|applied| applied.index > since);
     if !due || *asked_at == Some(since) {
@@ -139,7 +163,15 @@ async fn compact(node: &Node, asked_at: &mut Option<u64>, no_room: &mut bool) {
 
 #[cfg(test)]
 mod tests {
-    use super::snapshot_every;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_state_counts_as_large_for_a_while_after_it_has_shrunk() {
+        let mut late = LateSize::default();
+        assert_eq!([5, 900, 7].map(|bytes| late.of(bytes)), [5, 900, 900]);
+        tokio::time::advance(SETTLING).await;
+        assert_eq!(late.of(7), 7);
+    }
 
     #[test]
     fn the_snapshot_interval_follows_the_sizes_of_state_and_disk() {

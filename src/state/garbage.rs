@@ -47,6 +47,12 @@ impl Garbage {
     }
 }
 
+impl Dismantle for Garbage {
+    fn dismantle(self: Box<Self>, rest: &mut dyn FnMut()) {
+        self.free(rest);
+    }
+}
+
 impl Clone for Garbage {
     /// A copy of the state has nothing to free.
     fn clone(&self) -> Self {

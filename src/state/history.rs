@@ -262,8 +262,10 @@ impl History {
     /// Forgets the changes of a keyspace that was dropped or cleared. Returns them, because freeing
     /// them takes a while.
     pub(super) fn forget(&mut self, keyspace: u32) -> Vec<Chunk> {
-        let mut gone = Vec::new();
-        for chunk in std::mem::take(&mut self.chunks) {
+        // Clients wait meanwhile. So the changes of mixed chunks go into those that were emptied,
+        // which is much faster than new memory.
+        let (mut gone, mut emptied) = (VecDeque::new(), Vec::new());
+        for mut chunk in std::mem::take(&mut self.chunks) {
             let theirs = chunk.iter().filter(|change| change.keyspace == keyspace);
             let (count, bytes) =
                 theirs.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.counted()));
@@ -272,15 +274,21 @@ impl History {
             if count == 0 {
                 self.chunks.push_back(chunk);
             } else if count == chunk.len() {
-                gone.push(chunk);
+                gone.push_back(chunk);
             } else {
-                let all = Arc::unwrap_or_clone(chunk).into_iter();
-                let (theirs, others) = all.partition(|change| change.keyspace == keyspace);
-                gone.push(Arc::new(theirs));
-                self.chunks.push_back(Arc::new(others));
+                for change in Arc::make_mut(&mut chunk).drain(..) {
+                    let row =
+                        if change.keyspace == keyspace { &mut gone } else { &mut self.chunks };
+                    if row.back().is_none_or(|last| last.len() >= CHUNK) {
+                        row.push_back(emptied.pop().unwrap_or_default());
+                    }
+                    let last = row.len() - 1;
+                    Arc::make_mut(&mut row[last]).push_back(change);
+                }
+                emptied.push(chunk);
             }
         }
-        gone
+        gone.into_iter().chain(emptied).collect()
     }
 
     /// The revision of a keyspace's last change, if that is still here.
@@ -313,5 +321,25 @@ impl History {
             return Some("the bytes of the kept changes do not match their count");
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_changes_of_other_keyspaces_stay_in_order_when_one_is_forgotten() {
+        // Chunks with one keyspace, with the other one, and with both.
+        let keyspace = |revision: u64| u32::from(revision % 500 > 150 && revision % 3 < 2);
+        let keyspace = |revision| if revision > 2000 { 1 } else { keyspace(revision) };
+        let mut history = History::default();
+        (1..2200).for_each(|at| history.note(at, keyspace(at), Cause::Deleted, None, None));
+        let (frozen, gone) = (history.clone(), history.forget(1));
+        let kept = history.since(Position::after(400)).unwrap().map(|change| change.at.revision);
+        assert!(kept.eq((401..2200).filter(|at| keyspace(*at) == 0)));
+        assert_eq!(history.violation(2200), None);
+        assert_eq!(history.len() + gone.iter().map(|chunk| chunk.len()).sum::<usize>(), 2199);
+        assert!(frozen.iter().map(|change| change.at.revision).eq(1..2200));
     }
 }

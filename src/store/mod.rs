@@ -47,6 +47,7 @@ mod files;
 pub mod identity;
 mod layout;
 pub mod log;
+mod pace;
 pub mod snapshot;
 mod steady;
 
@@ -57,5 +58,6 @@ pub(crate) use files::replace as replace_file;
 pub use files::{FileSyncer, SyncTarget, Syncer};
 pub use identity::{Binding, ClusterId, FoundingSet, Identity, IdentityFile, OpenedDir, raft_id};
 pub use log::{Log, LogOptions, Position, Record, Recovered, SyncReport, VoteRecord};
+pub use pace::Pace;
 pub use snapshot::{MAX_SECTION_BYTES, SnapshotEnd, SnapshotFile, SnapshotMeta, Snapshots};
 pub use steady::SteadyFile;

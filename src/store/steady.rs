@@ -27,12 +27,20 @@ pub struct SteadyFile {
     unsynced: usize,
     sync: fn(&File) -> io::Result<()>,
     work: Option<DiskWork>,
+    is_cached: bool,
 }
 
 impl SteadyFile {
     /// Writes to an empty file.
     pub fn new(file: File) -> Self {
-        Self { file, part_bytes: PART_BYTES, unsynced: 0, sync: File::sync_data, work: None }
+        let (part_bytes, sync) = (PART_BYTES, File::sync_data);
+        Self { file, part_bytes, unsynced: 0, sync, work: None, is_cached: true }
+    }
+
+    /// Lets Linux forget each part that is on the disk, because it will hardly be read. Otherwise
+    /// the file takes as much memory as it is long, and its removal frees all of that at once.
+    pub fn uncached(self) -> Self {
+        Self { is_cached: false, ..self }
     }
 
     /// Announces each piece of work.
@@ -60,6 +68,15 @@ impl SteadyFile {
     }
 }
 
+#[cfg(target_os = "linux")]
+fn forget(file: &File) {
+    // It is only advice.
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn forget(_: &File) {}
+
 impl Write for SteadyFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let _piece = self.work.as_ref().map(DiskWork::begin);
@@ -67,6 +84,9 @@ impl Write for SteadyFile {
             let begun = Instant::now();
             (self.sync)(&self.file)?;
             self.unsynced = 0;
+            if !self.is_cached {
+                forget(&self.file);
+            }
             if begun.elapsed() > SLOW {
                 self.part_bytes *= 2;
             }

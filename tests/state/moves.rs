@@ -133,6 +133,20 @@ fn all_of(machine: &Machine) -> Vec<Key> {
     view.range(Range::default()).map(key).collect()
 }
 
+#[test]
+fn the_last_copy_of_a_keyspace_is_freed_in_small_steps() {
+    let mut shards = Shards::new();
+    (0..5000).for_each(|key| drop(shards.write(0, set(&format!("{key}"), "value"))));
+    shards.finish(100_000);
+    let steps = |garbage: larder::state::Garbage| {
+        let mut steps = 0;
+        garbage.free(&mut || steps += 1);
+        steps
+    };
+    steps(shards.machines[0].take_garbage());
+    assert!(steps(shards.run.into_garbage()) > 100);
+}
+
 fn operation() -> impl Strategy<Value = Operation> {
     let of_hash = |edit| Operation::EditHash { key: "hash".into(), edit };
     prop_oneof![

@@ -8,7 +8,7 @@
 //! Clients wait from the freeze on. The leader keeps nothing that matters: a new one that finds a
 //! keyspace frozen goes on with step 3, and otherwise begins again.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
@@ -35,7 +35,7 @@ const BATCH_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
 /// How long the target may take for a batch. It may have to elect a leader.
 const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
 /// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
-const REST: f64 = 2.0;
+const REST: f64 = 1.0;
 /// The pause after a failed attempt.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -201,11 +201,12 @@ impl Copying<'_> {
         };
         let (is_frozen, batch_bytes) = (Departing::freeze(&now).is_some(), pace.batch_bytes);
         let (made, mut batches) = mpsc::channel::<CopyBatch>(1);
+        let state = Arc::clone(self.node.state());
         let making = spawn_blocking(move || {
             let before =
                 run.catch_up(now, batch_bytes, |batch| made.blocking_send(batch).map_err(drop));
-            // Freeing the earlier copy may take a while, and nobody waits for that.
-            before.map(|before| spawn_blocking(|| drop(before))).ok().map(|_| run)
+            state.free(before.ok()?.map(Departing::into_garbage).unwrap_or_default());
+            Some(run)
         });
         let (mut bytes, mut rest) = (0, Duration::ZERO);
         while let Some(batch) = batches.recv().await {
@@ -258,9 +259,7 @@ impl Copying<'_> {
 impl Drop for Copying<'_> {
     fn drop(&mut self) {
         // It may have the last copy of the keyspace.
-        if let (Some(run), Ok(runtime)) = (self.run.take(), tokio::runtime::Handle::try_current()) {
-            runtime.spawn_blocking(|| drop(run));
-        }
+        self.node.state().free(self.run.take().map(CopyRun::into_garbage).unwrap_or_default());
     }
 }
 

@@ -10,7 +10,7 @@ use super::copy::{CopyBatch, CopyEnd, KeyHead, Piece, bytes_of_edit};
 use crate::{
     planted::{self, Bug},
     state::{
-        Claim, Elements, Machine, claims::Claims, history::History, keyspace::Keyspace,
+        Claim, Elements, Garbage, Machine, claims::Claims, history::History, keyspace::Keyspace,
         map::Record, sessions::Sessions,
     },
     time::UnixMillis,
@@ -47,6 +47,15 @@ impl Departing {
     /// The number of its freeze, if nothing in the keyspace can change any more.
     pub fn freeze(&self) -> Option<u64> {
         self.frozen.as_ref().map(|(number, _)| *number)
+    }
+
+    /// What only this copy keeps in memory, to be freed.
+    pub fn into_garbage(mut self) -> Garbage {
+        self.keyspace.clear();
+        let mut garbage = Garbage::default();
+        // The state counts these bytes when it lets go of them.
+        garbage.add(0, self.keyspace.take_garbage());
+        garbage
     }
 
     fn end(&self) -> Option<CopyEnd> {
@@ -93,6 +102,11 @@ impl CopyRun {
         Self { id, batches: 0, later_ms, sent: None }
     }
 
+    /// What only this run keeps in memory, to be freed.
+    pub fn into_garbage(self) -> Garbage {
+        self.sent.map(Departing::into_garbage).unwrap_or_default()
+    }
+
     /// Calls `send` with the batches that bring the target's copy to `now`: one or more, of about
     /// `batch_bytes` each. If `now` is frozen, the last one completes the copy. Returns the copy
     /// that was sent before, because freeing it may take a while.
@@ -118,6 +132,8 @@ impl CopyRun {
         batches.add_claims(before.as_ref().map_or(&Claims::default(), |before| &before.claims))?;
         batches.add_sessions(before.as_ref().map(|before| &before.sessions))?;
         batches.send(now.end())?;
+        // The state would have to copy the changes that it shares with this.
+        now.frozen = None;
         self.sent = Some(now);
         Ok(before)
     }

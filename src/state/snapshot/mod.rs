@@ -39,7 +39,9 @@ mod section;
 pub use decode::SnapshotDecoder;
 pub use encode::Sections;
 
-use super::{DecodeError, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership};
+use super::{
+    DecodeError, Garbage, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership,
+};
 
 /// A section of entries or sessions ends with the item that crosses this size.
 const SECTION_BYTES: usize = 248 * 1024;
@@ -201,5 +203,10 @@ impl Frozen {
     /// Encodes the snapshot, one section per item, from the header to the end marker.
     pub fn sections(&self) -> Sections<'_> {
         Sections::new(&self.machine)
+    }
+
+    /// What only this copy keeps in memory, to be freed.
+    pub fn into_garbage(self) -> Garbage {
+        self.machine.into_garbage()
     }
 }

@@ -16,10 +16,13 @@ use std::{
     time::Duration,
 };
 
+use tokio::time::Instant;
+
 use super::{segment::HEADER_BYTES, types::locked};
 use crate::store::{
     disk_work::DiskWork,
     files::{self, SyncTarget, Syncer},
+    pace::Pace,
     steady::SteadyFile,
 };
 
@@ -29,6 +32,8 @@ const ZEROS: usize = 4096;
 /// How many spares are kept while the disk has room. Under load, a snapshot releases as many
 /// segments as are filled until the next snapshot.
 const MAX_SPARES: usize = 16;
+/// If the writer fills a segment in less time, the next file is filled without rests.
+const QUICK: Duration = Duration::from_secs(1);
 /// The delay after a failed attempt to create a file.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -75,6 +80,7 @@ pub(super) struct Spares {
     changed: Condvar,
 }
 
+#[derive(Default)]
 struct State {
     ready: Vec<SegmentFile>,
     /// The number in the next file's name.
@@ -84,21 +90,28 @@ struct State {
     /// The disk is nearly full, so one spare is enough.
     cramped: bool,
     stopped: bool,
+    /// When the writer took its last file, and whether it has time until it needs the next one.
+    taken_at: Option<Instant>,
+    has_time: bool,
 }
 
 impl Spares {
     /// Creates an empty set of spares for the log in `dir`. All existing files have numbers below
     /// `next_name`.
     pub(super) fn new(dir: &Path, segment_bytes: u64, next_name: u64, work: DiskWork) -> Self {
-        let (ready, stopped) = (Vec::new(), false);
-        let state = State { ready, next_name, failed: false, cramped: false, stopped };
+        let state = State { next_name, ..State::default() };
         let dir = dir.to_owned();
         Self { dir, segment_bytes, work, state: Mutex::new(state), changed: Condvar::new() }
     }
 
     /// Returns a file for the next segment. Its name is durable.
     pub(super) fn take(&self) -> io::Result<SegmentFile> {
-        let ready = locked(&self.state).ready.pop();
+        let ready = {
+            let mut state = locked(&self.state);
+            let before = state.taken_at.replace(Instant::now());
+            state.has_time = before.is_some_and(|before| before.elapsed() >= QUICK);
+            state.ready.pop()
+        };
         self.changed.notify_all();
         ready.map_or_else(|| self.create(), Ok)
     }
@@ -161,10 +174,14 @@ impl Spares {
                 // Remove the oldest spare. Newer ones are more likely in the page cache.
                 let surplus = state.ready.remove(0);
                 drop(state);
+                let mut pace = Pace::begin();
                 if let Err(error) = fs::remove_file(&surplus.path) {
                     tracing::warn!(%error, path = %surplus.path.display(),
                         "cannot remove a spare file of the log");
                 }
+                // Closing it frees its pages and blocks.
+                drop(surplus);
+                pace.rest(|| keep < MAX_SPARES);
                 state = locked(&self.state);
             } else {
                 state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -191,11 +208,15 @@ impl Spares {
         let write = || {
             let out = SteadyFile::new(file.file.try_clone()?);
             let mut out = out.announce_to(Some(self.work.clone()));
-            let mut left = self.segment_bytes;
+            let (mut left, mut pace) = (self.segment_bytes, Pace::begin());
             while left > 0 && !locked(&self.state).stopped {
                 let now = left.min(ZEROS as u64);
                 out.write_all(&zeros[..now as usize])?;
                 left -= now;
+                pace.rest(|| {
+                    let state = locked(&self.state);
+                    !state.has_time || state.cramped
+                });
             }
             out.finish()
         };

@@ -47,7 +47,7 @@ impl SnapshotWriter {
             return Err(StoreError::TooLarge(text));
         }
         let file = File::create(&temporary).map_err(StoreError::io("create", &temporary))?;
-        let file = SteadyFile::new(file).announce_to(snapshots.work.clone());
+        let file = SteadyFile::new(file).uncached().announce_to(snapshots.work.clone());
         let mut writer = Self {
             snapshots,
             file: BufWriter::with_capacity(256 * 1024, file),

@@ -1,0 +1,52 @@
+//! Long work that leaves the processors to clients.
+//!
+//! All nodes write the same snapshot, prepare the same files and free the same data at the same
+//! time. At full speed, three of them would take all processors of a small machine for a while. A
+//! low priority would starve the work on a busy machine, and every thread that needs its locks.
+
+use std::{thread, time::Duration};
+
+use tokio::time::Instant;
+
+/// How long a thread works at least before it rests.
+const STEP: Duration = Duration::from_micros(500);
+/// It rests so many times as long as it has worked.
+const REST: u32 = 3;
+/// The longest rest. A longer step has waited for the disk.
+const MAX_REST: Duration = Duration::from_millis(30);
+
+/// The rests of one piece of work.
+#[derive(Debug)]
+pub struct Pace {
+    begun: Instant,
+}
+
+impl Pace {
+    /// The work begins now.
+    pub fn begin() -> Self {
+        Self { begun: Instant::now() }
+    }
+
+    /// Rests if the thread has worked for a while, unless the work is urgent.
+    pub fn rest(&mut self, is_urgent: impl FnOnce() -> bool) {
+        let worked = self.begun.elapsed();
+        if worked >= STEP {
+            if !is_urgent() {
+                thread::sleep(MAX_REST.min(REST * worked));
+            }
+            self.begun = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_rests_longer_than_it_took() {
+        let begun = Instant::now();
+        Pace { begun: begun - 4 * STEP }.rest(|| false);
+        assert!(begun.elapsed() >= REST * 4 * STEP);
+    }
+}
