@@ -290,10 +290,15 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
         table.add_row(row);
     }
     printer.bytes(table.to_string().as_bytes())?;
-    if !answer.unanswered.is_empty() {
+    let (shards, nodes): (Vec<_>, Vec<_>) =
+        answer.unanswered.iter().map(String::as_str).partition(|name| name.starts_with("shard "));
+    for shard in shards {
+        printer.note(&format!("{shard} did not answer: its counts are the last known"));
+    }
+    if !nodes.is_empty() {
         printer.note(&format!(
             "nodes {} did not answer: their hits and misses are not counted",
-            answer.unanswered.join(", ")
+            nodes.join(", ")
         ));
     }
     Ok(())

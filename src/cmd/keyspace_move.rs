@@ -105,7 +105,7 @@ pub(super) async fn run(client: &Client, printer: Printer, args: MoveArgs) -> Re
         }
     };
     let (verb, what) = match (target, rests_on) {
-        (Some(_), Some(shard)) => ("moved", format!("is now on shard {shard}")),
+        (Some(_), Some(shard)) => ("moved", format!("is on shard {shard}")),
         (Some(shard), None) => ("moving", format!("moves to shard {shard}; see larder shards")),
         (None, Some(shard)) => ("cancelled", format!("is on shard {shard}, and does not move")),
         (None, None) => ("cancelled", "stops moving; see larder shards".to_owned()),

@@ -255,3 +255,21 @@ async fn a_shard_that_is_being_founded_does_not_answer_for_shard_0() {
         assert_eq!(found.as_deref(), Some("value"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operators_see_what_is_outdated_while_a_shard_is_down() {
+    let mut all = Installation::start(&[1, 1]).await;
+    all.create("here", 0).await;
+    all.create("there", 1).await;
+    all.shards[1].kill_all();
+    let node = &all.shards[0].nodes[0];
+    let said = text(&cli(node, &["keyspace", "list"]).await.stderr);
+    assert!(said.contains("shard 1 did not answer: its counts are the last known"), "{said}");
+    assert!(!said.contains("nodes of shard"), "{said}");
+    let request = pb::MoveKeyspaceRequest { name: "here".into(), shard: 1, cancel: false };
+    let refused = all.at(0).call(request).await.unwrap_err();
+    assert!(refused.text.contains("the move has not begun"), "{refused}");
+    let (_, page) = node.http("/status.json").await.unwrap();
+    let silent = &serde_json::from_str::<serde_json::Value>(&page).unwrap()["shards"][1];
+    assert!(silent["answers"] == false && silent["leader"].is_null(), "{silent}");
+}

@@ -76,7 +76,11 @@ pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> Sha
         answers: shard.answers,
         problem: shard.problem,
         nodes: shard.members.len(),
-        leader: shard.members.into_iter().find(|member| member.leader).map(|one| one.node.name),
+        leader: shard
+            .members
+            .into_iter()
+            .find(|member| member.leader && shard.answers)
+            .map(|one| one.node.name),
         bytes: shard.bytes,
         cap_bytes: shard.cap_bytes,
         keyspaces: keyspaces.collect(),

@@ -173,7 +173,8 @@ impl Shards {
                     )));
                 }
                 (Some(target), None) => {
-                    let room = self.target(target, ctx.remaining(begun)).await?;
+                    let room =
+                        self.target(target, ctx.remaining(begun)).await.map_err(not_begun)?;
                     check_may_leave(name)?;
                     check_room(
                         name,
@@ -211,6 +212,13 @@ impl Shards {
             }
         }
         Ok(())
+    }
+}
+
+fn not_begun(error: Error) -> Error {
+    match error {
+        Error::Unavailable(why) => Error::Unavailable(format!("the move has not begun: {why}")),
+        other => other,
     }
 }
 

@@ -176,7 +176,7 @@ impl Shards {
         let mut all = ReadCounts::default();
         for (shard, report) in join_all(self.others().into_iter().map(ask)).await {
             let Some(Report { keyspaces, unanswered, .. }) = report else {
-                all.unanswered.push(format!("of shard {shard}"));
+                all.unanswered.push(format!("shard {shard}"));
                 continue;
             };
             let own = keyspaces.iter().filter(|one| !one.is_copy);
