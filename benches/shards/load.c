@@ -1,7 +1,9 @@
 // Redis clients for benches/shards/run. Each has one command under way at a time. `larder bench`
 // cannot select a database, and knows neither queues nor sets.
 //
-// usage: load keys|queue|set DATABASE CLIENTS RANGE WRITE_PERCENT SECONDS ADDRESS PORT...
+// usage: load keys|queue|set DATABASE CLIENTS RANGE WRITE_PERCENT EVERY_MS SECONDS ADDRESS PORT...
+//
+// A client begins a command at most once in EVERY_MS, or without a pause if that is 0.
 //
 // Ten times a second it prints a line: the monotonic clock in seconds, and since the last line the
 // replies, the errors, and the longest wait in milliseconds. It ends at SIGTERM, or after SECONDS.
@@ -22,6 +24,8 @@ enum { MOST_CLIENTS = 1024, VALUE_BYTES = 1000, JOB_BYTES = 100, BUFFER_BYTES = 
 
 struct client {
     double sent_at;
+    // Whether it has its reply, and waits for the time of its next command.
+    int pauses;
     // Whether the next command is the second one of a pair, and the member of that pair.
     int in_pair;
     long member;
@@ -109,8 +113,9 @@ static void connect_client(int n, const char *host, const char *port, const char
 }
 
 int main(int argc, char **argv) {
-    if (argc < 9) fail("arguments are missing; see the beginning of benches/shards/load.c");
-    int count = atoi(argv[3]), seconds = atoi(argv[6]);
+    if (argc < 10) fail("arguments are missing; see the beginning of benches/shards/load.c");
+    int count = atoi(argv[3]), seconds = atoi(argv[7]);
+    double every = atoi(argv[6]) / 1000.0;
     mode = argv[1], range = atol(argv[4]), write_percent = atol(argv[5]);
     if (count < 1 || count > MOST_CLIENTS || range < 1 || seconds < 1)
         fail("give 1 to 1,024 clients, and a range and seconds from 1");
@@ -118,13 +123,13 @@ int main(int argc, char **argv) {
     alarm(seconds);
     signal(SIGTERM, stop);
     for (size_t n = 0; n < sizeof letters; n++) letters[n] = '!' + random() % 94;
-    for (int n = 0; n < count; n++) connect_client(n, argv[7], argv[8 + n % (argc - 8)], argv[2]);
+    for (int n = 0; n < count; n++) connect_client(n, argv[8], argv[9 + n % (argc - 9)], argv[2]);
     for (int n = 0; n < count; n++) send_next(n);
 
     long replies = 0, errors = 0, all_errors = 0;
     double longest = 0, printed_at = now();
     for (int active = count; active > 0;) {
-        if (poll(sockets, count, 20) < 0) continue;
+        if (poll(sockets, count, every ? 1 : 20) < 0) continue;
         for (int n = 0; n < count; n++) {
             if (!sockets[n].revents || !receive(n)) continue;
             const char *reply = clients[n].reply;
@@ -141,8 +146,14 @@ int main(int argc, char **argv) {
                 sockets[n].fd = -1;
                 active--;
             } else {
-                send_next(n);
+                clients[n].pauses = 1;
             }
+        }
+        double time = now();
+        for (int n = 0; n < count; n++) {
+            if (!clients[n].pauses || time < clients[n].sent_at + every) continue;
+            clients[n].pauses = 0;
+            send_next(n);
         }
         if (now() - printed_at >= 0.1 || !active) {
             printed_at = now();

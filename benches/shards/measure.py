@@ -2,7 +2,11 @@
 
 move: A large keyspace moves while 64 Redis clients use it. 16 more clients on each shard use a
 keyspace that stays. The clients of the moving keyspace are spread over all six nodes, so half of
-them take a hop before the move, and half of them afterwards.
+them take a hop before the move, and half of them afterwards. They never pause, so they take all
+processors of a small machine, and then wait for its scheduler. To show that, they go on after the
+move for as long as it took.
+
+steady: The same move, but each client sends a command every 25 ms. The longest wait is judged here.
 
 collections: A queue and a large set move, each while 64 clients change it.
 
@@ -41,10 +45,11 @@ CLIENTS = 64
 # As in load.c. A key has 12 bytes, and each entry counts 96 more.
 VALUE_BYTES, JOB_BYTES = 1000, 100
 ENTRY_BYTES = 12 + VALUE_BYTES + 96
-# The source frees the keyspace after the move. Waits in these seconds count as those of the move.
-AFTERMATH = 3
-# The target then writes a snapshot. For a large keyspace, the clients go on for so many seconds.
-SNAPSHOT_SECONDS = 45
+# After a move the source frees the keyspace, and the target writes a snapshot. Waits in so many
+# seconds, and so many more for each GB, count as those of the move.
+AFTERMATH, AFTERMATH_PER_GB = 3, 45
+# How often a client of the part `steady` begins a command.
+STEADY_MS = 25
 
 MOST_WAIT_MS, LEAST_SHARE, LEAST_HOP_RATIO = 100, 0.7, 0.6
 
@@ -161,9 +166,9 @@ def fill(database, count):
 class Load:
     """A running load.c."""
 
-    def __init__(self, installation, options, mode, database, clients, count, nodes):
+    def __init__(self, installation, options, mode, database, clients, count, nodes, every_ms=0):
         self.path = installation.home / f"load-{database}"
-        numbers = [database, clients, count, options.write_percent, options.minutes * 60]
+        numbers = [database, clients, count, options.write_percent, every_ms, options.minutes * 60]
         ports = [port(node, REDIS) for node in nodes]
         command = [str(word) for word in [OUT / "load", mode, *numbers, HOST, *ports]]
         with open(self.path, "wb") as lines:
@@ -189,63 +194,86 @@ class Load:
         return max((wait for at, _, _, wait in self.lines if begin < at <= until), default=0)
 
 
-def move_under(installation, options, database, loads, afterwards=0):
-    """Moves a database to shard 1. The first load uses it. Returns what the clients saw."""
+def move_under(installation, options, database, loads, aftermath=AFTERMATH, control=False):
+    """Moves a database to shard 1. The first load uses it. Returns what the clients saw.
+
+    With `control`, they then go on for as long again.
+    """
     time.sleep(2)
     before = time.monotonic()
     time.sleep(options.seconds_before)
     begin = time.monotonic()
     installation.larder("keyspace", "move", database, "--shard", 1)
     arrival = time.monotonic()
-    time.sleep(AFTERMATH + afterwards)
+    settled = arrival + aftermath
+    time.sleep(aftermath + control * (settled - begin))
+    ended = time.monotonic()
     for load in loads:
         load.finish()
-    usual = sum(load.rate(before, begin) for load in loads)
-    during = sum(load.rate(begin, arrival) for load in loads)
-    waits = [load.longest_wait(begin, arrival + AFTERMATH) for load in loads]
-    return {
+    rate = lambda *span: sum(load.rate(*span) for load in loads)
+    waits = [load.longest_wait(begin, settled) for load in loads]
+    seen = {
         "seconds": arrival - begin,
         "longest_wait_ms": waits[0],
         "longest_wait_before_ms": loads[0].longest_wait(before, begin),
-        "longest_wait_afterwards_ms": loads[0].longest_wait(arrival + AFTERMATH, float("inf")),
+        "longest_wait_at_the_freeze_ms": loads[0].longest_wait(arrival - 1, arrival + 1),
         "longest_wait_in_other_keyspaces_ms": max(waits[1:], default=None),
-        "operations_per_s_before": usual,
-        "operations_per_s_during": during,
-        "share_of_before": during / usual,
+        "operations_per_s_before": rate(before, begin),
+        "operations_per_s_during": rate(begin, arrival),
+        "share_of_before": rate(begin, arrival) / rate(before, begin),
         "errors": int(sum(line[2] for load in loads for line in load.lines)),
     }
+    if control:
+        seen["longest_wait_without_a_move_ms"] = loads[0].longest_wait(settled, ended)
+        seen["operations_per_s_without_a_move"] = rate(settled, ended)
+    return seen
 
 
 def describe(what, seen):
     print(
         f"{what} moved in {seen['seconds']:.1f} s\n"
         f"  longest wait: {seen['longest_wait_ms']:.0f} ms, "
+        f"{seen['longest_wait_at_the_freeze_ms']:.0f} ms around the freeze, "
         f"and {seen['longest_wait_before_ms']:.0f} ms before the move\n"
         f"  operations per second: {seen['operations_per_s_during']:,.0f}, "
         f"and {seen['operations_per_s_before']:,.0f} before the move"
     )
 
 
-def measure_move(installation, options, judge):
+def move_keys(installation, options, judge, every_ms):
     keys = options.megabytes * 1_000_000 // ENTRY_BYTES
     for database, shard, count in [(1, 0, keys), (2, 0, 1000), (3, 1, 1000)]:
         installation.create(database, shard)
         fill(database, count)
     loads = [
-        Load(installation, options, "keys", 1, CLIENTS, keys, sum(SHARDS, [])),
-        Load(installation, options, "keys", 2, 16, 1000, SHARDS[0]),
-        Load(installation, options, "keys", 3, 16, 1000, SHARDS[1]),
+        Load(installation, options, "keys", 1, CLIENTS, keys, sum(SHARDS, []), every_ms),
+        Load(installation, options, "keys", 2, 16, 1000, SHARDS[0], every_ms),
+        Load(installation, options, "keys", 3, 16, 1000, SHARDS[1], every_ms),
     ]
-    afterwards = SNAPSHOT_SECONDS * options.megabytes / 1000
-    seen = move_under(installation, options, 1, loads, afterwards)
+    aftermath = AFTERMATH + AFTERMATH_PER_GB * options.megabytes / 1000
+    seen = move_under(installation, options, 1, loads, aftermath, control=not every_ms)
     describe(f"A keyspace of {options.megabytes:,} MB", seen)
     print(f"  longest wait in other keyspaces: {seen['longest_wait_in_other_keyspaces_ms']:.0f} ms")
-    print(f"  longest wait in {afterwards:.0f} s more: {seen['longest_wait_afterwards_ms']:.0f} ms")
-    wait, share = seen["longest_wait_ms"], seen["share_of_before"]
-    judge(f"longest wait {wait:.0f} ms, at most {MOST_WAIT_MS} ms", wait <= MOST_WAIT_MS)
+    share = seen["share_of_before"]
     judge(f"throughput {share:.0%} of before, at least {LEAST_SHARE:.0%}", share >= LEAST_SHARE)
     found, errors = int(redis(1, [["DBSIZE"]])), seen["errors"]
     judge(f"{found:,} of {keys:,} keys, {errors} errors", (found, errors) == (keys, 0))
+    return seen
+
+
+def measure_move(installation, options, judge):
+    seen = move_keys(installation, options, judge, 0)
+    print(
+        f"  as long without a move: longest wait {seen['longest_wait_without_a_move_ms']:.0f} ms, "
+        f"{seen['operations_per_s_without_a_move']:,.0f} operations per second"
+    )
+    return seen
+
+
+def measure_steady(installation, options, judge):
+    seen = move_keys(installation, options, judge, STEADY_MS)
+    wait = seen["longest_wait_ms"]
+    judge(f"longest wait {wait:.0f} ms, at most {MOST_WAIT_MS} ms", wait <= MOST_WAIT_MS)
     return seen
 
 
@@ -305,7 +333,12 @@ def measure_hop(installation, options, judge):
     return report
 
 
-PARTS = {"move": measure_move, "collections": measure_collections, "hop": measure_hop}
+PARTS = {
+    "move": measure_move,
+    "steady": measure_steady,
+    "collections": measure_collections,
+    "hop": measure_hop,
+}
 
 
 def parse():
@@ -320,10 +353,10 @@ def parse():
         ("write-percent", 10, 0, 100, "the share of writes among its commands"),
         ("jobs", 100_000, 1, 10**7, "the length of the queue"),
         ("members", 1_000_000, 1, 10**8, "the size of the set"),
-        ("seconds-before", 10, 1, 600, "how long to measure before a move"),
+        ("seconds-before", 20, 1, 600, "how long to measure before a move"),
         ("rounds", 9, 1, 100, "the turns of each kind of client in the part hop"),
         ("turn-ms", 1000, 100, 60_000, "the length of a turn"),
-        ("minutes", 20, 1, 240, "the time limit of the run"),
+        ("minutes", 30, 1, 240, "the time limit of the run"),
     ]
     for name, default, _, _, text in numbers:
         text = f"{text} ({default})"
