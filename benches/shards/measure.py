@@ -6,7 +6,7 @@ them take a hop before the move, and half of them afterwards. They never pause, 
 processors of a small machine, and then wait for its scheduler. To show that, they go on after the
 move for as long as it took.
 
-steady: The same move, but each client sends a command every 25 ms. The longest wait is judged here.
+steady: The same move, but each client sends a command every 25 ms.
 
 collections: A queue and a large set move, each while 64 clients change it.
 
@@ -254,6 +254,8 @@ def move_keys(installation, options, judge, every_ms):
     seen = move_under(installation, options, 1, loads, aftermath, control=not every_ms)
     describe(f"A keyspace of {options.megabytes:,} MB", seen)
     print(f"  longest wait in other keyspaces: {seen['longest_wait_in_other_keyspaces_ms']:.0f} ms")
+    wait = seen["longest_wait_ms"]
+    judge(f"longest wait {wait:.0f} ms, at most {MOST_WAIT_MS} ms", wait <= MOST_WAIT_MS)
     share = seen["share_of_before"]
     judge(f"throughput {share:.0%} of before, at least {LEAST_SHARE:.0%}", share >= LEAST_SHARE)
     found, errors = int(redis(1, [["DBSIZE"]])), seen["errors"]
@@ -271,10 +273,7 @@ def measure_move(installation, options, judge):
 
 
 def measure_steady(installation, options, judge):
-    seen = move_keys(installation, options, judge, STEADY_MS)
-    wait = seen["longest_wait_ms"]
-    judge(f"longest wait {wait:.0f} ms, at most {MOST_WAIT_MS} ms", wait <= MOST_WAIT_MS)
-    return seen
+    return move_keys(installation, options, judge, STEADY_MS)
 
 
 def measure_collections(installation, options, judge):
