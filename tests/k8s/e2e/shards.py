@@ -15,6 +15,7 @@ from .jobs import DATABASE, Jobs, connect
 from .kube import Failed, Helm, Skipped, command, eventually, ready
 from .load import Endpoint, Keys
 from .run import Run, step
+from .sidekiq import Sidekiq
 from .steps import delete_pods
 from .watch import Direct, Pod
 
@@ -213,9 +214,14 @@ def grow(both: Installation) -> None:
 
 
 def move_a_queue(both: Installation) -> None:
-    """The database moves while it is used through all pods, and no command fails."""
+    """The database moves while Sidekiq and clients of all pods use it, and no command fails."""
     jobs = both.jobs("move", faults=False)
-    both.move(1)
+    with contextlib.ExitStack() as stack:
+        sidekiq = Sidekiq(stack, [fleet.pods()[0] for fleet in both.fleets], both.password)
+        sidekiq.go_on()
+        both.move(1)
+        sidekiq.go_on()
+        sidekiq.verify()
     jobs.go_on()
     jobs.verify()
     both.has_ballast()
@@ -315,8 +321,8 @@ def shrink(both: Installation) -> None:
 
 @step(
     "shards",
-    "the last release grows to two shards; a queue moves, also during a power cut; fewer shards "
-    "are refused; all pods are replaced; one shard loses all volumes, and is removed",
+    "the last release grows to two shards; Sidekiq's database moves, also during a power cut; "
+    "fewer shards are refused; all pods are replaced; one shard loses all volumes, and is removed",
     alone=True,
     nodes=True,
     slow=True,
