@@ -1,6 +1,6 @@
 //! The edits that turn an earlier copy of a collection into a later one, for a keyspace that moves.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{cmp::Ordering::Equal, collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 
@@ -48,10 +48,14 @@ impl Elements {
         let is_hash = self.value_type == ValueType::LargeHash;
         let order = if is_hash { hash::by_name } else { Element::compare };
         let [old, new] = old.items.stretches(&self.items).map(|all| all.filter_map(Stretch::own));
-        for pair in pairs(old, new, |old, new| order(old, new)) {
+        // Most elements of a changed leaf are the same. Reading each would wait for memory.
+        let is = |old: &Element, new: &Element| old.shared.heap_ptr() == new.shared.heap_ptr();
+        let order = |old: &&_, new: &&_| if is(old, new) { Equal } else { order(old, new) };
+        for pair in pairs(old, new, order) {
             match pair {
                 (Some(old), Some(new))
-                    if (old.score(), old.bytes()) == (new.score(), new.bytes()) => {}
+                    if is(old, new) || (old.score(), old.bytes()) == (new.score(), new.bytes()) => {
+                }
                 (_, Some(new)) => {
                     let bytes =
                         if is_hash { later(new.bytes(), later_ms) } else { new.bytes().into() };

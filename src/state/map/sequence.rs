@@ -97,13 +97,18 @@ impl<'a, T> Stretch<'a, T> {
     }
 }
 
-impl<T> Branch for Node<T> {
-    fn branches(&self) -> impl Iterator<Item = &Self> {
-        let children = match self {
-            Self::Leaf(_) => &[][..],
-            Self::Inner(children) => children,
+/// A node and its [`Sum::items`], which its parent knows. Adding them up would read every item.
+impl<T> Branch for (&Node<T>, usize) {
+    fn branches(self) -> impl Iterator<Item = Self> {
+        let children = match self.0 {
+            Node::Leaf(_) => &[][..],
+            Node::Inner(children) => children,
         };
-        children.iter().map(|child| &*child.node)
+        children.iter().map(|child| (&*child.node, child.sum.items))
+    }
+
+    fn address(self) -> usize {
+        std::ptr::from_ref(self.0).addr()
     }
 }
 
@@ -234,14 +239,14 @@ impl<T: Item> Sequence<T> {
         &'a self,
         later: &'a Self,
     ) -> [impl Iterator<Item = Stretch<'a, T>>; 2] {
-        divide([self.root.as_deref(), later.root.as_deref()]).map(|nodes| {
-            nodes.into_iter().flat_map(|(node, is_shared)| {
-                let items = match node {
-                    Node::Leaf(items) if !is_shared => &items[..],
+        let root = |all: &'a Self| all.root.as_deref().map(|root| (root, all.sum.items));
+        divide([self, later].map(root)).map(|nodes| {
+            nodes.into_iter().flat_map(|(branch @ (node, parts), is_shared)| {
+                let items = match (is_shared, node) {
+                    (false, Node::Leaf(items)) => &items[..],
                     _ => &[],
                 };
-                let address = std::ptr::from_ref(node).addr();
-                let shared = is_shared.then(|| Stretch::Shared(address, node.sum().items));
+                let shared = is_shared.then(|| Stretch::Shared(branch.address(), parts));
                 shared.into_iter().chain(items.iter().map(Stretch::Own))
             })
         })
@@ -716,6 +721,26 @@ mod tests {
                 digest: u64::from(*self).wrapping_mul(u64::MAX),
             }
         }
+    }
+
+    /// An item that counts how often it is read.
+    impl Item for &std::cell::Cell<usize> {
+        fn sum(&self) -> Sum {
+            self.set(self.get() + 1);
+            Sum { count: 1, items: 1, ..Sum::default() }
+        }
+    }
+
+    #[test]
+    fn a_comparison_reads_no_item_that_both_copies_share() {
+        let (reads, mut later) = (std::cell::Cell::new(0), Sequence::default());
+        (0..1000).for_each(|at| later.insert(at, &reads));
+        let earlier = later.clone();
+        later.insert(500, &reads);
+        reads.set(0);
+        let parts = |stretch| if let Stretch::Shared(_, parts) = stretch { parts } else { 1 };
+        let sums = earlier.stretches(&later).map(|all| all.map(parts).sum::<usize>());
+        assert_eq!((sums, reads.get()), ([1000, 1001], 0));
     }
 
     #[derive(Debug, Clone)]

@@ -6,24 +6,27 @@
 // lookup only: by the addresses of nodes
 use std::{cmp::Ordering, collections::HashSet};
 
-/// A node of a tree whose leaves all have the same depth.
-pub(super) trait Branch {
+/// A reference to a node of a tree whose leaves all have the same depth.
+pub(super) trait Branch: Copy {
     /// Its children; none for a leaf.
-    fn branches(&self) -> impl Iterator<Item = &Self>;
+    fn branches(self) -> impl Iterator<Item = Self>;
+
+    /// Where the node is in memory.
+    fn address(self) -> usize;
 }
 
 /// A node, and whether the other tree has it, too. If not, it is a leaf.
-pub(super) type Marked<'a, N> = (&'a N, bool);
+pub(super) type Marked<N> = (N, bool);
 
 /// Divides two trees into shared nodes and leaves of their own, in the order of their items.
-pub(super) fn divide<'a, N: Branch>(roots: [Option<&'a N>; 2]) -> [Vec<Marked<'a, N>>; 2] {
-    let height = |root| std::iter::successors(root, |node: &&N| node.branches().next()).count();
+pub(super) fn divide<N: Branch>(roots: [Option<N>; 2]) -> [Vec<Marked<N>>; 2] {
+    let height = |root| std::iter::successors(root, |node: &N| node.branches().next()).count();
     let heights = roots.map(height);
     let mut rows = roots.map(|root| Vec::from_iter(root.map(|root| (root, false))));
     for level in (1..=heights[0].max(heights[1])).rev() {
         // lookup only: never iterated
-        let own = |row: &Vec<Marked<'a, N>>| -> HashSet<*const N> {
-            row.iter().filter(|(_, shared)| !shared).map(|(node, _)| &raw const **node).collect()
+        let own = |row: &Vec<Marked<N>>| -> HashSet<usize> {
+            row.iter().filter(|(_, shared)| !shared).map(|(node, _)| node.address()).collect()
         };
         let others = [own(&rows[1]), own(&rows[0])];
         for ((row, others), height) in rows.iter_mut().zip(others).zip(heights) {
@@ -33,7 +36,7 @@ pub(super) fn divide<'a, N: Branch>(roots: [Option<&'a N>; 2]) -> [Vec<Marked<'a
             }
             let mut next = Vec::with_capacity(row.len());
             for (node, shared) in row.drain(..) {
-                let shared = shared || others.contains(&&raw const *node);
+                let shared = shared || others.contains(&node.address());
                 if shared || level == 1 {
                     next.push((node, shared));
                 } else {

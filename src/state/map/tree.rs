@@ -470,13 +470,17 @@ fn fit<L: Leaf>(left: &Node<L>, right: &Node<L>) -> bool {
     }
 }
 
-impl<L: Leaf> Branch for Node<L> {
-    fn branches(&self) -> impl Iterator<Item = &Self> {
+impl<L: Leaf> Branch for &Node<L> {
+    fn branches(self) -> impl Iterator<Item = Self> {
         let children = match self {
-            Self::Leaf(_) => &[][..],
-            Self::Inner(inner) => &inner.children,
+            Node::Leaf(_) => &[][..],
+            Node::Inner(inner) => &inner.children,
         };
         children.iter().map(|child| &**child)
+    }
+
+    fn address(self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 }
 
