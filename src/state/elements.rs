@@ -89,6 +89,12 @@ impl Element {
         self.order.cmp(&other.order).then_with(|| self.bytes().cmp(other.bytes()))
     }
 
+    /// The same for an element with this order and these bytes. A comparison of two pairs would
+    /// always read the length of the bytes, which is stored with them.
+    fn compare_to(&self, order: u64, bytes: &[u8]) -> Ordering {
+        self.order.cmp(&order).then_with(|| self.bytes().cmp(bytes))
+    }
+
     fn bytes(&self) -> &[u8] {
         &self.shared.slice
     }
@@ -295,12 +301,12 @@ impl Elements {
         if self.value_type == ValueType::LargeHash {
             return self.field_place(hash, name);
         }
-        self.items.search(|one| (one.order, one.bytes()).cmp(&(hash, name)))
+        self.items.search(|one| one.compare_to(hash, name))
     }
 
     /// The place of a member in `by_score`, or where it belongs.
     fn rank(&self, score: Score, name: &[u8]) -> Result<usize, usize> {
-        self.by_score.search(|one| (one.order, one.bytes()).cmp(&(score.order(), name)))
+        self.by_score.search(|one| one.compare_to(score.order(), name))
     }
 
     fn sum(&self) -> Sum {
