@@ -59,7 +59,7 @@ pub struct SharedState {
     held_keys: Arc<HeldKeys>,
     freeing: Freeing,
     /// The size of the entries that were applied since this node started.
-    applied_bytes: AtomicU64,
+    applied_bytes: Arc<AtomicU64>,
 }
 
 impl SharedState {
@@ -67,7 +67,8 @@ impl SharedState {
     pub fn new() -> Arc<Self> {
         let (applied, released) = (watch::Sender::new(0), watch::Sender::new(0));
         let (machine, own_writes) = (RwLock::new(Machine::new()), OwnWrites::new());
-        let (held_keys, freeing, applied_bytes) = (Arc::default(), Freeing::new(), 0.into());
+        let (held_keys, applied_bytes) = (Arc::default(), Arc::default());
+        let freeing = Freeing::new(Arc::clone(&applied_bytes));
         Arc::new(Self { machine, applied, released, own_writes, held_keys, freeing, applied_bytes })
     }
 

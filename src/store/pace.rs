@@ -10,8 +10,7 @@ use tokio::time::Instant;
 
 /// How long a thread works at least before it rests.
 const STEP: Duration = Duration::from_micros(500);
-/// It rests so many times as long as it has worked.
-const REST: u32 = 3;
+
 /// The longest rest. A longer step has waited for the disk.
 const MAX_REST: Duration = Duration::from_millis(30);
 
@@ -22,6 +21,9 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// A thread usually rests so many times as long as it has worked.
+    pub const REST: u32 = 3;
+
     /// The work begins now.
     pub fn begin() -> Self {
         Self { begun: Instant::now() }
@@ -29,11 +31,14 @@ impl Pace {
 
     /// Rests if the thread has worked for a while, unless the work is urgent.
     pub fn rest(&mut self, is_urgent: impl FnOnce() -> bool) {
+        self.rest_times(|| if is_urgent() { 0 } else { Self::REST });
+    }
+
+    /// Rests so many times as long as the thread has worked, if that was a while.
+    pub fn rest_times(&mut self, times: impl FnOnce() -> u32) {
         let worked = self.begun.elapsed();
         if worked >= STEP {
-            if !is_urgent() {
-                thread::sleep(MAX_REST.min(REST * worked));
-            }
+            thread::sleep(MAX_REST.min(times() * worked));
             self.begun = Instant::now();
         }
     }
@@ -47,6 +52,6 @@ mod tests {
     fn work_rests_longer_than_it_took() {
         let begun = Instant::now();
         Pace { begun: begun - 4 * STEP }.rest(|| false);
-        assert!(begun.elapsed() >= REST * 4 * STEP);
+        assert!(begun.elapsed() >= Pace::REST * 4 * STEP);
     }
 }
