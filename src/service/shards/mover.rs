@@ -32,6 +32,8 @@ use crate::{
 
 /// The size of a batch at first, and at most. The writes of the target's clients wait for one.
 const BATCH_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
+/// After a round of so few bytes, another one would not shorten the freeze.
+const LEAST_BYTES: usize = 16 * 1024;
 /// How long the target may take for a batch. It may have to elect a leader.
 const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
 /// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
@@ -44,12 +46,18 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 struct Pace {
     rest: f64,
     batch_bytes: usize,
-    /// The keyspace is frozen after a round with at most so many bytes.
+    /// The keyspace is only frozen after a round with at most so many bytes.
     few_bytes: usize,
 }
 
 impl Pace {
     const FIRST: Self = Self { rest: REST, batch_bytes: BATCH_BYTES.0, few_bytes: BATCH_BYTES.0 };
+
+    /// Whether to freeze after a round of so many bytes. Clients wait for what changes during the
+    /// last round, so there are more rounds as long as they get smaller.
+    fn freezes_after(self, bytes: usize, before: usize) -> bool {
+        bytes <= self.few_bytes && (bytes <= LEAST_BYTES || bytes > before / 4 * 3)
+    }
 
     /// The pace after a round that has not halved what is left. In the end, clients wait longer.
     fn faster(self) -> Self {
@@ -146,10 +154,10 @@ impl Shards {
         let (begun, mut before) = (Instant::now(), usize::MAX);
         loop {
             let bytes = copy.round(pace).await?;
-            if bytes <= pace.few_bytes {
+            if pace.freezes_after(bytes, before) {
                 break;
             }
-            if bytes > before / 2 {
+            if bytes > pace.few_bytes.max(before / 2) {
                 *pace = pace.faster();
             }
             before = bytes;
@@ -285,6 +293,14 @@ fn obstacle(target: u32, error: Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_keyspace_is_frozen_once_its_rounds_are_small_and_shrink_no_more() {
+        let freezes =
+            |kib: usize, before: usize| Pace::FIRST.freezes_after(kib << 10, before << 10);
+        assert!(!freezes(200, 1000) && !freezes(1000, 1000));
+        assert!(freezes(200, 220) && freezes(10, 1000));
+    }
 
     #[test]
     fn clients_wait_longer_only_after_the_copy_has_its_full_speed() {
