@@ -1,15 +1,18 @@
-//! The machines' date is wrong when the cluster is founded, and corrected later.
+//! The machines' date is wrong when the cluster is founded, or differs between two shards.
 
 use std::time::Duration;
 
-use larder::time::{Clock, SystemClock};
+use larder::{
+    proto::v1 as pb,
+    time::{Clock, SystemClock},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
 };
 
 use crate::{
-    harness::{Node, eventually},
+    harness::{Installation, Node, eventually, machine::Machine},
     rig::Rig,
 };
 
@@ -99,5 +102,30 @@ async fn absolute_times_count_by_the_date(rig: &Rig) {
         assert!((3000..=3601).contains(&left), "{left} s are left of an hour");
         until_done(node, &format!("SET until there EXAT {}", now - 3600)).await;
         assert_eq!(until_done(node, "GET until").await, "nil", "that time has passed");
+    }
+}
+
+/// A keyspace moves to a shard whose date is a day ahead, and back. Its key has an hour to live.
+pub async fn differ_between_shards() {
+    const HOUR_MS: i64 = 3_600_000;
+    let mut all = Installation::prepare(&[1, 1], &[]);
+    let ahead = Machine::below(&mut all.shards[1].nodes[0]);
+    ahead.set_clock(DAY);
+    all.start_all().await;
+    let date = async |shard| until_done(all.node(shard), "TIME").await.parse::<i64>().unwrap();
+    assert!(date(1).await - date(0).await > DAY / 2, "the dates do not differ");
+
+    all.create("1", 0).await;
+    let (keyspace, key) = ("1".to_owned(), bytes::Bytes::from("key"));
+    let get = pb::GetRequest { keyspace: keyspace.clone(), key: key.clone(), ..Default::default() };
+    let set = pb::SetRequest { keyspace, key, ttl_ms: Some(HOUR_MS), ..Default::default() };
+    all.at(1).call(set).await.unwrap();
+    for owner in [1, 0] {
+        all.move_to("1", owner).await;
+        for asked in 0..2 {
+            let left = all.at(asked).call(get.clone()).await.unwrap().ttl_ms;
+            let is_right = left.is_some_and(|ms| ms.abs_diff(HOUR_MS) < 600_000);
+            assert!(is_right, "on shard {owner}, through shard {asked}: {left:?} ms are left");
+        }
     }
 }

@@ -99,3 +99,20 @@ async fn a_new_shard_is_not_ready_before_it_has_heard_shard_0() {
     all.at(1).call(set("", "key", "value")).await.unwrap();
     assert_eq!(keyspace(&all.at(0), "default").await.keys, 1);
 }
+
+#[cfg(feature = "planted-bugs")]
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgrade_is_finished_on_all_shards_through_any_of_them() {
+    use larder::state::FEATURE_LEVEL;
+
+    let mut all = Installation::start(&[1, 1]).await;
+    for node in all.nodes_mut() {
+        node.program = env!("CARGO_BIN_EXE_larder").into();
+        node.args.extend(["--plant", "next-level"].map(str::to_owned));
+        restart(node).await;
+    }
+    let level = async |shard| all.at(shard).status().await.unwrap().feature_level;
+    assert_eq!([level(0).await, level(1).await], [FEATURE_LEVEL; 2]);
+    cli(all.node(1), &["upgrade", "finish"]).await;
+    assert_eq!([level(0).await, level(1).await], [FEATURE_LEVEL + 1; 2]);
+}
