@@ -1,11 +1,12 @@
 {{/* Names, labels, and other parts that several objects share. */}}
 
-{{/* Every template begins with this. A null means the default, but Helm then leaves the value out, or
-     keeps the null if values.yaml lacks the key. `--reuse-values` leaves out the values that are new
-     in this version of the chart.
+{{/* Every template begins with this. A null means the default, but Helm then leaves the value out,
+     or keeps the null if values.yaml lacks the key. `--reuse-values` leaves out the values that are
+     new in this version of the chart.
 
      It also sets `.Shards`, one context for each shard. There, `.Shard` is the shard's number, and
-     `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of shard 0. */}}
+     `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of
+     shard 0. */}}
 {{- define "larder.defaults" -}}
 {{- include "larder.fill" (list .Values (.Files.Get "defaults.yaml" | fromYaml)) -}}
 {{- $shards := list -}}
@@ -59,7 +60,7 @@
 {{- if gt (int .Values.shards) 1 }}true{{ end -}}
 {{- end -}}
 
-{{/* The end of a shard's names. Shard 0 has none, so a release grows without renaming anything. */}}
+{{/* The end of a shard's names. Shard 0 has none, so a release grows and renames nothing. */}}
 {{- define "larder.shardSuffix" -}}
 {{- with .Shard }}-shard{{ . }}{{ end -}}
 {{- end -}}
@@ -112,7 +113,7 @@ app.kubernetes.io/component: node{{ include "larder.shardSuffix" . }}
 {{- range .Shards }}{{ if .Shard }},{{ end }}node{{ include "larder.shardSuffix" . }}{{ end -}}
 {{- end -}}
 
-{{/* Labels of all objects but pods and volumes: a new chart version alone must not restart pods. */}}
+{{/* Labels of all objects but pods and volumes: a new chart version must not restart pods. */}}
 {{- define "larder.labels" -}}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ include "larder.releaseLabels" . }}
@@ -201,7 +202,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end -}}
 
-{{/* A node's peer address. The trailing dot makes the name absolute, which skips the search list. */}}
+{{/* A node's peer address. The last dot makes the name absolute, which skips the search list. */}}
 {{- define "larder.peerTemplate" -}}
 {{- if eq .Values.mode "daemonset" -}}
 {name}:7401

@@ -76,9 +76,9 @@ spec:
   groups:
     {{- range $.Shards }}
     {{- $name := include "larder.shardName" . }}
-    {{- /* This shard's pods: their names end in an ordinal or a DaemonSet's suffix without a dash. */}}
+    {{- /* This shard's pods: an ordinal, or a DaemonSet's suffix, has no dash. */}}
     {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Release.Namespace $name }}
-    {{- /* How many nodes there should be: the chart's number, unless kube-state-metrics knows better. */}}
+    {{- /* The number of nodes: that of the chart, unless kube-state-metrics knows better. */}}
     {{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Release.Namespace $name (int .Values.replicas) }}
     {{- if eq $.Values.mode "daemonset" }}
     {{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Release.Namespace $name (len $.Values.daemonset.seedNodes) }}

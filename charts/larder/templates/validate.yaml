@@ -23,7 +23,7 @@
 {{- if gt (len $longest) 52 -}}
 {{- fail (printf "the name %q of the last shard has %d letters, but a StatefulSet allows at most 52: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
 {{- end -}}
-{{- /* `helm template` and `helm rollback` do not read the cluster, and so cannot refuse this. */ -}}
+{{- /* `helm template` and `helm rollback` do not read the cluster, and cannot refuse this. */ -}}
 {{- $noted := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname) -}}
 {{- range regexFindAll "[0-9]+" (dig "data" "used" "" $noted) -1 | reverse -}}
 {{- if ge (atoi .) $shards -}}

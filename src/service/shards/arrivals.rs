@@ -18,9 +18,9 @@ use crate::{
     service::{ResponseBudget, ResponsePermit},
 };
 
-/// The longest call. That for the largest queue of MULTI has about a quarter of it.
+/// The longest call. The largest transaction of a Redis client needs about a quarter of this.
 pub(super) const MAX_CALL_BYTES: usize = 32 * 1024 * 1024;
-/// The most parts of a call. That queue has up to half as many arguments.
+/// The most parts of a call. Such a transaction has up to half as many arguments.
 const MAX_PARTS: usize = 512 * 1024;
 /// What a call counts besides its bytes. It includes a reply of this size.
 pub(super) const CALL_BYTES: usize = 1024;
