@@ -30,6 +30,8 @@ pub mod wait;
 pub use cluster::{Cluster, Options, PATIENCE};
 pub use installation::Installation;
 pub use load::{Load, Workload, content};
-pub use node::{Exit, Node, copy_dir, full_pipe, larder, only, released, said, signal};
+pub use node::{
+    Exit, Node, copy_dir, full_pipe, larder, only, released, said, signal, without_settings,
+};
 pub use rpc::{Failure, Rpc, timed, within};
 pub use wait::eventually;

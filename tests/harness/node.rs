@@ -24,7 +24,7 @@ pub fn larder() -> Command {
 }
 
 /// A program without the `LARDER_*` variables of the environment.
-fn without_settings(program: impl AsRef<OsStr>) -> Command {
+pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("LARDER_") {

@@ -17,19 +17,21 @@ mod harness;
 mod content;
 mod facts;
 mod redis;
+mod shards;
 mod upgrade;
 
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::Mutex,
     time::Duration,
 };
 
 use larder::time::{Clock, SystemClock};
 
 use content::Clients;
-use harness::{Cluster, Options, eventually, machine::Machine};
+use harness::{Cluster, Options, eventually, machine::Machine, said};
 
 /// How long any expected event may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -40,6 +42,17 @@ const MADE: &str = "made ";
 fn options() -> Options {
     let args = ["--snapshot-log-bytes", "1Mi", "--memory-limit", "256Mi", "--redis-scripts"];
     Options { args: args.map(str::to_owned).to_vec(), ..Options::default() }
+}
+
+/// The program of the release with this folder, built from the history of this repository.
+fn built(folder: &Path) -> PathBuf {
+    // Two builds of one release would remove each other's files.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/build");
+    let built = Command::new(script).arg(folder.file_name().unwrap()).output().unwrap();
+    assert!(built.status.success(), "{}", said(&built));
+    String::from_utf8(built.stdout).unwrap().trim_end().into()
 }
 
 /// The folders of all releases.

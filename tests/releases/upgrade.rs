@@ -5,7 +5,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::Output,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -21,6 +21,7 @@ use larder::{
 use tokio::task::JoinSet;
 
 use crate::{
+    built,
     content::Clients,
     harness::{Cluster, Load, Workload, eventually, larder, only, said, timed},
     options, releases,
@@ -39,14 +40,10 @@ struct Release {
 }
 
 impl Release {
-    /// An earlier release, built from the history of this repository.
+    /// An earlier release.
     fn earlier(folder: &Path) -> Self {
-        let name = folder.file_name().unwrap();
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/build");
-        let built = Command::new(script).arg(name).output().unwrap();
-        assert!(built.status.success(), "{}", said(&built));
-        let program = String::from_utf8(built.stdout).unwrap().trim_end().into();
-        Self { name: name.to_string_lossy().into(), program, flags: &[] }
+        let name = folder.file_name().unwrap().to_string_lossy().into();
+        Self { name, program: built(folder), flags: &[] }
     }
 
     /// This release.
