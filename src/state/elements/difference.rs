@@ -53,9 +53,9 @@ impl Elements {
         let order = |old: &&_, new: &&_| if is(old, new) { Equal } else { order(old, new) };
         for pair in pairs(old, new, order) {
             match pair {
+                (Some(old), Some(new)) if is(old, new) => {}
                 (Some(old), Some(new))
-                    if is(old, new) || (old.score(), old.bytes()) == (new.score(), new.bytes()) => {
-                }
+                    if (old.score(), old.bytes()) == (new.score(), new.bytes()) => {}
                 (_, Some(new)) => {
                     let bytes =
                         if is_hash { later(new.bytes(), later_ms) } else { new.bytes().into() };
