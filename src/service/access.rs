@@ -289,6 +289,11 @@ impl Access {
         self.current().is_closed()
     }
 
+    /// The role of all clients, if the node has no credentials.
+    pub fn only_role(&self) -> Option<&'static str> {
+        (!self.needs_token()).then_some(ANYONE)
+    }
+
     /// What a client has proved that shows no token on a connection: the role of its certificate,
     /// or that of anyone.
     ///

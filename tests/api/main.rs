@@ -26,6 +26,7 @@ mod redis_cluster;
 mod redis_long;
 mod redis_members;
 mod redis_pipelines;
+mod redis_roles;
 mod redis_waiting;
 mod rights;
 mod scan;

@@ -49,7 +49,7 @@ async fn ask(client: &mut TcpStream, lines: &str, expected: &str) {
 }
 
 /// Gives the server a file of roles.
-fn set_roles(server: &Server, roles: &str) {
+pub fn set_roles(server: &Server, roles: &str) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("roles.toml");
     std::fs::write(&file, roles).unwrap();
@@ -57,7 +57,7 @@ fn set_roles(server: &Server, roles: &str) {
 }
 
 /// A role with a token of its own name.
-fn role(name: &str, rights: &str) -> String {
+pub fn role(name: &str, rights: &str) -> String {
     let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
     let digits: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     format!("[roles.{name}]\ntokens = [\"sha256:{digits}\"]\n{rights}\n")

@@ -68,7 +68,7 @@ pub(crate) fn prepare(client: &Client, arguments: &Arguments) -> Result<Script, 
     check_reader(client)?;
     let call = functions::as_known_script(client, arguments)?;
     let arguments = call.as_deref().unwrap_or(arguments);
-    client.node.scripts.of_command(arguments, || role(client))
+    client.node.scripts.of_command(arguments, || client.role_name())
 }
 
 /// The script of EVAL or EVALSHA. Asks the cluster if this node does not know it.
@@ -79,13 +79,9 @@ pub(crate) async fn find(client: &Client, arguments: &Arguments) -> Result<Scrip
         && scripts.text(&sha1).is_none()
         && let Some(text) = stored(client, &sha1).await?
     {
-        scripts.remember(sha1, scripts.accept(&text)?, role(client));
+        scripts.remember(sha1, scripts.accept(&text)?, client.role_name());
     }
-    scripts.of_command(arguments, || role(client))
-}
-
-fn role(client: &Client) -> String {
-    client.node.access.name(client.role())
+    scripts.of_command(arguments, || client.role_name())
 }
 
 fn script<'a>(
@@ -126,10 +122,10 @@ async fn load(client: &Client, text: &Bytes) -> Result<Reply, Reply> {
         }
         client.wait_for_turn(&mut work, None).await?;
     }
-    scripts.remember(sha1.clone(), accepted, role(client));
+    scripts.remember(sha1.clone(), accepted, client.role_name());
     store(client, &sha1, text).await?;
     if client.node.access.needs_token() {
-        for older in scripts.store(role(client), &sha1, text.len(), ROLE_BYTES) {
+        for older in scripts.store(client.role_name(), &sha1, text.len(), ROLE_BYTES) {
             delete(client, older).await?;
         }
     }

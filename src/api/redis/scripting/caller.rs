@@ -15,12 +15,30 @@ pub(crate) struct Caller<'a> {
     channels: &'a Channels,
     /// `None` if the leader runs the change for another node, which has checked the rights.
     client: Option<&'a Client>,
+    /// The name of the client's role, if its node has told the leader.
+    remote_role: Option<&'a str>,
 }
 
 impl<'a> Caller<'a> {
-    pub(crate) fn new(now: UnixMillis, channels: &'a Channels, client: Option<&'a Client>) -> Self {
+    /// A client of this node.
+    pub(crate) fn new(now: UnixMillis, client: &'a Client) -> Self {
+        Self { client: Some(client), ..Self::on_leader(now, &client.node.channels, None) }
+    }
+
+    /// A client whose change the leader runs.
+    pub(crate) fn on_leader(
+        now: UnixMillis,
+        channels: &'a Channels,
+        remote_role: Option<&'a str>,
+    ) -> Self {
         let (date_ahead_ms, messages, needs_client) = (0, Vec::new(), false);
-        Self { now, date_ahead_ms, messages, needs_client, channels, client }
+        Self { now, date_ahead_ms, messages, needs_client, channels, client: None, remote_role }
+    }
+
+    /// The name of the client's role, if it is known.
+    pub(crate) fn role(&self) -> Option<String> {
+        let own = self.client.map(Client::role_name);
+        own.or(self.remote_role.map(str::to_owned)).filter(|name| !name.is_empty())
     }
 
     /// The client. Without it, the change fails, and its own node must run it.

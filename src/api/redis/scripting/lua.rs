@@ -4,13 +4,14 @@
 //! It reaches its arguments and the commands that work on data, and nothing else of the node. Its
 //! time and its memory are limited.
 //!
-//! A script runs in a [`Sandbox`] that others have used before, because a new one takes longer than
-//! most scripts. It is cleaned after each, and replaced if one was ended or needed much memory.
+//! A new [`Sandbox`] takes longer than most scripts, so `pool` keeps used ones. A sandbox only ever
+//! serves one role: whatever a script manages to leave behind cannot run with other permissions.
+//! Each script still finds the globals as new, because the sandbox is cleaned after each run.
 //!
 //! `prelude.lua` makes what a script sees. Functions of Lua that may run for long without a chance
 //! to interrupt them are replaced: those with patterns by `pattern`, and some others there. `json`,
 //! `msgpack`, `bits` and `layouts` are the libraries `cjson`, `cmsgpack`, `bit` and `struct`.
-//! `reply` translates between replies and values.
+//! `random` replaces `math.random`. `reply` translates between replies and values.
 
 mod bits;
 mod json;
@@ -18,10 +19,12 @@ mod layouts;
 mod msgpack;
 mod number;
 mod pattern;
+mod pool;
+mod random;
 mod reply;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::HashMap,
     fmt::Display,
     sync::{
@@ -37,7 +40,10 @@ use mlua::{
     VmState, chunk::ChunkMode, debug::Debug,
 };
 
-use self::pattern::{Capture, Length, Match};
+use self::{
+    pattern::{Capture, Length, Match},
+    random::Generator,
+};
 use super::{
     caller::Caller,
     command::{Plan, Run},
@@ -54,8 +60,6 @@ use crate::service::{CheckedDraft, ThreadTime, Work};
 const MAX_TIME: Duration = Duration::from_secs(2);
 /// Beyond this time, a script begins again as long work.
 const SHORT_TIME: Duration = Duration::from_millis(2);
-/// The most sandboxes that are kept for further scripts.
-const MAX_KEPT: usize = 4;
 /// What a script sees.
 const PRELUDE: &str = include_str!("lua/prelude.lua");
 /// Its name in error messages.
@@ -110,8 +114,6 @@ pub(crate) fn run(
     draft: &mut CheckedDraft<'_>,
     caller: &mut Caller<'_>,
 ) -> Result<Reply, Reply> {
-    static KEPT: Mutex<Vec<Sandbox>> = Mutex::new(Vec::new());
-    let kept = || KEPT.lock().unwrap_or_else(PoisonError::into_inner);
     let work = draft.work();
     work.step(script.text.len() / STEP_BYTES)?;
     let time = if work.is_long() {
@@ -121,7 +123,8 @@ pub(crate) fn run(
     } else {
         SHORT_TIME
     };
-    let sandbox = kept().pop();
+    let role = caller.role();
+    let sandbox = role.as_deref().and_then(pool::take);
     let sandbox = sandbox.map_or_else(Sandbox::new, Ok).map_err(broken)?;
     let deadline = ThreadTime::after(time);
     draft.work().set_limit(Some(deadline));
@@ -130,11 +133,8 @@ pub(crate) fn run(
     if time == SHORT_TIME && sandbox.state.is_over.load(Relaxed) && draft.failed().is_none() {
         return Err(draft.work().wait_first().into());
     }
-    if let Some(sandbox) = sandbox.cleaned() {
-        let mut kept = kept();
-        if kept.len() < MAX_KEPT {
-            kept.push(sandbox);
-        }
+    if let Some((role, sandbox)) = role.zip(sandbox.cleaned()) {
+        pool::keep(role, sandbox);
     }
     done
 }
@@ -147,12 +147,32 @@ struct State {
     is_over: Arc<AtomicBool>,
     /// Whether it wants replies of the protocol's version 3.
     is_three: Arc<AtomicBool>,
+    /// The thread's CPU time when the script first called `os.clock`. The time itself would tell
+    /// how much work other clients have caused.
+    clock_origin: Arc<Mutex<Option<Duration>>>,
+    generator: Arc<Generator>,
 }
 
 impl State {
     fn new(deadline: ThreadTime) -> Self {
         let deadline = Arc::new(Mutex::new(deadline));
-        Self { deadline, is_over: Arc::default(), is_three: Arc::default() }
+        let (is_over, is_three, clock_origin, generator) = Default::default();
+        Self { deadline, is_over, is_three, clock_origin, generator }
+    }
+
+    /// Forgets the previous script.
+    fn reset(&self, deadline: ThreadTime) {
+        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
+        *self.clock_origin.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.is_three.store(false, Relaxed);
+        self.generator.seed(rand::random());
+    }
+
+    /// The value of `os.clock`.
+    fn seconds(&self) -> f64 {
+        let now = ThreadTime::now();
+        let mut origin = self.clock_origin.lock().unwrap_or_else(PoisonError::into_inner);
+        (now - *origin.get_or_insert(now)).as_secs_f64()
     }
 
     fn check_time(&self) -> mlua::Result<()> {
@@ -182,10 +202,11 @@ struct Sandbox {
     state: State,
     /// The functions that `prelude.lua` got.
     functions: Table,
-    /// Runs a script, catches its errors, and removes what it has left.
+    /// Runs a script, and catches its errors.
     run: Function,
-    /// Whether that has failed.
-    is_broken: Cell<bool>,
+    /// The tables that outlive a script, and the function that restores their fields.
+    globals: Vec<Table>,
+    clean: Function,
     /// The scripts that have run here, by their texts.
     compiled: RefCell<HashMap<Bytes, Function>>,
 }
@@ -199,8 +220,8 @@ impl Sandbox {
         state.watch(&lua)?;
         let functions = functions(&lua, &state)?;
         let prelude = lua.load(PRELUDE).set_name(format!("={PRELUDE_NAME}"));
-        let (run, is_broken) = (prelude.call(&functions)?, Cell::new(false));
-        Ok(Self { lua, state, functions, run, is_broken, compiled: RefCell::default() })
+        let (run, globals, clean) = prelude.call(&functions)?;
+        Ok(Self { lua, state, functions, run, globals, clean, compiled: RefCell::default() })
     }
 
     /// Runs a script.
@@ -212,8 +233,7 @@ impl Sandbox {
         deadline: ThreadTime,
     ) -> Result<Reply, Reply> {
         let Self { lua, state, functions, run, .. } = self;
-        *state.deadline.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
-        state.is_three.store(false, Relaxed);
+        state.reset(deadline);
         let function = self.function(&script.text)?;
         let outcome = lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: Table| {
@@ -229,23 +249,22 @@ impl Sandbox {
                 reply::from_reply(lua, reply, state.version())
             })?;
             functions.raw_set("call", call)?;
-            run.call::<(bool, bool, Value)>(self.arguments(function, script)?)
+            run.call::<(bool, Value)>(self.arguments(function, script)?)
         });
-        self.is_broken.set(!matches!(outcome, Ok((true, ..))));
         if state.is_over.load(Relaxed) {
             return Err(late());
         }
         match outcome.map_err(broken)? {
-            (_, true, value) => reply::to_reply(&value, state),
-            (_, false, error @ Value::Table(_)) => match reply::to_reply(&error, state)? {
+            (true, value) => reply::to_reply(&value, state),
+            (false, error @ Value::Table(_)) => match reply::to_reply(&error, state)? {
                 error @ Reply::Error(_) => Err(error),
                 _ => {
                     let why = "ERR the script failed with a table that has no field err";
                     Err(Reply::error(why))
                 }
             },
-            (_, false, Value::Error(error)) => Err(broken(*error)),
-            (_, false, error) => Err(failed(&error.to_string().unwrap_or_default())),
+            (false, Value::Error(error)) => Err(broken(*error)),
+            (false, error) => Err(failed(&error.to_string().unwrap_or_default())),
         }
     }
 
@@ -285,11 +304,15 @@ impl Sandbox {
         Ok(function)
     }
 
-    /// The sandbox for the next script. `None` if the last one was ended, or needed much memory.
+    /// The sandbox for the next script. `None` if the last one was ended, needed much memory, or
+    /// gave a global table a metatable. Only Rust sees all metatables: `__metatable` hides one from
+    /// Lua. Without any, no code of the script can run during the cleaning.
     fn cleaned(self) -> Option<Self> {
-        if self.state.is_over.load(Relaxed) || self.is_broken.get() {
+        let has_metatable = self.globals.iter().any(|table| table.metatable().is_some());
+        if has_metatable || self.state.is_over.load(Relaxed) {
             return None;
         }
+        self.clean.call::<()>(()).ok()?;
         if self.lua.used_memory() > MAX_KEPT_MEMORY {
             self.compiled.borrow_mut().clear();
             self.lua.gc_collect().ok()?;
@@ -375,8 +398,9 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
         })
     };
     add("load", lua.create_function(load))?;
-    let processor_time = |_: &Lua, ()| Ok(ThreadTime::now().as_secs_f64());
-    add("processor_time", lua.create_function(processor_time))?;
+    let shared = state.clone();
+    add("processor_time", lua.create_function(move |_, ()| Ok(shared.seconds())))?;
+    random::install(lua, &state.generator)?;
     add("encode", lua.create_function(encode))?;
     add("decode", lua.create_function(decode))?;
     add("pack", lua.create_function(pack))?;
@@ -530,7 +554,7 @@ mod tests {
         let mut work = Work::default();
         let mut draft = CheckedDraft::new(&mut draft, &check, &mut denied, &mut work);
         let channels = Channels::new(Access::open(), Arc::default());
-        let mut caller = Caller::new(UnixMillis(0), &channels, None);
+        let mut caller = Caller::on_leader(UnixMillis(0), &channels, None);
         let text = Bytes::from_static(b"redis.pcall('get', 'secret') redis.call('info')");
         let script = Script { text, keys: vec![], arguments: vec![], only_reads: false };
         assert!(run(&script, &mut draft, &mut caller).is_err());

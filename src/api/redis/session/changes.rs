@@ -27,7 +27,7 @@ impl Client {
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (node, begun) = (Arc::clone(&self.node), Instant::now());
         let change = |draft: &mut CheckedDraft<'_>, now| {
-            let mut caller = Caller::new(now, &self.node.channels, Some(self));
+            let mut caller = Caller::new(now, self);
             caller.date_ahead_ms = node.frontend.date_ahead_ms();
             // A command that fails midway changes nothing.
             let reply = draft.attempt(|draft| change(draft, &mut caller))?;
@@ -65,11 +65,7 @@ impl Client {
             return Err(wrong_answer());
         };
         let (mut draft, mut denied) = (Draft::new(*view), None);
-        let mut caller = Caller::new(
-            self.node.frontend.ttl_clock(draft.clock()),
-            &self.node.channels,
-            Some(self),
-        );
+        let mut caller = Caller::new(self.node.frontend.ttl_clock(draft.clock()), self);
         let allow = |_: &Extent<'_>, _| Ok(());
         let reply = work.run(|work| {
             change(&mut CheckedDraft::new(&mut draft, &allow, &mut denied, work), &mut caller)

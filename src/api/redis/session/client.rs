@@ -162,6 +162,11 @@ impl Client {
         self.login.as_ref().map_or(RoleId::STRANGER, |(login, _)| login.role)
     }
 
+    /// Empty if its credentials are no longer valid.
+    pub(crate) fn role_name(&self) -> String {
+        self.node.access.name(self.role())
+    }
+
     pub(crate) fn ctx(&self) -> Ctx {
         Ctx { timeout: self.timeout, role: self.role(), from: Some(self.connection.address()) }
     }

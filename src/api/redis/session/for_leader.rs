@@ -128,6 +128,7 @@ impl Client {
         let (frontend, begun) = (&self.node.frontend, Instant::now());
         let commands = RemoteCommands {
             keyspace: self.keyspace.clone(),
+            role: Some(self.role_name()),
             version: self.version,
             names_written: self.node.tracking.is_active(),
             commands,

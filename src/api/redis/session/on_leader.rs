@@ -80,10 +80,12 @@ pub(crate) async fn run(
 /// Runs the commands of a client one after another, as far as the leader does it now.
 fn run_all(node: &Node, all: &RemoteCommands, draft: &mut Draft, now: UnixMillis) -> service::Step {
     let (mut answer, begun, mut bytes) = (RemoteReplies::default(), Instant::now(), 0);
+    // Without credentials there is only one role, whichever release the client's node runs.
+    let role = all.role.as_deref().or_else(|| node.access.only_role());
     for command in &all.commands {
         let others = draft.writes();
         let done = draft.attempt(|draft| {
-            let (reply, messages) = run_one(node, command, draft, now)?;
+            let (reply, messages) = run_one(node, command, role, draft, now)?;
             let mut output = Output::default();
             output.write(all.version, reply);
             let reply = output.into_bytes();
@@ -122,6 +124,7 @@ type Done = (Reply, Vec<Published>);
 fn run_one(
     node: &Node,
     command: &RemoteCommand,
+    role: Option<&str>,
     draft: &mut Draft,
     now: UnixMillis,
 ) -> std::result::Result<Done, Refusal> {
@@ -136,7 +139,7 @@ fn run_one(
     };
     let (mut work, mut denied) = (Work::default(), None);
     let allow = |_: &Extent<'_>, _| Ok(());
-    let mut caller = Caller::new(now, &node.channels, None);
+    let mut caller = Caller::on_leader(now, &node.channels, role);
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     let mut checked = CheckedDraft::new(draft, &allow, &mut denied, &mut work);
     let reply = transactions::run(plan, &mut checked, &mut caller);

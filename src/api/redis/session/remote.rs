@@ -12,6 +12,7 @@ use crate::{
 };
 
 const KEYSPACE: &[u8] = b"k";
+const ROLE: &[u8] = b"o";
 const IS_THREE: &[u8] = b"3";
 const NAMES_WRITTEN: &[u8] = b"n";
 const COMMAND: &[u8] = b"c";
@@ -35,6 +36,8 @@ pub(crate) enum RemoteCommand {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemoteCommands {
     pub(crate) keyspace: KeyspaceName,
+    /// The name of the client's role. Nodes of release 0.3 do not send it.
+    pub(crate) role: Option<String>,
     pub(crate) version: Version,
     /// Whether the answer must name the keys that were written.
     pub(crate) names_written: bool,
@@ -84,6 +87,7 @@ impl RemoteCommands {
         let flag = |name, is_set: bool| is_set.then_some((name, &b""[..]));
         let head = [
             keyspace,
+            self.role.as_ref().map(|role| (ROLE, role.as_bytes())),
             flag(IS_THREE, self.version == Version::Three),
             flag(NAMES_WRITTEN, self.names_written),
         ];
@@ -100,6 +104,7 @@ impl RemoteCommands {
                     let name = String::from_utf8(value.into()).ok()?;
                     found.keyspace = KeyspaceName::try_from(name).ok()?;
                 }
+                ROLE => found.role = String::from_utf8(value.into()).ok(),
                 IS_THREE => found.version = Version::Three,
                 NAMES_WRITTEN => found.names_written = true,
                 COMMAND => found.commands.push(RemoteCommand::One(unpack_words(&value))),
@@ -153,6 +158,7 @@ mod tests {
         let words = |text: &str| text.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let commands = RemoteCommands {
             keyspace: KeyspaceName::try_from("jobs".to_owned()).unwrap(),
+            role: Some("data".into()),
             version: Version::Three,
             names_written: true,
             commands: vec![

@@ -1,5 +1,5 @@
 -- What a script of a client sees, besides the standard library. Returns a function that runs a
--- script, and then removes whatever the script has left.
+-- script, the tables that outlive a script, and a function that restores their fields.
 --
 -- `larder` has the functions of the node. `call` runs a command, and returns its reply or a table
 -- with `err`. It is another one for each script. `is_over` says whether the script must end. `rest`
@@ -11,7 +11,7 @@ local byte, concat, format = string.byte, table.concat, string.format
 local huge, insert = math.huge, table.insert
 local rawget, rep, select, sort, sub = rawget, string.rep, select, table.sort, string.sub
 local load, tonumber, type = larder.load, tonumber, type
-local getmetatable, next, rawset, setmetatable = getmetatable, next, rawset, setmetatable
+local next, rawset = next, rawset
 
 -- An error in the words of Redis.
 local function fail(text)
@@ -157,7 +157,7 @@ end
 cjson = {encode = larder.encode, decode = larder.decode, null = larder.null}
 bit = larder.bit
 struct = larder.struct
--- The seconds of processor time since some moment.
+-- The seconds of CPU time since the script's first call.
 os = {clock = larder.processor_time}
 
 -- The results of a protected call. A script cannot catch the error that ends it.
@@ -428,8 +428,9 @@ keep({
 
 -- All tables that a script can reach, each with a copy of what it has now, and with the number of
 -- its fields.
+local globals = {_G, bit, cjson, cmsgpack, math, os, redis, string, struct, table, getmetatable('')}
 local tables = {}
-for _, table in pairs({_G, bit, cjson, cmsgpack, math, os, redis, string, struct, table, getmetatable('')}) do
+for _, table in pairs(globals) do
     local copy, count = {}, 0
     for name, value in pairs(table) do
         copy[name], count = value, count + 1
@@ -448,13 +449,11 @@ local function is_same(table, copy, count)
     return count == 0
 end
 
+-- None of the tables has a metatable: the node has checked that.
 local function clean()
     KEYS, ARGV = nil, nil
     for at = 1, #tables do
         local table, copy, count = raw_unpack(tables[at])
-        if getmetatable(table) then
-            setmetatable(table, nil)
-        end
         if not is_same(table, copy, count) then
             for name in next, table do
                 if copy[name] == nil then
@@ -468,19 +467,13 @@ local function clean()
     end
 end
 
--- A script can protect a metatable, and then something of it stays.
-local function finish(...)
-    local is_clean = catch(clean)
-    return is_clean, ...
-end
-
--- Runs a script with its keys and arguments. Returns whether nothing of it stays, whether it has
--- succeeded, and its result. Each text from the node costs as much as some lines of a
--- script, so a few come as one text, with their lengths. Many come as two lists.
-return function(script, texts, keys, ...)
+-- Runs a script with its keys and arguments. Returns whether it has succeeded, and its result. Each
+-- text from the node costs as much as some lines of a script, so a few come as one text, with their
+-- lengths. Many come as two lists.
+local function execute(script, texts, keys, ...)
     if type(texts) == 'table' then
         KEYS, ARGV = texts, keys
-        return finish(catch(script))
+        return catch(script)
     end
     local lengths, from = {...}, 1
     local own_keys, own_arguments = {}, {}
@@ -494,5 +487,7 @@ return function(script, texts, keys, ...)
         end
     end
     KEYS, ARGV = own_keys, own_arguments
-    return finish(catch(script))
+    return catch(script)
 end
+
+return execute, globals, clean
