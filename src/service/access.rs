@@ -436,6 +436,24 @@ impl Access {
         self.has(role, |grant| grant.keyspace.is_none() && grant.right == Right::Write)
     }
 
+    /// The names of the roles in the file of roles.
+    pub fn defined_roles(&self) -> Vec<String> {
+        self.current().file.rights.keys().cloned().collect()
+    }
+
+    /// The roles of the file whose code this role can run without giving them anything: the role
+    /// itself, and then those that may write all that it may read or write.
+    pub fn trusted_by(&self, role: RoleId) -> Vec<String> {
+        let rules = self.current();
+        let Some(role) = rules.role(role) else { return Vec::new() };
+        let defined = &rules.file.rights;
+        let others = defined
+            .iter()
+            .filter(|(name, rights)| **name != role.name && rights.may_write_all_of(&role.rights));
+        let own = defined.get_key_value(&role.name);
+        own.into_iter().chain(others).map(|(name, _)| name.clone()).collect()
+    }
+
     /// Whether the role has a right to all these parts of a keyspace.
     pub fn allows<'a>(
         &self,

@@ -1,14 +1,22 @@
 //! What Redis clients of different roles share, and what they cannot do to each other.
 
+use larder::{service::Cache, state::FEATURE_LEVEL};
+
 use crate::{
     redis::Client,
     rights::{role, set_roles},
-    support::Server,
+    support::{MachineCache, Server},
 };
 
 /// A server with two teams and an observer. The token of each role is its name.
 async fn server() -> Server {
-    let server = Server::start().await;
+    server_at(FEATURE_LEVEL).await
+}
+
+async fn server_at(feature_level: u32) -> Server {
+    let cache = MachineCache::at_level(feature_level);
+    assert_eq!(cache.feature_level(), feature_level);
+    let server = Server::start_with(cache, Default::default()).await;
     server.access.set_tokens(&["data".into()], &[]);
     let roles = [
         role("cart", "write = ['default/cart:']"),
@@ -75,5 +83,116 @@ async fn a_role_cannot_choose_the_random_numbers_of_another() {
     }
     assert!(numbers.iter().any(|number| *number != numbers[0]), "{numbers:?}");
     shop.ask("EVAL_RO \"return os.clock() * 1e9\" 0", ":0").await;
+    server.stop().await;
+}
+
+/// The command that loads a library with one function, which returns `number`.
+fn load(how: &str, (library, function): (&str, &str), number: u32, padding: usize) -> String {
+    let code = format!(
+        "#!lua name={library}\nredis.register_function{{function_name = '{function}', flags = \
+         {{'no-writes'}}, callback = function() return {number} end}} --{}",
+        "x".repeat(padding)
+    );
+    let words: Vec<_> = how.split(' ').chain([&*code]).collect();
+    let encoded = words.iter().map(|word| format!("\r\n${}\r\n{word}", word.len()));
+    format!("*{}\r\n$8\r\nFUNCTION{}", words.len() + 1, encoded.collect::<String>())
+}
+
+async fn refused(client: &mut Client, command: &str, error: &str) {
+    let reply = client.reply(command).await;
+    assert!(reply.starts_with('-') && reply.contains(error), "{command:.100}: {reply}");
+}
+
+#[tokio::test]
+async fn no_role_changes_or_reads_the_code_of_another() {
+    for level in [3, FEATURE_LEVEL] {
+        let server = server_at(level).await;
+        let (mut cart, mut shop) = (login(&server, "cart").await, login(&server, "shop").await);
+        let (mut data, mut viewer) = (login(&server, "data").await, login(&server, "viewer").await);
+        cart.ask(&load("LOAD", ("a", "f"), 1, 0), "$1\na").await;
+        cart.ask(&load("LOAD REPLACE", ("a", "f"), 2, 0), "$1\na").await;
+        data.ask(&load("LOAD", ("b", "g"), 3, 0), "$1\nb").await;
+        // Whatever the replies are, only the role itself may get this code.
+        for names in [("a", "f"), ("b", "g"), ("c", "f"), ("d", "g"), ("e", "h")] {
+            shop.reply(&load("LOAD REPLACE", names, 666, 0)).await;
+        }
+        for _ in 0..2 {
+            shop.reply("FUNCTION DELETE a").await;
+            shop.reply("FUNCTION DELETE b").await;
+            for client in [&mut cart, &mut viewer] {
+                client.ask("FCALL_RO f 0", ":2").await;
+                client.ask("FCALL_RO g 0", ":3").await;
+                client.ask("FCALL_RO h 0", "-ERR Function not found").await;
+            }
+            data.ask("FCALL g 0", ":3").await;
+        }
+        refused(&mut shop, "FUNCTION DELETE b", "NOPERM").await;
+        refused(&mut shop, "FUNCTION FLUSH", "NOPERM").await;
+        refused(&mut data, "FCALL h 0", "belongs to the role shop").await;
+        // A pipeline keeps the libraries that its first call has read.
+        shop.send(b"FCALL h 0\r\nAUTH data\r\n").await;
+        shop.expect(":666\r\n+OK\r\n", "a call, and another role").await;
+        refused(&mut shop, "FCALL h 0", "NOPERM").await;
+
+        let mut nobody = login(&server, "nobody").await;
+        for command in ["FUNCTION LIST WITHCODE", "FUNCTION DUMP"] {
+            let own = cart.reply(command).await;
+            assert!(own.contains("return 2") && own.matches("return").count() == 1, "{own}");
+            assert!(!viewer.reply(command).await.contains("return"));
+            assert!(data.reply(command).await.contains("return 666"));
+            refused(&mut nobody, command, "NOPERM").await;
+        }
+        data.ask(&load("LOAD REPLACE", ("a", "f"), 4, 0), "$1\na").await;
+        cart.ask("FCALL f 0", ":4").await;
+        data.ask("FUNCTION DELETE e", "+OK").await;
+        login(&server, "shop").await.ask("FCALL h 0", "-ERR Function not found").await;
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn an_application_keeps_its_library_through_an_upgrade() {
+    let server = server_at(3).await;
+    let (mut cart, mut data) = (login(&server, "cart").await, login(&server, "data").await);
+    // A library of an earlier release has no owner, like this one.
+    data.ask(&load("LOAD", ("old", "f"), 1, 0), "$3\nold").await;
+    cart.ask(&load("LOAD REPLACE", ("old", "f"), 1, 0), "$3\nold").await;
+    refused(&mut cart, &load("LOAD REPLACE", ("old", "f"), 2, 0), "larder upgrade finish").await;
+    cart.ask(&load("LOAD", ("new", "g"), 3, 0), "$3\nnew").await;
+    server.cache.raise_level(FEATURE_LEVEL);
+    cart.ask("FCALL g 0", ":3").await;
+    cart.ask(&load("LOAD REPLACE", ("old", "f"), 2, 0), "$3\nold").await;
+    cart.ask("FCALL f 0", ":2").await;
+    cart.ask("FCALL g 0", ":3").await;
+    data.ask("FCALL f 0", ":1").await;
+    refused(&mut data, "FUNCTION DUMP", "several roles have a library old").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn each_role_has_a_quota_for_libraries() {
+    let server = server().await;
+    for name in ["cart", "shop", "data"] {
+        let mut client = login(&server, name).await;
+        client.ask(&load("LOAD", (name, name), 1, 1_000_000), &format!("$4\n{name}")).await;
+        refused(&mut client, &load("LOAD", ("more", "more"), 1, 100_000), "the limit is").await;
+        client.ask(&format!("FCALL {name} 0"), ":1").await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn each_change_of_libraries_is_audited() {
+    let server = server().await;
+    let (mut cart, mut data) = (login(&server, "cart").await, login(&server, "data").await);
+    for number in [1, 1, 2] {
+        cart.ask(&load("LOAD REPLACE", ("a", "f"), number, 0), "$1\na").await;
+    }
+    refused(&mut data, "FUNCTION FLUSH a", "SYNC|ASYNC").await;
+    cart.ask("FUNCTION DELETE a", "+OK").await;
+    data.ask("FUNCTION FLUSH", "+OK").await;
+    let recorded = format!("{:?}", server.cluster.recorded.lock().unwrap());
+    let counts = ["FUNCTION LOAD", "FUNCTION DELETE", "FUNCTION FLUSH", "library a as cart"];
+    assert_eq!(counts.map(|part| recorded.matches(part).count()), [2, 1, 1, 3], "{recorded}");
     server.stop().await;
 }

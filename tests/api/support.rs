@@ -76,6 +76,11 @@ pub struct MachineCache {
 impl MachineCache {
     /// An empty state that accepts writes.
     pub fn open() -> Arc<Self> {
+        Self::at_level(FEATURE_LEVEL)
+    }
+
+    /// The same with a feature level.
+    pub fn at_level(level: u32) -> Arc<Self> {
         let cache = Self {
             machine: Mutex::new(Machine::new()),
             clock: AtomicI64::new(START_MS),
@@ -88,8 +93,12 @@ impl MachineCache {
         };
         cache.gate.close();
         cache.apply(Command::new(Operation::Open));
-        cache.apply(Command::new(Operation::RaiseLevel(FEATURE_LEVEL)));
+        cache.raise_level(level);
         Arc::new(cache)
+    }
+
+    pub fn raise_level(&self, level: u32) {
+        self.apply(Command::new(Operation::RaiseLevel(level)));
     }
 
     /// Like [`Self::open`], but calls wait for [`Self::gate`].
@@ -241,6 +250,10 @@ impl Cache for MachineCache {
             return Ok(stale);
         }
         self.machine.lock().unwrap().keyspace_id(name).ok_or_else(|| Rejection::NoKeyspace.into())
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.machine.lock().unwrap().feature_level()
     }
 
     fn changes(&self) -> Option<watch::Receiver<u64>> {

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     audience::SUBSCRIPTIONS,
+    catalog::CatalogCache,
     channels::Channels,
     client_command::{self, CLIENT},
     clients::Clients,
-    functions::Functions,
     notifications::Notifications,
     pause::Pauses,
     script::Scripts,
@@ -42,7 +42,7 @@ pub(super) struct Node {
     pub(super) admission: Arc<Admission>,
     pub(super) access: Arc<Access>,
     pub(super) scripts: Scripts,
-    pub(super) functions: Functions,
+    pub(super) libraries: CatalogCache,
     pub(super) channels: Arc<Channels>,
     pub(super) notifications: Arc<Notifications>,
     pub(super) clients: Clients,

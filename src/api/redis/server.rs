@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Deps,
+    catalog::CatalogCache,
     channels::{Channels, Notice},
     clients::Clients,
     connection, elsewhere,
-    functions::Functions,
     node::{Node, Rates},
     notifications::Notifications,
     on_leader,
@@ -78,7 +78,7 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         admission,
         access,
         scripts: Scripts::new(runs_all_scripts),
-        functions: Functions::default(),
+        libraries: CatalogCache::default(),
         channels,
         notifications,
         clients,

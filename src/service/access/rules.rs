@@ -29,6 +29,24 @@ pub(super) enum Rights {
     Admin,
 }
 
+impl Rights {
+    /// Whether these rights allow writing every key that the others allow reading or writing.
+    pub(super) fn may_write_all_of(&self, others: &Self) -> bool {
+        let Self::Data(grants) = self else { return true };
+        let writes = |keyspace: &Option<String>, prefix: &str| {
+            grants.iter().any(|own| {
+                own.right == Right::Write
+                    && (own.keyspace.is_none() || own.keyspace == *keyspace)
+                    && prefix.starts_with(&own.prefix)
+            })
+        };
+        match others {
+            Self::Data(wanted) => wanted.iter().all(|one| writes(&one.keyspace, &one.prefix)),
+            Self::Admin => writes(&None, ""),
+        }
+    }
+}
+
 /// A right to the keys with a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Grant {

@@ -1,39 +1,30 @@
 //! FUNCTION and FCALL: libraries of scripts that the cluster keeps, whose functions have names.
 //!
-//! # Flow
-//! All libraries together are one value in a keyspace of their own. A node reads it before each
-//! call, so a library is there on every node once its loading was confirmed. A call then runs as a
-//! script: the library, and after it the function.
+//! A node reads the [`Catalog`] before each call, so a library is there on every node once its
+//! loading was confirmed. A call then runs as a script: the library, and after it the function.
 //!
-//! # Invariants
-//! - A library is stored only if it has run once and has registered its functions.
-//! - No two libraries have a function of the same name.
+//! A library is stored only if it has run once and has registered its functions.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
 use super::{
     arguments::{Arguments, check_arity, subcommand},
+    catalog::{Catalog, KEYSPACE},
     client::Client,
     command::{Command, Flag, Keys, Plan, Run, Source},
     help::{self, other_subcommand},
+    library::{self, Function, Library},
     lua,
     pattern::Pattern,
     rdb,
     reply::Reply,
-    script::{Script, sha1, source},
+    script::{Script, source},
     scripts, table,
 };
-use crate::{
-    error::{Error, Rejection},
-    service::Work,
-    state::{Condition, Fields, MAX_VALUE_BYTES, Operation, Outcome, Policy, Ttl, ValueType},
-};
+use crate::{error::Error, service::Work};
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -46,152 +37,9 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const CALL: Run = Run::Script(Source::Function);
 
-/// Where the cluster keeps the libraries, and the key that has all of them.
-const KEYSPACE: &str = "redis-functions";
-const KEY: &[u8] = b"libraries";
-/// Room for the value and its key.
-const KEYSPACE_BYTES: u64 = 2 * MAX_VALUE_BYTES as u64;
-
-const CODE: &[u8] = b"code";
-const FUNCTION: &[u8] = b"function";
-const NAME: &[u8] = b"name";
-const DESCRIPTION: &[u8] = b"description";
-const ONLY_READS: &[u8] = b"only-reads";
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Function {
-    name: String,
-    description: String,
-    only_reads: bool,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Library {
-    code: Bytes,
-    functions: Vec<Function>,
-    /// The script that runs any of its functions, and its SHA-1.
-    script: Bytes,
-    sha1: String,
-}
-
-/// By name.
-pub(crate) type Libraries = BTreeMap<String, Arc<Library>>;
-
-/// The libraries as this node has read them last, with the version of their value.
-#[derive(Default)]
-pub(crate) struct Functions(Mutex<(u64, Arc<Libraries>)>);
-
-impl Functions {
-    fn known(&self) -> (u64, Arc<Libraries>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn note(&self, version: u64, libraries: &Arc<Libraries>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0 <= version {
-            *known = (version, Arc::clone(libraries));
-        }
-    }
-}
-
-impl Library {
-    fn new(code: Bytes, functions: Vec<Function>) -> Self {
-        // The first line has the name. Its end stays, so that errors name the right line.
-        let first = code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len());
-        let script = [b"return redis.library(function()", &code[first..], b"\nend)"].concat();
-        Self { sha1: sha1(&script), script: script.into(), code, functions }
-    }
-}
-
-fn encode(libraries: &Libraries) -> Bytes {
-    let all: Vec<(&str, Bytes)> = libraries
-        .iter()
-        .map(|(name, library)| {
-            let functions = library.functions.iter().map(|one| {
-                let name = (NAME, one.name.as_bytes());
-                let description = (DESCRIPTION, one.description.as_bytes());
-                let only_reads = one.only_reads.then_some((ONLY_READS, &b""[..]));
-                (FUNCTION, Fields::pack([name, description].into_iter().chain(only_reads)))
-            });
-            let functions: Vec<_> = functions.collect();
-            let functions = functions.iter().map(|(name, packed)| (*name, &packed[..]));
-            let code = (CODE, &library.code[..]);
-            (name.as_str(), Fields::pack(std::iter::once(code).chain(functions)))
-        })
-        .collect();
-    Fields::pack(all.iter().map(|(name, library)| (name.as_bytes(), &library[..])))
-}
-
-fn decode(value: &Bytes) -> Libraries {
-    let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-    let library = |packed: &[u8]| {
-        let (mut code, mut functions) = (Bytes::new(), Vec::new());
-        for field in Fields::new(packed) {
-            if field.name == CODE {
-                code = Bytes::copy_from_slice(field.value);
-                continue;
-            }
-            let mut function = Function::default();
-            for about in Fields::new(field.value) {
-                match about.name {
-                    NAME => function.name = text(about.value),
-                    DESCRIPTION => function.description = text(about.value),
-                    _ => function.only_reads = true,
-                }
-            }
-            functions.push(function);
-        }
-        Arc::new(Library::new(code, functions))
-    };
-    Fields::new(value).map(|field| (text(field.name), library(field.value))).collect()
-}
-
-/// Reads all libraries, and the version of their value, which is 0 if there is none.
-async fn read(client: &Client) -> Result<(u64, Arc<Libraries>), Reply> {
-    let found = scripts::read_own(client, KEYSPACE, KEY).await?;
-    let version = found.as_ref().map_or(0, |found| found.version);
-    let functions = &client.node.functions;
-    let (known, libraries) = functions.known();
-    if known == version {
-        return Ok((version, libraries));
-    }
-    let libraries = Arc::new(found.map(|found| decode(&found.value)).unwrap_or_default());
-    functions.note(version, &libraries);
-    Ok((version, libraries))
-}
-
-/// Replaces all libraries if they are still of this version.
-async fn write(client: &Client, version: u64, libraries: &Libraries) -> Result<bool, Reply> {
-    let value = encode(libraries);
-    if value.len() > MAX_VALUE_BYTES {
-        return Err(Reply::Error(format!(
-            "ERR all libraries together would have {} bytes and the limit is {MAX_VALUE_BYTES}; \
-             delete one first",
-            value.len()
-        )));
-    }
-    let condition = match version {
-        0 => Condition::IfAbsent,
-        version => Condition::IfVersion(version),
-    };
-    let set = Operation::Set {
-        key: Bytes::from_static(KEY),
-        value,
-        value_type: ValueType::String,
-        condition,
-        ttl: Ttl::Never,
-        return_previous: false,
-    };
-    let written =
-        scripts::write_own(client, KEYSPACE, (KEYSPACE_BYTES, Policy::NoEviction), &set).await;
-    match written {
-        Err(Error::Rejected(Rejection::ConditionFailed { .. }))
-        | Ok(Outcome::Rejected(Rejection::ConditionFailed { .. })) => Ok(false),
-        Ok(Outcome::Rejected(rejection)) => Err(Error::from(rejection).into()),
-        Ok(_) => Ok(true),
-        Err(error) => Err(error.into()),
-    }
-}
+const NOT_FOUND: &str = "ERR Function not found";
+/// How often a change of libraries begins again because other clients change them.
+const MAX_ATTEMPTS: usize = 100;
 
 /// The call of a function as one of its script.
 pub(crate) async fn as_script(
@@ -201,18 +49,31 @@ pub(crate) async fn as_script(
     if !is_call(arguments) {
         return Ok(None);
     }
-    let libraries = know(client).await?;
-    translate(client, &libraries, arguments).map(Some)
+    let catalog = know(client).await?;
+    match translate(client, &catalog, arguments) {
+        Err(error) if catalog.owner.is_none() && error == Reply::error(NOT_FOUND) => {
+            let all = Catalog::for_administration(client).await?;
+            let owner = all.function(&arguments[1]).and_then(|(library, _)| library.owner.as_ref());
+            Err(owner.map_or(error, |owner| {
+                Reply::Error(format!(
+                    "NOPERM the function belongs to the role {owner}, and would run with more \
+                     permissions than that role has; call it as that role, or review the library \
+                     and load it with this one"
+                ))
+            }))
+        }
+        translated => translated.map(Some),
+    }
 }
 
 /// Reads the libraries for this command and those that arrived with it.
-async fn know(client: &mut Client) -> Result<Arc<Libraries>, Reply> {
-    if let Some(libraries) = &client.libraries {
-        return Ok(Arc::clone(libraries));
+async fn know(client: &mut Client) -> Result<Arc<Catalog>, Reply> {
+    if let Some(catalog) = &client.libraries {
+        return Ok(Arc::clone(catalog));
     }
-    let libraries = read(client).await?.1;
-    client.libraries = Some(Arc::clone(&libraries));
-    Ok(libraries)
+    scripts::check_reader(client)?;
+    let catalog = Arc::new(Catalog::for_calls(client).await?);
+    Ok(Arc::clone(client.libraries.insert(catalog)))
 }
 
 /// Reads the libraries if the transaction calls any function. After an error, the transaction finds
@@ -229,8 +90,11 @@ pub(crate) fn as_known_script(
     client: &Client,
     arguments: &Arguments,
 ) -> Result<Option<Vec<Bytes>>, Reply> {
-    let libraries = client.libraries.clone().unwrap_or_default();
-    is_call(arguments).then(|| translate(client, &libraries, arguments)).transpose()
+    let translated = || match &client.libraries {
+        Some(catalog) => translate(client, catalog, arguments),
+        None => Err(Reply::error(NOT_FOUND)),
+    };
+    is_call(arguments).then(translated).transpose()
 }
 
 /// Whether the command is FCALL or FCALL_RO.
@@ -240,13 +104,11 @@ fn is_call(arguments: &Arguments) -> bool {
 
 fn translate(
     client: &Client,
-    libraries: &Libraries,
+    catalog: &Catalog,
     arguments: &Arguments,
 ) -> Result<Vec<Bytes>, Reply> {
-    let is_wanted = |function: &&Function| function.name.as_bytes() == &arguments[1][..];
-    let mut all = libraries.values();
-    let found = all.find_map(|library| Some((library, library.functions.iter().find(is_wanted)?)));
-    let (library, function) = found.ok_or_else(|| Reply::error("ERR Function not found"))?;
+    let (library, function) =
+        catalog.function(&arguments[1]).ok_or_else(|| Reply::error(NOT_FOUND))?;
     if !function.only_reads && !table::may_write(arguments) {
         return Err(Reply::error(
             "ERR Can not execute a script with write flag using *_ro command.",
@@ -254,8 +116,7 @@ fn translate(
     }
     let known = &client.node.scripts;
     if known.text(&library.sha1).is_none() {
-        let role = client.node.access.name(client.role());
-        known.remember(library.sha1.clone(), library.script.clone(), role);
+        known.remember(library.sha1.clone(), library.script.clone(), client.role_name());
     }
     let mut words = arguments.to_vec();
     let sha1 = library.sha1.clone().into();
@@ -290,13 +151,9 @@ fn function<'a>(
                 arity(3)?;
                 delete(client, &rest[0]).await
             }
-            ("flush", [] | [_]) => flush(client).await,
+            ("flush", options @ ([] | [_])) => flush(client, options).await,
             ("list", rest) => list(client, rest).await,
-            ("dump", []) => {
-                let (_, libraries) = read(client).await?;
-                let codes = libraries.values().map(|library| &library.code);
-                Ok(Reply::Bulk(rdb::encode_functions(codes)))
-            }
+            ("dump", []) => dump(client).await,
             ("restore", [payload]) => restore(client, payload, b"append").await,
             ("restore", [payload, how]) => {
                 restore(client, payload, &how.to_ascii_lowercase()).await
@@ -311,37 +168,18 @@ fn function<'a>(
     .boxed()
 }
 
-/// The name in the first line, such as `#!lua name=counters`.
-fn library_name(code: &[u8]) -> Result<String, Reply> {
-    let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let line = String::from_utf8_lossy(line);
-    let mut words = line.split_ascii_whitespace();
-    match words.next() {
-        Some("#!lua") => {}
-        Some(other) if other.starts_with("#!") => {
-            return Err(Reply::Error(format!("ERR Engine '{}' not found", &other[2..])));
-        }
-        _ => return Err(Reply::error("ERR Missing library metadata")),
+/// Makes a library of code. It runs once, to register its functions.
+async fn compile(client: &Client, code: &[u8]) -> Result<Arc<Library>, Reply> {
+    client.node.scripts.accept(code)?;
+    let owner = (!client.node.access.allows_all(client.role())).then(|| client.role_name());
+    let library = Library::new(library::name_in(code)?, owner, code);
+    let functions = registered(client, &library).await?;
+    if functions.is_empty() {
+        return Err(Reply::error("ERR No functions registered"));
     }
-    let mut name = None;
-    for word in words {
-        match word.strip_prefix("name=") {
-            Some(given) if name.is_none() => name = Some(given),
-            _ => return Err(Reply::Error(format!("ERR Invalid metadata value given: {word}"))),
-        }
-    }
-    let name = name.ok_or_else(|| Reply::error("ERR Library name was not given"))?;
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    if name.is_empty() || !name.chars().all(is_allowed) {
-        return Err(Reply::error(
-            "ERR Library names can only contain letters, numbers, or underscores(_) and must be at \
-             least one character long",
-        ));
-    }
-    Ok(name.to_owned())
+    Ok(Arc::new(Library { functions, ..library }))
 }
 
-/// Runs a library once, to learn its functions.
 async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>, Reply> {
     let arguments = vec![Bytes::new()];
     let text = library.script.clone();
@@ -371,25 +209,36 @@ async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>,
     Ok(all.iter().filter_map(function).collect())
 }
 
-async fn load(client: &mut Client, code: &Bytes, replaces: bool) -> Result<Reply, Reply> {
-    client.check(client.node.access.writes(client.role()), "load functions")?;
-    client.node.scripts.accept(code)?;
-    let name = library_name(code)?;
-    // The code may share a buffer with whatever was read beside it.
-    let code = Bytes::copy_from_slice(code);
-    let functions = registered(client, &Library::new(code.clone(), Vec::new())).await?;
-    if functions.is_empty() {
-        return Err(Reply::error("ERR No functions registered"));
-    }
-    let library = Arc::new(Library::new(code, functions));
-    loop {
-        let (version, libraries) = read(client).await?;
-        let mut new = (*libraries).clone();
-        add(&mut new, &name, &library, replaces)?;
-        if write(client, version, &new).await? {
-            return Ok(Reply::bulk(name));
+/// Changes the libraries, and records that in the audit log. `change` gets all that were read.
+async fn change(
+    client: &Client,
+    (command, subject): (&str, &str),
+    change: impl Fn(&Catalog, &mut Vec<Arc<Library>>) -> Result<(), Reply>,
+) -> Result<(), Reply> {
+    for _ in 0..MAX_ATTEMPTS {
+        let catalog = Catalog::for_administration(client).await?;
+        let mut all = catalog.stored().cloned().collect();
+        change(&catalog, &mut all)?;
+        let writes = catalog.writes(all, client.node.frontend.feature_level())?;
+        // Applications load their libraries at each start. That changes nothing.
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let written = KEYSPACE.write_if(client, catalog.versions(), writes).await;
+        if written != Ok(false) {
+            client.audit(command, format!("{subject:.100} as {}", client.role_name()), &written);
+            return Ok(written.map(drop)?);
         }
     }
+    Err(Error::ResourceExhausted("other clients keep changing libraries; try again".into()).into())
+}
+
+async fn load(client: &mut Client, code: &Bytes, replaces: bool) -> Result<Reply, Reply> {
+    client.check(client.node.access.writes(client.role()), "load functions")?;
+    let library = compile(client, code).await?;
+    let audited = ("FUNCTION LOAD", &*format!("library {}", library.name));
+    change(client, audited, |catalog, all| catalog.add(all, &library, replaces)).await?;
+    Ok(Reply::bulk(library.name.clone()))
 }
 
 /// Adds the libraries of a payload, all or none.
@@ -407,67 +256,68 @@ async fn restore(client: &mut Client, payload: &Bytes, how: &[u8]) -> Result<Rep
     };
     let why = "ERR DUMP payload version or checksum are wrong";
     let codes = rdb::decode_functions(payload).ok_or_else(|| Reply::error(why))?;
-    let mut all = Libraries::new();
+    let mut restored = Vec::new();
     for code in codes {
-        client.node.scripts.accept(&code)?;
-        let name = library_name(&code)?;
-        let functions = registered(client, &Library::new(code.clone(), Vec::new())).await?;
-        all.insert(name, Arc::new(Library::new(code, functions)));
+        restored.push(compile(client, &code).await?);
     }
-    loop {
-        let (version, libraries) = read(client).await?;
-        let mut new = if flushes { Libraries::new() } else { (*libraries).clone() };
-        for (name, library) in &all {
-            add(&mut new, name, library, replaces)?;
+    let audited = ("FUNCTION RESTORE", &*format!("{} libraries", restored.len()));
+    let restore = |catalog: &Catalog, all: &mut Vec<_>| {
+        if flushes {
+            all.clear();
         }
-        if write(client, version, &new).await? {
-            return Ok(Reply::OK);
-        }
-    }
-}
-
-/// Adds a library, unless it or one of its functions is there.
-fn add(
-    libraries: &mut Libraries,
-    name: &str,
-    library: &Arc<Library>,
-    replaces: bool,
-) -> Result<(), Reply> {
-    if libraries.contains_key(name) && !replaces {
-        return Err(Reply::Error(format!("ERR Library '{name}' already exists")));
-    }
-    let others = libraries.iter().filter(|(other, _)| *other != name);
-    for function in others.flat_map(|(_, other)| &other.functions) {
-        if library.functions.iter().any(|own| own.name == function.name) {
-            return Err(Reply::Error(format!("ERR Function {} already exists", function.name)));
-        }
-    }
-    libraries.insert(name.to_owned(), Arc::clone(library));
-    Ok(())
+        restored.iter().try_for_each(|library| catalog.add(all, library, replaces))
+    };
+    change(client, audited, restore).await.map(|()| Reply::OK)
 }
 
 async fn delete(client: &Client, name: &Bytes) -> Result<Reply, Reply> {
     client.check(client.node.access.writes(client.role()), "delete functions")?;
-    loop {
-        let (version, libraries) = read(client).await?;
-        let mut new = (*libraries).clone();
-        if new.remove(&*String::from_utf8_lossy(name)).is_none() {
+    let name = String::from_utf8_lossy(name);
+    let delete = |catalog: &Catalog, all: &mut Vec<Arc<Library>>| {
+        let mut named = catalog.visible();
+        named.retain(|library| library.name == name);
+        if named.is_empty() {
             return Err(Reply::error("ERR Library not found"));
         }
-        if write(client, version, &new).await? {
-            return Ok(Reply::OK);
-        }
-    }
+        let is_allowed = named.iter().any(|library| catalog.controls(library));
+        client.check(is_allowed, "delete a library that it does not own")?;
+        all.retain(|library| library.name != name || !catalog.controls(library));
+        Ok(())
+    };
+    change(client, ("FUNCTION DELETE", &format!("library {name}")), delete).await?;
+    Ok(Reply::OK)
 }
 
-async fn flush(client: &Client) -> Result<Reply, Reply> {
+async fn flush(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
+    scripts::check_flush_mode(options, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")?;
     client.check(client.node.access.allows_all(client.role()), "delete the functions of all")?;
-    loop {
-        let (version, libraries) = read(client).await?;
-        if libraries.is_empty() || write(client, version, &Libraries::new()).await? {
-            return Ok(Reply::OK);
-        }
+    let cleared = KEYSPACE.clear(client).await;
+    client.audit("FUNCTION FLUSH", format!("all libraries as {}", client.role_name()), &cleared);
+    Ok(cleared.map(|()| Reply::OK)?)
+}
+
+/// The libraries that FUNCTION LIST shows. A role that may write everything also sees those of
+/// several roles with the same name.
+async fn listed(client: &Client) -> Result<(Catalog, Vec<Arc<Library>>), Reply> {
+    scripts::check_reader(client)?;
+    let catalog = Catalog::for_administration(client).await?;
+    let listed = if catalog.owner.is_none() { catalog.visible() } else { catalog.in_effect() };
+    let listed = listed.into_iter().cloned().collect();
+    Ok((catalog, listed))
+}
+
+async fn dump(client: &Client) -> Result<Reply, Reply> {
+    let (catalog, mut libraries) = listed(client).await?;
+    libraries.retain(|library| catalog.controls(library));
+    libraries.dedup_by(|one, other| one.code == other.code);
+    if let Some([library, _]) = libraries.windows(2).find(|two| two[0].name == two[1].name) {
+        return Err(Reply::Error(format!(
+            "ERR several roles have a library {}, and a payload can have only one; run FUNCTION \
+             DUMP as each role, or use `larder backup`",
+            library.name
+        )));
     }
+    Ok(Reply::Bulk(rdb::encode_functions(libraries.iter().map(|library| &library.code))))
 }
 
 async fn list(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
@@ -492,7 +342,7 @@ async fn list(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
             }
         };
     }
-    let (_, libraries) = read(client).await?;
+    let (catalog, libraries) = listed(client).await?;
     let function = |function: &Function| {
         let description = Some(&function.description).filter(|text| !text.is_empty());
         let flags = function.only_reads.then(|| Reply::Simple("no-writes"));
@@ -505,25 +355,26 @@ async fn list(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
             (Reply::bulk("flags"), Reply::Set(flags.into_iter().collect())),
         ])
     };
-    let library = |(name, library): (&String, &Arc<Library>)| {
+    let library = |library: &Arc<Library>| {
         let functions = library.functions.iter().map(function).collect();
         let mut about = vec![
-            (Reply::bulk("library_name"), Reply::bulk(name.clone())),
+            (Reply::bulk("library_name"), Reply::bulk(library.name.clone())),
             (Reply::bulk("engine"), Reply::bulk("LUA")),
             (Reply::bulk("functions"), Reply::Array(functions)),
         ];
-        about.extend(
-            has_code.then(|| (Reply::bulk("library_code"), Reply::Bulk(library.code.clone()))),
-        );
+        if has_code {
+            let code = if catalog.controls(library) { library.code.clone() } else { Bytes::new() };
+            about.push((Reply::bulk("library_code"), Reply::Bulk(code)));
+        }
         Reply::Map(about)
     };
-    let wanted = libraries.iter().filter(|(name, _)| pattern.matches(name.as_bytes()));
+    let wanted = libraries.iter().filter(|library| pattern.matches(library.name.as_bytes()));
     Ok(Reply::Array(wanted.map(library).collect()))
 }
 
 async fn stats(client: &Client) -> Result<Reply, Reply> {
-    let (_, libraries) = read(client).await?;
-    let functions = libraries.values().map(|library| library.functions.len()).sum::<usize>();
+    let (_, libraries) = listed(client).await?;
+    let functions = libraries.iter().map(|library| library.functions.len()).sum::<usize>();
     let counts = Reply::Map(vec![
         (Reply::bulk("libraries_count"), libraries.len().into()),
         (Reply::bulk("functions_count"), functions.into()),
@@ -532,25 +383,4 @@ async fn stats(client: &Client) -> Result<Reply, Reply> {
         (Reply::bulk("running_script"), Reply::Null),
         (Reply::bulk("engines"), Reply::Map(vec![(Reply::bulk("LUA"), counts)])),
     ]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn libraries_survive_a_round_trip() {
-        let one = |name: &str, only_reads| Function {
-            name: name.into(),
-            description: "counts".into(),
-            only_reads,
-        };
-        let code = Bytes::from_static(b"#!lua name=a\nredis.register_function('f', f)");
-        let library = Library::new(code.clone(), vec![one("f", true), one("g", false)]);
-        let libraries = Libraries::from([("a".to_owned(), Arc::new(library))]);
-        let read = decode(&encode(&libraries));
-        let (before, after) = (&libraries["a"], &read["a"]);
-        assert_eq!((&after.code, &after.functions), (&code, &before.functions));
-        assert_eq!((&after.sha1, &after.script), (&before.sha1, &before.script));
-    }
 }

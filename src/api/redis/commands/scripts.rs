@@ -13,14 +13,14 @@ use super::{
     functions,
     help::{self, other_subcommand},
     lua,
+    node_keyspace::NodeKeyspace,
     reply::Reply,
     script::{Header, Script, by_sha1, sha1},
     strings::plain_set,
 };
 use crate::{
-    error::{Error, Rejection},
-    service::{Consistency, Ctx, KeyspaceName, Read, RoleId, Work, Write},
-    state::{DEFAULT_KEYSPACE_NAME, Operation, Outcome, Policy, Ttl, Versioned},
+    service::Work,
+    state::{DEFAULT_KEYSPACE_NAME, Operation, Policy, Ttl},
 };
 
 /// The commands of this file.
@@ -49,16 +49,16 @@ pub(crate) fn replace(words: &mut [Bytes], source: Source, script: Bytes, writes
 }
 
 /// Where the cluster keeps loaded scripts, and their most bytes. Unused ones are evicted.
-const KEYSPACE: &str = "redis-scripts";
-const KEYSPACE_BYTES: u64 = 4 * 1024 * 1024;
+const KEYSPACE: NodeKeyspace =
+    NodeKeyspace { name: "redis-scripts", cap: 4 * 1024 * 1024, policy: Policy::AllKeys };
 const SHA1_DIGITS: usize = 40;
 /// The most bytes that a role stores there through one node, if there are several roles. So it
 /// leaves room for others, even if it uses three nodes.
-const ROLE_BYTES: usize = KEYSPACE_BYTES as usize / 4;
+const ROLE_BYTES: usize = KEYSPACE.cap as usize / 4;
 
 /// Checks that the client has any right in its keyspace. A script takes processor time, and the
 /// node remembers it.
-fn check_reader(client: &Client) -> Result<(), Reply> {
+pub(crate) fn check_reader(client: &Client) -> Result<(), Reply> {
     let keyspace = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
     client.check(client.node.access.sees(client.role(), keyspace), "run scripts here")
 }
@@ -123,12 +123,14 @@ async fn load(client: &Client, text: &Bytes) -> Result<Reply, Reply> {
         client.wait_for_turn(&mut work, None).await?;
     }
     scripts.remember(sha1.clone(), accepted, client.role_name());
-    store(client, &sha1, text).await?;
+    let mut writes = vec![plain_set(&sha1.clone().into(), text.clone(), Ttl::Never)?];
     if client.node.access.needs_token() {
         for older in scripts.store(client.role_name(), &sha1, text.len(), ROLE_BYTES) {
-            delete(client, older).await?;
+            let key = older.into();
+            writes.push(Operation::Delete { key, if_version: None, return_previous: false });
         }
     }
+    KEYSPACE.write_if(client, [], writes).await?;
     Ok(Reply::bulk(sha1))
 }
 
@@ -144,18 +146,24 @@ async fn exist(client: &Client, all: &Arguments) -> Result<Reply, Reply> {
     Ok(Reply::Array(found))
 }
 
-/// SCRIPT FLUSH.
-async fn flush(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
+/// Checks the option of SCRIPT FLUSH or FUNCTION FLUSH, which makes no difference here.
+pub(crate) fn check_flush_mode(options: &Arguments, error: &str) -> Result<(), Reply> {
     let modes = [&b"sync"[..], b"async"];
     match options {
-        [] => {}
-        [mode] if modes.iter().any(|known| mode.eq_ignore_ascii_case(known)) => {}
-        _ => return Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        [] => Ok(()),
+        [mode] if modes.iter().any(|known| mode.eq_ignore_ascii_case(known)) => Ok(()),
+        _ => Err(Reply::error(error)),
     }
+}
+
+/// SCRIPT FLUSH.
+async fn flush(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
+    check_flush_mode(options, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")?;
     client.check(client.node.access.allows_all(client.role()), "delete the scripts of all")?;
     client.node.scripts.forget();
-    delete_stored(client).await?;
-    Ok(Reply::OK)
+    let cleared = KEYSPACE.clear(client).await;
+    client.audit("SCRIPT FLUSH", format!("all scripts as {}", client.role_name()), &cleared);
+    Ok(cleared.map(|()| Reply::OK)?)
 }
 
 /// A script that some client has loaded.
@@ -163,81 +171,7 @@ async fn stored(client: &Client, sha1: &str) -> Result<Option<Bytes>, Reply> {
     if sha1.len() != SHA1_DIGITS {
         return Ok(None);
     }
-    let found = read_own(client, KEYSPACE, sha1.as_bytes()).await?;
+    let found = KEYSPACE.get(client, sha1.as_bytes()).await?;
     // Others may write to the keyspace too.
     Ok(found.map(|found| found.value).filter(|text| self::sha1(text) == sha1))
-}
-
-/// Reads a key of a keyspace that belongs to the nodes.
-pub(crate) async fn read_own(
-    client: &Client,
-    keyspace: &str,
-    key: &[u8],
-) -> Result<Option<Versioned>, Reply> {
-    let read = Read {
-        keyspace: KeyspaceName::try_from(keyspace.to_owned())?,
-        key: Bytes::copy_from_slice(key),
-        look: None,
-        consistency: Consistency::Linearizable,
-    };
-    match client.node.frontend.get(read, own(client)).await {
-        Ok(got) => Ok(got.found),
-        Err(Error::Rejected(Rejection::NoKeyspace)) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Writes to a keyspace that belongs to the nodes. Creates it with this cap and policy.
-pub(crate) async fn write_own(
-    client: &Client,
-    keyspace: &str,
-    (cap, policy): (u64, Policy),
-    operation: &Operation,
-) -> Result<Outcome, Error> {
-    let frontend = &client.node.frontend;
-    let name = KeyspaceName::try_from(keyspace.to_owned())?;
-    let write = || Write { keyspace: name.clone(), session: None, operation: operation.clone() };
-    let mut written = frontend.write(write(), own(client)).await;
-    if let Err(Error::Rejected(Rejection::NoKeyspace)) = written {
-        let create = Operation::CreateKeyspace { name: keyspace.into(), cap, policy };
-        match frontend.command(create, own(client)).await {
-            Ok(_) | Err(Error::Rejected(Rejection::KeyspaceExists)) => {}
-            Err(error) => return Err(error),
-        }
-        written = frontend.write(write(), own(client)).await;
-    }
-    Ok(written?.1.outcome)
-}
-
-/// Keeps a script where all nodes find it.
-async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(), Reply> {
-    let set = plain_set(&Bytes::copy_from_slice(sha1.as_bytes()), text.clone(), Ttl::Never)?;
-    match write_own(client, KEYSPACE, (KEYSPACE_BYTES, Policy::AllKeys), &set).await? {
-        Outcome::Rejected(rejection) => Err(Error::from(rejection).into()),
-        _ => Ok(()),
-    }
-}
-
-/// Deletes a script that a role has given up.
-async fn delete(client: &Client, sha1: String) -> Result<(), Reply> {
-    let keyspace = KeyspaceName::try_from(KEYSPACE.to_owned())?;
-    let operation =
-        Operation::Delete { key: sha1.into(), if_version: None, return_previous: false };
-    let delete = Write { keyspace, session: None, operation };
-    client.node.frontend.write(delete, own(client)).await?;
-    Ok(())
-}
-
-/// Deletes all scripts that were loaded.
-async fn delete_stored(client: &Client) -> Result<(), Reply> {
-    let keyspace = KeyspaceName::try_from(KEYSPACE.to_owned())?;
-    match client.node.frontend.delete_prefix(keyspace, Bytes::new(), own(client)).await {
-        Ok(_) | Err(Error::Rejected(Rejection::NoKeyspace)) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// The keyspace of scripts belongs to the nodes, whatever the rights of the client.
-fn own(client: &Client) -> Ctx {
-    Ctx { role: RoleId::NODE, ..client.ctx() }
 }

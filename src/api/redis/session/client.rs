@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::{
     arguments::Arguments,
     caching::Caching,
+    catalog::Catalog,
     channels::Subscriber,
     clients::{Peer, Profile},
     command::{Command, Run},
-    functions::Libraries,
     node::Node,
     queue::Transactions,
     reply::{Reply, Version},
@@ -49,7 +49,7 @@ pub(crate) struct Client {
     pub(crate) transactions: Transactions,
     /// The functions, if a command that arrived with this one has read them. `None` while the
     /// client has nothing to do.
-    pub(crate) libraries: Option<Arc<Libraries>>,
+    pub(crate) libraries: Option<Arc<Catalog>>,
     pub(crate) replies: Replies,
     /// Set once it has subscribed to anything.
     pub(crate) subscriber: Option<Subscriber>,
@@ -203,6 +203,8 @@ impl Client {
             return Err(Reply::error(wrong));
         }
         self.login = Some((login, Arc::new(access.term(login))));
+        // They were those of the previous role.
+        self.libraries = None;
         if let Some(subscriber) = &self.subscriber {
             subscriber.inbox.set_role(login.role);
         }
@@ -384,15 +386,19 @@ impl Client {
         Ok(keyspaces)
     }
 
+    /// Records an administrative command in the audit log and in the node's events.
+    pub(crate) fn audit<T>(&self, command: &str, subject: String, done: &Result<T>) {
+        let Node { access, cluster, .. } = &*self.node;
+        record_command(command, subject, self.ctx(), done, access, &**cluster);
+    }
+
     /// Deletes all keys of a keyspace.
     pub(crate) async fn flush(&mut self, keyspace: KeyspaceName) -> Result<()> {
         // A large one takes longer than other commands.
         let ctx = Ctx { timeout: Ctx::DEFAULT_TIMEOUT, ..self.ctx() };
-        let Node { frontend, access, cluster, .. } = &*self.node;
         let subject = format!("keyspace {}", keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME));
-        let deleted = frontend.delete_prefix(keyspace, Bytes::new(), ctx).await;
-        let command = self.command.to_ascii_uppercase();
-        record_command(&command, subject, ctx, &deleted, access, &**cluster);
+        let deleted = self.node.frontend.delete_prefix(keyspace, Bytes::new(), ctx).await;
+        self.audit(&self.command.to_ascii_uppercase(), subject, &deleted);
         self.wrote(deleted?.revision);
         Ok(())
     }
