@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use super::{
     Compare, Condition, Elements, LogPosition, Look, MAX_BATCH_BYTES, MAX_STAGED_BYTES,
-    MAX_STAGED_OPERATIONS, MAX_TXN_OPERATIONS, Operation, Outcome, Picked, Test, Ttl, Txn,
-    TxnOperation, Untouched, ValueType, Versioned, View,
+    MAX_STAGED_OPERATIONS, MAX_TXN_OPERATIONS, Operation, Outcome, Picked, Test, TouchCondition,
+    Ttl, TtlChange, Txn, TxnOperation, Untouched, ValueType, Versioned, View,
     apply::{Change, Shared},
     hash::{EntryHash, EntryKind},
     hash_of_key,
@@ -49,8 +49,10 @@ pub struct Draft {
     tested: Vec<Compare>,
     /// The writes, in order.
     write_set: Vec<TxnOperation>,
-    /// The bytes of keys and values in `write_set`.
+    /// The bytes of keys and values in `write_set`, and the zeros that it adds to values.
     written_bytes: usize,
+    /// For large strings: the bytes that apply copies, because each write makes a new record.
+    copied: BTreeMap<Bytes, usize>,
     /// Whether a write was refused because it did not fit.
     is_full: bool,
     /// The latest deadline of a key that has expired, and the earliest one of the others.
@@ -62,6 +64,9 @@ pub struct Draft {
 const MANY_KEYS: usize = 8;
 const MANY_WRITES: usize = 1024;
 const MANY_BYTES: usize = 1024 * 1024;
+/// A string with so many bytes is large. Once its writes would copy that many, they become one.
+const LARGE_BYTES: usize = 4 * 1024;
+const MANY_COPIED_BYTES: usize = 64 * 1024 * 1024;
 
 impl Draft {
     /// A draft on this state.
@@ -77,6 +82,7 @@ impl Draft {
             tested: Vec::new(),
             write_set: Vec::new(),
             written_bytes: 0,
+            copied: BTreeMap::new(),
             is_full: false,
             deadlines: (UnixMillis::default(), None),
         }
@@ -145,7 +151,15 @@ impl Draft {
     /// The rejection that the state would return, or `Invalid` if the transaction would become too
     /// large.
     pub fn write(&mut self, operation: Operation) -> Result<Outcome> {
-        let written_bytes = self.written_bytes + operation.payload_bytes();
+        let length = match &operation {
+            Operation::Overwrite { key, .. } | Operation::Touch { key, .. } => self.string_len(key),
+            _ => 0,
+        };
+        let zeros = match &operation {
+            Operation::Overwrite { at, .. } => (*at as usize).saturating_sub(length),
+            _ => 0,
+        };
+        let written_bytes = self.written_bytes + operation.payload_bytes() + zeros;
         let (most, most_bytes) = match self.view.feature_level {
             ..3 => (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES),
             3.. => (MAX_STAGED_OPERATIONS, MAX_STAGED_BYTES),
@@ -168,10 +182,68 @@ impl Draft {
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         if has_changed || ignores_before {
+            if let Some(key) = operation.key().filter(|_| length >= LARGE_BYTES) {
+                *self.copied.entry(key.clone()).or_default() += length;
+            }
             self.written_bytes = written_bytes;
             self.write_set.push(TxnOperation::Write(operation));
         }
         Ok(outcome)
+    }
+
+    /// The length of a key's value, or 0 if that is no string.
+    fn string_len(&mut self, key: &Bytes) -> usize {
+        self.add_to_read_set(key);
+        let found = self.view.keyspace.live(key, self.view.clock);
+        found.filter(|one| one.value_type() == ValueType::String).map_or(0, |one| one.value().len())
+    }
+
+    /// Replaces the many writes of a large string by one with their result. A script may set
+    /// thousands of bits in a bitmap, and every node would copy the whole bitmap for each.
+    fn merge_writes(&mut self) {
+        for (key, _) in std::mem::take(&mut self.copied)
+            .into_iter()
+            .filter(|(_, copied)| *copied >= MANY_COPIED_BYTES)
+        {
+            let is_own = |one: &TxnOperation| one.keys().any(|own| *own == key);
+            let is_shared = |one: &TxnOperation| is_own(one) && one.keys().count() > 1;
+            let found = self.view.keyspace.live(&key, self.view.clock).map(versioned);
+            let bytes = self.written_bytes + found.as_ref().map_or(0, |found| found.value.len());
+            if found.as_ref().is_some_and(|found| found.value_type != ValueType::String)
+                || bytes > MAX_STAGED_BYTES
+                || self.view.feature_level < 3
+                || self.write_set.iter().any(is_shared)
+            {
+                continue;
+            }
+            let is_touch =
+                |one: &TxnOperation| matches!(one, TxnOperation::Write(Operation::Touch { .. }));
+            let own: Vec<_> = self.write_set.extract_if(.., |one| is_own(one)).collect();
+            let deadline = found.as_ref().and_then(|found| found.deadline);
+            let merged = match found {
+                None => Operation::Delete { key, if_version: None, return_previous: false },
+                // A change of the TTL keeps the version.
+                Some(_) if own.iter().all(is_touch) => {
+                    let change = deadline.map_or(TtlChange::Remove, TtlChange::At);
+                    let condition = TouchCondition::None;
+                    Operation::Touch { key, change, condition, return_value: false }
+                }
+                Some(Versioned { value, value_type, .. }) => {
+                    self.written_bytes = bytes;
+                    let (ttl, condition) = (deadline.map_or(Ttl::Never, Ttl::At), Condition::None);
+                    Operation::Set {
+                        key,
+                        value,
+                        value_type,
+                        condition,
+                        ttl,
+                        return_previous: false,
+                    }
+                }
+            };
+            // All of its writes may have been taken back.
+            self.write_set.extend((!own.is_empty()).then_some(TxnOperation::Write(merged)));
+        }
     }
 
     /// Runs several operations, and takes back their writes if `run` fails. What they have read
@@ -254,7 +326,8 @@ impl Draft {
 
     /// The transaction that has the same effect if nothing changed meanwhile; `None` if the draft
     /// changed nothing.
-    pub fn into_txn(self) -> Option<Txn> {
+    pub fn into_txn(mut self) -> Option<Txn> {
+        self.merge_writes();
         if self.write_set.is_empty() {
             return None;
         }

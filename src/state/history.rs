@@ -11,13 +11,18 @@
 //!    only old records take memory of their own, and only they are counted.
 //! 3. After an entry, `bytes` is at most the limit: see
 //!    [`Machine::history_limit`](super::Machine::history_limit).
+//! 4. Within an entry, changes that will be beyond that limit keep no values: see
+//!    [`History::shed`].
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
 use super::{
-    Extent, Position, Versioned,
+    Extent, MAX_HISTORY_BYTES, Position, ValueType, Versioned,
     garbage::Dismantle,
     keyspace::{Keyspace, versioned},
     map::Record,
@@ -27,6 +32,8 @@ use super::{
 const CHUNK: usize = 64;
 /// Counted bytes of a change besides its old record. This is replicated state.
 const CHANGE_BYTES: u64 = 128;
+/// Smaller changes are not worth shedding. A change without values is always smaller.
+const LARGE_BYTES: usize = 8 * 1024;
 
 /// Why a key changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,6 +171,8 @@ pub(super) struct History {
     bytes: u64,
     /// The position of the last change that is no longer here.
     floor: Position,
+    /// The bytes that were added above the highest limit since the last [`Self::shed`].
+    excess: u64,
 }
 
 impl Dismantle for Vec<Chunk> {
@@ -209,7 +218,36 @@ impl History {
         let last = self.chunks.back().and_then(|chunk| chunk.back());
         let same = last.filter(|last| last.at.revision == revision);
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
-        self.push(KeyChange { after, ..KeyChange::new(at, keyspace, cause, before) });
+        let change = KeyChange { after, ..KeyChange::new(at, keyspace, cause, before) };
+        self.excess += if self.bytes > MAX_HISTORY_BYTES { change.counted() } else { 0 };
+        self.push(change);
+        if self.excess > MAX_HISTORY_BYTES / 4 {
+            self.shed(revision);
+        }
+    }
+
+    /// Frees the values of the changes that the end of the entry will forget in any case. One entry
+    /// can replace a large value thousands of times.
+    ///
+    /// The changes themselves stay, because later commands of the entry depend on them. A change is
+    /// sure to go if the highest limit is filled by later ones that cannot go without it: those of
+    /// its keyspace, but not those of the `present` revision, which a transaction may take back.
+    fn shed(&mut self, present: u64) {
+        self.excess = 0;
+        let mut later = BTreeMap::<(u32, bool), u64>::new();
+        for chunk in self.chunks.iter_mut().rev() {
+            for at in (0..chunk.len()).rev() {
+                let change = &chunk[at];
+                let later = later.entry((change.keyspace, change.at.revision == present));
+                let (later, counted) = (later.or_default(), change.counted());
+                if *later > MAX_HISTORY_BYTES && change.payload() > LARGE_BYTES {
+                    let change = &mut Arc::make_mut(chunk)[at];
+                    let key = Record::new(change.key(), b"", ValueType::String, 0, None, 0);
+                    (change.before, change.after) = (Some(key), None);
+                }
+                *later += counted;
+            }
+        }
     }
 
     pub(super) fn push(&mut self, change: KeyChange) {
@@ -327,6 +365,29 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_entry_keeps_only_the_values_that_may_outlast_it() {
+        const MIB: u64 = 1 << 20;
+        let value = Record::new(b"key", &[7; MIB as usize], ValueType::String, 1, None, 0);
+        let large = || Some(value.clone());
+        let has_value = |change: &KeyChange| change.payload() as u64 > MIB;
+        let mut history = History::default();
+        history.note(1, 0, Cause::Set, large(), large());
+        history.note(2, 1, Cause::Set, large(), large());
+        // A transaction that is taken back, and then single writes.
+        (0..1000).for_each(|_| history.note(3, 0, Cause::Touched, large(), large()));
+        assert!(history.iter().filter(|change| has_value(change)).count() < 100);
+        history.truncate(2);
+        assert!(history.iter().all(has_value));
+        (3..1000).for_each(|at| history.note(at, 0, Cause::Touched, large(), large()));
+        assert!(history.iter().filter(|change| has_value(change)).count() < 100);
+        assert!(history.iter().all(|change| change.key() == b"key"));
+        assert!(history.iter().any(|change| change.keyspace == 1 && has_value(change)));
+        history.trim(MAX_HISTORY_BYTES);
+        assert!(history.len() == 63 && history.iter().all(has_value));
+        assert_eq!(history.violation(1000), None);
+    }
 
     #[test]
     fn the_changes_of_other_keyspaces_stay_in_order_when_one_is_forgotten() {
