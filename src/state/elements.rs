@@ -79,11 +79,6 @@ impl Element {
         Self { order: self.score().order(), shared: self.shared.clone() }
     }
 
-    /// The same element for the sequence of members.
-    fn by_hash(&self) -> Self {
-        Self { order: self.hash(), shared: self.shared.clone() }
-    }
-
     /// The order in a sorted sequence. It reads the bytes only if that is necessary.
     fn compare(&self, other: &Self) -> Ordering {
         self.order.cmp(&other.order).then_with(|| self.bytes().cmp(other.bytes()))

@@ -1,6 +1,10 @@
 //! Changes of collections, and what they return.
 
-use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::BTreeSet,
+    ops::Range,
+};
 
 use bytes::Bytes;
 
@@ -456,9 +460,25 @@ impl Elements {
             let cut = self.items.remove_range(places);
             return self.cut.extend(cut.map(|items| Self { items, ..rest }));
         }
-        let mut gone: Vec<_> = self.by_score.range(places.clone()).map(Element::by_hash).collect();
-        gone.sort_unstable_by(Element::compare);
-        self.items.remove_all(&gone, Element::compare);
+        if places == (0..self.len()) {
+            let cut = self.items.remove_range(places.clone());
+            self.cut.extend(cut.map(|items| Self { items, ..rest.clone() }));
+        } else {
+            // Each access to a member waits for memory. So members are neither cloned, nor compared
+            // by their bytes with themselves.
+            let hashed = self.by_score.range(places.clone()).map(|one| (one.hash(), one));
+            let mut gone: Vec<_> = hashed.collect();
+            let order = |(hash, one): &(u64, &Element), other_hash: u64, other: &Element| {
+                hash.cmp(&other_hash).then_with(|| {
+                    match one.shared.heap_ptr() == other.shared.heap_ptr() {
+                        true => Ordering::Equal,
+                        false => one.bytes().cmp(other.bytes()),
+                    }
+                })
+            };
+            gone.sort_unstable_by(|one, (hash, other)| order(one, *hash, other));
+            self.items.remove_all(&gone, |one, member| order(one, member.order, member));
+        }
         let cut = self.by_score.remove_range(places);
         self.cut.extend(cut.map(|items| Self { items, ..rest }));
     }

@@ -352,10 +352,10 @@ impl<T: Item> Sequence<T> {
 
     /// Removes those items of a sorted sequence that are in `gone`, which has the same `order`. The
     /// cost grows with their number, not with that of all searches.
-    pub(in crate::state) fn remove_all(
+    pub(in crate::state) fn remove_all<K>(
         &mut self,
-        gone: &[T],
-        order: impl Fn(&T, &T) -> Ordering + Copy,
+        gone: &[K],
+        order: impl Fn(&K, &T) -> Ordering + Copy,
     ) {
         if let Some(root) = &mut self.root {
             let removed = own(root, &mut self.copied).remove_all(gone, order, &mut self.copied);
@@ -588,10 +588,10 @@ impl<T: Item> Node<T> {
     }
 
     /// See [`Sequence::remove_all`]. Returns the sum of the removed items.
-    fn remove_all(
+    fn remove_all<K>(
         &mut self,
-        mut gone: &[T],
-        order: impl Fn(&T, &T) -> Ordering + Copy,
+        mut gone: &[K],
+        order: impl Fn(&K, &T) -> Ordering + Copy,
         copied: &mut usize,
     ) -> Sum {
         let mut removed = Sum::default();
