@@ -52,6 +52,11 @@ pub use larder_client as client;
 #[doc(hidden)]
 pub use larder_client::text;
 
+/// The limits on requests read its counters.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Compiles the README's Rust examples as documentation tests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

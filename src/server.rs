@@ -44,7 +44,10 @@ use crate::{
     net::{PortGroup, PortOptions, Resolver, SystemResolver},
     observe::Metrics,
     raft::{self, LocalNode, PeerHost, Peers},
-    service::{Cache, ClusterView, DeferredCache, NodeView, Routed, Sampler, ShardOptions, Shards},
+    service::{
+        Cache, ClusterView, DeferredCache, Heartbeat, NodeView, Routed, Sampler, ShardOptions,
+        Shards,
+    },
     store::{
         self, Binding, ClockRecord, IdentityFile, Log, LogOptions, Snapshots, disk::DiskLimit,
     },
@@ -389,6 +392,7 @@ impl Server {
         let shards = Shards::new(options, host.clone(), cache.clone());
         serving.spawn(shards.clone().run());
         let routed = Routed::new(shards.clone());
+        let heartbeat = Heartbeat::start();
         let view = NodeView::new(
             host.clone(),
             peers.clone(),
@@ -396,6 +400,7 @@ impl Server {
             leaderless.subscribe(),
             recoveries,
             shards.clone(),
+            heartbeat.clone(),
         );
 
         let stop_clients = watch::Sender::new(false);
@@ -422,14 +427,12 @@ impl Server {
             http.local_addr().map_or(0, |address| address.port()),
         );
         serving.spawn(sampler.run());
-        let pulse = api::http::Pulse::new(clock.clone());
-        serving.spawn(pulse.clone().beat());
         let deps = api::http::Deps {
             cluster: view.clone(),
             metrics: metrics.clone(),
             access: security.access.clone(),
             clock,
-            pulse,
+            heartbeat,
         };
         let http = api::http::serve(probes.adopt(http)?, connections.others, deps, pending());
         serving.spawn_on(http, probes.handle());

@@ -139,7 +139,7 @@ impl ::prost::Name for Freshness {
         "/larder.link.v1.Freshness".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Read {
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
@@ -154,6 +154,12 @@ pub struct Read {
     /// Whether reads beyond them are left out. Otherwise they fail.
     #[prost(bool, tag = "5")]
     pub defers: bool,
+    /// The bytes of answer for which the caller has memory. 0: any.
+    #[prost(uint64, tag = "6")]
+    pub offered_bytes: u64,
+    /// The reads that need only a part of their value.
+    #[prost(message, repeated, tag = "7")]
+    pub parts: ::prost::alloc::vec::Vec<ValuePart>,
 }
 impl ::prost::Name for Read {
     const NAME: &'static str = "Read";
@@ -163,6 +169,27 @@ impl ::prost::Name for Read {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.link.v1.Read".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValuePart {
+    /// The index in `reads`.
+    #[prost(uint32, tag = "1")]
+    pub read: u32,
+    /// Bytes of a string, without the end. Absent: nothing of the value.
+    #[prost(uint32, optional, tag = "2")]
+    pub start: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "3")]
+    pub end: u32,
+}
+impl ::prost::Name for ValuePart {
+    const NAME: &'static str = "ValuePart";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.ValuePart".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.ValuePart".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -180,6 +207,9 @@ pub struct ReadAnswer {
     /// What is left of `value_bytes`.
     #[prost(uint64, tag = "5")]
     pub value_bytes: u64,
+    /// Unless 0, there are no results: the caller must offer so many bytes, and ask again.
+    #[prost(uint64, tag = "6")]
+    pub needed_bytes: u64,
 }
 impl ::prost::Name for ReadAnswer {
     const NAME: &'static str = "ReadAnswer";
@@ -550,6 +580,9 @@ pub struct RedisCommand {
     /// Whether the answer must name the keys that were written.
     #[prost(bool, tag = "4")]
     pub names_written: bool,
+    /// As in Read.
+    #[prost(uint64, tag = "9")]
+    pub offered_bytes: u64,
     #[prost(oneof = "redis_command::Work", tags = "5, 6, 7, 8")]
     pub work: ::core::option::Option<redis_command::Work>,
 }
@@ -684,6 +717,9 @@ pub struct RedisAnswer {
     /// The last entries of streams, or the result of a step between databases.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub words: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// As in ReadAnswer. Unless 0, nothing was applied.
+    #[prost(uint64, tag = "5")]
+    pub needed_bytes: u64,
 }
 impl ::prost::Name for RedisAnswer {
     const NAME: &'static str = "RedisAnswer";

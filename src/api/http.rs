@@ -14,7 +14,6 @@
 //! paths are open to all.
 
 mod page;
-mod pulse;
 mod shards;
 
 use std::{sync::Arc, time::Duration};
@@ -35,12 +34,10 @@ use self::page::StatusPage;
 use crate::{
     net::{self, Connection, Handler, Http1},
     observe::{Exposition, KeyspaceSample, Metrics, ReadCount},
-    service::{Access, ClusterView, ReadinessCheck, Status},
+    service::{Access, ClusterView, Heartbeat, ReadinessCheck, Status},
     state::KeyspaceInfo,
     time::Clock,
 };
-
-pub use pulse::Pulse;
 
 /// The check that passes once the local state is loaded.
 const STARTED: &str = "running";
@@ -59,7 +56,7 @@ pub struct Deps {
     /// The clock of its events.
     pub clock: Arc<dyn Clock>,
     /// Of the threads that serve clients.
-    pub pulse: Arc<Pulse>,
+    pub heartbeat: Heartbeat,
 }
 
 /// What the port serves.
@@ -130,7 +127,7 @@ static OPEN: [Open; 4] = [
     Open {
         path: "/livez",
         shows: "the process works",
-        respond: |deps, _| match deps.pulse.failing() {
+        respond: |deps, _| match deps.heartbeat.why_not_alive() {
             None => text(StatusCode::OK, "ok\n".into()),
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },

@@ -13,6 +13,9 @@
 //! | a sixteenth of that | the history of changes, for watches |
 //! | as much again as entries | values replaced while a snapshot is written; a follower's old state while it installs a snapshot |
 //!
+//! One request at a time may allocate up to [`MemoryBudget::work`], for at most its timeout. It has
+//! no share of its own, and uses the last one and what the buffers leave free.
+//!
 //! `tests/cache/memory.rs` and `tests/chaos/memory_limit.rs` verify that processes stay within
 //! their limit.
 
@@ -29,6 +32,8 @@ const BUFFERS: u64 = 5;
 const LEAST_CLIENTS_BYTES: u64 = 16 << 20;
 /// Scan views may use the limit divided by this.
 const SCAN_VIEWS_PART: u64 = 16;
+/// A request may use the limit divided by this.
+const WORK_PART: u64 = 3;
 
 /// The shares of a node with a memory limit, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +44,8 @@ pub struct MemoryBudget {
     pub clients: u64,
     /// The limit for the replaced values that scan views hold.
     pub scan_views: u64,
+    /// The limit for what one request allocates while it runs.
+    pub work: u64,
     /// The limit for all entries, as apply counts them.
     pub entries: u64,
 }
@@ -53,7 +60,13 @@ impl MemoryBudget {
         let parts = 2 * HISTORY_PART + HISTORY_PART / SESSIONS_PART + 1;
         let entries = rest / parts * HISTORY_PART;
         let clients = LEAST_CLIENTS_BYTES.max(buffer / 2);
-        Self { buffer, clients, scan_views, entries: entries.max(limit / 16) }
+        Self {
+            buffer,
+            clients,
+            scan_views,
+            work: limit / WORK_PART,
+            entries: entries.max(limit / 16),
+        }
     }
 }
 

@@ -26,6 +26,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::log_rate::LogRate;
+
 /// The most unread answers and unfinished requests of all clients together.
 const MAX_WAITING: usize = 16 * 1024;
 /// A connection ends after this many wrong tokens.
@@ -49,6 +51,7 @@ struct Group {
     activities: AtomicU64,
     /// The time of the last look for a client to cut off, and how many activities there had been.
     looked: Mutex<Option<(Instant, u64)>>,
+    closings: LogRate,
 }
 
 /// The open connections of one port.
@@ -103,6 +106,8 @@ pub struct Connection {
     ending: CancellationToken,
     /// Whether it was asked to end, or is closed.
     is_ending: AtomicBool,
+    /// Whether the reason for its end was logged.
+    is_logged: AtomicBool,
     /// Cancelled when it must end at once.
     cut: CancellationToken,
     opened: Instant,
@@ -141,12 +146,10 @@ impl Group {
         let Some(connection) = found.min_by_key(|connection| connection.last_activity()) else {
             return;
         };
-        tracing::debug!(
-            address = %connection.address,
-            "closing a connection whose client does not read its answers, or does not finish its \
-             request, because others need the memory"
+        connection.cut_off(
+            "its client does not read its replies or does not finish its request, and other clients \
+             need the memory",
         );
-        connection.cut.cancel();
     }
 }
 
@@ -185,14 +188,17 @@ impl Connections {
                 if may_stay { others } else { new }
             };
             if let Some(connection) = open.next_to_end.next(at_once, |one| !one.is_ending(), all) {
-                connection.end();
+                connection.end(
+                    "the port is at its limit of connections, and this one is the least active",
+                );
             }
         }
         if count >= self.limit + self.limit / 8 {
             let may_go = |one: &Connection| one.is_ending() && !one.cut.is_cancelled();
             let all = || open.connections.values().filter(|one| may_go(one)).collect();
             if let Some(connection) = open.next_to_cut.next(at_once, may_go, all) {
-                connection.cut.cancel();
+                connection
+                    .cut_off("the port is at its limit of connections, and this one does not end");
             }
         }
         let id = open.next;
@@ -209,6 +215,7 @@ impl Connections {
             names: OnceLock::new(),
             ending: self.closing.child_token(),
             is_ending: AtomicBool::new(false),
+            is_logged: AtomicBool::new(false),
             cut: CancellationToken::new(),
             opened: Instant::now(),
             has_spoken: AtomicBool::new(false),
@@ -325,13 +332,14 @@ impl Connection {
     /// Notes a wrong token. Ten of them end the connection.
     pub fn count_wrong_token(&self) {
         if self.wrong_tokens.fetch_add(1, Relaxed) + 1 >= MAX_WRONG_TOKENS {
-            self.end();
+            self.end("its client has sent ten wrong tokens");
         }
     }
 
     /// Asks the connection to end.
-    pub(super) fn end(&self) {
+    pub(super) fn end(&self, why: &str) {
         if !self.is_ending.swap(true, Relaxed) {
+            self.log_closing(why);
             self.port.ending.fetch_add(1, Relaxed);
             self.ending.cancel();
         }
@@ -359,9 +367,20 @@ impl Connection {
         self.port.group.cut_least_active(Some(self.address.ip()));
     }
 
-    /// Closes the connection at once, because its client does not read what the node sends.
-    pub fn cut_off(&self) {
+    /// Closes the connection at once.
+    pub fn cut_off(&self, why: &str) {
+        self.log_closing(why);
         self.cut.cancel();
+    }
+
+    /// Logs why the node closes this connection. Only the first reason is logged.
+    pub fn log_closing(&self, why: &str) {
+        if self.is_logged.swap(true, Relaxed) {
+            return;
+        }
+        if let Some(omitted) = self.port.group.closings.admit(Instant::now()) {
+            tracing::info!(address = %self.address, omitted, "closing a connection: {why}");
+        }
     }
 
     /// Counts a request in progress, until the result is dropped.

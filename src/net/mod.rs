@@ -13,6 +13,7 @@
 mod connections;
 mod http;
 mod linger;
+mod log_rate;
 mod one_task;
 mod port;
 mod redis;

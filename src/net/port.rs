@@ -179,7 +179,7 @@ async fn speak(
         ended = &mut http => Some(ended),
         () = connection.ended() => None,
         Some(()) = refused => {
-            connection.end();
+            connection.end("its certificate is no longer trusted");
             None
         }
     };
@@ -192,10 +192,7 @@ async fn speak(
     match ended {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::debug!(%error, "a connection failed"),
-        None => tracing::debug!(
-            address = %connection.address(),
-            "closing a connection that did not finish in time"
-        ),
+        None => connection.log_closing("its requests did not finish in time"),
     }
     deadline
 }

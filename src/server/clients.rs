@@ -63,7 +63,9 @@ fn limits(config: &ServeConfig, connections: usize) -> api::grpc::Limits {
     let share = budget.map_or(u64::MAX, |budget| budget.scan_views);
     let clients = budget.and_then(|budget| usize::try_from(budget.clients).ok());
     let clients = clients.unwrap_or(usize::MAX);
+    let work = budget.and_then(|budget| usize::try_from(budget.work).ok());
     api::grpc::Limits {
+        work_bytes: work.unwrap_or(usual.work_bytes),
         drain: DRAIN,
         in_flight_bytes: buffer(config, usual.in_flight_bytes),
         answer_bytes: buffer(config, usual.answer_bytes),

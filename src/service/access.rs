@@ -83,6 +83,11 @@ impl RoleId {
     pub const NODE: Self = Self(0);
     /// Nobody that the node knows.
     pub const STRANGER: Self = Self(u64::MAX);
+
+    /// A number that differs for all of them.
+    pub fn number(self) -> u64 {
+        self.0
+    }
 }
 
 /// What a client has proved.

@@ -33,7 +33,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Allowance, Ctx, LongWork, PERMIT_TIMEOUT, ResponseBudget, shares::Owner};
+use super::{Allowance, Ctx, PERMIT_TIMEOUT, ResponseBudget, WorkPool, shares::Owner};
 use crate::{
     error::{Error, Result},
     net::{AddressPlace, Connection, PortGroup},
@@ -71,6 +71,9 @@ pub struct Limits {
     /// Bytes of answers that clients have not read, of answers with 16 KiB or more. Further ones
     /// wait.
     pub answer_bytes: usize,
+    /// Bytes that one request may allocate while it runs. One request at a time may need more than
+    /// `answer_bytes`.
+    pub work_bytes: usize,
     /// Bytes that clients keep as long as they are connected: queues of MULTI, watched keys, names,
     /// subscriptions, and the keys of waiting commands.
     pub client_bytes: usize,
@@ -97,6 +100,7 @@ impl Default for Limits {
             in_flight_requests: 4096,
             in_flight_bytes: 256 * 1024 * 1024,
             answer_bytes: 256 * 1024 * 1024,
+            work_bytes: 1024 * 1024 * 1024,
             client_bytes: 128 * 1024 * 1024,
             scans: 64,
             scan_view_bytes: 1024 * 1024 * 1024,
@@ -130,8 +134,8 @@ pub struct Admission {
     pub tracked_keys: Arc<Allowance>,
     /// For keys that clients must drop from their caches.
     pub invalidations: Arc<Allowance>,
-    /// For requests that take long.
-    pub long_work: Arc<LongWork>,
+    /// For requests that take long, or need much memory.
+    pub work: Arc<WorkPool>,
     /// The ports whose clients share all this.
     pub ports: PortGroup,
 }
@@ -248,7 +252,7 @@ impl Counter {
 impl Admission {
     /// Nothing is in progress.
     pub fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<Self> {
-        let responses = ResponseBudget::new(limits.answer_bytes);
+        let responses = ResponseBudget::with_reserve(limits.answer_bytes);
         Arc::new(Self {
             metrics,
             requests: Counter::new(limits.in_flight_requests),
@@ -260,7 +264,7 @@ impl Admission {
             events: Counter::new(EVENT_STREAMS),
             backups: Counter::new(BACKUPS),
             watches: Counter::new(WATCHES),
-            long_work: LongWork::new(responses.clone()),
+            work: WorkPool::new(responses.clone(), limits.work_bytes),
             responses,
             messages: Arc::new(Allowance::new(limits.answer_bytes / 2)),
             tracked_keys: Arc::new(Allowance::new(limits.answer_bytes / 2)),

@@ -1,16 +1,20 @@
 //! [`CheckedDraft`]: checks the caller's rights while a change runs on a copy.
 //!
 //! A right is checked before its key is touched. Otherwise the time that a change takes, or the way
-//! in which it fails, would tell what a hidden key has.
+//! in which it fails, would tell what a hidden key has. Each access is also a checkpoint of the
+//! request's [`budget`].
 
 use bytes::Bytes;
 
-use super::Work;
+use super::{
+    Collection,
+    budget::{self, STEP_BYTES},
+};
 use crate::{
     error::{Error, Result},
     state::{
-        Compare, Draft, Elements, Extent, Look, Operation, Outcome, Picked, Right, Touched,
-        Versioned, View,
+        Compare, Draft, Edit, Extent, Look, Operation, Outcome, Picked, Right, Touched, Versioned,
+        View, Wanted,
     },
 };
 
@@ -19,6 +23,8 @@ type Check<'a> = &'a dyn Fn(&Extent<'_>, Right) -> Result<()>;
 
 /// How many elements a search compares in a step.
 const COMPARED: usize = 8;
+/// Unpacking so many bytes of elements counts as a step.
+const PACKED_BYTES: usize = 16;
 
 /// A draft for a caller that may have rights to a part of the keyspace only.
 pub struct CheckedDraft<'a> {
@@ -28,30 +34,18 @@ pub struct CheckedDraft<'a> {
     denied: &'a mut Option<Error>,
     /// The number of writes by other changes before this one.
     others: usize,
-    work: &'a mut Work,
 }
 
 impl<'a> CheckedDraft<'a> {
     /// `denied` gets the error of the first right that is missing.
-    pub fn new(
-        draft: &'a mut Draft,
-        check: Check<'a>,
-        denied: &'a mut Option<Error>,
-        work: &'a mut Work,
-    ) -> Self {
+    pub fn new(draft: &'a mut Draft, check: Check<'a>, denied: &'a mut Option<Error>) -> Self {
         let others = draft.writes();
-        Self { draft, check, denied, others, work }
+        Self { draft, check, denied, others }
     }
 
-    /// Why the whole change fails: the caller lacked a right, or its [work](Self::work) must end.
-    pub fn failed(&self) -> Option<&Error> {
-        self.denied.as_ref().or(self.work.failed())
-    }
-
-    /// The work of the change. Whatever visits many elements or keys must count its steps, and
-    /// reserve memory for a large answer.
-    pub fn work(&mut self) -> &mut Work {
-        self.work
+    /// Why the whole change fails: the caller lacked a right, or its budget is exhausted.
+    pub fn failed(&self) -> Option<Error> {
+        self.denied.clone().or_else(budget::failure)
     }
 
     /// The value of a key, after the operations so far.
@@ -69,12 +63,8 @@ impl<'a> CheckedDraft<'a> {
     /// If the caller may not read the key, and as [`Draft::look`].
     pub fn look(&mut self, key: &Bytes, look: &Look, most_bytes: usize) -> Result<Picked> {
         self.allow(&Extent::key(key), Right::Read)?;
-        if let Ok(Some(elements)) = self.draft.elements(key) {
-            let (steps, bytes) = look.cost(&elements);
-            self.work.step(steps)?;
-            self.work.reserve(bytes)?;
-        }
-        self.draft.look(key, look, most_bytes)
+        let cost = self.draft.elements(key).ok().flatten().map(|all| look.cost(&all));
+        budget::pick(cost.unwrap_or_default(), most_bytes, |most| self.draft.look(key, look, most))
     }
 
     /// A frozen copy of the elements of a key, after the operations so far. `None` if the key is
@@ -82,9 +72,9 @@ impl<'a> CheckedDraft<'a> {
     ///
     /// # Errors
     /// If the caller may not read the key, or its value has no elements.
-    pub fn elements(&mut self, key: &Bytes) -> Result<Option<Elements>> {
+    pub fn elements(&mut self, key: &Bytes) -> Result<Option<Collection>> {
         self.allow(&Extent::key(key), Right::Read)?;
-        self.draft.elements(key)
+        Ok(self.draft.elements(key)?.map(Collection::from))
     }
 
     /// Runs an operation: [`Draft::write`].
@@ -99,13 +89,28 @@ impl<'a> CheckedDraft<'a> {
             }
         });
         allowed?;
-        if operation.is_search() {
-            for key in operation.keys() {
-                let elements = self.draft.elements(key).ok().flatten();
-                self.work.step(elements.map_or(0, |elements| elements.len() / COMPARED))?;
-            }
-        }
+        budget::step(self.steps_of(&operation))?;
         self.draft.write(operation)
+    }
+
+    /// An operation has no checkpoints, so its steps count before it runs.
+    fn steps_of(&mut self, operation: &Operation) -> usize {
+        let mut elements = |key| self.draft.elements(key).ok().flatten();
+        let visited = match operation {
+            Operation::Set { value, value_type, .. } if value_type.has_elements() => {
+                value.len() / PACKED_BYTES
+            }
+            Operation::Edit { key, value_type, edit: Edit::RemoveSpan(span) } => {
+                let (span, value_type) = (span.clone(), *value_type);
+                let wanted = Wanted::Elements { span, backwards: false, skip: 0, most: u64::MAX };
+                elements(key).map_or(0, |all| Look { value_type, wanted }.cost(&all).0)
+            }
+            search if search.is_search() => {
+                search.keys().filter_map(elements).map(|all| all.len() / COMPARED).sum()
+            }
+            _ => 0,
+        };
+        visited + operation.payload_bytes() / STEP_BYTES
     }
 
     /// As [`Draft::feature_level`].
@@ -121,9 +126,9 @@ impl<'a> CheckedDraft<'a> {
         &mut self,
         run: impl FnOnce(&mut CheckedDraft<'_>) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let Self { draft, check, denied, others, work } = self;
+        let Self { draft, check, denied, others } = self;
         let (check, others) = (*check, *others);
-        draft.attempt(|draft| run(&mut CheckedDraft { draft, check, denied, others, work }))
+        draft.attempt(|draft| run(&mut CheckedDraft { draft, check, denied, others }))
     }
 
     /// Whether the state was so when the change began. It must be asked before its first operation.
@@ -162,7 +167,7 @@ impl<'a> CheckedDraft<'a> {
 
     fn allow(&mut self, part: &Extent<'_>, right: Right) -> Result<()> {
         // Every use of a key.
-        self.work.step(1)?;
+        budget::check()?;
         if self.denied.is_none() {
             *self.denied = (self.check)(part, right).err();
         }

@@ -3,12 +3,13 @@
 use tokio::time::{Instant, timeout};
 
 use super::{
-    Consistency, Ctx, Work,
+    Consistency, Ctx, ITEM_BYTES, Work,
     checked_draft::CheckedDraft,
     frontend::{Frontend, wrong_answer, wrong_outcome},
-    long_work::too_long,
+    offload,
     request::{KeyspaceName, Write},
     rounds::{Group, LineHead, Round, Settled, Turn},
+    work::too_long,
 };
 use crate::{
     error::{Error, Result},
@@ -61,6 +62,7 @@ impl Frontend {
         };
         let mut shares = true;
         loop {
+            work.forget_attempt();
             let left = ctx.remaining(begun);
             let turn = timeout(left.timeout, self.lines.join(&group, &found, shares)).await;
             let turn = turn.map_err(|_| {
@@ -96,6 +98,7 @@ impl Frontend {
             if work.is_long() { Consistency::Linearizable } else { Consistency::Lease };
         let (draft, done) = loop {
             let (id, view) = self.frozen(keyspace, consistency, ctx.remaining(begun)).await?;
+            work.begin_attempt().await;
             let mut draft = Draft::new(view);
             let done = self.run_change(id, &mut draft, change, work, ctx)?;
             if consistency == Consistency::Linearizable {
@@ -113,7 +116,8 @@ impl Frontend {
                 break (draft, done);
             }
         };
-        let Some(txn) = draft.into_txn() else { return Ok(Alone::Done(0, done)) };
+        // This frees the copies of what the change has written.
+        let Some(txn) = work.run(|| draft.into_txn())? else { return Ok(Alone::Done(0, done)) };
         if ctx.remaining(begun).timeout.is_zero() {
             return Err(too_long(ctx.timeout));
         }
@@ -228,15 +232,12 @@ impl Frontend {
     ) -> Result<T> {
         let check = |part: &Extent<'_>, right| self.cache.check_right(id, part, right, ctx);
         let (now, mut denied) = (draft.clock(), None);
-        work.run(|work| {
-            let mut draft = CheckedDraft::new(draft, &check, &mut denied, work);
-            let done = change(&mut draft, now);
-            draft.failed().cloned().map_or(Ok(done), Err)
-        })
+        let done = work.run(|| change(&mut CheckedDraft::new(draft, &check, &mut denied), now));
+        denied.map_or(done, Err)
     }
 
     /// Whether the keys still have what a change has found there.
-    async fn is_present(
+    pub(super) async fn is_present(
         &self,
         keyspace: &KeyspaceName,
         found: &[Compare],
@@ -244,7 +245,7 @@ impl Frontend {
     ) -> Result<bool> {
         let (_, view) = self.frozen(keyspace, Consistency::Linearizable, ctx).await?;
         let mut draft = Draft::new(view);
-        Ok(found.iter().all(|compare| draft.holds(compare)))
+        Ok(offload(found.len() * ITEM_BYTES, || found.iter().all(|compare| draft.holds(compare))))
     }
 
     /// A frozen copy of a keyspace at the present time, with its number.
@@ -292,7 +293,7 @@ pub(super) mod tests {
         pub(in crate::service) machine: Arc<Mutex<Machine>>,
         /// Whether reads from the lease see none of the writes, as if the assumptions about clocks
         /// did not hold.
-        was_suspended: bool,
+        pub(in crate::service) was_suspended: bool,
         pub(in crate::service) writes: Arc<AtomicUsize>,
         /// The estimate of the present time.
         now: UnixMillis,

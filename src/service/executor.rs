@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Consistency, Ctx, LongWork, Presence, Work,
+    Consistency, Ctx, Presence, ValuePart, Work, WorkPool, budget,
     frontend::{Frontend, wrong_answer, wrong_outcome},
     group::{Group, KeyRead, Operations, Writes},
     request::{KeyspaceName, Request, Write},
@@ -71,6 +71,13 @@ pub struct GroupDone {
     pub deferred: VecDeque<Group>,
 }
 
+impl GroupDone {
+    /// What the values and the elements in the results take in memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.results.iter().map(Completed::memory_bytes).sum()
+    }
+}
+
 /// The results of a batch.
 #[derive(Debug)]
 pub struct BatchDone {
@@ -113,13 +120,13 @@ impl Frontend {
                 };
                 let refused = self.refused(&keyspace, reads.len(), check, ctx).await?;
                 let allowed = without(reads.iter().collect(), &refused);
-                let keys = || allowed.iter().map(|(key, _)| key.clone()).collect();
+                let keys = || allowed.iter().map(|(key, ..)| key.clone()).collect();
                 let query = |keyspace| Query::Get { keyspace, keys: keys() };
                 let read = match self.read(&keyspace, query, consistency, ctx).await {
                     Ok((id, answer)) => ReadAnywhere::Here(id, answer),
                     Err(refusal) => {
                         let (of, room) = ((&keyspace, consistency), (&mut *value_bytes, overflow));
-                        Box::pin(self.read_anywhere(refusal, of, &allowed, room, ctx)).await?
+                        Box::pin(self.read_anywhere(refusal, of, &allowed, room, work, ctx)).await?
                     }
                 };
                 let (revision, clock, results) = match read {
@@ -131,8 +138,8 @@ impl Frontend {
                             return Err(wrong_answer());
                         }
                         let found = Values { values, elements, looks: &allowed };
-                        let results = work
-                            .run(|work| self.values(id, found, clock, value_bytes, overflow, work));
+                        let results =
+                            work.enter(|| self.values(id, found, clock, value_bytes, overflow));
                         (revision, clock, results)
                     }
                     ReadAnywhere::Elsewhere(done) => (done.revision, done.clock, done.results),
@@ -158,11 +165,10 @@ impl Frontend {
         group: Group,
         value_bytes: &mut usize,
         overflow: Overflow,
-        node: &Arc<LongWork>,
+        work: &mut Work,
         ctx: Ctx,
     ) -> Result<GroupDone> {
-        let mut work = Work::default();
-        let mut done = self.execute(group, value_bytes, overflow, &mut work, ctx).await?;
+        let mut done = self.execute(group, value_bytes, overflow, work, ctx).await?;
         if !done.results.is_empty() || !work.must_wait() {
             return Ok(done);
         }
@@ -170,25 +176,27 @@ impl Frontend {
         // The task of this connection has other requests to answer.
         let call = CancellationToken::new();
         let _ends = call.clone().drop_guard();
-        let (frontend, node, mut left) = (Arc::clone(self), Arc::clone(node), *value_bytes);
-        let presence = Presence::Call(call.clone());
+        let (frontend, mut own, mut left) = (Arc::clone(self), std::mem::take(work), *value_bytes);
+        let mut client = Some(Presence::Call(call.clone()));
         let long = async move {
-            let mut client = Some(presence);
-            loop {
-                work.wait(&node, client.take(), None, ctx.timeout).await?;
-                let mut done = frontend.execute(group, &mut left, overflow, &mut work, ctx).await?;
-                if !done.results.is_empty() || !work.must_wait() {
-                    return Ok::<_, Error>((done, left));
+            let done = loop {
+                if let Err(error) = own.wait(client.take(), None, ctx).await {
+                    break Err(error);
                 }
-                group = done.deferred.pop_front().ok_or_else(wrong_answer)?;
-            }
+                match frontend.execute(group, &mut left, overflow, &mut own, ctx).await {
+                    Ok(mut done) if done.results.is_empty() && own.must_wait() => {
+                        group = done.deferred.pop_front()?;
+                    }
+                    done => break done,
+                }
+            };
+            Some((done, own, left))
         };
-        let long = tokio::spawn(async move { call.run_until_cancelled(long).await });
+        let long = tokio::spawn(async move { call.run_until_cancelled(long).await.flatten() });
         // Nobody cancels it before this future ends.
-        let done = long.await.ok().flatten().ok_or_else(wrong_answer)?;
-        let (done, left) = done?;
-        *value_bytes = left;
-        Ok(done)
+        let done;
+        (done, *work, *value_bytes) = long.await.ok().flatten().ok_or_else(wrong_answer)?;
+        done
     }
 
     /// The operations of a group that the caller may not run, by place. The others do not fail with
@@ -270,72 +278,58 @@ impl Frontend {
         clock: UnixMillis,
         value_bytes: &mut usize,
         overflow: Overflow,
-        work: &mut Work,
     ) -> Vec<Completed> {
         let ttl_clock = self.ttl_clock(clock);
         let Values { values, mut elements, looks } = found;
         let mut results = Vec::with_capacity(values.len());
         let (mut hits, mut misses) = (0, 0);
-        for (place, found) in values.into_iter().enumerate() {
-            if let Some((_, Some(look))) = looks.get(place) {
-                let (is_hit, elements) = (found.is_some(), elements.remove(&place));
-                let (steps, memory) = match (&found, &elements) {
-                    (_, Some(elements)) => look.cost(elements),
-                    // The answer shares the memory of the hash.
-                    (Some(hash), None) => (hash.value.len() / FIELD_BYTES, 0),
-                    (None, None) => (0, 0),
-                };
-                // A large answer gets a group of its own.
-                let is_next = overflow == Overflow::Defer && !results.is_empty();
-                if is_next && memory > *value_bytes {
-                    break;
-                }
-                let ready = work.step(steps).and_then(|()| work.reserve(memory));
-                if work.must_wait() {
-                    break;
-                }
-                let outcome = ready.and_then(|()| look_at(look, found, elements));
-                let bytes = match (&outcome, overflow) {
-                    (Ok(Outcome::Picked(picked)), Overflow::Defer) => picked.memory_bytes(),
-                    (Ok(outcome), _) => outcome.value_bytes(),
-                    (Err(_), _) => 0,
-                };
-                let outcome = match overflow {
-                    Overflow::Refuse if bytes > *value_bytes => {
-                        Err(Rejection::AnswerTooLarge { limit: *value_bytes as u64 }.into())
+        for (place, (found, (_, look, part))) in values.into_iter().zip(looks).enumerate() {
+            let (is_hit, elements) = (found.is_some(), elements.remove(&place));
+            // A large answer gets a group of its own.
+            let is_next = overflow == Overflow::Defer && !results.is_empty();
+            let outcome = match look {
+                Some(look) => {
+                    let cost = match (&found, &elements) {
+                        (_, Some(elements)) => look.cost(elements),
+                        // The answer shares the memory of the hash.
+                        (Some(hash), None) => (hash.value.len() / FIELD_BYTES, 0),
+                        (None, None) => (0, 0),
+                    };
+                    if is_next && cost.1 > *value_bytes {
+                        break;
                     }
-                    _ => outcome,
-                };
-                if is_next && bytes > *value_bytes {
-                    break;
+                    let room = (overflow == Overflow::Refuse).then_some(*value_bytes);
+                    look_at(look, cost, room, found, elements)
                 }
-                *value_bytes = value_bytes.saturating_sub(bytes);
-                if is_hit {
-                    hits += 1
-                } else {
-                    misses += 1
-                }
-                results.push(Completed { outcome, ttl_clock });
-                continue;
-            }
-            let found = found.map(|found| found.whole(elements.get(&place)));
-            let bytes = found.as_ref().map_or(0, |found| match overflow {
-                Overflow::Defer => found.memory_bytes(),
-                Overflow::Refuse => found.value.len(),
-            });
-            let outcome = match (value_bytes.checked_sub(bytes), overflow) {
-                (Some(left), _) => {
-                    *value_bytes = left;
-                    if found.is_some() {
-                        hits += 1
-                    } else {
-                        misses += 1
-                    }
-                    Ok(Outcome::Got(found))
-                }
-                (None, Overflow::Refuse) => Err(too_many_values()),
-                (None, Overflow::Defer) => break,
+                None if elements.is_none() || *part != ValuePart::Whole => Ok(part.of(found)),
+                // A hash with elements is copied into one value.
+                None => budget::check().and_then(|()| {
+                    let whole = found.map(|found| found.whole(elements.as_ref()));
+                    budget::keep().map(|()| Outcome::Got(whole))
+                }),
             };
+            if outcome.is_err() && budget::must_wait() {
+                break;
+            }
+            let bytes = match (&outcome, overflow) {
+                (Ok(Outcome::Picked(picked)), Overflow::Defer) => picked.memory_bytes(),
+                (Ok(outcome), Overflow::Defer) => outcome.memory_bytes(),
+                (Ok(outcome), Overflow::Refuse) => outcome.value_bytes(),
+                (Err(_), _) => 0,
+            };
+            let outcome = match (overflow, look) {
+                _ if bytes <= *value_bytes => outcome,
+                (Overflow::Defer, Some(_)) if !is_next => outcome,
+                (Overflow::Defer, _) => break,
+                (Overflow::Refuse, Some(_)) => {
+                    Err(Rejection::AnswerTooLarge { limit: *value_bytes as u64 }.into())
+                }
+                (Overflow::Refuse, None) => Err(too_many_values()),
+            };
+            if outcome.is_ok() || look.is_some() {
+                *value_bytes = value_bytes.saturating_sub(bytes);
+                *(if is_hit { &mut hits } else { &mut misses }) += 1;
+            }
             results.push(Completed { outcome, ttl_clock });
         }
         self.metrics.reads.count(keyspace, hits, misses);
@@ -461,7 +455,7 @@ impl Frontend {
     pub async fn batch(
         self: &Arc<Self>,
         requests: Vec<Request>,
-        node: &Arc<LongWork>,
+        pool: &Arc<WorkPool>,
         ctx: Ctx,
     ) -> Result<BatchDone> {
         let begun = Instant::now();
@@ -473,8 +467,8 @@ impl Frontend {
         while let Some(group) = groups.pop_front() {
             let count = group.results();
             let ctx = ctx.remaining(begun);
-            let overflow = Overflow::Refuse;
-            match self.execute_in_turn(group, &mut value_bytes, overflow, node, ctx).await {
+            let (overflow, work) = (Overflow::Refuse, &mut Work::new(pool));
+            match self.execute_in_turn(group, &mut value_bytes, overflow, work, ctx).await {
                 Ok(done) => {
                     if !done.results.is_empty() {
                         point = Some((done.revision, done.clock));
@@ -514,6 +508,27 @@ impl Frontend {
 }
 
 impl Completed {
+    /// What the values and the elements in the outcome take in memory.
+    pub fn memory_bytes(&self) -> usize {
+        match &self.outcome {
+            Ok(Outcome::Picked(picked)) => picked.memory_bytes(),
+            Ok(outcome) => outcome.value_bytes(),
+            Err(_) => 0,
+        }
+    }
+
+    /// How many elements, numbers and results the outcome has.
+    pub fn items(&self) -> usize {
+        fn of(outcome: &Outcome) -> usize {
+            match outcome {
+                Outcome::Picked(picked) => picked.elements.len() + picked.numbers.len(),
+                Outcome::Txn { results, .. } => results.iter().map(|one| 1 + of(one)).sum(),
+                _ => 0,
+            }
+        }
+        self.outcome.as_ref().map_or(0, of)
+    }
+
     fn failed(error: Error) -> Self {
         Self { outcome: Err(error), ttl_clock: UnixMillis::default() }
     }
@@ -530,16 +545,26 @@ struct Values<'a> {
     looks: &'a [&'a KeyRead],
 }
 
-/// Reads the elements of a key.
-fn look_at(look: &Look, found: Option<Versioned>, elements: Option<Elements>) -> Result<Outcome> {
-    let picked = match (found, &elements) {
-        (Some(found), None) if found.value_type == ValueType::Hash => {
-            look.answer_packed(&found.value, MAX_LOOK_BYTES)
-        }
-        (Some(_), None) => Err(Rejection::WrongType),
-        (_, elements) => look.answer(elements.as_ref(), MAX_LOOK_BYTES),
-    };
-    Ok(Outcome::Picked(picked?))
+/// Reads the elements of a key. An answer with more bytes of values than `room` will be refused.
+fn look_at(
+    look: &Look,
+    cost: (usize, usize),
+    room: Option<usize>,
+    found: Option<Versioned>,
+    elements: Option<Elements>,
+) -> Result<Outcome> {
+    // The cost counts each element twice.
+    budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.1 / 2))?;
+    let picked = budget::pick(cost, MAX_LOOK_BYTES, |most_bytes| {
+        Ok(match (&found, &elements) {
+            (Some(found), None) if found.value_type == ValueType::Hash => {
+                look.answer_packed(&found.value, most_bytes)
+            }
+            (Some(_), None) => Err(Rejection::WrongType),
+            (_, elements) => look.answer(elements.as_ref(), most_bytes),
+        }?)
+    })?;
+    budget::keep().map(|()| Outcome::Picked(picked))
 }
 
 fn is_take(operation: &TxnOperation) -> bool {

@@ -3,7 +3,7 @@
 //! While some messages are in flight, new commands gather for the next one. Each kind of
 //! [`Forward`] has messages of its own.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -25,9 +25,15 @@ const MESSAGES_IN_FLIGHT: usize = 4;
 /// The most bytes of answers to one message, so that they fit into a peer message.
 const MAX_ANSWER_BYTES: usize = 8 * 1024 * 1024;
 
+/// The leader gets only the latest deadline of a message. With the others so close to it, its
+/// refusal of a part that has waited too long still arrives in time.
+const DEADLINE_SPREAD: Duration = Duration::from_millis(200);
+
 /// What one message to the leader has many of.
 pub(super) trait Forward: Clone + Send + Sync + 'static {
     type Answer: Send + 'static;
+    /// Whether the parts wait in a queue of the leader.
+    const IS_QUEUED: bool = false;
 
     /// Its size in the message.
     fn bytes(&self) -> usize;
@@ -61,6 +67,7 @@ impl Forward for Bytes {
 
 impl Forward for NumberedChange {
     type Answer = Ran;
+    const IS_QUEUED: bool = true;
 
     fn bytes(&self) -> usize {
         self.commands.len()
@@ -169,11 +176,13 @@ fn gather<T: Forward>(
 ) -> (Vec<Forwarded<T>>, Option<Forwarded<T>>) {
     let mut batch: Vec<Forwarded<T>> = Vec::new();
     let (mut bytes, mut answers) = (0, 0);
+    let latest = first.deadline + DEADLINE_SPREAD;
     let mut next = Some(first);
     while let Some(forwarded) = next {
         let full = batch.len() == MAX_FORWARDED
             || bytes + forwarded.part.bytes() > MAX_BATCH_BYTES
-            || answers + forwarded.answer_bytes > MAX_ANSWER_BYTES;
+            || answers + forwarded.answer_bytes > MAX_ANSWER_BYTES
+            || T::IS_QUEUED && forwarded.deadline > latest;
         if full && !batch.is_empty() {
             return (batch, Some(forwarded));
         }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    Cache, Completed, Consistency, Ctx, GroupDone, Overflow, Ran,
+    Cache, Completed, Consistency, Ctx, GroupDone, Overflow, Ran, ValuePart, Work,
     leader_rounds::LeaderRounds,
     request::{KeyspaceName, Read, Write},
     rounds::Lines,
@@ -223,9 +223,11 @@ impl Frontend {
         let (keyspace, answer) = match self.read(&keyspace, query, consistency, ctx).await {
             Ok(read) => read,
             Err(refusal) => {
-                let (of, reads, mut all) = ((&keyspace, consistency), [&(key, None)], usize::MAX);
-                let read =
-                    self.read_anywhere(refusal, of, &reads, (&mut all, Overflow::Refuse), ctx);
+                let (of, reads) = ((&keyspace, consistency), [&(key, None, ValuePart::Whole)]);
+                // One value has a limit of its own.
+                let (mut all, mut work) = (usize::MAX, Work::default());
+                let room = (&mut all, Overflow::Refuse);
+                let read = self.read_anywhere(refusal, of, &reads, room, &mut work, ctx);
                 match Box::pin(read).await? {
                     ReadAnywhere::Here(keyspace, answer) => (keyspace, answer),
                     ReadAnywhere::Elsewhere(done) => return got_elsewhere(done),

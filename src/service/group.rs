@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     Consistency,
-    request::{KeyspaceName, Read, Request, Write},
+    request::{KeyspaceName, Read, Request, ValuePart, Write},
 };
 use crate::state::{
     Look, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_QUERY_KEYS, Operation, SessionId, TxnOperation,
@@ -37,8 +37,8 @@ pub(super) enum Operations {
     Writes(Writes),
 }
 
-/// A key to read, and which of its elements, unless its value is wanted.
-pub(super) type KeyRead = (Bytes, Option<Look>);
+/// A key to read, and which of its elements, or else how much of its value.
+pub(super) type KeyRead = (Bytes, Option<Look>, ValuePart);
 
 /// Writes that become one command, perhaps with reads between them.
 #[derive(Debug, Clone)]
@@ -58,8 +58,8 @@ impl Group {
     /// A group of one request.
     pub fn new(first: Request) -> Self {
         match first {
-            Request::Read(Read { keyspace, key, look, consistency }) => {
-                let reads = vec![(key, look)];
+            Request::Read(Read { keyspace, key, look, part, consistency }) => {
+                let reads = vec![(key, look, part)];
                 Self { keyspace, operations: Operations::Reads { consistency, reads } }
             }
             Request::Write(Write { keyspace, session, operation }) => {
@@ -85,7 +85,7 @@ impl Group {
                     && read.consistency == *consistency
                     && reads.len() < MAX_QUERY_KEYS =>
             {
-                reads.push((read.key, read.look));
+                reads.push((read.key, read.look, read.part));
             }
             (Operations::Writes(writes), Request::Write(write))
                 if write.keyspace == self.keyspace
@@ -234,7 +234,7 @@ impl Writes {
 
     fn requests(self, keyspace: &KeyspaceName) -> impl Iterator<Item = Request> {
         let consistency = self.reads.unwrap_or_default();
-        let request = move |one| Request::new(keyspace.clone(), one, consistency);
+        let request = move |one| Request::new(keyspace.clone(), one, ValuePart::Whole, consistency);
         self.operations.into_iter().map(request)
     }
 }

@@ -8,7 +8,8 @@
 //! # Flow
 //! 1. Changes of all nodes wait in a line for their keyspace.
 //! 2. A round takes all that wait, and freezes the state.
-//! 3. Each change runs on what those before it have left.
+//! 3. Each change runs on what those before it have left. Cheap changes and [expensive](EXPENSIVE)
+//!    ones get equal shares of the round's time, so cheap ones do not wait for all expensive ones.
 //! 4. The writes of all become one transaction, with the condition that nobody else has changed
 //!    what they read. If a plain write was faster, the round begins again.
 //! 5. Once the transaction is applied, each client gets its answer. The next round begins.
@@ -18,6 +19,8 @@
 //!   later.
 //! - Nobody learns the outcome of a change before the whole round is applied.
 //! - A node finds the answers to its clients in the log, if the leader dies before it sends them.
+//! - Nothing depends on the leader's lease: a quorum confirms what a round has only read.
+//! - A change that has not begun shortly before its deadline is refused, and was not applied.
 //! - No change takes long. Those that would run on the node of their client ([`Step::Apart`]).
 
 use std::{
@@ -38,7 +41,7 @@ use tokio::{
 use super::{Consistency, Ctx, Ran, frontend::Frontend, request::KeyspaceName};
 use crate::{
     error::{Error, Rejection, Result},
-    state::{Command, Draft, LoggedAnswer, Operation, Outcome, Query, WriteNumber},
+    state::{Command, Draft, Fields, LoggedAnswer, Operation, Outcome, WriteNumber},
     time::UnixMillis,
 };
 
@@ -50,10 +53,25 @@ const TURN: Duration = Duration::from_micros(500);
 const MAX_LOGGED: usize = 16 * 1024;
 const MAX_ALL_LOGGED: usize = 1024 * 1024;
 
+/// So long before its deadline, a change that still waits is refused. The refusal then reaches the
+/// client's node while that still waits. But each change may wait for [`LEAST_PATIENCE`].
+const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
+const LEAST_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The name of the first of the [`Fields`] of an encoded change, if changes like it have taken long.
+pub const EXPENSIVE: &[u8] = b"x";
+
+/// Whether an encoded change is marked as [`EXPENSIVE`].
+pub fn is_expensive(change: &[u8]) -> bool {
+    Fields::new(change).next().is_some_and(|first| first.name == EXPENSIVE)
+}
+
 /// The change of a client.
 pub struct Part {
     /// The number by which the client's node finds the answer in the log.
     pub number: WriteNumber,
+    /// Whether changes like it have taken long.
+    pub is_expensive: bool,
     /// Runs the change.
     pub run: RunPart,
 }
@@ -79,10 +97,14 @@ pub(super) struct LeaderRounds(Mutex<HashMap<KeyspaceName, VecDeque<WaitingPart>
 
 struct WaitingPart {
     part: Part,
+    /// When it must have begun, and when its caller gives up.
+    begin_by: Instant,
     deadline: Instant,
     reply: oneshot::Sender<Result<Ran>>,
     /// Whether it has failed together with others.
     goes_alone: bool,
+    /// Whether its state must be frozen without the lease.
+    needs_quorum: bool,
 }
 
 impl WaitingPart {
@@ -109,8 +131,23 @@ impl LeaderRounds {
         is_new
     }
 
+    /// Refuses the changes in a line that have waited too long. None of them has had an effect.
+    fn expire(&self, keyspace: &KeyspaceName) {
+        let (mut lines, now) = (self.lock(), Instant::now());
+        let Some(line) = lines.get_mut(keyspace) else { return };
+        if line.iter().all(|one| one.begin_by > now) {
+            return;
+        }
+        let expired: VecDeque<_>;
+        (*line, expired) = line.drain(..).partition(|one| one.begin_by > now);
+        let why = "the leader is busy with other scripts and transactions of this keyspace; nothing \
+                   was applied; try again";
+        expired.into_iter().for_each(|one| one.answer(Err(Error::ResourceExhausted(why.into()))));
+    }
+
     /// Takes the changes for the next round. The line ends if there are none.
     fn next(&self, keyspace: &KeyspaceName) -> Option<VecDeque<WaitingPart>> {
+        self.expire(keyspace);
         let mut lines = self.lock();
         let line = lines.get_mut(keyspace)?;
         let together = line.iter().position(|one| one.goes_alone).unwrap_or(line.len());
@@ -130,6 +167,38 @@ impl LeaderRounds {
     }
 }
 
+/// The changes of a round that have not run: the cheap ones, and the expensive ones.
+struct Lanes {
+    waiting: [VecDeque<WaitingPart>; 2],
+    /// The time that each lane has had.
+    used: [Duration; 2],
+}
+
+impl Lanes {
+    fn of(parts: VecDeque<WaitingPart>) -> Self {
+        let waiting = parts.into_iter().partition(|one| !one.part.is_expensive);
+        Self { waiting: <[_; 2]>::from(waiting), used: Default::default() }
+    }
+
+    /// The next change of the lane that has had less time.
+    fn next(&mut self) -> Option<WaitingPart> {
+        let behind = usize::from(self.used[1] < self.used[0]);
+        self.waiting[behind].pop_front().or_else(|| self.waiting[1 - behind].pop_front())
+    }
+
+    fn put_back(&mut self, one: WaitingPart) {
+        self.waiting[usize::from(one.part.is_expensive)].push_front(one);
+    }
+}
+
+/// Answers the changes of a round. None must run again.
+fn reply(ran: VecDeque<(WaitingPart, Bytes)>, revision: &Result<u64>) -> VecDeque<WaitingPart> {
+    for (waiting, answer) in ran {
+        waiting.answer(revision.clone().map(|revision| Ran { revision, answer }));
+    }
+    VecDeque::new()
+}
+
 impl Frontend {
     /// Runs changes in their order, together with those of others. Returns a result for each.
     pub async fn run_changes(
@@ -139,11 +208,16 @@ impl Frontend {
         deadline: Instant,
     ) -> Vec<Result<Ran>> {
         let (replies, answers): (Vec<_>, Vec<_>) = parts.iter().map(|_| oneshot::channel()).unzip();
+        let soonest = Instant::now() + LEAST_PATIENCE;
+        let begin_by = deadline.checked_sub(REFUSAL_MARGIN).map_or(soonest, |at| at.max(soonest));
+        let begin_by = begin_by.min(deadline);
         let waiting = parts.into_iter().zip(replies).map(|(part, reply)| WaitingPart {
             part,
+            begin_by,
             deadline,
             reply,
             goes_alone: false,
+            needs_quorum: false,
         });
         if self.leader_rounds.join(keyspace, waiting) {
             let (frontend, keyspace) = (Arc::clone(self), keyspace.clone());
@@ -157,16 +231,20 @@ impl Frontend {
                 }
             });
         }
-        let answers =
-            answers.into_iter().map(async |answer| match timeout_at(deadline, answer).await {
+        let unknown = |why: &str| Err(Error::OutcomeUnknown(why.into()));
+        let answers = answers.into_iter().map(async |mut answer| {
+            let mut answered = timeout_at(begin_by, &mut answer).await;
+            if answered.is_err() {
+                // The present round may wait for a quorum, so that no next one begins.
+                self.leader_rounds.expire(keyspace);
+                answered = timeout_at(deadline, answer).await;
+            }
+            match answered {
                 Ok(Ok(result)) => result,
-                Ok(Err(_)) => {
-                    Err(Error::OutcomeUnknown("the node stopped after the write was sent".into()))
-                }
-                Err(_) => Err(Error::OutcomeUnknown(
-                    "the deadline passed after the write was sent".into(),
-                )),
-            });
+                Ok(Err(_)) => unknown("the node stopped after the write was sent"),
+                Err(_) => unknown("the deadline passed after the write was sent"),
+            }
+        });
         join_all(answers).await
     }
 
@@ -179,10 +257,12 @@ impl Frontend {
         let term = parts.iter().map(|one| one.part.number.term).max().unwrap_or(0);
         let now = Instant::now();
         // Nothing begins for a client that has gone.
-        parts.retain(|one| !one.reply.is_closed() && one.deadline > now);
+        parts.retain(|one| !one.reply.is_closed());
         let last = parts.iter().map(|one| one.deadline).max().unwrap_or(now);
         let ctx = Ctx::within(last.saturating_duration_since(now));
-        let (id, view) = match self.frozen(keyspace, Consistency::Lease, ctx).await {
+        let is_confirmed = parts.iter().any(|one| one.needs_quorum);
+        let consistency = if is_confirmed { Consistency::Linearizable } else { Consistency::Lease };
+        let (id, view) = match self.frozen(keyspace, consistency, ctx).await {
             Ok(found) => found,
             // The client's node finds out the same, and whether the client may know it.
             Err(Error::Rejected(Rejection::NoKeyspace | Rejection::Elsewhere { .. })) => {
@@ -196,10 +276,12 @@ impl Frontend {
         };
         let (mut draft, begun) = (Draft::new(view), Instant::now());
         let (mut ran, mut turn, mut answered) = (VecDeque::new(), begun, 0);
-        while let Some(mut next) = parts.pop_front() {
-            let is_over = begun.elapsed() >= LONGEST || !draft.has_room();
+        let mut lanes = Lanes::of(parts);
+        while let Some(mut next) = lanes.next() {
+            let started = Instant::now();
+            let is_over = started - begun >= LONGEST || !draft.has_room();
             if !ran.is_empty() && (is_over || answered > MAX_ALL_LOGGED) {
-                parts.push_front(next);
+                lanes.put_back(next);
                 break;
             }
             if next.part.number.term < term {
@@ -211,6 +293,8 @@ impl Frontend {
                 Step::Done(answer) => Ok(answer),
                 other => Err(other),
             });
+            let ended = Instant::now();
+            lanes.used[usize::from(next.part.is_expensive)] += ended - started;
             match done {
                 Ok(answer) => {
                     answered += answer.len().min(MAX_LOGGED);
@@ -218,19 +302,37 @@ impl Frontend {
                 }
                 // Alone it may have room.
                 Err(Step::Full) if !ran.is_empty() => {
-                    parts.push_front(next);
+                    lanes.put_back(next);
                     break;
                 }
                 Err(_) => next.leave_apart(),
             }
-            if turn.elapsed() >= TURN {
+            // Without a result so far, the round goes on. Newer changes must get their chance.
+            if ran.is_empty() && ended - begun >= LONGEST {
+                break;
+            }
+            if ended - turn >= TURN {
                 yield_now().await;
                 turn = Instant::now();
             }
         }
-        let mut again = self.settle_round(id, draft, ran, term, ctx).await;
-        again.extend(parts);
-        again
+        self.leader_rounds.put_back(keyspace, lanes.waiting.into_iter().flatten().collect());
+        if draft.writes() > 0 {
+            return self.settle_round(id, draft, ran, term, ctx).await;
+        }
+        let confirmed = match draft.is_complete() {
+            _ if is_confirmed || ran.is_empty() => Ok(true),
+            true => self.is_present(keyspace, &draft.read().collect::<Vec<_>>(), ctx).await,
+            false => Ok(false),
+        };
+        match confirmed {
+            Ok(true) => reply(ran, &Ok(0)),
+            // The next round finds out where the keyspace is.
+            Ok(false) | Err(Error::Rejected(_)) => {
+                ran.into_iter().map(|(one, _)| WaitingPart { needs_quorum: true, ..one }).collect()
+            }
+            Err(error) => reply(ran, &Err(error)),
+        }
     }
 
     /// Proposes the writes of a round, and answers its changes. Returns those that must run again.
@@ -242,20 +344,7 @@ impl Frontend {
         term: u64,
         ctx: Ctx,
     ) -> VecDeque<WaitingPart> {
-        let reply = |ran: VecDeque<(WaitingPart, Bytes)>, result: &Result<u64>| {
-            for (waiting, answer) in ran {
-                waiting.answer(result.clone().map(|revision| Ran { revision, answer }));
-            }
-            VecDeque::new()
-        };
-        if ran.is_empty() {
-            return VecDeque::new();
-        }
-        let Some(txn) = draft.into_txn() else {
-            // They have only read. A quorum confirms that this node led when the state was frozen.
-            let confirmed = self.cache.read(Query::Limits, Consistency::Linearizable, ctx).await;
-            return reply(ran, &confirmed.map(|_| 0));
-        };
+        let Some(txn) = draft.into_txn() else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingPart, Bytes)| {
             let WriteNumber { start, number, .. } = waiting.part.number;
             let answer = if answer.len() > MAX_LOGGED { Bytes::new() } else { answer.clone() };
@@ -293,12 +382,15 @@ mod tests {
     };
 
     use super::*;
-    use crate::service::draft::tests::{Node, set, visit};
+    use crate::{
+        service::draft::tests::{Node, set, visit},
+        state::{Compare, Test},
+    };
 
     const FOREVER: Duration = Duration::from_secs(60);
 
     fn part(number: u64, term: u64, run: RunPart) -> Part {
-        Part { number: WriteNumber { start: 1, number, term }, run }
+        Part { number: WriteNumber { start: 1, number, term }, is_expensive: false, run }
     }
 
     /// Counts in a key that all changes use.
@@ -388,6 +480,42 @@ mod tests {
         let failed = run(Box::new(|_, _| panic!("a broken invariant"))).await;
         assert!(matches!(failed, Err(Error::OutcomeUnknown(_))), "{failed:?}");
         assert_eq!(run(Box::new(|draft, _| count(draft))).await.unwrap().answer, "1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_depends_on_the_lease() {
+        let ways: [fn(&mut Draft) -> bool; 4] = [
+            |draft| draft.get(&"visits".into()).is_some(),
+            |draft| draft.view().keys() == 1,
+            |draft| draft.elements(&"visits".into()).is_err(),
+            |draft| draft.holds(&Compare { key: "visits".into(), test: Test::Exists(true) }),
+        ];
+        for sees_the_key in ways {
+            let mut node = Node::open();
+            node.was_suspended = true;
+            node.apply(visit());
+            let read =
+                move |draft: &mut Draft, _| Step::Done(sees_the_key(draft).to_string().into());
+            assert_eq!(answers(run(&node, vec![part(0, 1, Box::new(read))]).await), ["true"]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cheap_change_passes_expensive_ones() {
+        let counting =
+            |n| Part { is_expensive: n < 9, ..part(n, 1, Box::new(|draft, _| count(draft))) };
+        assert_eq!(answers(run(&Node::open(), (0..10).map(counting).collect()).await)[9], "1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_that_never_ran_is_refused_before_its_deadline() {
+        let (frontend, keyspace) = (Arc::new(Node::open().frontend()), KeyspaceName::default());
+        // As if a round waited for a quorum.
+        frontend.leader_rounds.join(&keyspace, std::iter::empty());
+        let (deadline, waits) = (Instant::now() + FOREVER, Box::new(|_: &mut Draft, _| panic!()));
+        let refused = frontend.run_changes(&keyspace, vec![part(0, 1, waits)], deadline).await;
+        assert!(matches!(refused[..], [Err(Error::ResourceExhausted(_))]), "{refused:?}");
+        assert!(Instant::now() < deadline);
     }
 
     #[tokio::test(start_paused = true)]

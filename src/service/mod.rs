@@ -13,7 +13,8 @@
 //! | `group`, `executor` | batches and pipelines: many requests in order |
 //! | `draft`, `checked_draft` | writes that depend on what they read |
 //! | `rounds` | lets such writes share log entries |
-//! | `long_work` | turns and threads for requests that take long |
+//! | `work`, `collection` | the time and the memory of each request; elements within that budget |
+//! | `heartbeat` | notices when the threads that serve clients are blocked |
 //! | `bulk_delete`, `scan`, `scan_views` | operations on many keys |
 //! | `backup` | the whole state as of one moment, on its way to a client |
 //! | `watch` | changes of keys, as they happen |
@@ -40,6 +41,7 @@ mod bulk_delete;
 mod checked_draft;
 mod claims;
 mod cluster_view;
+mod collection;
 mod deferred;
 mod draft;
 mod early_eviction;
@@ -50,8 +52,8 @@ mod forwarding;
 mod frontend;
 mod group;
 mod guard;
+mod heartbeat;
 mod leader_rounds;
-mod long_work;
 pub mod maintenance;
 mod node_view;
 mod overview;
@@ -68,6 +70,7 @@ mod shares;
 mod staging;
 mod tables;
 mod watch;
+mod work;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -97,17 +100,18 @@ pub use cluster_view::{
     AnswerRedis, ClusterView, Deliver, Member, NumberedChange, Published, RaftStatus, Ran,
     ReadCounts, ReadinessCheck, Recovered, Role, RunChanges, Status,
 };
+pub use collection::Collection;
 pub use deferred::DeferredCache;
 pub use executor::{BatchDone, Completed, GroupDone, Overflow};
 pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
 pub use group::Group;
 pub use guard::Guard;
-pub use leader_rounds::{Part as RoundPart, RunPart, Step};
-pub use long_work::{LongWork, Presence, ThreadTime, Work};
+pub use heartbeat::Heartbeat;
+pub use leader_rounds::{EXPENSIVE, Part as RoundPart, RunPart, Step, is_expensive};
 pub use node_view::{NodeView, RecoveryRequest};
 pub use overview::{MemberFigures, Overview, RecentEvents};
 pub use replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
-pub use request::{KeyspaceName, Read, Request, Write};
+pub use request::{KeyspaceName, Read, Request, ValuePart, Write};
 pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use sampler::Sampler;
 pub use scan::{Chunk, ChunkEnd, MAX_CHUNK_BYTES, RunningScan, Scan, ScanEntry};
@@ -118,6 +122,9 @@ pub use shards::{
 };
 pub use staging::stage;
 pub use watch::{Changes, RunningWatch, Watch, WatchRange};
+pub use work::{
+    ITEM_BYTES, Presence, ThreadTime, Work, WorkPool, budget, is_large, offload, offload_polls,
+};
 
 /// What a request carries besides its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

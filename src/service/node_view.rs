@@ -16,8 +16,8 @@ use tokio::{
 };
 
 use super::{
-    AnswerRedis, ClusterView, Ctx, Deliver, Member, Published, ReadCounts, ReadinessCheck,
-    Recovered, RunChanges, Scratch, Shards, Status,
+    AnswerRedis, ClusterView, Ctx, Deliver, Heartbeat, Member, Published, ReadCounts,
+    ReadinessCheck, Recovered, RunChanges, Scratch, Shards, Status,
 };
 use crate::{
     error::{Error, NodeRef, Result},
@@ -61,6 +61,8 @@ pub struct NodeView {
     /// Set once and never cleared, so that readiness does not flap under load.
     caught_up: AtomicBool,
     stopping: AtomicBool,
+    /// Of the runtime that serves clients.
+    heartbeat: Heartbeat,
 }
 
 impl NodeView {
@@ -72,6 +74,7 @@ impl NodeView {
         leaderless: watch::Receiver<String>,
         recoveries: mpsc::Sender<RecoveryRequest>,
         shards: Arc<Shards>,
+        heartbeat: Heartbeat,
     ) -> Arc<Self> {
         Arc::new(Self {
             host,
@@ -82,6 +85,7 @@ impl NodeView {
             shards,
             caught_up: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
+            heartbeat,
         })
     }
 
@@ -202,6 +206,7 @@ impl ClusterView for NodeView {
             ReadinessCheck { name: "open", failing: open },
             ReadinessCheck { name: "caught-up", failing: self.lag(node) },
             ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
+            ReadinessCheck { name: "serving", failing: self.heartbeat.why_not_ready() },
         ];
         if self.shards.are_several() {
             let failing = self.shards.why_not_ready();

@@ -29,6 +29,7 @@ use super::{
     Cache, Consistency, Ctx,
     forwarding::Forwarder,
     frontend::{wrong_answer, wrong_outcome},
+    is_expensive,
     staging::{needs_stage, stage},
 };
 use crate::{
@@ -36,7 +37,7 @@ use crate::{
     raft::{Fate, Node, NumberedChange, OwnWrite, Ran, ReadIndex},
     state::{
         Answer, Applied, Command, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_OPERATIONS,
-        Machine, Operation, Outcome, Query, TxnOperation, WriteNumber,
+        MAX_VALUE_BYTES, Machine, Operation, Outcome, Query, TxnOperation, WriteNumber,
         codec::{decode_command, encode_command},
     },
     time::UnixMillis,
@@ -50,6 +51,9 @@ const LARGE_BYTES: usize = 16 * 1024;
 /// The most elements of lists that a transaction compares. That takes some tenths of a second, in
 /// which all other requests wait.
 const MAX_COMPARED: u64 = 20_000_000;
+/// The most bytes of values that a transaction copies, because it changes their TTLs or parts of
+/// them. All other requests wait meanwhile.
+const MAX_COPIED_BYTES: usize = 256 * 1024 * 1024;
 /// The most bytes of the answer to a change that the leader runs. With more, the client's node runs
 /// it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
@@ -63,7 +67,8 @@ pub struct ReplicatedCache {
     /// For [drafts](crate::state::Txn::is_draft). The leader may hold back other commands until one
     /// of these has arrived, so they need messages of their own.
     forward_drafts: Forwarder<Bytes>,
-    forward_changes: Forwarder<NumberedChange>,
+    /// For cheap changes, and for expensive ones. A message is answered when its last change is.
+    forward_changes: [Forwarder<NumberedChange>; 2],
     /// Requests for the leader's read index, each shared by many reads.
     remote_rounds: ReadIndex,
     /// The same for reads under the leader's lease.
@@ -91,7 +96,7 @@ impl ReplicatedCache {
     pub fn new(node: Arc<Node>, on_forward: Arc<dyn Fn() + Send + Sync>) -> Arc<Self> {
         let (forward, forward_drafts) =
             (Forwarder::start(node.clone()), Forwarder::start(node.clone()));
-        let forward_changes = Forwarder::start(node.clone());
+        let forward_changes = [(); 2].map(|()| Forwarder::start(node.clone()));
         let remote = |lease: bool| {
             let asking = node.clone();
             ReadIndex::start(Arc::new(move |deadline| {
@@ -178,7 +183,8 @@ impl ReplicatedCache {
             return Err(Error::NotLeader { leader: None });
         }
         (self.on_forward)();
-        self.forward_changes.send(change.clone(), MAX_RUN_ANSWER_BYTES, deadline).await
+        let queue = &self.forward_changes[usize::from(is_expensive(&change.commands))];
+        queue.send(change.clone(), MAX_RUN_ANSWER_BYTES, deadline).await
     }
 
     /// Has the leader run a numbered change. If its answer is lost, finds it in the log.
@@ -358,6 +364,19 @@ impl ReplicatedCache {
                 return Err(Error::Invalid(format!(
                     "the transaction would compare {compared} elements of lists and the limit is \
                      {MAX_COMPARED}; split it"
+                )));
+            }
+        }
+        // A draft has merged such writes.
+        if let Operation::Txn(txn) = &command.operation
+            && txn.then.len().max(txn.otherwise.len()) > MAX_COPIED_BYTES / MAX_VALUE_BYTES
+            && !txn.is_draft()
+        {
+            let copied = self.state().copied_bytes(command.keyspace, txn);
+            if copied > MAX_COPIED_BYTES {
+                return Err(Error::Invalid(format!(
+                    "the transaction would copy {copied} bytes of values to change their TTLs, and \
+                     the limit is {MAX_COPIED_BYTES}; split it"
                 )));
             }
         }

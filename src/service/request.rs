@@ -8,7 +8,8 @@ use super::Consistency;
 use crate::{
     error::{Error, Result},
     state::{
-        DEFAULT_KEYSPACE_NAME, Look, Operation, SessionId, TxnOperation, validate_keyspace_name,
+        DEFAULT_KEYSPACE_NAME, Look, Operation, Outcome, Picked, Score, SessionId, TxnOperation,
+        ValueType, Versioned, validate_keyspace_name,
     },
 };
 
@@ -45,8 +46,46 @@ pub struct Read {
     pub key: Bytes,
     /// Which of its elements to read; `None` for the value.
     pub look: Option<Look>,
+    /// How much of the value the caller needs.
+    pub part: ValuePart,
     /// How fresh the answer must be.
     pub consistency: Consistency,
+}
+
+/// How much of a value a caller needs, so that another shard need not send the rest. This is only a
+/// hint: the caller may still get the whole value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ValuePart {
+    /// All of it.
+    #[default]
+    Whole,
+    /// Only its type, its version and its deadline.
+    Nothing,
+    /// These bytes of a string. The outcome is then [`Outcome::Picked`], with the string's length
+    /// as its number, and the bytes as its element.
+    Bytes {
+        /// The first one.
+        start: u32,
+        /// The one after the last.
+        end: u32,
+    },
+}
+
+impl ValuePart {
+    /// The outcome of a read that has found this.
+    pub fn of(self, found: Option<Versioned>) -> Outcome {
+        match (self, found) {
+            (Self::Bytes { start, end }, Some(found)) if found.value_type == ValueType::String => {
+                let length = found.value.len();
+                let end = length.min(end as usize);
+                let part = found.value.slice(end.min(start as usize)..end);
+                let elements = vec![(part, Score::default())];
+                Outcome::Picked(Picked { numbers: vec![Some(length as i64)], elements })
+            }
+            (Self::Whole, found) => Outcome::Got(found),
+            (_, found) => Outcome::Got(found.map(|all| Versioned { value: Bytes::new(), ..all })),
+        }
+    }
 }
 
 /// A write.
@@ -71,7 +110,12 @@ pub enum Request {
 
 impl Request {
     /// The request for an operation that belongs to no transaction and no session.
-    pub fn new(keyspace: KeyspaceName, operation: TxnOperation, consistency: Consistency) -> Self {
+    pub fn new(
+        keyspace: KeyspaceName,
+        operation: TxnOperation,
+        part: ValuePart,
+        consistency: Consistency,
+    ) -> Self {
         let (key, look) = match operation {
             TxnOperation::Get(key) => (key, None),
             TxnOperation::Look(key, look) => (key, Some(look)),
@@ -79,6 +123,6 @@ impl Request {
                 return Self::Write(Write { keyspace, session: None, operation });
             }
         };
-        Self::Read(Read { keyspace, key, look, consistency })
+        Self::Read(Read { keyspace, key, look, part, consistency })
     }
 }

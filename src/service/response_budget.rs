@@ -3,8 +3,11 @@
 //! Only large responses take a part of the budget, because the number of requests already bounds
 //! the small ones. A response that does not fit waits. If it waits for long, the client that has
 //! not read its own for the longest loses its connection.
+//!
+//! Responses wait in their order, so one that needs the whole budget makes all later ones wait.
+//! Small responses therefore have a reserve besides the budget.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::{
@@ -20,17 +23,41 @@ const UNIT: usize = 1024;
 /// How long a response waits before a client that does not read loses its connection.
 pub const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The largest response that may use the reserve. It has room for any single value.
+pub(super) const SMALL_RESPONSE_BYTES: usize = 1280 * 1024;
+
 /// The bytes that the unread responses of all clients may take.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
     free: Arc<Semaphore>,
     units: usize,
+    reserve: Arc<Semaphore>,
+    /// The most units of a response that may use the reserve.
+    small_units: usize,
 }
 
 impl ResponseBudget {
     pub(super) fn new(bytes: usize) -> Self {
         let units = bytes / UNIT;
-        Self { free: Arc::new(Semaphore::new(units)), units }
+        let [free, reserve] = [units, 0].map(|units| Arc::new(Semaphore::new(units)));
+        Self { free, units, reserve, small_units: 0 }
+    }
+
+    /// A budget with a reserve of another quarter.
+    pub(super) fn with_reserve(bytes: usize) -> Self {
+        let (budget, reserved) = (Self::new(bytes), bytes / 4 / UNIT);
+        budget.reserve.add_permits(reserved);
+        Self { small_units: reserved.min(SMALL_RESPONSE_BYTES / UNIT), ..budget }
+    }
+
+    /// Whether a response of this many bytes may use the reserve.
+    pub(super) fn is_small(&self, bytes: usize) -> bool {
+        bytes.div_ceil(UNIT) <= self.small_units
+    }
+
+    /// Whether half of the budget would stay free without this many bytes.
+    pub(super) fn has_spare(&self, bytes: usize) -> bool {
+        self.free.available_permits() >= self.units / 2 + bytes / UNIT
     }
 
     /// The whole budget in bytes.
@@ -58,14 +85,19 @@ impl ResponseBudget {
         connection: Option<&Connection>,
     ) -> Option<ResponsePermit> {
         let units = bytes.div_ceil(UNIT).min(self.units);
-        if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(units as u32) {
-            return Some(ResponsePermit(permit));
+        let is_small = self.is_small(bytes);
+        if let Some(permit) = self.try_take(units, is_small) {
+            return Some(permit);
         }
-        let mut permit = pin!(Arc::clone(&self.free).acquire_many_owned(units as u32));
+        let [mut shared, mut reserved] = [&self.free, &self.reserve]
+            .map(|pool| Box::pin(Arc::clone(pool).acquire_many_owned(units as u32)));
         loop {
             tokio::select! {
-                // The semaphore is never closed.
-                permit = &mut permit => return permit.ok().map(ResponsePermit),
+                // The semaphores are never closed.
+                permit = &mut shared => return Some(ResponsePermit([permit.ok(), None])),
+                permit = &mut reserved, if is_small => {
+                    return Some(ResponsePermit([None, permit.ok()]));
+                }
                 () = sleep(PERMIT_TIMEOUT), if connection.is_some() => {
                     connection.into_iter().for_each(Connection::cut_least_active);
                 }
@@ -73,12 +105,24 @@ impl ResponseBudget {
         }
     }
 
+    fn try_take(&self, units: usize, is_small: bool) -> Option<ResponsePermit> {
+        let take = |pool: &Arc<Semaphore>| Arc::clone(pool).try_acquire_many_owned(units as u32);
+        match take(&self.free) {
+            Ok(shared) => Some(ResponsePermit([Some(shared), None])),
+            Err(_) if is_small => Some(ResponsePermit([None, Some(take(&self.reserve).ok()?)])),
+            Err(_) => None,
+        }
+    }
+
     /// Adds a permit to another one.
     pub fn merge(permit: &mut Option<ResponsePermit>, more: Option<ResponsePermit>) {
-        match (permit.as_mut(), more) {
-            (Some(permit), Some(more)) => permit.0.merge(more.0),
-            (None, more) => *permit = more,
-            (Some(_), None) => {}
+        let Some(ResponsePermit(parts)) = permit else { return *permit = more };
+        for (part, more) in parts.iter_mut().zip(more.into_iter().flat_map(|more| more.0)) {
+            match (part.as_mut(), more) {
+                (Some(part), Some(more)) => part.merge(more),
+                (None, more) => *part = more,
+                (Some(_), None) => {}
+            }
         }
     }
 
@@ -87,23 +131,24 @@ impl ResponseBudget {
     pub fn resize(&self, permit: &mut Option<ResponsePermit>, bytes: usize) -> bool {
         let needed = if ResponsePermit::is_needed(bytes) { bytes.div_ceil(UNIT) } else { 0 };
         let needed = needed.min(self.units);
-        let has = permit.as_ref().map_or(0, |permit| permit.0.num_permits());
+        let has = permit.as_ref().map_or(0, ResponsePermit::bytes) / UNIT;
         if needed <= has {
-            drop(permit.as_mut().and_then(|permit| permit.0.split(has - needed)));
+            // The reserve gets its part back first.
+            let mut excess = has - needed;
+            for part in permit.iter_mut().flat_map(|permit| permit.0.iter_mut().rev().flatten()) {
+                let units = excess.min(part.num_permits());
+                drop(part.split(units));
+                excess -= units;
+            }
             return true;
         }
-        let more = Arc::clone(&self.free).try_acquire_many_owned((needed - has) as u32);
-        let Ok(more) = more else { return false };
-        match permit {
-            Some(permit) => permit.0.merge(more),
-            None => *permit = Some(ResponsePermit(more)),
-        }
-        true
+        let more = self.try_take(needed - has, self.is_small(bytes));
+        more.map(|more| Self::merge(permit, Some(more))).is_some()
     }
 }
 
-/// A part of the budget, until it is dropped.
-pub struct ResponsePermit(OwnedSemaphorePermit);
+/// A part of the budget, and one of the reserve, until it is dropped.
+pub struct ResponsePermit([Option<OwnedSemaphorePermit>; 2]);
 
 impl ResponsePermit {
     /// Whether a response of this many bytes needs one.
@@ -113,7 +158,7 @@ impl ResponsePermit {
 
     /// How many bytes it is for.
     pub(super) fn bytes(&self) -> usize {
-        self.0.num_permits() * UNIT
+        self.0.iter().flatten().map(OwnedSemaphorePermit::num_permits).sum::<usize>() * UNIT
     }
 
     /// The response, which keeps its permit until it is written to the socket.
@@ -140,6 +185,8 @@ impl<P> AsRef<[u8]> for Held<P> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -8,8 +8,8 @@ use std::{
 use super::{
     Answer, Applied, BootRecord, CLAIMS_PART, ClaimKind, Command, DEFAULT_KEYSPACE_NAME, Elements,
     Found, Frozen, Garbage, HISTORY_PART, KeyspaceInfo, LOST_REVISIONS, LimitsInfo, LogPosition,
-    MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Policy, Position,
-    Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueType, View,
+    MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Operation,
+    Policy, Position, Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueType, View,
     claims::{AllClaims, Claims},
     codec::encode_membership,
     hash::{EntryHash, EntryKind},
@@ -388,6 +388,25 @@ impl Machine {
         let of_branch = |branch: &[TxnOperation]| {
             let searches = branch.iter().filter(|operation| operation.is_search());
             searches.flat_map(TxnOperation::keys).map(count).sum::<u64>()
+        };
+        of_branch(&txn.then).max(of_branch(&txn.otherwise))
+    }
+
+    /// About how many bytes of values a transaction copies, because it changes their TTLs.
+    pub fn copied_bytes(&self, keyspace: u32, txn: &Txn) -> usize {
+        let Some(keyspace) = self.visible(keyspace) else { return 0 };
+        let of_branch = |branch: &[TxnOperation]| {
+            // The longest value that each key has had so far.
+            let mut lengths = BTreeMap::<&[u8], usize>::new();
+            let copied = branch.iter().filter_map(|one| {
+                let TxnOperation::Write(operation) = one else { return None };
+                let key = operation.key()?;
+                let stored = || keyspace.get(key).map_or(0, |record| record.value().len());
+                let length = lengths.entry(key).or_insert_with(stored);
+                *length = operation.payload_bytes().max(*length);
+                matches!(operation, Operation::Touch { .. }).then_some(*length)
+            });
+            copied.sum::<usize>()
         };
         of_branch(&txn.then).max(of_branch(&txn.otherwise))
     }

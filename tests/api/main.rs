@@ -38,6 +38,10 @@ mod watch;
 
 use support::{MachineCache, Server};
 
+/// As in the binary. The limits on requests read its counters.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// The conformance suite on the state alone, as the reference for the API.
 #[tokio::test]
 async fn the_state_conforms() {

@@ -6,14 +6,18 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{join, join_all};
+use futures::{
+    FutureExt,
+    future::{join, join_all},
+};
+use larder::api::grpc::Limits;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::timeout,
 };
 
-use crate::support::Server;
+use crate::support::{MachineCache, Server};
 
 /// How long a test may take. Only a node that waits for ever takes so long.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -46,6 +50,35 @@ impl Client {
     async fn ask(&mut self, command: &str) -> String {
         self.send(&format!("{command}\r\n")).await;
         self.reply().await
+    }
+
+    /// Whether a reply has arrived.
+    fn has_reply(&mut self) -> bool {
+        self.0.fill_buf().now_or_never().is_some()
+    }
+
+    /// Sends a transaction with these commands, and reads the replies before that of `EXEC`.
+    async fn exec(&mut self, commands: impl IntoIterator<Item = String>) {
+        let commands: Vec<_> = commands.into_iter().collect();
+        self.send(&format!("MULTI\r\n{}\r\n", commands.join("\r\n"))).await;
+        assert_eq!(self.reply().await, "+OK");
+        for _ in commands {
+            assert_eq!(self.reply().await, "+QUEUED");
+        }
+        self.send("EXEC\r\n").await;
+    }
+
+    /// Runs a script that returns a number.
+    async fn eval(&mut self, script: &str) {
+        let reply = self.ask(&format!("EVAL \"{script}\" 0")).await;
+        assert!(reply.starts_with(':'), "{script}: {reply}");
+    }
+
+    /// The first line of the next reply.
+    async fn line(&mut self) -> String {
+        let mut line = String::new();
+        timeout(PATIENCE, self.0.read_line(&mut line)).await.unwrap().unwrap();
+        line.trim_end().to_owned()
     }
 
     /// Creates a sorted set.
@@ -104,6 +137,143 @@ async fn a_transaction_that_takes_too_long_says_so() {
     }
     let reply = client.ask("EXEC").await;
     assert!(reply.starts_with("-ERR the request takes longer than 2.8s"), "{reply}");
+    server.stop().await;
+}
+
+/// A server with the buffers of a node that has 512 MiB.
+async fn small_server() -> Server {
+    let limits = Limits { answer_bytes: 8 << 20, work_bytes: 32 << 20, ..Limits::default() };
+    Server::start_with(MachineCache::open(), limits).await
+}
+
+fn times(count: usize, command: &str) -> Vec<String> {
+    vec![command.to_owned(); count]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn work_on_large_values_leaves_the_thread_of_the_connections() {
+    let server = Server::start().await;
+    let (mut long, mut other) = (Client::new(&server).await, Client::new(&server).await);
+    assert_eq!(long.ask("SETBIT bits 8000000 1").await, ":0");
+    long.exec(times(9_000, "BITPOS bits 1")).await;
+    for _ in 0..20 {
+        assert_eq!(other.ask("PING").await, "+PONG");
+    }
+    assert!(!long.has_reply(), "the other client has waited for the transaction");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_long_read_passes_endless_scripts() {
+    let server = Server::start().await;
+    let mut client = Client::new(&server).await;
+    client.fill("set", 5_000).await;
+    let mut endless = join_all((0..8).map(|_| Client::new(&server))).await;
+    for one in &mut endless {
+        one.send("EVAL_RO \"while true do end\" 0\r\n").await;
+    }
+    for _ in 0..3 {
+        assert_eq!(client.ask("ZRANGE set 0 -1").await, "*5000");
+    }
+    assert!(!endless.iter_mut().any(Client::has_reply), "the read has waited for a script");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_request_that_needs_too_much_memory_changes_nothing() {
+    let server = small_server().await;
+    let mut client = Client::new(&server).await;
+    client
+        .eval("for n = 1, 200 do redis.call('rpush', 'l', n .. ('x'):rep(2000)) end return 1")
+        .await;
+    let reply = client.ask(&format!("SORT l ALPHA {} STORE out", "GET # ".repeat(5_000))).await;
+    assert!(reply.starts_with("-ERR") && reply.contains("MiB"), "{reply}");
+    client.exec((0..600).map(|n| format!("SETBIT bits:{n} 8000000 1"))).await;
+    let reply = client.line().await;
+    assert!(reply.starts_with("-ERR") || reply.starts_with("-EXECABORT"), "{reply}");
+    assert_eq!(client.ask("DBSIZE").await, ":1");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_client_whose_request_has_arrived_keeps_its_connection() {
+    let server = small_server().await;
+    let mut waiting = Client::new(&server).await;
+    for _ in 0..4 {
+        waiting.eval("for n = 1, 5 do redis.call('rpush', 'l', ('x'):rep(1e6)) end return 1").await;
+    }
+    let mut greedy = join_all((0..4).map(|_| Client::new(&server))).await;
+    let script = "while true do end";
+    let head = format!("*4\r\n$7\r\nEVAL_RO\r\n$17\r\n{script}\r\n$1\r\n0\r\n$60000\r\n");
+    for piece in [head + &"x".repeat(30_000), "x".repeat(30_000) + "\r\n"] {
+        waiting.send(&piece).await;
+        assert_eq!(greedy[0].ask("PING").await, "+PONG");
+    }
+    // These never read, so the node closes the least active connection that keeps it waiting.
+    for one in &mut greedy {
+        one.send("LRANGE l 0 -1\r\n").await;
+    }
+    assert!(waiting.line().await.starts_with('-'), "the connection is closed");
+    assert_eq!(waiting.ask("PING").await, "+PONG");
+    drop(greedy);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_few_elements_cost_little_however_many_there_are() {
+    let server = Server::start().await;
+    let mut client = Client::new(&server).await;
+    client.fill("places", 60_000).await;
+    for command in [
+        "GEOSEARCH places FROMMEMBER m000000 BYRADIUS 1 km COUNT 1 ANY",
+        "SORT_RO places BY nosort LIMIT 0 10",
+    ] {
+        // All of them have the time of one request.
+        let mut client = Client::new(&server).await;
+        client.exec(times(500, command)).await;
+        assert_eq!(client.line().await, "*500", "{command}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_stream_with_many_consumers_is_copied_in_time() {
+    let server = Server::start().await;
+    let mut client = Client::new(&server).await;
+    assert_eq!(client.ask("XGROUP CREATE jobs group 0 MKSTREAM").await, "+OK");
+    for part in 0..20 {
+        let step = format!(
+            "redis.call('xadd', 'jobs', '*', 'f', n) redis.call('xreadgroup', 'GROUP', 'group', \
+             '{part}:' .. n, 'STREAMS', 'jobs', '>')"
+        );
+        client.eval(&format!("for n = 1, 200 do {step} end return 1")).await;
+    }
+    let copy = "redis.call('restore', 'copy', 0, redis.call('dump', 'jobs')) \
+                return redis.call('xpending', 'copy', 'group')[1]";
+    assert_eq!(client.ask(&format!("EVAL \"{copy}\" 0")).await, ":4000");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn many_writes_of_a_large_string_have_the_result_of_all() {
+    let server = Server::start().await;
+    let mut client = Client::new(&server).await;
+    let bits = "for n = 1, 200 do redis.call('setbit', 'k', n, 1) end";
+    let ttls = "for n = 1, 200 do redis.call('expire', 'k', 1000 + n) end";
+    for (script, count, ttl) in [
+        (bits, ":201", ":500"),
+        (ttls, ":1", ":1200"),
+        (&format!("{ttls} {bits}"), ":201", ":1200"),
+        (&format!("{bits} redis.call('persist', 'k')"), ":201", ":-1"),
+        (&format!("{bits} redis.call('del', 'k')"), ":0", ":-2"),
+        (&format!("{bits} redis.call('rename', 'k', 'moved')"), ":0", ":-2"),
+    ] {
+        let fresh = "redis.call('del', 'k') redis.call('setbit', 'k', 8e6, 1)";
+        client.eval(&format!("{fresh} return redis.call('expire', 'k', 500)")).await;
+        client.eval(&format!("{script} return 1")).await;
+        assert_eq!([client.ask("BITCOUNT k").await, client.ask("TTL k").await], [count, ttl]);
+    }
+    assert_eq!(client.ask("BITCOUNT moved").await, ":201");
     server.stop().await;
 }
 

@@ -16,7 +16,10 @@ async fn server() -> Server {
 async fn server_at(feature_level: u32) -> Server {
     let cache = MachineCache::at_level(feature_level);
     assert_eq!(cache.feature_level(), feature_level);
-    let server = Server::start_with(cache, Default::default()).await;
+    with_roles(Server::start_with(cache, Default::default()).await)
+}
+
+fn with_roles(server: Server) -> Server {
     server.access.set_tokens(&["data".into()], &[]);
     let roles = [
         role("cart", "write = ['default/cart:']"),
@@ -195,4 +198,27 @@ async fn each_change_of_libraries_is_audited() {
     let counts = ["FUNCTION LOAD", "FUNCTION DELETE", "FUNCTION FLUSH", "library a as cart"];
     assert_eq!(counts.map(|part| recorded.matches(part).count()), [2, 1, 1, 3], "{recorded}");
     server.stop().await;
+}
+
+#[tokio::test]
+async fn no_role_pushes_out_the_scripts_of_a_smaller_one_through_any_number_of_nodes() {
+    let first = server().await;
+    let mut cart = login(&first, "cart").await;
+    let sha1 = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    cart.ask("SCRIPT LOAD \"return 1\"", &format!("$40\n{sha1}")).await;
+    for node in 0..6 {
+        let other = with_roles(Server::start_as(&first, first.cache.clone()).await);
+        let mut shop = login(&other, "shop").await;
+        for script in 0..4 {
+            let text = format!("--{node} {script} {}", "x".repeat(250_000));
+            let load = format!("*3\r\n$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n${}\r\n{text}", text.len());
+            assert!(shop.reply(&load).await.starts_with("$40"));
+        }
+        other.stop().await;
+    }
+    // This node has never seen the script.
+    let last = with_roles(Server::start_as(&first, first.cache.clone()).await);
+    login(&last, "cart").await.ask(&format!("EVALSHA {sha1} 0"), ":1").await;
+    last.stop().await;
+    first.stop().await;
 }

@@ -666,7 +666,7 @@ impl Server {
             cluster: Arc::clone(&seat) as _,
             metrics: Arc::clone(&metrics),
             access: Arc::clone(&access),
-            pulse: http::Pulse::new(clock.clone()),
+            heartbeat: larder::service::Heartbeat::start(),
             clock,
         };
         let tasks = vec![

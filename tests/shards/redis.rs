@@ -325,3 +325,37 @@ async fn clients_that_never_read_stop_nobody_on_either_shard() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parts_of_a_large_value_and_large_replies_are_the_same_through_another_shard() {
+    let all = two_shards().await;
+    let (mut near, mut far) = (Redis::at(&all, 1, 1).await, Redis::at(&all, 0, 1).await);
+    near.script("SETRANGE big 0 start => 5\nSETRANGE big 999997 end => 1000000").await;
+    near.script("RPUSH list a => 1\nSET empty '' => OK").await;
+    let fill = "for n = 1, 12 do redis.call('rpush', 'large', ('x'):rep(5e5)) end return 1";
+    near.is(&format!("EVAL \"{fill}\" 0"), "1").await;
+    for key in ["big", "list", "empty", "missing"] {
+        for command in [
+            "GETBIT # 1",
+            "GETBIT # 7999997",
+            "GETBIT # 8000000",
+            "GETRANGE # 1 3",
+            "GETRANGE # -3 -1",
+            "GETRANGE # 999998 2000000",
+            "GETRANGE # 3 1",
+            "GETRANGE # 2 -999996",
+            "BITFIELD_RO # GET u8 4 GET i16 7999980 GET u8 7999999",
+            "STRLEN #",
+            "EXISTS #",
+            "TYPE #",
+            "TTL #",
+        ] {
+            let command = command.replace('#', key);
+            assert_eq!(far.ask(&command).await, near.ask(&command).await, "{command}");
+        }
+    }
+    for command in ["LRANGE large 0 -1", "SORT_RO large ALPHA", "MGET big big big big big big"] {
+        let reply = far.ask(command).await;
+        assert!(reply.len() > 5_000_000 && reply == near.ask(command).await, "{reply:.100}");
+    }
+}

@@ -10,7 +10,7 @@ use crate::{
     error::{Error, Result},
     proto::v1 as pb,
     service::{
-        BatchDone, BulkDeleted, Ctx, Got, Group, Overflow, Request, Write, wrong_answer,
+        BatchDone, BulkDeleted, Ctx, Got, Group, Overflow, Request, Work, Write, wrong_answer,
         wrong_outcome,
     },
     state::{Applied, MAX_TXN_ANSWER_BYTES, Operation, Outcome},
@@ -96,8 +96,8 @@ impl Api {
     ) -> Result<pb::ElementsResponse> {
         let group = Group::new(Request::Read(request.try_into()?));
         let mut value_bytes = MAX_TXN_ANSWER_BYTES;
-        let (overflow, long_work) = (Overflow::Refuse, &self.admission.long_work);
-        let done = self.frontend.execute_in_turn(group, &mut value_bytes, overflow, long_work, ctx);
+        let (overflow, work) = (Overflow::Refuse, &mut Work::new(&self.admission.work));
+        let done = self.frontend.execute_in_turn(group, &mut value_bytes, overflow, work, ctx);
         let done = done.await?;
         let header = self.header(done.revision, done.clock);
         let only = done.results.into_iter().next().ok_or_else(wrong_answer)?;
@@ -141,7 +141,7 @@ impl Api {
     /// Executes a batch, on its own or in a pipeline.
     pub(super) async fn run_batch(&self, batch: Batch, ctx: Ctx) -> Result<BatchDone> {
         let _permit = self.admission.operations(batch.operations, ctx).await?;
-        self.frontend.batch(batch.requests, &self.admission.long_work, ctx).await
+        self.frontend.batch(batch.requests, &self.admission.work, ctx).await
     }
 
     pub(super) fn batch_response(&self, done: BatchDone) -> pb::BatchResponse {

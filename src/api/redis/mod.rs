@@ -10,6 +10,7 @@
 //! 4. `pipeline` executes neighbouring operations together. `changes` runs what must read before it
 //!    writes. `for_leader` sends small changes to the leader, where `on_leader` runs them; `remote`
 //!    has their messages. `elsewhere` has another shard run a change. `reply` writes the replies.
+//!    `pacing` and `costs` keep busy clients from delaying others.
 //!
 //! # Parts
 //! - `session`: a client's connection, and how its commands run.

@@ -20,10 +20,12 @@ use super::{
     catalog::CatalogCache,
     channels::{Channels, Notice},
     clients::Clients,
-    connection, elsewhere,
+    connection,
+    costs::Costs,
+    elsewhere,
     node::{Node, Rates},
     notifications::Notifications,
-    on_leader,
+    on_leader, pacing,
     pause::Pauses,
     script::Scripts,
     topology::{Port, Topology},
@@ -79,6 +81,7 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         access,
         scripts: Scripts::new(runs_all_scripts),
         libraries: CatalogCache::default(),
+        costs: Costs::default(),
         channels,
         notifications,
         clients,
@@ -108,9 +111,9 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
     }));
     if let Some(shards) = node.cluster.installation() {
         let running = Arc::downgrade(&node);
-        shards.on_redis(Box::new(move |command, connection, ctx| {
+        shards.on_redis(Box::new(move |command, connection, work, ctx| {
             let node = running.upgrade().ok_or(Error::Shutdown);
-            async move { elsewhere::run(node?, command, connection, ctx).await }.boxed()
+            async move { elsewhere::run(node?, command, connection, work, ctx).await }.boxed()
         }));
     }
     let shutdown = shutdown.shared();
@@ -167,6 +170,7 @@ impl Future for ServedConnection<'_> {
     type Output = io::Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        pacing::begin_poll();
         self.served.poll_unpin(cx)
     }
 }

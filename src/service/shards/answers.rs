@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -20,7 +21,10 @@ use crate::{
     net::Connection,
     observe::Metrics,
     proto::link::{self as pb, Call, Reply, call::Request},
-    service::{Admission, ClusterView, Ctx, Frontend, Overflow, Published, Ran, ResponsePermit},
+    service::{
+        Admission, ClusterView, Ctx, Frontend, GroupDone, Overflow, Published, Ran, ResponsePermit,
+        Work, offload,
+    },
     state::{
         KeyChange, Outcome,
         codec::{decode_command, encode_applied},
@@ -107,7 +111,9 @@ impl Answering {
             Ok((answer, more)) => (Ok(answer), more),
             Err(error) => (Err(error), None),
         };
-        asker.outbox.push(&reply(id, answer), more.into_iter().chain([permit]));
+        let (bytes, permits) =
+            (answer.as_ref().map_or(0, Bytes::len), more.into_iter().chain([permit]));
+        offload(bytes, || asker.outbox.push(&reply(id, answer), permits));
     }
 
     async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
@@ -167,13 +173,31 @@ impl Answering {
 
     async fn read(&self, read: pb::Read, asker: &Asker, ctx: Ctx) -> Result<Answered> {
         let overflow = if read.defers { Overflow::Defer } else { Overflow::Refuse };
-        let (mut left, long_work) = (read.value_bytes as usize, &self.admission.long_work);
+        let mut left = read.value_bytes as usize;
+        let mut work = Work::for_caller(&self.admission.work, read.offered_bytes);
         let group = group_of(read)?;
-        let done =
-            self.frontend.execute_in_turn(group, &mut left, overflow, long_work, ctx).await?;
-        let outcomes = done.results.iter().filter_map(|one| one.outcome.as_ref().ok());
-        let permit = self.reserve(outcomes.map(Outcome::value_bytes).sum(), asker).await;
-        Ok((read_answer(done, left), permit))
+        let done = self.frontend.execute_in_turn(group, &mut left, overflow, &mut work, ctx).await;
+        let bytes = done.as_ref().map_or(0, GroupDone::memory_bytes);
+        drop(work.check_reply(|| bytes));
+        if let Some(needed_bytes) = work.caller_needs() {
+            return Ok((encode(&pb::ReadAnswer { needed_bytes, ..Default::default() }), None));
+        }
+        let (done, permit) = (done?, self.permit_for(bytes, &mut work, asker).await);
+        Ok((offload(4 * bytes, || read_answer(done, left)), permit))
+    }
+
+    /// The permit for the reply of some work, which may have one already.
+    async fn permit_for(
+        &self,
+        bytes: usize,
+        work: &mut Work,
+        asker: &Asker,
+    ) -> Option<ResponsePermit> {
+        let is_covered = work.covers(bytes);
+        match work.take_permit().filter(|_| is_covered) {
+            Some(permit) => Some(permit),
+            None => self.reserve(bytes, asker).await,
+        }
     }
 
     async fn answer(&self, request: Request, asker: &Asker, ctx: Ctx) -> Result<Answered> {
@@ -202,7 +226,15 @@ impl Answering {
                 let run = shards.run_redis.get().ok_or_else(|| {
                     Error::Unavailable("the node serves no Redis clients; give it a port".into())
                 })?;
-                encode(&run(command, Arc::clone(&asker.connection), ctx).await?)
+                let mut work = Work::for_caller(&self.admission.work, command.offered_bytes);
+                let answer = run(command, Arc::clone(&asker.connection), &mut work, ctx).await;
+                let answer = match work.caller_needs() {
+                    Some(needed_bytes) => pb::RedisAnswer { needed_bytes, ..Default::default() },
+                    None => answer?,
+                };
+                let bytes = answer.encoded_len();
+                let permit = self.permit_for(bytes, &mut work, asker).await;
+                return Ok((offload(bytes, move || encode(&answer)), permit));
             }
             Request::Words(pb::Words { from, words }) => {
                 let unknown = || Error::Unavailable("the node does not know these words".into());

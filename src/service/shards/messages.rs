@@ -11,12 +11,12 @@ use crate::{
     error::{Error, NodeRef, Result},
     net::Connection,
     proto::link::{RedisAnswer, RedisCommand, Words, call::Request},
-    service::{Ctx, Published},
+    service::{Ctx, Published, Work},
 };
 
 /// Runs a command of a client of another shard, which has come over this connection.
 pub type RunRedis = Box<
-    dyn Fn(RedisCommand, Arc<Connection>, Ctx) -> BoxFuture<'static, Result<RedisAnswer>>
+    dyn Fn(RedisCommand, Arc<Connection>, &mut Work, Ctx) -> BoxFuture<'_, Result<RedisAnswer>>
         + Send
         + Sync,
 >;

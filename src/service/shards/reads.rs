@@ -14,8 +14,9 @@ use crate::{
     proto::link::{self as pb, call::Request},
     service::{
         Changes, Completed, Consistency, Ctx, Frontend, Group, GroupDone, KeyspaceName, Overflow,
+        ValuePart, Work,
         group::{KeyRead, Operations},
-        wrong_answer,
+        offload, wrong_answer,
     },
     state::{
         Answer, Applied, Claim, ClaimKind, Found, Look, MAX_QUERY_KEYS, Outcome, Position, Query,
@@ -56,11 +57,15 @@ fn read_request<'a>(
 /// The reads of a call.
 pub(super) fn group_of(read: pb::Read) -> Result<Group> {
     let one = |bytes| match decode_txn_operation(bytes).map_err(unreadable)? {
-        TxnOperation::Get(key) => Ok((key, None)),
-        TxnOperation::Look(key, look) => Ok((key, Some(look))),
+        TxnOperation::Get(key) => Ok((key, None, ValuePart::Whole)),
+        TxnOperation::Look(key, look) => Ok((key, Some(look), ValuePart::Whole)),
         TxnOperation::Write(_) => Err(unreadable("a read writes")),
     };
-    let reads = read.reads.into_iter().map(one).collect::<Result<_>>()?;
+    let mut reads: Vec<KeyRead> = read.reads.into_iter().map(one).collect::<Result<_>>()?;
+    for pb::ValuePart { read, start, end } in read.parts {
+        let (.., part) = reads.get_mut(read as usize).ok_or_else(|| unreadable("no such read"))?;
+        *part = start.map_or(ValuePart::Nothing, |start| ValuePart::Bytes { start, end });
+    }
     let operations = Operations::Reads { consistency: consistency_of(read.freshness), reads };
     Ok(Group { keyspace: read.keyspace.try_into()?, operations })
 }
@@ -75,43 +80,71 @@ pub(super) fn read_answer(done: GroupDone, value_bytes: usize) -> Bytes {
         ttl_clock_ms: ttl_clock.0,
         results: done.results.into_iter().map(result).collect(),
         value_bytes: value_bytes as u64,
+        needed_bytes: 0,
     })
 }
 
 /// The results in an answer, and the bytes of values that are left.
-fn done_of(answer: Bytes) -> Result<(GroupDone, usize)> {
-    let pb::ReadAnswer { revision, clock_ms, ttl_clock_ms, results, value_bytes } = decode(answer)?;
+fn done_of(answer: pb::ReadAnswer) -> (GroupDone, usize) {
+    let pb::ReadAnswer { revision, clock_ms, ttl_clock_ms, results, value_bytes, .. } = answer;
     let (clock, ttl_clock) = (UnixMillis(clock_ms), UnixMillis(ttl_clock_ms));
     let result = |one| Completed { outcome: result_of(one).and_then(decode_outcome), ttl_clock };
     let (results, deferred) = (results.into_iter().map(result).collect(), Default::default());
-    Ok((GroupDone { revision, clock, results, deferred }, value_bytes as usize))
+    (GroupDone { revision, clock, results, deferred }, value_bytes as usize)
 }
 
 impl Frontend {
     /// Reads keys after this shard has refused them. `value_bytes` and `overflow` are as for
-    /// [`Self::execute`], and only count elsewhere.
+    /// [`Self::execute`], and only count elsewhere. There are no results if `work` must wait for
+    /// the memory that they need.
     pub(in crate::service) async fn read_anywhere(
         &self,
         mut refusal: Error,
         (keyspace, consistency): (&KeyspaceName, Consistency),
         reads: &[&KeyRead],
         (value_bytes, overflow): (&mut usize, Overflow),
+        work: &mut Work,
         ctx: Ctx,
     ) -> Result<ReadAnywhere> {
         let begun = Instant::now();
-        let all = reads.iter().map(|(key, look)| (key, look.as_ref()));
-        let request = Request::Read(pb::Read {
+        let all = reads.iter().map(|(key, look, _)| (key, look.as_ref()));
+        let parts = (0..).zip(reads).filter_map(|(read, (.., part))| match *part {
+            ValuePart::Whole => None,
+            ValuePart::Nothing => Some(pb::ValuePart { read, start: None, end: 0 }),
+            ValuePart::Bytes { start, end } => {
+                Some(pb::ValuePart { read, start: Some(start), end })
+            }
+        });
+        let mut request = Request::Read(pb::Read {
             value_bytes: *value_bytes as u64,
             defers: overflow == Overflow::Defer,
+            parts: parts.collect(),
             ..read_request(keyspace, consistency, all)
         });
-        let keys = || reads.iter().map(|(key, _)| key.clone()).collect();
+        let keys = || reads.iter().map(|(key, ..)| key.clone()).collect();
         loop {
-            let passed = self.pass_on(refusal, &request, Repeat::Safe, ctx.remaining(begun));
+            let offered = work.offer();
+            if let Request::Read(read) = &mut request {
+                read.offered_bytes = offered;
+            }
+            let passed =
+                self.pass_on(refusal.clone(), &request, Repeat::Safe, ctx.remaining(begun));
             if let Some(answer) = passed.await? {
-                let done;
-                (done, *value_bytes) = done_of(answer)?;
-                return Ok(ReadAnywhere::Elsewhere(done));
+                let bytes = answer.len();
+                let answer: pb::ReadAnswer = decode(answer)?;
+                if answer.needed_bytes == 0 {
+                    let done;
+                    (done, *value_bytes) = offload(8 * bytes, || done_of(answer));
+                    work.received(done.memory_bytes());
+                    return Ok(ReadAnywhere::Elsewhere(done));
+                }
+                match work.expect_reply(answer.needed_bytes, offered) {
+                    Ok(()) => continue,
+                    Err(_) if work.must_wait() => {
+                        return Ok(ReadAnywhere::Elsewhere(done_of(answer).0));
+                    }
+                    Err(error) => return Err(error),
+                }
             }
             let query = |keyspace| Query::Get { keyspace, keys: keys() };
             match self.read(keyspace, query, consistency, ctx.remaining(begun)).await {
@@ -147,7 +180,7 @@ impl Frontend {
                     let passed =
                         self.pass_on(refusal, &request, Repeat::Safe, ctx.remaining(begun));
                     let Some(answer) = Box::pin(passed).await? else { continue };
-                    for one in done_of(answer)?.0.results {
+                    for one in done_of(decode(answer)?).0.results {
                         let Outcome::Got(found) = one.outcome? else { return Err(wrong_answer()) };
                         all.push(found);
                     }
@@ -165,7 +198,7 @@ impl Frontend {
         else {
             return Err(wrong_answer());
         };
-        let keys: Vec<_> = reads.into_iter().map(|(key, _)| key).collect();
+        let keys: Vec<_> = reads.into_iter().map(|(key, ..)| key).collect();
         let found = self.heads(&keyspace, &keys, consistency, ctx).await?;
         let results = found.into_iter().map(|one| reply(0, Ok(encode_outcome(Outcome::Got(one)))));
         Ok(encode(&pb::ReadAnswer { results: results.collect(), ..Default::default() }))

@@ -10,7 +10,7 @@ use crate::{
     api::grpc::errors,
     error::{Error, Result},
     proto::v1::{self as pb, batch_operation::Operation as Wire},
-    service::{Completed, KeyspaceName, Read, Request, Write, wrong_outcome},
+    service::{Completed, KeyspaceName, Read, Request, ValuePart, Write, wrong_outcome},
     state::{
         MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation, Outcome, SessionId,
         TxnOperation,
@@ -69,7 +69,9 @@ impl TryFrom<pb::BatchRequest> for Batch {
             Some(session) => vec![Request::Write(one_write(operations, session, returning)?)],
             None => operations
                 .into_iter()
-                .map(|(keyspace, operation)| Request::new(keyspace, operation, consistency))
+                .map(|(keyspace, operation)| {
+                    Request::new(keyspace, operation, ValuePart::Whole, consistency)
+                })
                 .collect(),
         };
         Ok(Self { requests, operations: count, bytes })

@@ -8,7 +8,7 @@ use super::{consistency, session, write::failed};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
-    service::{KeyspaceName, Read, Write},
+    service::{KeyspaceName, Read, ValuePart, Write},
     state::{
         Edit, Elements, End, Field, HashEdit, Look, MAX_TXN_ANSWER_BYTES, ONE_ELEMENT_BYTES,
         Operation, Outcome, Score, ScoreRule, Span, Take, Ttl, ValueType, Wanted, validate_key,
@@ -266,6 +266,7 @@ impl TryFrom<pb::LookRequest> for Read {
             keyspace: KeyspaceName::try_from(request.keyspace)?,
             key: request.key,
             look: Some(look),
+            part: ValuePart::Whole,
             consistency: consistency(request.read)?,
         })
     }

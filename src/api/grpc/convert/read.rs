@@ -6,7 +6,7 @@ use super::consistency;
 use crate::{
     error::{Error, Rejection, Result},
     proto::v1 as pb,
-    service::{Consistency, KeyspaceName, Read, Scan},
+    service::{Consistency, KeyspaceName, Read, Scan, ValuePart},
     state::{Field, Fields, MAX_KEY_BYTES, ValueType, Versioned, validate_key},
     time::UnixMillis,
 };
@@ -25,7 +25,7 @@ impl TryFrom<pb::GetRequest> for Read {
         let keyspace = KeyspaceName::try_from(request.keyspace)?;
         validate_key(&request.key)?;
         let consistency = consistency(request.read)?;
-        Ok(Self { keyspace, key: request.key, look: None, consistency })
+        Ok(Self { keyspace, key: request.key, look: None, part: ValuePart::Whole, consistency })
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     proto::v1::{
         self as pb, pipeline_request::Operation as Message, pipeline_response::Result as Wire,
     },
-    service::{Completed, Ctx, Group, Overflow, Request, Write, wrong_outcome},
+    service::{Completed, Ctx, Group, Overflow, Request, Work, Write, wrong_outcome},
     state::{MAX_BATCH_BYTES, Outcome},
     time::UnixMillis,
 };
@@ -113,8 +113,8 @@ impl RunDone {
 pub(super) async fn run_group(api: Arc<Api>, group: Group, ctx: Ctx) -> RunDone {
     let (count, is_write) = (group.results(), group.is_write());
     let mut bytes_left = MAX_READ_BYTES;
-    let (overflow, long_work) = (Overflow::Defer, &api.admission.long_work);
-    let done = api.frontend.execute_in_turn(group, &mut bytes_left, overflow, long_work, ctx).await;
+    let (overflow, work) = (Overflow::Defer, &mut Work::new(&api.admission.work));
+    let done = api.frontend.execute_in_turn(group, &mut bytes_left, overflow, work, ctx).await;
     let done = match done {
         Ok(done) => done,
         Err(error) => return RunDone::failed(&api, &error, count),

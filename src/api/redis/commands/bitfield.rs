@@ -11,7 +11,7 @@ use super::{
     reply::Reply,
     strings::rewrite,
 };
-use crate::state::MAX_VALUE_BYTES;
+use crate::{service::budget, state::MAX_VALUE_BYTES};
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -184,7 +184,8 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
         let old = string(draft.get(&key)?)?.unwrap_or_default();
         let mut value = old.to_vec();
         value.resize(value.len().max(end), 0);
-        let replies = steps.iter().map(|(place, step)| step.run(*place, &mut value)).collect();
+        let run = |(place, step): &(BitRange, Step)| Ok::<_, Reply>(step.run(*place, &mut value));
+        let replies = budget::collect(steps.iter().map(run))?;
         rewrite(draft, &key, &old, value)?;
         Ok(Reply::Array(replies))
     })
@@ -200,8 +201,11 @@ fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// Reads numbers.
 fn look(key: &Bytes, steps: Vec<(BitRange, Step)>) -> Result<Plan, Reply> {
-    Plan::read_string(key, move |value| {
-        let value = value.unwrap_or_default();
-        Reply::Array(steps.iter().map(|(place, _)| reply(place.get(&value))).collect())
+    let start = steps.iter().map(|(place, _)| place.first / 8).min().unwrap_or(0);
+    let end = steps.iter().map(|(place, _)| place.end()).max().unwrap_or(0);
+    Plan::read_bytes(key, start..end, move |bytes, _| {
+        let get =
+            |place: BitRange| BitRange { first: place.first - 8 * start, ..place }.get(&bytes);
+        Reply::Array(steps.iter().map(|(place, _)| reply(get(*place))).collect())
     })
 }

@@ -9,7 +9,10 @@ use super::{
     reply::Reply,
     strings::{overwrite, plain_set},
 };
-use crate::state::{MAX_VALUE_BYTES, Operation, Ttl};
+use crate::{
+    service::budget,
+    state::{MAX_VALUE_BYTES, Operation, Ttl},
+};
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -58,9 +61,8 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn getbit(arguments: &Arguments) -> Result<Plan, Reply> {
     let (byte, shift) = place(&arguments[2])?;
-    Plan::read_string(&arguments[1], move |value| {
-        let value = value.unwrap_or_default();
-        Reply::Integer(value.get(byte).map_or(0, |byte| byte >> shift & 1).into())
+    Plan::read_bytes(&arguments[1], byte..byte + 1, move |bytes, _| {
+        Reply::Integer(bytes.first().map_or(0, |byte| byte >> shift & 1).into())
     })
 }
 
@@ -99,13 +101,36 @@ impl Part {
     }
 }
 
-/// The bytes with these bits, with zeros in place of others.
-fn only(value: &[u8], (first, end): (usize, usize)) -> impl Iterator<Item = (usize, u8)> {
-    let bytes = first / 8..end.div_ceil(8);
-    bytes.map(move |at| {
-        let after_first = 0xff_u8 >> first.saturating_sub(at * 8).min(7);
-        let missing = ((at + 1) * 8).saturating_sub(end);
-        (at, value[at] & after_first & 0xff_u8.checked_shl(missing as u32).unwrap_or(0))
+/// The bits of a byte that are within these bits of a value.
+fn mask(at: usize, (first, end): (usize, usize)) -> u8 {
+    let after_first = 0xff_u8 >> first.saturating_sub(at * 8).min(7);
+    let missing = ((at + 1) * 8).saturating_sub(end);
+    after_first & 0xff_u8.checked_shl(missing as u32).unwrap_or(0)
+}
+
+/// How many of these bits are set.
+fn count_ones(value: &[u8], bits: (usize, usize)) -> u64 {
+    let (first, last) = (bits.0 / 8, (bits.1 - 1) / 8);
+    let at_end = |at: usize| u64::from((value[at] & mask(at, bits)).count_ones());
+    let Some(between) = value.get(first + 1..last) else { return at_end(first) };
+    let (words, rest) = between.as_chunks::<8>();
+    let ones = words.iter().map(|word| u64::from_le_bytes(*word).count_ones());
+    let ones = ones.chain(rest.iter().map(|byte| byte.count_ones()));
+    at_end(first) + u64::from(ones.sum::<u32>()) + at_end(last)
+}
+
+/// The first of these bits that is set, or clear.
+fn find_bit(value: &[u8], bits: (usize, usize), is_set: bool) -> Option<usize> {
+    const BLOCK: usize = 32;
+    let (first, last, other) = (bits.0 / 8, (bits.1 - 1) / 8, if is_set { 0 } else { 0xff });
+    let in_byte = |at: usize| {
+        let found = (value[at] ^ other) & mask(at, bits);
+        (found != 0).then(|| at * 8 + found.leading_zeros() as usize)
+    };
+    in_byte(first).or_else(|| {
+        let blocks = value[first + 1..=last].as_chunks::<BLOCK>().0.iter();
+        let skipped = BLOCK * blocks.take_while(|block| **block == [other; BLOCK]).count();
+        (first + 1 + skipped..=last).find_map(in_byte)
     })
 }
 
@@ -117,9 +142,7 @@ fn bitcount(arguments: &Arguments) -> Result<Plan, Reply> {
     };
     Plan::read_string(&arguments[1], move |value| {
         let value = value.unwrap_or_default();
-        let count = part.bits(&value).map_or(0, |bits| {
-            only(&value, bits).map(|(_, byte)| u64::from(byte.count_ones())).sum()
-        });
+        let count = part.bits(&value).map_or(0, |bits| count_ones(&value, bits));
         Reply::Integer(count as i64)
     })
 }
@@ -138,17 +161,8 @@ fn bitpos(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::read_string(&arguments[1], move |value| {
         let Some(value) = value else { return Reply::Integer(if wanted { -1 } else { 0 }) };
         let Some(bits) = part.bits(&value) else { return Reply::Integer(-1) };
-        let inverted: Bytes;
-        let searched = match wanted {
-            true => &value,
-            false => {
-                inverted = value.iter().map(|byte| !byte).collect();
-                &inverted
-            }
-        };
-        let found = only(searched, bits).find(|(_, byte)| *byte != 0);
-        match found {
-            Some((at, byte)) => (at * 8 + byte.leading_zeros() as usize).into(),
+        match find_bit(&value, bits, wanted) {
+            Some(bit) => bit.into(),
             // Zeros follow the value.
             None if !wanted && !has_end => (value.len() * 8).into(),
             None => Reply::Integer(-1),
@@ -224,9 +238,7 @@ fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::change([&arguments[2]], move |draft| {
         let mut values = Vec::with_capacity(from.len());
         for key in &from {
-            let value = string(draft.get(key)?)?.unwrap_or_default();
-            draft.work().step(value.len() / 64)?;
-            values.push(value);
+            values.push(string(draft.get(key)?)?.unwrap_or_default());
         }
         let length = values.iter().map(Bytes::len).max().unwrap_or(0);
         if length == 0 {
@@ -235,8 +247,12 @@ fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
             return Ok(Reply::Integer(0));
         }
         let byte = |at| how.of(values.iter().map(|value| value.get(at).copied().unwrap_or(0)));
-        let result = (0..length).map(byte).collect();
-        write(draft, plain_set(&to, result, Ttl::Never)?)?;
+        let (mut result, block) = (Vec::with_capacity(length), (4096 / values.len()).max(1));
+        for start in (0..length).step_by(block) {
+            budget::step(block * values.len() / 64)?;
+            result.extend((start..length.min(start + block)).map(byte));
+        }
+        write(draft, plain_set(&to, result.into(), Ttl::Never)?)?;
         Ok(length.into())
     })
 }
@@ -250,7 +266,7 @@ mod tests {
         let value = [0xff; 4];
         let count = |first, last, in_bits| {
             let bits = Part { first, last, in_bits }.bits(&value);
-            bits.map_or(0, |bits| only(&value, bits).map(|(_, byte)| byte.count_ones()).sum())
+            bits.map_or(0, |bits| count_ones(&value, bits) as u32)
         };
         for first in 0..32_i64 {
             for last in 0..40 {
@@ -258,6 +274,23 @@ mod tests {
             }
         }
         assert_eq!([count(1, -2, false), count(-9, 0, false), count(-1, -2, true)], [16, 8, 0]);
+    }
+
+    #[test]
+    fn words_give_the_same_results_as_single_bits() {
+        let mut value = [[0; 40], [0xff; 40], [0; 40]].concat();
+        (value[3], value[77], value[119]) = (0x10, 0xfb, 0x01);
+        let bit = |at: &usize| value[at / 8] >> (7 - at % 8) & 1 == 1;
+        for first in (0..960).step_by(7) {
+            for end in (first + 1..=960).rev().step_by(13) {
+                let ones = (first..end).filter(bit).count() as u64;
+                assert_eq!(count_ones(&value, (first, end)), ones, "{first} {end}");
+                for is_set in [false, true] {
+                    let found = (first..end).find(|at| bit(at) == is_set);
+                    assert_eq!(find_bit(&value, (first, end), is_set), found, "{first} {end}");
+                }
+            }
+        }
     }
 
     #[test]

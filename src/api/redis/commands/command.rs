@@ -4,6 +4,8 @@
 //! make a reply of the outcomes. Those that must read before they write plan a [`Change`], which
 //! runs on a frozen copy of the keyspace.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -19,8 +21,11 @@ use super::{
 };
 use crate::{
     error::{Error, Rejection},
-    service::{CheckedDraft, Completed, Published, wrong_outcome},
-    state::{Compare, Operation, Outcome, TxnOperation, ValueType, Versioned, validate_key},
+    service::{CheckedDraft, Completed, Published, ValuePart, wrong_outcome},
+    state::{
+        Compare, MAX_VALUE_BYTES, Operation, Outcome, TxnOperation, ValueType, Versioned,
+        validate_key,
+    },
     time::UnixMillis,
 };
 
@@ -209,6 +214,8 @@ pub(crate) struct Operations {
     pub(crate) list: Vec<TxnOperation>,
     /// If it is set, the operations are one transaction.
     pub(crate) transaction: Option<Transaction>,
+    /// How much of their values the reads need.
+    pub(crate) part: ValuePart,
     pub(crate) answer: Answer,
 }
 
@@ -238,7 +245,8 @@ impl Plan {
         list: Vec<TxnOperation>,
         answer: impl FnOnce(Outcomes<'_>) -> Result<Reply, Reply> + Send + 'static,
     ) -> Self {
-        Self::Operations(Operations { list, transaction: None, answer: Box::new(answer) })
+        let (part, answer) = (ValuePart::Whole, Box::new(answer));
+        Self::Operations(Operations { list, transaction: None, part, answer })
     }
 
     /// Reads keys. `reply` gets what was found, and the time from which remaining times count.
@@ -274,6 +282,46 @@ impl Plan {
         }))
     }
 
+    /// The same for a `reply` that does not look at the value.
+    pub(crate) fn read_head(
+        key: &Bytes,
+        reply: impl FnOnce(Option<Versioned>, UnixMillis) -> Reply + Send + 'static,
+    ) -> Result<Self, Reply> {
+        Ok(Self::read(key, reply)?.needing(ValuePart::Nothing))
+    }
+
+    /// Reads some bytes of a string. `reply` gets those that exist, and the string's length.
+    pub(crate) fn read_bytes(
+        key: &Bytes,
+        bytes: Range<usize>,
+        reply: impl FnOnce(Bytes, usize) -> Reply + Send + 'static,
+    ) -> Result<Self, Reply> {
+        validate_key(key)?;
+        let [start, end] = [bytes.start, bytes.end].map(|at| at.min(MAX_VALUE_BYTES) as u32);
+        let part = ValuePart::Bytes { start, end };
+        let plan = Self::operations(vec![TxnOperation::Get(key.clone())], move |outcomes| {
+            let outcome = match next(outcomes)?.0 {
+                Outcome::Got(found) => part.of(found),
+                picked => picked,
+            };
+            match outcome {
+                Outcome::Picked(mut picked) => {
+                    let (bytes, _) = picked.elements.pop().unwrap_or_default();
+                    Ok(reply(bytes, picked.first().unwrap_or(0) as usize))
+                }
+                Outcome::Got(None) => Ok(reply(Bytes::new(), 0)),
+                _ => Err(Reply::error(WRONG_TYPE)),
+            }
+        });
+        Ok(plan.needing(part))
+    }
+
+    /// Says that the reads need only a part of their values.
+    pub(crate) fn needing(self, part: ValuePart) -> Self {
+        let Self::Operations(operations) = self else { return self };
+        Self::Operations(Operations { part, ..operations })
+    }
+
     /// Reads a string. `reply` gets its value.
     pub(crate) fn read_string(
         key: &Bytes,
@@ -296,14 +344,16 @@ impl Plan {
 
     /// Replaces the text of an error.
     pub(crate) fn renaming(self, from: &'static str, to: &'static str) -> Self {
-        let Self::Operations(Operations { list, transaction, answer }) = self else { return self };
+        let Self::Operations(Operations { list, transaction, part, answer }) = self else {
+            return self;
+        };
         let answer: Answer = Box::new(move |outcomes| {
             answer(outcomes).map_err(|error| match error {
                 Reply::Error(text) if text == from => Reply::error(to),
                 error => error,
             })
         });
-        Self::Operations(Operations { list, transaction, answer })
+        Self::Operations(Operations { list, transaction, part, answer })
     }
 
     /// Changes keys depending on what they have.

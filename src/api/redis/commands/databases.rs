@@ -9,11 +9,12 @@ use futures::{FutureExt, future::BoxFuture};
 
 use super::{
     arguments::{Arguments, number},
-    client::Client,
+    client::{Client, TIMEOUT},
     command::{Change, Command, Flag, Keys, Run, write},
     connection_commands::database_of,
+    costs::CostClass,
     date::date_of,
-    dumps::{put, whole},
+    dumps::{encode, put, whole},
     errors::SYNTAX,
     keys::{SAME_KEY, copy, copy_options},
     rdb,
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     error::Error,
     proto::link::{Words, redis_command::Work as Wanted},
-    service::{CheckedDraft, KeyspaceName},
+    service::{CheckedDraft, KeyspaceName, RoleId, Work},
     state::{Operation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
 };
@@ -71,8 +72,9 @@ fn copy_to<'a>(
         if target.1 == client.keyspace && from == to {
             return Err(Reply::error(SAME_KEY));
         }
-        let Some(found) = client.take_copy(from).await? else { return Ok(Reply::Integer(0)) };
-        Ok(client.write_copy(&target, to, found, replaces).await?.into())
+        let mut steps = Steps::of(client);
+        let Some(found) = steps.take_copy(from).await? else { return Ok(Reply::Integer(0)) };
+        Ok(steps.write_copy(&target, to, found, replaces).await?.into())
     }
     .boxed()
 }
@@ -88,15 +90,16 @@ fn move_key<'a>(
         if target.1 == source.1 {
             return Err(Reply::error(SAME_KEY));
         }
+        let mut steps = Steps::of(client);
         for _ in 0..MOST_ATTEMPTS {
-            let Some(found) = client.take_copy(key).await? else { return Ok(Reply::Integer(0)) };
-            if !client.write_copy(&target, key, found.clone(), false).await? {
+            let Some(found) = steps.take_copy(key).await? else { return Ok(Reply::Integer(0)) };
+            if !steps.write_copy(&target, key, found.clone(), false).await? {
                 return Ok(Reply::Integer(0));
             }
-            if client.delete_if_same(&source, key, found.clone()).await? {
+            if steps.delete_if_same(&source, key, found.clone()).await? {
                 return Ok(Reply::Integer(1));
             }
-            client.delete_if_same(&target, key, found).await?;
+            steps.delete_if_same(&target, key, found).await?;
         }
         let why = "others keep changing the key; try again";
         Err(Error::ResourceExhausted(why.into()).into())
@@ -112,7 +115,7 @@ fn copied(
 ) -> Result<Option<Copied>, Reply> {
     let Some(found) = draft.get(key)? else { return Ok(None) };
     let deadline = found.deadline.map(|at| date_of(at, date_ahead_ms));
-    let payload = rdb::encode(&whole(draft, key, found, date_ahead_ms)?);
+    let payload = encode(&whole(draft, key, found, date_ahead_ms)?)?;
     Ok(Some(Copied { payload, deadline }))
 }
 
@@ -157,22 +160,26 @@ impl Between {
         Some(Self { action, key: key.clone(), value: Copied::of_words(value)? })
     }
 
-    /// Runs the step in the client's database. Returns the words of the value that it has read, or
-    /// one word if it has changed the key.
-    pub(crate) async fn run_here(
-        &self,
-        client: &mut Client,
-    ) -> Result<Result<Vec<Bytes>, Reply>, Error> {
-        let step = self.clone();
-        let change: Change = Box::new(move |draft, caller| {
-            let words = step.run(draft, caller.date_ahead_ms)?;
+    /// The step as a change of the client's database.
+    pub(crate) fn into_change(self) -> Change {
+        Box::new(move |draft, caller| {
+            let words = self.run(draft, caller.date_ahead_ms)?;
             Ok(Reply::Array(words.into_iter().map(Reply::Bulk).collect()))
-        });
+        })
+    }
+
+    pub(crate) fn class(role: RoleId) -> CostClass {
+        CostClass::named(role, b"move")
+    }
+
+    /// The result of that change: the words of the value that it has read, or one word if it has
+    /// changed the key.
+    pub(crate) fn words_of(reply: Reply) -> Result<Vec<Bytes>, Reply> {
         let word = |part| if let Reply::Bulk(word) = part { Some(word) } else { None };
-        Ok(match client.change_in_turn(&change).await? {
+        match reply {
             Reply::Array(parts) => Ok(parts.into_iter().filter_map(word).collect()),
             error => Err(error),
-        })
+        }
     }
 
     fn run(&self, draft: &mut CheckedDraft<'_>, date_ahead_ms: i64) -> Result<Vec<Bytes>, Reply> {
@@ -206,7 +213,17 @@ impl Between {
     }
 }
 
-impl Client {
+/// A command of several steps. They share their work, because each keeps the value for the next.
+struct Steps<'a> {
+    client: &'a mut Client,
+    work: Work,
+}
+
+impl<'a> Steps<'a> {
+    fn of(client: &'a mut Client) -> Self {
+        Self { work: client.work(), client }
+    }
+
     /// Runs a step in a database, on whichever shard.
     async fn step_in(
         &mut self,
@@ -214,30 +231,40 @@ impl Client {
         step: Between,
     ) -> Result<Vec<Bytes>, Reply> {
         validate_key(&step.key)?;
-        let own = (self.database, self.keyspace.clone());
-        self.select(*number, keyspace.clone());
+        let own = (self.client.database, self.client.keyspace.clone());
+        self.client.select(*number, keyspace.clone());
+        self.work.renew(TIMEOUT);
         let done = self.step_anywhere(step).await;
-        self.select(own.0, own.1);
+        self.client.select(own.0, own.1);
         done
     }
 
     async fn step_anywhere(&mut self, step: Between) -> Result<Vec<Bytes>, Reply> {
+        let Self { client, work } = self;
+        let (change, class) = (step.clone().into_change(), Between::class(client.role()));
         loop {
-            let refusal = match step.run_here(self).await {
-                Ok(done) => return done,
-                Err(refusal) => refusal,
+            let passed = match client.change(&change, class, work).await {
+                Ok(reply) => return Between::words_of(reply),
+                Err(refusal) => {
+                    let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
+                    client.pass_on(refusal, wanted, step.action != Action::Read, work).await
+                }
             };
-            let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
-            match self.pass_on(refusal, wanted, step.action != Action::Read).await? {
-                Some(answer) if answer.reply.is_empty() => return Ok(answer.words),
-                Some(answer) => return Err(Reply::Encoded(answer.reply)),
-                None => {}
+            match passed {
+                Ok(Some(answer)) if answer.reply.is_empty() => return Ok(answer.words),
+                Ok(Some(answer)) => return Err(Reply::Encoded(answer.reply)),
+                Ok(None) => {}
+                Err(_) if work.must_wait() => {
+                    work.want_most();
+                    client.wait_for_turn(work, None).await?;
+                }
+                Err(error) => return Err(error.into()),
             }
         }
     }
 
     async fn take_copy(&mut self, key: &Bytes) -> Result<Option<Copied>, Reply> {
-        let here = (self.database, self.keyspace.clone());
+        let here = (self.client.database, self.client.keyspace.clone());
         let step = Between { action: Action::Read, key: key.clone(), value: Copied::default() };
         Ok(Copied::of_words(&self.step_in(&here, step).await?))
     }

@@ -12,7 +12,7 @@ use super::{
     strings::plain_set,
 };
 use crate::{
-    service::CheckedDraft,
+    service::{CheckedDraft, budget},
     state::{
         Edit, End, Field, Fields, HashEdit, MAX_TTL_MS, Operation, Score, ScoreRule,
         TouchCondition, Ttl, TtlChange, ValueType, Versioned, validate_key,
@@ -36,8 +36,15 @@ fn dump(arguments: &Arguments) -> Result<Plan, Reply> {
     Ok(Plan::Change(Box::new(move |draft, caller| {
         let Some(found) = draft.get(&key)? else { return Ok(Reply::Null) };
         let value = whole(draft, &key, found, caller.date_ahead_ms)?;
-        Ok(Reply::Bulk(rdb::encode(&value)))
+        Ok(Reply::Bulk(encode(&value)?))
     })))
+}
+
+/// The payload of a value, within the budget.
+pub(super) fn encode(value: &Value) -> Result<Bytes, Reply> {
+    budget::reserve(value.bytes())?;
+    budget::step(value.bytes() / rdb::CHECKSUM_STEP_BYTES)?;
+    Ok(rdb::encode(value))
 }
 
 /// A value as DUMP encodes it.
@@ -58,9 +65,6 @@ pub(super) fn whole(
         });
     }
     let Some(all) = draft.elements(key)? else { return Ok(Value::String(Bytes::new())) };
-    draft.work().step(all.len())?;
-    // The elements, and the reply.
-    draft.work().reserve(3 * all.answer_bytes(all.len()))?;
     let names = || all.iter().map(|(element, _)| copied(element)).collect();
     Ok(match found.value_type {
         ValueType::List => Value::List(names()),
@@ -104,12 +108,11 @@ fn restore(arguments: &Arguments) -> Result<Plan, Reply> {
         if draft.get(&key)?.is_some() && !replaces {
             return Err(Reply::error("BUSYKEY Target key name already exists."));
         }
-        // Here, because it may take much memory, and few clients come this far at once.
-        let value = rdb::decode(&payload)?;
         let delete =
             Operation::Delete { key: key.clone(), if_version: None, return_previous: false };
+        // This checks the permission to write, before the payload costs anything.
         write(draft, delete.clone())?;
-        put(draft, &key, &value, caller.date_ahead_ms)?;
+        put(draft, &key, &rdb::decode(&payload)?, caller.date_ahead_ms)?;
         let change = match (ttl, is_date) {
             (0, _) => return Ok(Reply::OK),
             (ms, false) => TtlChange::Set(ms.min(MAX_TTL_MS)),

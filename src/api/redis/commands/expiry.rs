@@ -121,17 +121,19 @@ fn pttl(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn remaining(arguments: &Arguments, unit: Unit) -> Result<Plan, Reply> {
-    Plan::read(&arguments[1], move |found, now| {
+    Plan::read_head(&arguments[1], move |found, now| {
         of_deadline(found, |deadline| unit.reply(deadline.0.saturating_sub(now.0).max(0)))
     })
 }
 
 fn expiretime(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::read(&arguments[1], |found, _| of_deadline(found, |at| Unit::Seconds.reply(at.0)))
+    Plan::read_head(&arguments[1], |found, _| of_deadline(found, |at| Unit::Seconds.reply(at.0)))
 }
 
 fn pexpiretime(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::read(&arguments[1], |found, _| of_deadline(found, |at| Unit::Milliseconds.reply(at.0)))
+    Plan::read_head(&arguments[1], |found, _| {
+        of_deadline(found, |at| Unit::Milliseconds.reply(at.0))
+    })
 }
 
 /// The reply for a key's deadline: -2 for a missing key, and -1 for one that does not expire.

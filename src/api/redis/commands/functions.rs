@@ -24,7 +24,7 @@ use super::{
     script::{Script, source},
     scripts, table,
 };
-use crate::{error::Error, service::Work};
+use crate::error::Error;
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -185,14 +185,7 @@ async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>,
     let text = library.script.clone();
     let plan = lua::plan(&Script { text, keys: Vec::new(), arguments, only_reads: true });
     let Plan::Change(change) = plan else { return Ok(Vec::new()) };
-    let mut work = Work::default();
-    let reply = loop {
-        let reply = client.run_without_keys(&change, &mut work)?;
-        if !work.must_wait() {
-            break reply;
-        }
-        client.wait_for_turn(&mut work, None).await?;
-    };
+    let reply = client.run_without_keys(&change).await?;
     let Reply::Array(all) = reply else { return Err(reply) };
     let text = |reply: &Reply| match reply {
         Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),

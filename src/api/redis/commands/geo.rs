@@ -14,11 +14,13 @@ use super::{
     scores,
 };
 use crate::{
-    service::CheckedDraft,
+    service::{CheckedDraft, budget},
     state::{Look, MAX_STAGED_BYTES, Picked, Score, ScoreRule, Span, ValueType, Wanted},
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;
+/// How many members a search reads at once.
+const PAGE: usize = 256;
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -341,26 +343,35 @@ impl Search {
             }
         };
         let mut found = Vec::new();
+        let enough =
+            self.count.filter(|(_, is_any)| *is_any).map_or(usize::MAX, |(count, _)| count);
         for range in self.shape.ranges(middle) {
             let bound = |number: u64| Score::new(number as f64).unwrap_or_default();
-            let span = Span::Scores(
-                Bound::Included(bound(range.start)),
-                Bound::Excluded(bound(range.end)),
-            );
-            let wanted = Wanted::Elements { span, backwards: false, skip: 0, most: u64::MAX };
-            for (member, score) in draft.look(key, &look(wanted), MAX_STAGED_BYTES)?.elements {
-                if let Some(distance) = self.shape.distance(middle, place_of(score)) {
-                    found.push((member, distance, score));
+            let (low, high) =
+                (Bound::Included(bound(range.start)), Bound::Excluded(bound(range.end)));
+            for skip in (0..).step_by(PAGE) {
+                if found.len() >= enough {
+                    break;
                 }
-            }
-            if self.count.is_some_and(|(count, is_any)| is_any && found.len() >= count) {
-                break;
+                let span = Span::Scores(low, high);
+                let wanted = Wanted::Elements { span, backwards: false, skip, most: PAGE as u64 };
+                let page = draft.look(key, &look(wanted), usize::MAX)?.elements;
+                let (is_last, missing) = (page.len() < PAGE, enough - found.len());
+                let inside = page.into_iter().filter_map(|(member, score)| {
+                    Some((member, self.shape.distance(middle, place_of(score))?, score))
+                });
+                found.extend(inside.take(missing));
+                if is_last {
+                    break;
+                }
             }
         }
         if let Some(nearest_first) = self.nearest_first {
-            found.sort_by(
-                |(_, a, _), (_, b, _)| if nearest_first { a.total_cmp(b) } else { b.total_cmp(a) },
-            );
+            let order = |(_, a, _): &(_, f64, _), (_, b, _): &(_, f64, _)| match nearest_first {
+                true => a.total_cmp(b),
+                false => b.total_cmp(a),
+            };
+            budget::sort_by(&mut found, |_| 0, order)?;
         }
         found.truncate(self.count.map_or(usize::MAX, |(count, _)| count));
         Ok(found)
@@ -380,7 +391,8 @@ impl Search {
         Plan::change([key], move |draft| {
             let found = self.run(draft, &from)?;
             let Some(to) = &to else {
-                return Ok(Reply::Array(found.into_iter().map(|one| self.shown(one)).collect()));
+                let shown = found.into_iter().map(|one| Ok(self.shown(one)));
+                return budget::collect(shown).map(Reply::Array);
             };
             let kept = |distance: f64, score| match self.keeps_distance {
                 true => Score::new(distance / self.unit).unwrap_or_default(),

@@ -20,8 +20,8 @@ use super::{
     streams::{ENTRY_STEPS, STREAM, bound, id, last, stream},
 };
 use crate::{
-    service::{CheckedDraft, Work},
-    state::{Edit, Elements, End, EntryId, Mark, Operation, Pending, validate_key},
+    service::{CheckedDraft, Collection, budget},
+    state::{Edit, End, EntryId, Mark, Operation, Pending, validate_key},
 };
 
 /// The commands of this file, and those that give entries to consumers.
@@ -72,7 +72,7 @@ pub(crate) struct Group<'a> {
     key: &'a Bytes,
     pub(crate) name: &'a Bytes,
     /// The stream, without the changes.
-    pub(crate) stream: Elements,
+    pub(crate) stream: Collection,
     /// The last entry that a consumer has got.
     pub(crate) last: EntryId,
     marks: Marks,
@@ -137,7 +137,7 @@ impl<'a> Group<'a> {
 }
 
 /// The last entry that a consumer of a group has got. `None` if there is no such group.
-pub(crate) fn last_of(stream: &Elements, group: &[u8]) -> Option<EntryId> {
+pub(crate) fn last_of(stream: &Collection, group: &[u8]) -> Option<EntryId> {
     let at = stream.find_mark(&Mark::Group { group, last: EntryId::default() }).ok()?;
     match Mark::of(stream.at(at)?)? {
         Mark::Group { last, .. } => Some(last),
@@ -242,7 +242,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 /// A stream that XGROUP needs.
-fn present(draft: &mut CheckedDraft<'_>, key: &Bytes) -> Result<Elements, Reply> {
+fn present(draft: &mut CheckedDraft<'_>, key: &Bytes) -> Result<Collection, Reply> {
     stream(draft, key)?.ok_or_else(|| {
         Reply::error(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
@@ -294,6 +294,7 @@ fn xack(arguments: &Arguments) -> Result<Plan, Reply> {
         };
         let (stream, mut confirmed) = (group.stream.clone(), 0);
         for id in &ids {
+            budget::step(ENTRY_STEPS)?;
             if let Some(entry) = pending_one(&stream, &name, *id) {
                 group.confirm(entry);
                 confirmed += 1;
@@ -310,7 +311,7 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
     if rest.is_empty() {
         return Plan::change([&arguments[1]], move |draft| {
             let Group { stream, .. } = Group::expect(draft, &key, &name)?;
-            summary(&stream, &name, draft.work())
+            summary(&stream, &name)
         });
     }
     let (idle_ms, rest) = match rest {
@@ -327,13 +328,13 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
     Ok(Plan::Change(Box::new(move |draft, caller| {
         let (Group { stream, .. }, now_ms) = (Group::expect(draft, &key, &name)?, caller.date_ms());
         let Some(first) = first else { return Ok(Reply::Array(Vec::new())) };
-        let (mut found, work) = (Vec::new(), draft.work());
+        let mut found = Vec::new();
         let places = stream.pending_of(&name, first);
         let places =
             places.start..end.map_or(places.end, |end| stream.pending_of(&name, end).start);
-        search(&stream, places, consumer.as_deref(), work, |entry, work| {
+        search(&stream, places, consumer.as_deref(), |entry| {
             if found.len() < count && idle(&entry, now_ms) >= idle_ms {
-                work.step(ENTRY_STEPS)?;
+                budget::step(ENTRY_STEPS)?;
                 found.push(Reply::Array(vec![
                     Reply::bulk(entry.id.to_string()),
                     Reply::bulk(entry.consumer),
@@ -353,13 +354,13 @@ pub(crate) fn idle(entry: &Pending<'_>, now_ms: u64) -> i64 {
 }
 
 /// How many entries are pending, the first and the last of them, and how many each consumer has.
-fn summary(stream: &Elements, group: &[u8], work: &mut Work) -> Result<Reply, Reply> {
+fn summary(stream: &Collection, group: &[u8]) -> Result<Reply, Reply> {
     let places = stream.pending_of(group, EntryId::MIN);
     let id = |at: usize| match stream.at(at).filter(|_| places.contains(&at)).and_then(Mark::of) {
         Some(Mark::Pending { entry, .. }) => Reply::bulk(entry.id.to_string()),
         _ => Reply::Null,
     };
-    let consumers = count(stream, group, work)?;
+    let consumers = count(stream, group)?;
     let consumer = |(name, count): (&[u8], u64)| {
         Reply::Array(vec![Reply::bulk(name), Reply::bulk(count.to_string())])
     };

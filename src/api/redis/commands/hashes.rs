@@ -152,7 +152,7 @@ fn hscan(arguments: &Arguments) -> Result<Plan, Reply> {
             },
         }
     }
-    Plan::look(&arguments[1], HASH, scan.wanted(), move |picked| {
+    Plan::scan(&arguments[1], HASH, scan, pattern, move |picked, pattern| {
         let mut found = Vec::new();
         for (name, value) in fields(&picked) {
             if matches!(&name, Reply::Bulk(name) if pattern.matches(name)) {

@@ -12,7 +12,10 @@ use super::{
     reply::Reply,
     strings::{plain_set, rewrite},
 };
-use crate::{service::CheckedDraft, state::Ttl};
+use crate::{
+    service::{CheckedDraft, budget},
+    state::Ttl,
+};
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -228,7 +231,7 @@ fn sigma(mut x: f64) -> f64 {
 /// The registers of a key; `None` if it is missing.
 fn read(draft: &mut CheckedDraft<'_>, key: &Bytes) -> Result<Option<Box<Registers>>, Reply> {
     // All registers are visited.
-    draft.work().step(REGISTERS / 64)?;
+    budget::step(REGISTERS / 64)?;
     string(draft.get(key)?)?.as_deref().map(decode).transpose()
 }
 
@@ -250,7 +253,7 @@ fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
             Some(old) => decode(old)?,
             None => Box::new([0; REGISTERS]),
         };
-        draft.work().step(REGISTERS / 64 + elements.len())?;
+        budget::step(REGISTERS / 64 + elements.len())?;
         let mut has_changed = old.is_none();
         for (at, value) in elements.iter().map(|element| place(element)) {
             has_changed |= registers[at] < value;

@@ -12,7 +12,7 @@ use super::{
     reply::Reply,
 };
 use crate::{
-    service::Work,
+    service::{ValuePart, budget},
     state::{
         Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Range, Right, Ttl, TxnOperation,
         ValueType, View, ViewEntry, validate_key,
@@ -75,11 +75,13 @@ pub(crate) fn delete(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn exists(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::read_all(&arguments[1..], |found, _| found.into_iter().flatten().count().into())
+    let count =
+        Plan::read_all(&arguments[1..], |found, _| found.into_iter().flatten().count().into());
+    Ok(count?.needing(ValuePart::Nothing))
 }
 
 fn kind(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::read(&arguments[1], |found, _| {
+    Plan::read_head(&arguments[1], |found, _| {
         Reply::Simple(found.map_or("none", |found| type_name(found.value_type)))
     })
 }
@@ -168,20 +170,17 @@ fn keys(arguments: &Arguments) -> Result<Plan, Reply> {
     let pattern = Pattern::new(&arguments[1])?;
     Plan::change([], move |draft| {
         let view = draft.view(pattern.prefix())?.clone();
-        all_keys(&view, &pattern, draft.work())
+        all_keys(&view, &pattern)
     })
 }
 
-fn all_keys(view: &View, pattern: &Pattern, work: &mut Work) -> Result<Reply, Reply> {
+fn all_keys(view: &View, pattern: &Pattern) -> Result<Reply, Reply> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     let range = Range { prefix: pattern.prefix(), ..Range::default() };
     for entry in view.range(range) {
-        work.step(1)?;
+        budget::step(1)?;
         if pattern.matches(entry.key()) {
-            let more = entry.key().len() + size_of::<Reply>();
-            // The key is in the reply, and in what is sent.
-            work.reserve(2 * more)?;
-            bytes += more;
+            bytes += entry.key().len() + size_of::<Reply>();
             if bytes > MAX_KEYS_BYTES {
                 return Err(Reply::error("ERR too many keys match; use SCAN instead of KEYS"));
             }
@@ -227,15 +226,15 @@ impl Scan {
 
     /// Reads the next keys, from the newest to the oldest. New keys are never in the way, so the
     /// scan ends however much is written, and it goes on at any node.
-    fn read(&self, view: &View, work: &mut Work) -> Result<(u64, Vec<Reply>), Reply> {
+    fn read(&self, view: &View) -> Result<(u64, Vec<Reply>), Reply> {
         if self.cursor == 0 && !self.pattern.prefix().is_empty() {
             let range = Range { prefix: self.pattern.prefix(), ..Range::default() };
             let few: Vec<_> = view.range(range).take(MAX_OF_PREFIX + 1).collect();
             if few.len() <= MAX_OF_PREFIX {
-                return Ok((0, self.matching(&few)));
+                return Ok((0, self.matching(&few)?));
             }
         }
-        work.step(self.count)?;
+        budget::step(self.count)?;
         let before = if self.cursor == 0 { u64::MAX } else { self.cursor };
         let mut entries = view.before(before).peekable();
         let (mut visited, mut cursor) = (Vec::new(), 0);
@@ -246,17 +245,17 @@ impl Scan {
                 break;
             }
         }
-        Ok((cursor, self.matching(&visited)))
+        Ok((cursor, self.matching(&visited)?))
     }
 
-    fn matching(&self, entries: &[ViewEntry<'_>]) -> Vec<Reply> {
+    fn matching(&self, entries: &[ViewEntry<'_>]) -> Result<Vec<Reply>, Reply> {
         let is_of_type = |entry: &ViewEntry<'_>| {
             let name = type_name(entry.value_type()).as_bytes();
             self.of_type.as_ref().is_none_or(|wanted| wanted == name)
         };
         let wanted =
             entries.iter().filter(|entry| is_of_type(entry) && self.pattern.matches(entry.key()));
-        wanted.map(|entry| Reply::bulk(entry.key())).collect()
+        budget::collect(wanted.map(|entry| Ok(Reply::bulk(entry.key()))))
     }
 }
 
@@ -264,7 +263,7 @@ fn scan(arguments: &Arguments) -> Result<Plan, Reply> {
     let scan = Scan::parse(arguments)?;
     Plan::change([], move |draft| {
         let view = draft.view(scan.pattern.prefix())?.clone();
-        let (cursor, keys) = scan.read(&view, draft.work())?;
+        let (cursor, keys) = scan.read(&view)?;
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     })
 }

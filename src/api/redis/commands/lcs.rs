@@ -8,6 +8,7 @@ use super::{
     errors::SYNTAX,
     reply::Reply,
 };
+use crate::service::budget;
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[Command::new(
@@ -73,8 +74,8 @@ fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
                 other.len()
             )));
         }
-        draft.work().step(pairs / PAIRS_OF_STEP)?;
-        draft.work().reserve(4 * pairs)?;
+        budget::step(pairs / PAIRS_OF_STEP)?;
+        budget::reserve(4 * pairs)?;
         Ok(reply(one, other, options))
     })
 }

@@ -13,15 +13,11 @@ use super::{
     functions,
     help::{self, other_subcommand},
     lua,
-    node_keyspace::NodeKeyspace,
     reply::Reply,
     script::{Header, Script, by_sha1, sha1},
-    strings::plain_set,
+    stored::{self, KEYSPACE},
 };
-use crate::{
-    service::Work,
-    state::{DEFAULT_KEYSPACE_NAME, Operation, Policy, Ttl},
-};
+use crate::state::DEFAULT_KEYSPACE_NAME;
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -48,14 +44,6 @@ pub(crate) fn replace(words: &mut [Bytes], source: Source, script: Bytes, writes
     }
 }
 
-/// Where the cluster keeps loaded scripts, and their most bytes. Unused ones are evicted.
-const KEYSPACE: NodeKeyspace =
-    NodeKeyspace { name: "redis-scripts", cap: 4 * 1024 * 1024, policy: Policy::AllKeys };
-const SHA1_DIGITS: usize = 40;
-/// The most bytes that a role stores there through one node, if there are several roles. So it
-/// leaves room for others, even if it uses three nodes.
-const ROLE_BYTES: usize = KEYSPACE.cap as usize / 4;
-
 /// Checks that the client has any right in its keyspace. A script takes processor time, and the
 /// node remembers it.
 pub(crate) fn check_reader(client: &Client) -> Result<(), Reply> {
@@ -77,7 +65,7 @@ pub(crate) async fn find(client: &Client, arguments: &Arguments) -> Result<Scrip
     let scripts = &client.node.scripts;
     if let Some(sha1) = by_sha1(arguments)
         && scripts.text(&sha1).is_none()
-        && let Some(text) = stored(client, &sha1).await?
+        && let Some(text) = stored::find(client, &sha1).await?
     {
         scripts.remember(sha1, scripts.accept(&text)?, client.role_name());
     }
@@ -114,33 +102,21 @@ async fn load(client: &Client, text: &Bytes) -> Result<Reply, Reply> {
     client.check(client.node.access.writes(client.role()), "load scripts")?;
     let (scripts, sha1) = (&client.node.scripts, sha1(text));
     let accepted = scripts.accept(text)?;
-    let (program, mut work) = (&accepted[Header::parse(&accepted)?.bytes..], Work::default());
-    loop {
-        let checked = work.run(|work| lua::check(program, work));
-        if !work.must_wait() {
-            break checked?;
-        }
-        client.wait_for_turn(&mut work, None).await?;
-    }
+    let program = &accepted[Header::parse(&accepted)?.bytes..];
+    client.compute(|| lua::check(program)).await??;
     scripts.remember(sha1.clone(), accepted, client.role_name());
-    let mut writes = vec![plain_set(&sha1.clone().into(), text.clone(), Ttl::Never)?];
-    if client.node.access.needs_token() {
-        for older in scripts.store(client.role_name(), &sha1, text.len(), ROLE_BYTES) {
-            let key = older.into();
-            writes.push(Operation::Delete { key, if_version: None, return_previous: false });
-        }
-    }
-    KEYSPACE.write_if(client, [], writes).await?;
+    stored::store(client, &sha1, text).await?;
     Ok(Reply::bulk(sha1))
 }
 
 /// SCRIPT EXISTS.
 async fn exist(client: &Client, all: &Arguments) -> Result<Reply, Reply> {
+    check_reader(client)?;
     let mut found = Vec::new();
     for sha1 in all {
         let sha1 = String::from_utf8_lossy(sha1).to_ascii_lowercase();
-        let is_known =
-            client.node.scripts.text(&sha1).is_some() || stored(client, &sha1).await?.is_some();
+        let is_known = client.node.scripts.text(&sha1).is_some()
+            || stored::find(client, &sha1).await?.is_some();
         found.push(is_known.into());
     }
     Ok(Reply::Array(found))
@@ -164,14 +140,4 @@ async fn flush(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
     let cleared = KEYSPACE.clear(client).await;
     client.audit("SCRIPT FLUSH", format!("all scripts as {}", client.role_name()), &cleared);
     Ok(cleared.map(|()| Reply::OK)?)
-}
-
-/// A script that some client has loaded.
-async fn stored(client: &Client, sha1: &str) -> Result<Option<Bytes>, Reply> {
-    if sha1.len() != SHA1_DIGITS {
-        return Ok(None);
-    }
-    let found = KEYSPACE.get(client, sha1.as_bytes()).await?;
-    // Others may write to the keyspace too.
-    Ok(found.map(|found| found.value).filter(|text| self::sha1(text) == sha1))
 }

@@ -11,8 +11,8 @@ use super::{
     reply::Reply,
 };
 use crate::{
-    service::Work,
-    state::{Edit, Elements, Operation, Score, Span, ValueType, Wanted},
+    service::Collection,
+    state::{Edit, Operation, Score, Span, ValueType, Wanted},
 };
 
 const SET: ValueType = ValueType::Set;
@@ -135,17 +135,16 @@ fn sscan(arguments: &Arguments) -> Result<Plan, Reply> {
 /// The members of a combination of sets.
 fn members_of<'a>(
     how: Combination,
-    sets: &'a [Option<Elements>],
-    work: &mut Work,
+    sets: &'a [Option<Collection>],
 ) -> Result<Vec<(&'a [u8], Score)>, Reply> {
-    combined(how, sets, |_, _| Score::default(), work)
+    combined(how, sets, |_, _| Score::default())
 }
 
 fn combine(how: Combination, keys: &[Bytes]) -> Result<Plan, Reply> {
     let keys = keys.to_vec();
     Plan::change([], move |draft| {
         let sets = all_elements(draft, &keys, &[SET])?;
-        let members = share(&members_of(how, &sets, draft.work())?);
+        let members = share(&members_of(how, &sets)?)?;
         Ok(Reply::Set(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()))
     })
 }
@@ -166,7 +165,7 @@ fn combine_and_store(how: Combination, arguments: &Arguments) -> Result<Plan, Re
     let (to, keys) = (arguments[1].clone(), arguments[2..].to_vec());
     Plan::change([&arguments[1]], move |draft| {
         let sets = all_elements(draft, &keys, &[SET])?;
-        let members = members_of(how, &sets, draft.work())?;
+        let members = members_of(how, &sets)?;
         store(draft, &to, SET, members.into_iter())
     })
 }

@@ -13,7 +13,7 @@ use super::{
     scores,
 };
 use crate::{
-    service::CheckedDraft,
+    service::{CheckedDraft, Collection, budget},
     state::{Look, MAX_VALUE_BYTES, Score, ValueType, Wanted},
 };
 
@@ -125,21 +125,36 @@ impl Options {
         Ok(options)
     }
 
-    /// The elements in their order.
+    /// The elements that the limit leaves, in their order.
+    fn chosen(&self, draft: &mut CheckedDraft<'_>, all: &Collection) -> Result<Vec<Bytes>, Reply> {
+        let (skip, count) = self.limit.unwrap_or((0, -1));
+        let skip = usize::try_from(skip).unwrap_or(0).min(all.len());
+        let count = usize::try_from(count).unwrap_or(usize::MAX).min(all.len() - skip);
+        let copied = |places| all.range(places).map(Bytes::copy_from_slice).collect::<Vec<_>>();
+        // A set has no order that others could know.
+        let is_set = all.value_type() == ValueType::Set;
+        let by_name = self.keeps_order && is_set && self.to.is_some();
+        if !self.keeps_order || by_name {
+            let sorted = self.sorted(draft, copied(0..all.len()), by_name)?;
+            return Ok(sorted.into_iter().skip(skip).take(count).map(|(_, one)| one).collect());
+        }
+        if self.is_descending && !is_set {
+            let end = all.len() - skip;
+            return Ok(copied(end - count..end).into_iter().rev().collect());
+        }
+        Ok(copied(skip..skip + count))
+    }
+
     fn sorted(
         &self,
         draft: &mut CheckedDraft<'_>,
         elements: Vec<Bytes>,
-        value_type: ValueType,
-    ) -> Result<Vec<Bytes>, Reply> {
-        // A set has no order that others could know.
-        let by_name = self.keeps_order && value_type == ValueType::Set && self.to.is_some();
-        if self.keeps_order && !by_name {
-            let is_turned = self.is_descending && value_type != ValueType::Set;
-            return Ok(if is_turned { elements.into_iter().rev().collect() } else { elements });
-        }
+        by_name: bool,
+    ) -> Result<Vec<(Weight, Bytes)>, Reply> {
+        budget::reserve(elements.len() * size_of::<(Weight, Bytes)>())?;
         let mut weighed = Vec::with_capacity(elements.len());
         for element in elements {
+            budget::step(1)?;
             let weight = match &self.by {
                 Some(pattern) => pattern.value(draft, &element)?,
                 None => Some(element.clone()),
@@ -158,18 +173,12 @@ impl Options {
             let order = a.cmp(b);
             if self.is_descending { order.reverse() } else { order }
         };
-        weighed.sort_by(order);
-        Ok(weighed.into_iter().map(|(_, element)| element).collect())
-    }
-
-    /// The part that the limit leaves.
-    fn limited(&self, mut elements: Vec<Bytes>) -> Vec<Bytes> {
-        if let Some((skip, count)) = self.limit {
-            let skip = usize::try_from(skip).unwrap_or(0).min(elements.len());
-            elements.drain(..skip);
-            elements.truncate(usize::try_from(count).unwrap_or(usize::MAX));
-        }
-        elements
+        let bytes = |(weight, element): &(Weight, Bytes)| match weight {
+            Weight::Text(Some(text)) => text.len() + element.len(),
+            _ => element.len(),
+        };
+        budget::sort_by(&mut weighed, bytes, order)?;
+        Ok(weighed)
     }
 }
 
@@ -207,43 +216,28 @@ fn sort(arguments: &Arguments) -> Result<Plan, Reply> {
     let options = Options::parse(&arguments[2..])?;
     let key = arguments[1].clone();
     Plan::change([&arguments[1]], move |draft| {
-        let (value_type, elements) = match draft.get(&key)?.map(|found| found.value_type) {
-            None => (ValueType::List, Vec::new()),
-            Some(kind @ (ValueType::List | ValueType::Set | ValueType::SortedSet)) => {
-                let elements = draft.elements_of(&key, kind)?;
-                let count = elements.as_ref().map_or(0, |all| all.len());
-                draft.work().step(count)?;
-                let bytes = elements.as_ref().map_or(0, |all| all.answer_bytes(count));
-                // The elements, what they are compared by, and the reply.
-                draft.work().reserve(3 * bytes)?;
-                let names = elements.iter().flat_map(|all| all.iter());
-                (kind, names.map(|(name, _)| Bytes::copy_from_slice(name)).collect())
+        let elements = match draft.elements(&key)? {
+            None => Vec::new(),
+            Some(all)
+                if [ValueType::List, ValueType::Set, ValueType::SortedSet]
+                    .contains(&all.value_type()) =>
+            {
+                options.chosen(draft, &all)?
             }
             Some(_) => return Err(Reply::error(WRONG_TYPE)),
         };
-        let elements = options.limited(options.sorted(draft, elements, value_type)?);
-        let mut found = Vec::with_capacity(elements.len() * options.get.len().max(1));
-        for element in elements {
-            if options.get.is_empty() {
-                found.push(Some(element));
-                continue;
-            }
-            for get in &options.get {
-                found.push(match get {
-                    Get::Element => Some(element.clone()),
-                    Get::Value(None) => None,
-                    Get::Value(Some(pattern)) => {
-                        let value = pattern.value(draft, &element)?;
-                        draft.work().reserve(value.as_ref().map_or(0, Bytes::len))?;
-                        value
-                    }
-                });
-            }
-        }
-        let Some(to) = &options.to else {
-            return Ok(Reply::Array(found.into_iter().map(Reply::value).collect()));
-        };
-        let found = found.iter().map(|one| (one.as_deref().unwrap_or_default(), Score::default()));
+        let gets = if options.get.is_empty() { &[Get::Element][..] } else { &options.get };
+        let pairs = elements.iter().flat_map(|element| gets.iter().map(move |get| (element, get)));
+        let found = budget::collect(pairs.map(|(element, get)| match get {
+            Get::Element => Ok(Reply::Bulk(element.clone())),
+            Get::Value(None) => Ok(Reply::Null),
+            Get::Value(Some(pattern)) => pattern.value(draft, element).map(Reply::value),
+        }))?;
+        let Some(to) = &options.to else { return Ok(Reply::Array(found)) };
+        let found = found.iter().map(|one| match one {
+            Reply::Bulk(value) => (&value[..], Score::default()),
+            _ => (&[][..], Score::default()),
+        });
         store(draft, to, ValueType::List, found)
     })
 }

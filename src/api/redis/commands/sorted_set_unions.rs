@@ -12,8 +12,8 @@ use super::{
     scores::score,
 };
 use crate::{
-    service::Work,
-    state::{Elements, Score, ValueType},
+    service::{Collection, budget},
+    state::{Score, ValueType},
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;
@@ -95,13 +95,9 @@ impl Union {
     }
 
     /// The members in the order of their scores.
-    fn members<'a>(
-        &self,
-        sets: &'a [Option<Elements>],
-        work: &mut Work,
-    ) -> Result<Vec<(&'a [u8], Score)>, Reply> {
+    fn members<'a>(&self, sets: &'a [Option<Collection>]) -> Result<Vec<(&'a [u8], Score)>, Reply> {
         let merge = |before: Option<Score>, (place, score): (usize, Score)| {
-            let is_set = |set: &Elements| set.value_type() == ValueType::Set;
+            let is_set = |set: &Collection| set.value_type() == ValueType::Set;
             let own = if sets[place].as_ref().is_some_and(is_set) { 1.0 } else { score.value() };
             // As in Redis, zero times infinity is 0, and so is the sum of both infinities.
             let weighted = Score::new(own * self.weights[place]).unwrap_or_default();
@@ -114,9 +110,9 @@ impl Union {
                 (Some(before), Aggregate::Most) => before.max(weighted),
             }
         };
-        let mut found = combined(self.how, sets, merge, work)?;
-        work.step(found.len())?;
-        found.sort_unstable_by_key(|(member, score)| (*score, *member));
+        let mut found = combined(self.how, sets, merge)?;
+        let order = |(a, one): &(&[u8], Score), (b, other): &(_, _)| (one, a).cmp(&(other, b));
+        budget::sort_by(&mut found, |(member, _)| member.len(), order)?;
         Ok(found)
     }
 }
@@ -125,7 +121,7 @@ fn combine(how: Combination, arguments: &Arguments) -> Result<Plan, Reply> {
     let union = Union::parse(how, &arguments[0], &arguments[1..], false)?;
     Plan::change([], move |draft| {
         let sets = all_elements(draft, &union.keys, TYPES)?;
-        let found = share(&union.members(&sets, draft.work())?);
+        let found = share(&union.members(&sets)?)?;
         Ok(members(found, union.has_scores))
     })
 }
@@ -147,7 +143,7 @@ fn combine_and_store(how: Combination, arguments: &Arguments) -> Result<Plan, Re
     let to = arguments[1].clone();
     Plan::change([&arguments[1]], move |draft| {
         let sets = all_elements(draft, &union.keys, TYPES)?;
-        let found = union.members(&sets, draft.work())?;
+        let found = union.members(&sets)?;
         store(draft, &to, SORTED_SET, found.into_iter())
     })
 }

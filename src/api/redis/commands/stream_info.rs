@@ -16,8 +16,8 @@ use super::{
     streams::{entries, entry, last, place, stream},
 };
 use crate::{
-    service::Work,
-    state::{Elements, EntryId, Mark, Pending, Removed, validate_key},
+    service::{Collection, budget},
+    state::{EntryId, Mark, Pending, Removed, validate_key},
 };
 
 /// What it takes to describe a group.
@@ -66,16 +66,15 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
         let stream = stream(draft, &key)?.ok_or_else(|| Reply::error("ERR no such key"))?;
         match &what {
             What::Stream => Ok(short(&stream)),
-            What::Full(most) => full(&stream, *most, draft.work()),
+            What::Full(most) => full(&stream, *most),
             What::Groups => {
-                let group =
-                    |(name, last)| draft.work().step(STEPS).map(|()| group(&stream, name, last));
-                Ok(Reply::Array(groups(&stream).map(group).collect::<Result<_, _>>()?))
+                let group = |(name, last)| group(&stream, name, last);
+                Ok(Reply::Array(groups(&stream).map(group).collect()))
             }
             What::Consumers(group) if last_of(&stream, group).is_none() => {
                 Err(no_group(&key, group))
             }
-            What::Consumers(group) => consumers(&stream, group, caller.date_ms(), draft.work()),
+            What::Consumers(group) => consumers(&stream, group, caller.date_ms()),
         }
     })))
 }
@@ -89,7 +88,7 @@ fn count(number: u64) -> Reply {
 }
 
 /// What both forms of XINFO STREAM begin with.
-fn about(stream: &Elements) -> [(&'static str, Reply); 7] {
+fn about(stream: &Collection) -> [(&'static str, Reply); 7] {
     let (first, removed) = (stream.first_entry(), Removed::of(stream));
     let id = |id: EntryId| Reply::bulk(id.to_string());
     [
@@ -105,11 +104,11 @@ fn about(stream: &Elements) -> [(&'static str, Reply); 7] {
 }
 
 /// How many entries were ever added.
-fn added(stream: &Elements) -> u64 {
+fn added(stream: &Collection) -> u64 {
     (stream.len() - stream.first_entry()) as u64 + Removed::of(stream).count
 }
 
-fn short(stream: &Elements) -> Reply {
+fn short(stream: &Collection) -> Reply {
     let first = stream.first_entry();
     let shown = |at: usize| stream.at(at).filter(|_| at >= first).map_or(Reply::Null, entry);
     map(about(stream).into_iter().chain([
@@ -119,24 +118,26 @@ fn short(stream: &Elements) -> Reply {
     ]))
 }
 
-fn full(stream: &Elements, most: usize, work: &mut Work) -> Result<Reply, Reply> {
-    let groups = groups(stream).map(|(name, last)| full_group(stream, name, last, most, work));
+fn full(stream: &Collection, most: usize) -> Result<Reply, Reply> {
+    let groups = groups(stream).map(|(name, last)| full_group(stream, name, last, most));
     let groups = Reply::Array(groups.collect::<Result<_, _>>()?);
     let first = stream.first_entry();
     let mut room = MAX_REPLY_BYTES;
     room = room.checked_sub(groups.value_bytes()).ok_or_else(|| Reply::error(TOO_MANY_VALUES))?;
     Ok(map(about(stream).into_iter().chain([
-        ("entries", entries(stream, (first..stream.len()).take(most), &mut room, work)?),
+        ("entries", entries(stream, (first..stream.len()).take(most), &mut room)?),
         ("groups", groups),
     ])))
 }
 
-/// The groups of a stream, and the last entry that each has got.
-fn groups(stream: &Elements) -> impl Iterator<Item = (&[u8], EntryId)> {
+/// The groups of a stream, and the last entry that each has got. Like the iterators of a
+/// [`Collection`], this one ends with the request's budget.
+fn groups(stream: &Collection) -> impl Iterator<Item = (&[u8], EntryId)> {
     let first = stream.at(0).and_then(Mark::of);
     let mut at = usize::from(matches!(first, Some(Mark::Last(_))));
     std::iter::from_fn(move || match stream.at(at).and_then(Mark::of)? {
         Mark::Group { group, last } => {
+            budget::step(STEPS + group.len() / budget::STEP_BYTES).ok()?;
             at = stream.marks_of(group).end;
             Some((group, last))
         }
@@ -146,12 +147,12 @@ fn groups(stream: &Elements) -> impl Iterator<Item = (&[u8], EntryId)> {
 
 /// How many entries were added up to the last one that a group has got, and how many it has not
 /// got.
-fn progress(stream: &Elements, last: EntryId) -> [(&'static str, Reply); 2] {
+fn progress(stream: &Collection, last: EntryId) -> [(&'static str, Reply); 2] {
     let lag = last.next().map_or(0, |next| stream.len() - place(stream, next));
     [("entries-read", count(added(stream).saturating_sub(lag as u64))), ("lag", lag.into())]
 }
 
-fn group(stream: &Elements, name: &[u8], last: EntryId) -> Reply {
+fn group(stream: &Collection, name: &[u8], last: EntryId) -> Reply {
     let fields = [
         ("name", Reply::bulk(name)),
         ("consumers", stream.consumers_of(name).len().into()),
@@ -162,7 +163,7 @@ fn group(stream: &Elements, name: &[u8], last: EntryId) -> Reply {
 }
 
 /// The consumers of a group, and when they were last seen.
-fn seen<'a>(stream: &'a Elements, group: &[u8]) -> impl Iterator<Item = (&'a [u8], u64)> {
+fn seen<'a>(stream: &'a Collection, group: &[u8]) -> impl Iterator<Item = (&'a [u8], u64)> {
     let marks = stream.range(stream.consumers_of(group)).filter_map(Mark::of);
     marks.filter_map(|mark| match mark {
         Mark::Consumer { name, seen_ms, .. } => Some((name, seen_ms)),
@@ -172,18 +173,16 @@ fn seen<'a>(stream: &'a Elements, group: &[u8]) -> impl Iterator<Item = (&'a [u8
 
 /// A group with the first pending entries, also of each consumer.
 fn full_group(
-    stream: &Elements,
+    stream: &Collection,
     name: &[u8],
     last: EntryId,
     most: usize,
-    work: &mut Work,
 ) -> Result<Reply, Reply> {
     let (mut all, mut total) = (Vec::new(), 0_usize);
     let mut of_consumers = BTreeMap::<&[u8], (usize, Vec<Reply>)>::new();
     for Pending { id, consumer, delivered_ms, deliveries } in pending(stream, name, EntryId::MIN) {
         let id = || Reply::bulk(id.to_string());
         let (time, times) = (|| count(delivered_ms), || count(deliveries));
-        work.step(1)?;
         total += 1;
         if total <= most {
             all.push(Reply::Array(vec![id(), Reply::bulk(consumer), time(), times()]));
@@ -213,13 +212,8 @@ fn full_group(
     ])))
 }
 
-fn consumers(
-    stream: &Elements,
-    group: &[u8],
-    now_ms: u64,
-    work: &mut Work,
-) -> Result<Reply, Reply> {
-    let counts = pending::count(stream, group, work)?;
+fn consumers(stream: &Collection, group: &[u8], now_ms: u64) -> Result<Reply, Reply> {
+    let counts = pending::count(stream, group)?;
     let consumer = |(name, seen_ms)| {
         map([
             ("name", Reply::bulk(name)),

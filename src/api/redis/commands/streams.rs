@@ -17,10 +17,9 @@ use super::{
     waiting::{After, Newer, Wait, milliseconds},
 };
 use crate::{
-    service::{CheckedDraft, Work},
+    service::{CheckedDraft, Collection, budget},
     state::{
-        Edit, Elements, End, EntryId, Mark, Operation, Removed, ValueType, fields_of_entry,
-        validate_key,
+        Edit, End, EntryId, Mark, Operation, Removed, ValueType, fields_of_entry, validate_key,
     },
 };
 
@@ -203,7 +202,10 @@ impl Trim {
 }
 
 /// A frozen copy of a stream; `None` if the key is missing.
-pub(crate) fn stream(draft: &mut CheckedDraft<'_>, key: &Bytes) -> Result<Option<Elements>, Reply> {
+pub(crate) fn stream(
+    draft: &mut CheckedDraft<'_>,
+    key: &Bytes,
+) -> Result<Option<Collection>, Reply> {
     match draft.elements(key)? {
         Some(other) if other.value_type() != STREAM => Err(Reply::error(WRONG_TYPE)),
         stream => Ok(stream),
@@ -211,18 +213,18 @@ pub(crate) fn stream(draft: &mut CheckedDraft<'_>, key: &Bytes) -> Result<Option
 }
 
 /// The place of the first entry that has this ID or a higher one.
-pub(crate) fn place(stream: &Elements, id: EntryId) -> usize {
+pub(crate) fn place(stream: &Collection, id: EntryId) -> usize {
     stream.partition_point(|entry| EntryId::of(entry) < id.max(EntryId::MIN))
 }
 
 /// The place of the entry with this ID.
-pub(crate) fn find(stream: &Elements, id: EntryId) -> Option<usize> {
+pub(crate) fn find(stream: &Collection, id: EntryId) -> Option<usize> {
     let at = place(stream, id);
     stream.at(at).filter(|entry| EntryId::of(entry) == id).map(|_| at)
 }
 
 /// The ID of the last entry, even if it was deleted.
-pub(crate) fn last(stream: &Elements) -> EntryId {
+pub(crate) fn last(stream: &Collection) -> EntryId {
     let present = stream.len().checked_sub(1).and_then(|at| stream.at(at));
     let present = present.map_or(EntryId::default(), EntryId::of);
     match stream.at(0).and_then(Mark::of) {
@@ -231,8 +233,11 @@ pub(crate) fn last(stream: &Elements) -> EntryId {
     }
 }
 
-/// An entry as a reply.
+/// An entry as a reply. It counts its steps, and is empty if the request must end.
 pub(crate) fn entry(entry: &[u8]) -> Reply {
+    if budget::step(ENTRY_STEPS + entry.len() / 64).is_err() {
+        return Reply::Null;
+    }
     let copied = |text: &[u8]| Reply::Bulk(Bytes::copy_from_slice(text));
     let fields = fields_of_entry(entry).flat_map(|field| [field.name, field.value]);
     let fields = Reply::Array(fields.map(copied).collect());
@@ -244,7 +249,7 @@ pub(crate) const ENTRY_STEPS: usize = 8;
 
 /// An entry as a reply. `room` has the bytes that all entries may take. `None` if there is too
 /// little.
-pub(crate) fn entry_within(stream: &Elements, at: usize, room: &mut usize) -> Option<Reply> {
+pub(crate) fn entry_within(stream: &Collection, at: usize, room: &mut usize) -> Option<Reply> {
     let entry = entry(stream.at(at)?);
     *room = room.checked_sub(entry.value_bytes())?;
     Some(entry)
@@ -252,19 +257,12 @@ pub(crate) fn entry_within(stream: &Elements, at: usize, room: &mut usize) -> Op
 
 /// The entries at some places as a reply.
 pub(crate) fn entries(
-    stream: &Elements,
+    stream: &Collection,
     places: impl Iterator<Item = usize>,
     room: &mut usize,
-    work: &mut Work,
 ) -> Result<Reply, Reply> {
-    let entry = |at| {
-        let before = *room;
-        work.step(ENTRY_STEPS)?;
-        let entry = entry_within(stream, at, room).ok_or_else(|| Reply::error(TOO_MANY_VALUES))?;
-        work.reserve(2 * (before - *room))?;
-        Ok::<_, Reply>(entry)
-    };
-    places.map(entry).collect::<Result<_, _>>().map(Reply::Array)
+    let entry = |at| entry_within(stream, at, room).ok_or_else(|| Reply::error(TOO_MANY_VALUES));
+    budget::collect(places.map(entry)).map(Reply::Array)
 }
 
 fn xadd(arguments: &Arguments) -> Result<Plan, Reply> {
@@ -301,7 +299,7 @@ fn xadd(arguments: &Arguments) -> Result<Plan, Reply> {
 fn xlen(arguments: &Arguments) -> Result<Plan, Reply> {
     let key = arguments[1].clone();
     Plan::change([&arguments[1]], move |draft| {
-        let entries = |stream: Elements| stream.len() - stream.first_entry();
+        let entries = |stream: Collection| stream.len() - stream.first_entry();
         Ok(stream(draft, &key)?.map_or(0, entries).into())
     })
 }
@@ -348,8 +346,8 @@ fn range(arguments: &Arguments, backwards: bool) -> Result<Plan, Reply> {
         let place = |id: Option<EntryId>| id.map_or(stream.len(), |id| place(&stream, id));
         let (places, room) = (place(first)..place(end), &mut { MAX_REPLY_BYTES });
         match backwards {
-            true => entries(&stream, places.rev().take(most), room, draft.work()),
-            false => entries(&stream, places.take(most), room, draft.work()),
+            true => entries(&stream, places.rev().take(most), room),
+            false => entries(&stream, places.take(most), room),
         }
     })
 }

@@ -13,7 +13,7 @@ use super::{
     reply::Reply,
 };
 use crate::{
-    service::CheckedDraft,
+    service::{CheckedDraft, ValuePart},
     state::{
         Condition, MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl,
         TtlChange, TxnOperation, ValueType, validate_key, validate_value,
@@ -60,11 +60,15 @@ fn mget(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn strlen(arguments: &Arguments) -> Result<Plan, Reply> {
-    Plan::read_string(&arguments[1], |value| value.map_or(0, |value| value.len()).into())
+    Plan::read_bytes(&arguments[1], 0..0, |_, length| length.into())
 }
 
 fn getrange(arguments: &Arguments) -> Result<Plan, Reply> {
     let (start, end) = (integer(&arguments[2])?, integer(&arguments[3])?);
+    if start >= 0 && end >= 0 {
+        let bytes = range(start, end, MAX_VALUE_BYTES);
+        return Plan::read_bytes(&arguments[1], bytes, |bytes, _| Reply::Bulk(bytes));
+    }
     Plan::read_string(&arguments[1], move |value| {
         let value = value.unwrap_or_default();
         Reply::Bulk(value.slice(range(start, end, value.len())))
@@ -259,6 +263,7 @@ fn mset(arguments: &Arguments) -> Result<Plan, Reply> {
     Ok(Plan::Operations(Operations {
         list,
         transaction: Some(Transaction::default()),
+        part: ValuePart::Whole,
         answer: Box::new(|outcomes| next(outcomes).map(|_| Reply::OK)),
     }))
 }

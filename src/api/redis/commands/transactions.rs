@@ -4,6 +4,8 @@
 //! that fails does not undo the others. If a command must read before it writes, all of them first
 //! run on a copy of the keyspace ([`Change`](super::command::Change)).
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
@@ -22,7 +24,7 @@ use super::{
     scripts, table,
 };
 use crate::{
-    service::{CheckedDraft, Completed},
+    service::{CheckedDraft, Completed, ValuePart, budget},
     state::{
         Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
         Outcome, TxnOperation, validate_key,
@@ -151,9 +153,10 @@ fn watch<'a>(
         }
         let found = client.watch(keys).await?;
         let watched = &mut client.transactions.watched;
+        let known: HashSet<Bytes> = watched.iter().map(|one| one.key.clone()).collect();
         for Compare { key, test } in found {
             // The first WATCH of a key counts.
-            if !watched.iter().any(|known| known.key == key) {
+            if !known.contains(&key) {
                 watched.push(Compare { key: Bytes::copy_from_slice(&key), test });
             }
         }
@@ -288,7 +291,7 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
         });
         Ok(Reply::Array(replies.collect()))
     });
-    Plan::Operations(Operations { list, transaction, answer })
+    Plan::Operations(Operations { list, transaction, part: ValuePart::Whole, answer })
 }
 
 /// Plans steps as one change, if the watched keys are still the same.
@@ -309,10 +312,8 @@ pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> Plan {
                 }
                 replies.push(reply);
                 if let Some(error) = draft.failed() {
-                    return Err(error.clone().into());
+                    return Err(error.into());
                 }
-                // Commands on single values have reserved nothing.
-                draft.work().reserve_all(2 * bytes)?;
             }
             Ok(Reply::Array(replies))
         })
@@ -321,6 +322,10 @@ pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> Plan {
 
 /// Runs a command on a copy of the keyspace.
 pub(crate) fn run(plan: Plan, draft: &mut CheckedDraft<'_>, caller: &mut Caller<'_>) -> Reply {
+    // Whatever the command before this one has done, it has been measured now.
+    if let Err(error) = budget::check() {
+        return error.into();
+    }
     let reply = match plan {
         Plan::Publish(published) => caller.publish(published),
         Plan::Change(change) => {
@@ -340,10 +345,14 @@ pub(crate) fn run(plan: Plan, draft: &mut CheckedDraft<'_>, caller: &mut Caller<
             };
             let list =
                 list.into_iter().map(|one| one.with_room(MAX_TXN_ANSWER_BYTES).unwrap_or(one));
-            let outcomes: Vec<_> = list.map(outcome).collect();
             let ttl_clock = caller.now;
             let completed = |outcome| Completed { outcome, ttl_clock };
-            answer(&mut outcomes.into_iter().map(completed))
+            let outcomes: Vec<_> = list.map(outcome).map(completed).collect();
+            // An answer has no checkpoints. Its time grows with the elements that it gets.
+            let steps = outcomes.iter().map(Completed::items).sum();
+            budget::step(steps)
+                .map_err(Reply::from)
+                .and_then(|()| answer(&mut outcomes.into_iter()))
         }
     };
     reply.unwrap_or_else(|error| error)

@@ -174,13 +174,10 @@ impl Inbox {
         let bytes = std::mem::take(&mut waiting.bytes);
         let unread = std::mem::take(&mut waiting.messages);
         drop(waiting);
-        tracing::warn!(
-            address = %self.connection.address(),
-            unread = unread.len(),
-            bytes,
-            "closing the connection of a Redis subscriber: {why}"
-        );
-        self.connection.cut_off();
+        let unread = unread.len();
+        self.connection.cut_off(&format!(
+            "{why}; the Redis subscriber misses {unread} messages with {bytes} bytes"
+        ));
     }
 
     /// Returns once a message waits.

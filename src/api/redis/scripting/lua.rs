@@ -27,6 +27,7 @@ use std::{
     cell::RefCell,
     collections::HashMap,
     fmt::Display,
+    ops::Deref,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -54,12 +55,13 @@ use super::{
     script::{Script, sha1},
     table, transactions,
 };
-use crate::service::{CheckedDraft, ThreadTime, Work};
+use crate::{
+    service::{CheckedDraft, ThreadTime, budget},
+    state::MAX_STAGED_BYTES,
+};
 
 /// The processor time that a script may take. Others go on meanwhile.
 const MAX_TIME: Duration = Duration::from_secs(2);
-/// Beyond this time, a script begins again as long work.
-const SHORT_TIME: Duration = Duration::from_millis(2);
 /// What a script sees.
 const PRELUDE: &str = include_str!("lua/prelude.lua");
 /// Its name in error messages.
@@ -69,16 +71,20 @@ const MAX_MEMORY: usize = 16 * 1024 * 1024;
 /// A sandbox with more memory forgets its compiled scripts. If that is not enough, it is not used
 /// again.
 const MAX_KEPT_MEMORY: usize = 2 * 1024 * 1024;
-/// The instructions between two looks at the clock. A single one may copy megabytes.
+/// The instructions between two checkpoints of the budget. Once a script has a large string, a
+/// single one may copy megabytes, so they are fewer.
 const STEP: u32 = 100;
+const LARGE_STEP: u32 = 5;
+const LARGE_BYTES: usize = 64 * 1024;
 /// Compiling so many bytes of a text counts as a step.
 const STEP_BYTES: usize = 16;
+/// Nobody sees it: it ends the script.
+const OVER: &str = "the script is over";
 /// The words of Lua for a script that needs more memory than it may have.
 const NO_MEMORY: &str = "not enough memory";
 
 /// Checks that the text is a program.
-pub(crate) fn check(text: &[u8], work: &mut Work) -> Result<(), Reply> {
-    work.step(text.len() / STEP_BYTES)?;
+pub(crate) fn check(text: &[u8]) -> Result<(), Reply> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).map_err(broken)?;
     lua.set_memory_limit(MAX_MEMORY).map_err(broken)?;
     compile_script(&lua, text).map(drop)
@@ -96,6 +102,7 @@ fn compile_script(lua: &Lua, text: &[u8]) -> Result<Function, Reply> {
 /// Compiles a text. The collector rests meanwhile, because it may free what the parser of Lua 5.1
 /// still uses (CVE-2025-49844).
 fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
+    within_budget(text.len() / STEP_BYTES).map_err(Error::runtime)?;
     lua.gc_stop();
     let function = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
     lua.gc_restart();
@@ -114,58 +121,59 @@ pub(crate) fn run(
     draft: &mut CheckedDraft<'_>,
     caller: &mut Caller<'_>,
 ) -> Result<Reply, Reply> {
-    let work = draft.work();
-    work.step(script.text.len() / STEP_BYTES)?;
-    let time = if work.is_long() {
-        // Others may run meanwhile, and take as much.
-        work.reserve_all(MAX_MEMORY)?;
-        MAX_TIME
-    } else {
-        SHORT_TIME
-    };
     let role = caller.role();
     let sandbox = role.as_deref().and_then(pool::take);
     let sandbox = sandbox.map_or_else(Sandbox::new, Ok).map_err(broken)?;
-    let deadline = ThreadTime::after(time);
-    draft.work().set_limit(Some(deadline));
-    let done = draft.attempt(|draft| sandbox.execute(script, draft, caller, deadline));
-    draft.work().set_limit(None);
-    if time == SHORT_TIME && sandbox.state.is_over.load(Relaxed) && draft.failed().is_none() {
-        return Err(draft.work().wait_first().into());
-    }
+    budget::limit_script(Some(MAX_TIME));
+    let done = draft.attempt(|draft| sandbox.execute(script, draft, caller));
+    budget::limit_script(None);
     if let Some((role, sandbox)) = role.zip(sandbox.cleaned()) {
         pool::keep(role, sandbox);
     }
     done
 }
 
+/// Counts the steps of a function that a script has called. The script ends if there is no budget
+/// for them, whatever it catches.
+fn within_budget(steps: usize) -> Result<(), String> {
+    budget::step(steps).map_err(|_| OVER.into())
+}
+
 /// What a running script shares with the functions that it calls.
-#[derive(Clone)]
-struct State {
-    deadline: Arc<Mutex<ThreadTime>>,
+#[derive(Clone, Default)]
+struct State(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    /// False while the sandbox runs its own code, which must not be interrupted.
+    is_running: AtomicBool,
     /// Whether the script must end, whatever it catches.
-    is_over: Arc<AtomicBool>,
+    is_over: AtomicBool,
+    has_large_strings: AtomicBool,
     /// Whether it wants replies of the protocol's version 3.
-    is_three: Arc<AtomicBool>,
+    is_three: AtomicBool,
     /// The thread's CPU time when the script first called `os.clock`. The time itself would tell
     /// how much work other clients have caused.
-    clock_origin: Arc<Mutex<Option<Duration>>>,
+    clock_origin: Mutex<Option<Duration>>,
     generator: Arc<Generator>,
 }
 
-impl State {
-    fn new(deadline: ThreadTime) -> Self {
-        let deadline = Arc::new(Mutex::new(deadline));
-        let (is_over, is_three, clock_origin, generator) = Default::default();
-        Self { deadline, is_over, is_three, clock_origin, generator }
-    }
+impl Deref for State {
+    type Target = Shared;
 
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+impl State {
     /// Forgets the previous script.
-    fn reset(&self, deadline: ThreadTime) {
-        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
+    fn reset(&self, lua: &Lua) -> mlua::Result<()> {
         *self.clock_origin.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.is_three.store(false, Relaxed);
+        self.is_over.store(false, Relaxed);
         self.generator.seed(rand::random());
+        if self.has_large_strings.swap(false, Relaxed) { self.watch(lua, STEP) } else { Ok(()) }
     }
 
     /// The value of `os.clock`.
@@ -175,20 +183,29 @@ impl State {
         (now - *origin.get_or_insert(now)).as_secs_f64()
     }
 
-    fn check_time(&self) -> mlua::Result<()> {
-        let deadline = *self.deadline.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.is_over.load(Relaxed) && !deadline.is_over() {
+    /// A checkpoint of the budget.
+    fn check(&self) -> mlua::Result<()> {
+        if !self.is_running.load(Relaxed) || !self.is_over.load(Relaxed) && budget::check().is_ok()
+        {
             return Ok(());
         }
         self.is_over.store(true, Relaxed);
-        Err(Error::runtime("the script is over"))
+        Err(Error::runtime(OVER))
     }
 
-    /// Looks at the clock once [`STEP`] instructions from now, and after as many again.
-    fn watch(&self, lua: &Lua) -> mlua::Result<()> {
+    /// Sets a checkpoint so many instructions from now, and after as many again.
+    fn watch(&self, lua: &Lua, instructions: u32) -> mlua::Result<()> {
         let state = self.clone();
-        let hook = move |_: &Lua, _: &Debug<'_>| state.check_time().map(|()| VmState::Continue);
-        lua.set_hook(HookTriggers::new().every_nth_instruction(STEP), hook)
+        let hook = move |_: &Lua, _: &Debug<'_>| state.check().map(|()| VmState::Continue);
+        lua.set_hook(HookTriggers::new().every_nth_instruction(instructions), hook)
+    }
+
+    /// Notes that the script gets strings with so many bytes.
+    fn gets(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        if bytes >= LARGE_BYTES && !self.has_large_strings.swap(true, Relaxed) {
+            self.watch(lua, LARGE_STEP)?;
+        }
+        Ok(())
     }
 
     fn version(&self) -> Version {
@@ -216,8 +233,8 @@ impl Sandbox {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         lua.set_memory_limit(MAX_MEMORY)?;
-        let state = State::new(ThreadTime::after(MAX_TIME));
-        state.watch(&lua)?;
+        let state = State::default();
+        state.watch(&lua, STEP)?;
         let functions = functions(&lua, &state)?;
         let prelude = lua.load(PRELUDE).set_name(format!("={PRELUDE_NAME}"));
         let (run, globals, clean) = prelude.call(&functions)?;
@@ -230,27 +247,36 @@ impl Sandbox {
         script: &Script,
         draft: &mut CheckedDraft<'_>,
         caller: &mut Caller<'_>,
-        deadline: ThreadTime,
     ) -> Result<Reply, Reply> {
         let Self { lua, state, functions, run, .. } = self;
-        state.reset(deadline);
+        state.reset(lua).map_err(broken)?;
         let function = self.function(&script.text)?;
         let outcome = lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: Table| {
-                let arguments = arguments.sequence_values::<LuaString>();
-                let arguments: Vec<Bytes> = arguments
-                    .map(|one| Ok(Bytes::copy_from_slice(&one?.as_bytes())))
-                    .collect::<mlua::Result<_>>()?;
-                let reply = call(script, draft, caller, &arguments);
+                let reply = match copied(&arguments)? {
+                    Some(arguments) => call(script, draft, caller, &arguments),
+                    None => Reply::Error(format!(
+                        "ERR the arguments of a command have more than {} MiB; split it",
+                        MAX_STAGED_BYTES >> 20
+                    )),
+                };
                 if draft.failed().is_some() {
                     state.is_over.store(true, Relaxed);
                     return Err(Error::runtime("the script may not do this"));
                 }
+                state.gets(lua, reply.encoded_bytes())?;
                 reply::from_reply(lua, reply, state.version())
             })?;
             functions.raw_set("call", call)?;
-            run.call::<(bool, Value)>(self.arguments(function, script)?)
+            let arguments = self.arguments(function, script)?;
+            state.is_running.store(true, Relaxed);
+            let outcome = run.call::<(bool, Value)>(arguments);
+            // A command gets incomplete results once the script's time is over.
+            drop(state.check());
+            state.is_running.store(false, Relaxed);
+            outcome
         });
+        // If the whole request must end, its own error replaces this one.
         if state.is_over.load(Relaxed) {
             return Err(late());
         }
@@ -274,6 +300,9 @@ impl Sandbox {
         const FEW: usize = 200;
         let (lua, Script { keys, arguments, .. }) = (&self.lua, script);
         let mut values = vec![Value::Function(function)];
+        let bytes = keys.iter().chain(arguments).map(Bytes::len).sum();
+        within_budget(keys.len() + arguments.len()).map_err(Error::runtime)?;
+        self.state.gets(lua, bytes)?;
         if keys.len() + arguments.len() > FEW {
             for texts in [keys, arguments] {
                 let table = lua.create_table_with_capacity(texts.len(), 0)?;
@@ -304,12 +333,11 @@ impl Sandbox {
         Ok(function)
     }
 
-    /// The sandbox for the next script. `None` if the last one was ended, needed much memory, or
+    /// The sandbox for the next script. `None` if the last one needed much memory, or
     /// gave a global table a metatable. Only Rust sees all metatables: `__metatable` hides one from
     /// Lua. Without any, no code of the script can run during the cleaning.
     fn cleaned(self) -> Option<Self> {
-        let has_metatable = self.globals.iter().any(|table| table.metatable().is_some());
-        if has_metatable || self.state.is_over.load(Relaxed) {
+        if self.globals.iter().any(|table| table.metatable().is_some()) {
             return None;
         }
         self.clean.call::<()>(()).ok()?;
@@ -319,6 +347,20 @@ impl Sandbox {
         }
         (self.lua.used_memory() <= MAX_KEPT_MEMORY).then_some(self)
     }
+}
+
+/// The arguments of a command. `None` if they are too large: Lua has equal strings only once.
+fn copied(arguments: &Table) -> mlua::Result<Option<Vec<Bytes>>> {
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    for argument in arguments.sequence_values::<LuaString>() {
+        let argument = argument?.as_bytes();
+        bytes += argument.len();
+        if bytes > MAX_STAGED_BYTES {
+            return Ok(None);
+        }
+        all.push(budget::copy(&argument).map_err(|_| Error::runtime(OVER))?);
+    }
+    Ok(Some(all))
 }
 
 /// The reply when Lua itself fails, usually because the script needs too much memory.
@@ -375,7 +417,7 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     let functions = lua.create_table()?;
     let add = |name: &str, function: mlua::Result<Function>| functions.raw_set(name, function?);
     let shared = state.clone();
-    add("is_over", lua.create_function(move |_, ()| Ok(shared.is_over.load(Relaxed))))?;
+    add("is_over", lua.create_function(move |_, ()| Ok(shared.check().is_err())))?;
     let shared = state.clone();
     let set_version = move |_: &Lua, version: i64| {
         shared.is_three.store(version == 3, Relaxed);
@@ -383,14 +425,24 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     };
     add("set_version", lua.create_function(set_version))?;
     let shared = state.clone();
-    let rest = move |lua: &Lua, ()| shared.check_time().and_then(|()| shared.watch(lua));
+    let rest = move |lua: &Lua, ()| shared.check().and_then(|()| shared.watch(lua, STEP));
     add("rest", lua.create_function(rest))?;
+    let shared = state.clone();
+    let large = move |lua: &Lua, bytes: f64| {
+        within_budget(bytes as usize / budget::STEP_BYTES).map_err(Error::runtime)?;
+        shared.gets(lua, bytes as usize)
+    };
+    add("large", lua.create_function(large))?;
     let shared = state.clone();
     add("search", lua.create_function(move |lua, request| search(lua, &shared, request)))?;
     let text = |_: &Lua, error: Value| Ok(error.as_error().map(text_of));
     add("text_of", lua.create_function(text))?;
     add("number_text", lua.create_function(|_, number: f64| Ok(scores::text(number))))?;
-    add("sha1", lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes()))))?;
+    let digest = |_: &Lua, text: LuaString| {
+        let text = text.as_bytes();
+        within_budget(text.len() / STEP_BYTES).map_err(Error::runtime).map(|()| sha1(&text))
+    };
+    add("sha1", lua.create_function(digest))?;
     let load = |lua: &Lua, (text, name): (LuaString, LuaString)| {
         Ok(match compile(lua, &text.as_bytes(), &name.to_string_lossy()) {
             Ok(function) => (Some(function), None),
@@ -424,7 +476,7 @@ fn search(
     let from = if from < 0 { from.saturating_add(text.len() as i64 + 1) } else { from };
     let from = usize::try_from(from - 1).unwrap_or(0).min(text.len());
     let find = if is_plain { pattern::plain } else { pattern::search };
-    let found = find(&text, &pattern, from, &|| state.check_time().is_err());
+    let found = find(&text, &pattern, from, &|| state.check().is_err());
     let found = found.map_err(|why| at_call(lua, why))?;
     let Some(Match { range, captures }) = found else { return Ok(vec![Value::Nil].into()) };
     let mut values = vec![Value::Integer(range.start as i64 + 1), Value::Integer(range.end as i64)];
@@ -551,8 +603,7 @@ mod tests {
         let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else { panic!() };
         let (mut draft, mut denied) = (Draft::new(*view), None);
         let check = |_: &Extent<'_>, _| Err(error::Error::PermissionDenied("not yours".into()));
-        let mut work = Work::default();
-        let mut draft = CheckedDraft::new(&mut draft, &check, &mut denied, &mut work);
+        let mut draft = CheckedDraft::new(&mut draft, &check, &mut denied);
         let channels = Channels::new(Access::open(), Arc::default());
         let mut caller = Caller::on_leader(UnixMillis(0), &channels, None);
         let text = Bytes::from_static(b"redis.pcall('get', 'secret') redis.call('info')");

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::client::Client;
 use crate::{
     error::{Error, Rejection, Result},
-    service::{Consistency, Ctx, KeyspaceName, Read, RoleId, Write, wrong_outcome},
+    service::{Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write, wrong_outcome},
     state::{
         Compare, MAX_VALUE_BYTES, Operation, Outcome, Policy, Relation, Test, Txn, TxnOperation,
         Versioned,
@@ -30,7 +30,8 @@ impl NodeKeyspace {
 
     pub(crate) async fn get(&self, client: &Client, key: &[u8]) -> Result<Option<Versioned>> {
         let (keyspace, key) = (self.name()?, Bytes::copy_from_slice(key));
-        let read = Read { keyspace, key, look: None, consistency: Consistency::Linearizable };
+        let (part, consistency) = (ValuePart::Whole, Consistency::Linearizable);
+        let read = Read { keyspace, key, look: None, part, consistency };
         let got = client.node.frontend.get(read, as_node(client)).await;
         Ok(if_exists(got)?.and_then(|got| got.found))
     }

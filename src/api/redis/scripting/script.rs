@@ -5,7 +5,6 @@
 //! comments and line breaks, and exactly that text runs.
 
 use std::{
-    cmp::Reverse,
     collections::HashMap,
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -23,8 +22,6 @@ use super::{
 /// The most scripts that a node remembers, and their most bytes. Clients send forgotten ones again.
 const MAX_SCRIPTS: usize = 500;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
-/// What a stored script takes besides its text.
-const PLACE_BYTES: usize = 256;
 
 /// A script with its arguments.
 #[derive(Clone)]
@@ -40,8 +37,8 @@ pub(crate) struct Script {
 pub(crate) struct Scripts {
     runs_all: bool,
     texts: Mutex<Texts>,
-    /// Those that the clients of this node have stored in the cluster, the oldest first.
-    stored: Mutex<Vec<Stored>>,
+    /// Held while a client of this node changes the index of the stored scripts.
+    pub(crate) storing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -58,14 +55,8 @@ struct Known {
     used: u64,
 }
 
-struct Stored {
-    role: String,
-    sha1: String,
-    bytes: usize,
-}
-
 impl Texts {
-    /// Forgets scripts until there is room, but not this one.
+    /// Forgets scripts of the role with the most bytes until there is room, but not this one.
     fn make_room(&mut self, newest: &str) {
         // Each takes a place too.
         let weight = |known: &Known| known.text.len().max(MAX_BYTES / MAX_SCRIPTS);
@@ -74,8 +65,10 @@ impl Texts {
             for known in self.by_sha1.values() {
                 *sums.entry(&known.role).or_default() += weight(known);
             }
-            let others = self.by_sha1.iter().filter(|(sha1, _)| *sha1 != newest);
-            let next = others.max_by_key(|(_, known)| (sums[&*known.role], Reverse(known.used)));
+            let most = sums.values().copied().max().unwrap_or(0);
+            let all = self.by_sha1.iter();
+            let others = all.filter(|(sha1, known)| *sha1 != newest && sums[&*known.role] == most);
+            let next = others.min_by_key(|(_, known)| known.used);
             let Some(sha1) = next.map(|(sha1, _)| sha1.clone()) else { return };
             self.by_sha1.remove(&sha1);
         }
@@ -84,7 +77,7 @@ impl Texts {
 
 impl Scripts {
     pub(crate) fn new(runs_all: bool) -> Self {
-        Self { runs_all, texts: Mutex::default(), stored: Mutex::default() }
+        Self { runs_all, texts: Mutex::default(), storing: Default::default() }
     }
 
     /// The form in which this script runs, if it may.
@@ -125,38 +118,6 @@ impl Scripts {
 
     pub(crate) fn forget(&self) {
         self.lock().by_sha1.clear();
-    }
-
-    /// Notes that a client of this role has stored a script. Returns the older ones that the role
-    /// must give up, so that they take at most `share` bytes.
-    pub(crate) fn store(
-        &self,
-        role: String,
-        sha1: &str,
-        bytes: usize,
-        share: usize,
-    ) -> Vec<String> {
-        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
-        stored.retain(|one| one.role != role || one.sha1 != sha1);
-        stored.push(Stored {
-            role: role.clone(),
-            sha1: sha1.to_owned(),
-            bytes: PLACE_BYTES + bytes,
-        });
-        let own = stored.iter().filter(|one| one.role == role);
-        let mut excess = own.map(|one| one.bytes).sum::<usize>().saturating_sub(share);
-        let mut given_up = Vec::new();
-        stored.retain(|one| {
-            let stays = one.role != role || excess == 0;
-            if !stays {
-                excess = excess.saturating_sub(one.bytes);
-                given_up.push(one.sha1.clone());
-            }
-            stays
-        });
-        // Another role may need the same script.
-        given_up.retain(|sha1| stored.iter().all(|one| one.sha1 != *sha1));
-        given_up
     }
 
     /// The script of a command, if this node knows it. `role` is that of the client.
@@ -343,13 +304,12 @@ mod tests {
         let scripts = Scripts::new(true);
         scripts.remember("small".into(), "return 1".into(), "modest".into());
         let large = |number: usize| (number.to_string(), Bytes::from(vec![b'x'; 900_000]));
-        let mut given_up = scripts.store("modest".into(), "small", 8, 1 << 20);
         for (sha1, text) in (0..9).map(large) {
-            given_up.extend(scripts.store("greedy".into(), &sha1, text.len(), 1 << 20));
             scripts.remember(sha1, text, "greedy".into());
         }
         assert!(scripts.text("small").is_some() && scripts.text("8").is_some());
         assert!(scripts.text("0").is_none());
-        assert_eq!(given_up, (0..8).map(|number| number.to_string()).collect::<Vec<_>>());
+        scripts.remember("huge".into(), vec![b'x'; MAX_BYTES].into(), "greedy".into());
+        assert!(scripts.text("small").is_some() && scripts.text("huge").is_some());
     }
 }

@@ -33,6 +33,7 @@ impl Client {
         let Some(command) = table::find(&arguments[0]) else {
             // A web page can make a browser send these. What follows may look like commands.
             if [&b"post"[..], b"host:"].iter().any(|word| arguments[0].eq_ignore_ascii_case(word)) {
+                self.connection.log_closing("its client speaks HTTP on the Redis port");
                 self.replies = Replies::None;
                 self.leave();
             }

@@ -1,15 +1,16 @@
 //! Runs changes that depend on what they read: on a copy of the keyspace, until no other client is
 //! faster.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
     caller::Caller,
-    client::{Client, TIMEOUT},
+    client::Client,
     command::Change,
+    costs::{CHEAP, CostClass},
     reply::Reply,
     tracking::WrittenKey,
 };
@@ -22,19 +23,26 @@ use crate::{
 impl Client {
     /// Runs a change, and returns its reply. If its work must wait, it has no effect yet. The
     /// errors are those of the cluster, not of the change.
-    pub(crate) async fn change(&mut self, change: &Change, work: &mut Work) -> Result<Reply> {
+    pub(crate) async fn change(
+        &mut self,
+        change: &Change,
+        class: CostClass,
+        work: &mut Work,
+    ) -> Result<Reply> {
         // It may read anything.
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (node, begun) = (Arc::clone(&self.node), Instant::now());
         let change = |draft: &mut CheckedDraft<'_>, now| {
-            let mut caller = Caller::new(now, self);
+            let (mut caller, started) = (Caller::new(now, self), Instant::now());
             caller.date_ahead_ms = node.frontend.date_ahead_ms();
             // A command that fails midway changes nothing.
-            let reply = draft.attempt(|draft| change(draft, &mut caller))?;
+            let reply = draft.attempt(|draft| change(draft, &mut caller)?.within_budget());
+            node.costs.note(class, started.elapsed() > CHEAP);
             let is_wanted = node.tracking.is_active() || self.written_keys.is_some();
             let written = is_wanted.then(|| draft.written().cloned().collect());
-            Ok::<_, Reply>((reply, caller.messages, written.unwrap_or_default()))
+            Ok::<_, Reply>((reply?, caller.messages, written.unwrap_or_default()))
         };
+        work.set_expensive(node.costs.is_expensive(class));
         let ctx = self.ctx();
         let (revision, done) = node.frontend.draft(&self.keyspace, change, work, ctx).await?;
         let (traffic, duration) = (&node.metrics.traffic, begun.elapsed());
@@ -60,17 +68,32 @@ impl Client {
     }
 
     /// Runs a change on an empty keyspace, and forgets what it writes. So it needs no shard.
-    pub(crate) fn run_without_keys(&self, change: &Change, work: &mut Work) -> Result<Reply> {
-        let Found::View(view) = Machine::default().read(&Query::Scan { keyspace: 0 }).found else {
-            return Err(wrong_answer());
-        };
-        let (mut draft, mut denied) = (Draft::new(*view), None);
-        let mut caller = Caller::new(self.node.frontend.ttl_clock(draft.clock()), self);
-        let allow = |_: &Extent<'_>, _| Ok(());
-        let reply = work.run(|work| {
-            change(&mut CheckedDraft::new(&mut draft, &allow, &mut denied, work), &mut caller)
+    pub(crate) async fn run_without_keys(&self, change: &Change) -> Result<Reply> {
+        let reply = self.compute(|| {
+            let empty = Machine::default().read(&Query::Scan { keyspace: 0 }).found;
+            let Found::View(view) = empty else { return Err(wrong_answer().into()) };
+            let (mut draft, mut denied) = (Draft::new(*view), None);
+            let mut caller = Caller::new(self.node.frontend.ttl_clock(draft.clock()), self);
+            let allow = |_: &Extent<'_>, _| Ok(());
+            change(&mut CheckedDraft::new(&mut draft, &allow, &mut denied), &mut caller)
         });
-        Ok(reply.unwrap_or_else(|error| error))
+        Ok(reply.await?.unwrap_or_else(|error| error))
+    }
+
+    /// Runs code that needs no keys within a budget, as long work if necessary.
+    pub(crate) async fn compute<T>(&self, run: impl Fn() -> T) -> Result<T> {
+        let mut work = self.work();
+        loop {
+            match work.run(&run) {
+                Err(_) if work.must_wait() => self.wait_for_turn(&mut work, None).await?,
+                done => return done,
+            }
+        }
+    }
+
+    /// The work of a command that begins.
+    pub(crate) fn work(&self) -> Work {
+        Work::new(&self.node.admission.work)
     }
 
     /// Waits until long work may begin again.
@@ -79,8 +102,7 @@ impl Client {
         work: &mut Work,
         presence: Option<Presence>,
     ) -> Result<()> {
-        let long_work = &self.node.admission.long_work;
-        work.wait(long_work, presence, Some(&self.connection), TIMEOUT).await
+        work.wait(presence, Some(&self.connection), self.ctx()).await
     }
 
     /// What the keys have now, as conditions that hold until one of them changes.
@@ -89,7 +111,7 @@ impl Client {
             keys.iter().try_for_each(|key| draft.get(key).map(drop))?;
             Ok(draft.read().collect())
         };
-        let mut work = Work::default();
+        let mut work = self.work();
         loop {
             let found = self.node.frontend.draft(&self.keyspace, read, &mut work, self.ctx()).await;
             match found {
@@ -110,6 +132,8 @@ impl Client {
                 found.map_or((0, None), |found| (found.version, found.deadline));
             Compare { key: key.clone(), test: Test::Unchanged { version, deadline } }
         };
-        Ok(keys.iter().zip(found.await?).map(compare).collect())
+        let mut seen = HashSet::new();
+        let found = keys.iter().zip(found.await?).filter(|(key, _)| seen.insert(*key));
+        Ok(found.map(compare).collect())
     }
 }

@@ -7,7 +7,7 @@
 use std::{convert::Infallible, future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -24,11 +24,12 @@ use super::{
     inbox::Inbox,
     lua, monitor,
     node::Node,
+    pacing,
     pipeline::Pipeline,
     pubsub,
     remote::{RemoteCommand, RemoteReplies},
     reply::Reply,
-    request::{Broken, MAX_BYTES, Parser, Request, copied},
+    request::{ARGUMENT_BYTES, Broken, MAX_BYTES, Parser, Request, copied},
     scripts,
     topology::Port,
     transactions,
@@ -38,7 +39,7 @@ use super::{
 use crate::{
     error::Error,
     net::{Connection, Stream},
-    service::{Consistency, Work},
+    service::{Consistency, ITEM_BYTES, ResponsePermit, Work, is_large, offload, offload_polls},
     state::TxnOperation,
 };
 
@@ -66,11 +67,23 @@ pub(crate) async fn serve(
         pipeline: Pipeline::default(),
         for_leader: ForLeader::default(),
         has_executed: false,
+        is_large: false,
+        permit: None,
         ending,
     };
     let Err(end) = handler.serve().await;
     let finished = handler.wire.finish().await;
-    if let End::Lost(error) = end { Err(error) } else { finished }
+    let why = match end {
+        End::Lost(error) => return Err(error),
+        End::Killed => "another client has sent CLIENT KILL",
+        End::Dismissed if handler.client.term().is_some_and(|term| term.is_over()) => {
+            "its credentials are no longer valid"
+        }
+        // The client has chosen so, or the port has logged its reason.
+        End::Left | End::Dismissed => return finished,
+    };
+    handler.connection.log_closing(why);
+    finished
 }
 
 fn local_address(stream: &Stream) -> SocketAddr {
@@ -108,6 +121,10 @@ struct Handler<'a> {
     for_leader: ForLeader,
     /// Whether a group of the commands that were read together has been executed.
     has_executed: bool,
+    /// Whether the present command has thousands of arguments.
+    is_large: bool,
+    /// The permit for the next reply, if its work has got one.
+    permit: Option<ResponsePermit>,
     /// Cancelled when the node stops.
     ending: CancellationToken,
 }
@@ -134,7 +151,7 @@ impl Handler<'_> {
                     false => return Err(End::Left),
                 },
                 () = passed(due) => {
-                    self.reply(Reply::Error(format!(
+                    self.dismiss(Reply::Error(format!(
                         "ERR the rest of the command did not arrive within {ARRIVAL_TIMEOUT:?}; \
                          send it again"
                     )));
@@ -174,7 +191,18 @@ impl Handler<'_> {
         self.has_executed = false;
         while !self.client.is_leaving() {
             match self.parser.next(&mut self.wire.input, self.client.is_stranger()) {
-                Ok(Some(Request::Command(arguments))) => self.run(arguments).await?,
+                Ok(Some(Request::Command(arguments))) => {
+                    self.wire.has_arrived();
+                    let (count, weight) = (arguments.len(), self.weight_of(&arguments));
+                    if is_large(weight) {
+                        Box::pin(offload_polls(weight, self.run_large(arguments))).await?;
+                    } else {
+                        self.run(arguments).await?;
+                    }
+                    if pacing::is_over(count) {
+                        self.throttle().await;
+                    }
+                }
                 Ok(Some(Request::TooLarge(bytes))) => {
                     self.settle_leader().await?;
                     self.pipeline.push_reply(Reply::Error(format!(
@@ -184,6 +212,7 @@ impl Handler<'_> {
                 Ok(None) => break,
                 Err(Broken(why)) => {
                     self.settle_leader().await?;
+                    self.connection.log_closing("its client does not speak the Redis protocol");
                     self.pipeline.push_reply(Reply::Error(why));
                     self.client.leave();
                 }
@@ -195,11 +224,43 @@ impl Handler<'_> {
         self.settle().await?;
         self.client.libraries = None;
         if let Err(error) = self.client.settle_room() {
-            self.reply(error.into());
-            self.client.leave();
+            self.dismiss(error.into());
         }
         self.client.show(self.client.command);
         self.reserve().await
+    }
+
+    /// What planning and encoding a command costs, as bytes to copy. After MULTI, a command without
+    /// arguments is most likely EXEC.
+    fn weight_of(&self, arguments: &Arguments) -> usize {
+        let queue = self.client.transactions.queue.as_ref().filter(|_| arguments.len() == 1);
+        let queued = queue.map_or(0, |queue| queue.bytes / ARGUMENT_BYTES);
+        (arguments.len() + queued) * ITEM_BYTES
+    }
+
+    /// Runs a command with thousands of arguments. The leader would not take it.
+    async fn run_large(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
+        self.settle().await?;
+        self.is_large = true;
+        let done = self.run(arguments).await;
+        self.is_large = false;
+        done?;
+        self.settle().await
+    }
+
+    /// Lets other connections run.
+    fn throttle(&self) -> BoxFuture<'static, ()> {
+        let pool = Arc::clone(&self.node.admission.work);
+        async move { pool.throttle().await }.boxed()
+    }
+
+    /// Ends the connection with an error.
+    fn dismiss(&mut self, error: Reply) {
+        if let Reply::Error(why) = &error {
+            self.connection.log_closing(why);
+        }
+        self.reply(error);
+        self.client.leave();
     }
 
     /// Whether the client must go on with a request.
@@ -375,10 +436,13 @@ impl Handler<'_> {
         ticket: Option<&Ticket>,
         consistency: Consistency,
     ) -> Result<Result<Option<Found>, Error>, End> {
-        let mut work = Work::default();
+        let mut work = self.client.work();
         loop {
             let found = self.client.take_anywhere(wait, ticket, consistency, &mut work).await;
             if !work.must_wait() {
+                if let Ok(Some(Found { reply, .. })) = &found {
+                    self.take_permit(&mut work, reply);
+                }
                 return Ok(found);
             }
             if let Err(error) = self.wait_for_turn(&mut work).await? {
@@ -414,7 +478,12 @@ impl Handler<'_> {
                 }
             };
         }
-        Box::pin(self.run_other(arguments, admitted)).await
+        Box::pin(self.run_other(arguments, admitted)).await?;
+        // Its time does not depend on its arguments.
+        if pacing::is_over(pacing::CLOCK_WEIGHT / 4) {
+            self.throttle().await;
+        }
+        Ok(())
     }
 
     /// Runs a command that may have to wait.
@@ -596,7 +665,7 @@ impl Handler<'_> {
                 !list.is_empty() && (follows || is_alone)
             }
         };
-        goes && self.client.uses_leader()
+        goes && !self.is_large && self.client.uses_leader()
     }
 
     /// Adds the operations of a command to those that run together.
@@ -622,7 +691,7 @@ impl Handler<'_> {
                 self.settle_pipeline().await?;
                 self.has_executed = true;
                 self.wire.send().await?;
-                let mut work = Work::default();
+                let mut work = self.client.work();
                 let mut reply = match self.wire.is_over() {
                     true => Err(unread()),
                     false => self.client.change_anywhere(&change, origin, &mut work).await,
@@ -634,11 +703,11 @@ impl Handler<'_> {
                     };
                 }
                 let reply = reply.unwrap_or_else(Reply::from);
-                if work.is_long() {
-                    work.run(|_| self.reply(reply));
-                    self.wire.keep_room(work.take_room());
-                } else {
-                    self.answer(reply).await?;
+                self.take_permit(&mut work, &reply);
+                drop(work);
+                self.answer(reply).await?;
+                if pacing::is_over(pacing::CLOCK_WEIGHT) {
+                    self.throttle().await;
                 }
             }
             Plan::Publish(published) => {
@@ -732,23 +801,10 @@ impl Handler<'_> {
     }
 
     async fn settle_pipeline(&mut self) -> Result<(), End> {
-        let mut work = Work::default();
+        let mut work = self.client.work();
         loop {
-            while self.pipeline.has_reply() {
-                if work.is_long() {
-                    work.run(|_| {
-                        let reply = self.pipeline.next_reply();
-                        reply.into_iter().for_each(|reply| self.reply(reply));
-                    });
-                    self.wire.keep_room(work.take_room());
-                } else if let Some(reply) = self.pipeline.next_reply() {
-                    self.answer(reply).await?;
-                }
-                // Long work must not keep its place while the client reads.
-                if !work.must_wait() && self.pipeline.is_between_commands() {
-                    work = Work::default();
-                }
-                self.send_many().await?;
+            if self.pipeline.has_reply() {
+                self.write_replies(&mut work).await?;
             }
             // A command that has begun is finished, whatever happens to the connection.
             let is_in_command = self.pipeline.is_in_command();
@@ -760,11 +816,14 @@ impl Handler<'_> {
                 self.wire.send().await?;
             }
             self.has_executed = true;
-            if work.must_wait()
-                && let Err(error) = self.wait_for_turn(&mut work).await?
-            {
-                self.pipeline.fail(&error, group.results());
-                continue;
+            if work.must_wait() {
+                if self.pipeline.has_large_command() {
+                    work.want_most();
+                }
+                if let Err(error) = self.wait_for_turn(&mut work).await? {
+                    self.pipeline.fail(&error, group.results());
+                    continue;
+                }
             }
             if self.wire.is_over() {
                 self.pipeline.fail(&unread(), group.results());
@@ -775,10 +834,45 @@ impl Handler<'_> {
         }
     }
 
+    /// Writes the replies to the commands of the pipeline that are done.
+    async fn write_replies(&mut self, work: &mut Work) -> Result<(), End> {
+        // Plain values share the memory of the state, and count once they are written.
+        let copied = if work.covers(0) { work.bytes() } else { 0 };
+        while let Some((reply, weight)) = self.pipeline.next_reply() {
+            self.take_permit(work, &reply);
+            // Long work must not keep its thread while the client reads.
+            if work.is_long() && !work.must_wait() {
+                *work = self.client.work();
+            }
+            self.wire.unwritten = copied.min(self.pipeline.bytes());
+            self.answer(reply).await?;
+            self.send_many().await?;
+            if pacing::is_over(1 + weight / 1024) {
+                self.throttle().await;
+            }
+        }
+        self.wire.unwritten = 0;
+        if !work.must_wait() {
+            *work = self.client.work();
+        }
+        Ok(())
+    }
+
+    /// Takes the permit of some work for the next reply. A permit that is too small goes back,
+    /// because nobody may hold memory while waiting for more.
+    fn take_permit(&mut self, work: &mut Work, reply: &Reply) {
+        let is_enough = work.covers(0) && work.covers(reply.value_bytes());
+        self.permit = work.take_permit().filter(|_| is_enough);
+    }
+
     /// As [`Self::reply`], once the node has room for it.
     async fn answer(&mut self, reply: Reply) -> Result<(), End> {
-        self.wire.make_room(reply.value_bytes()).await?;
-        self.reply(reply);
+        let (bytes, permit) = (reply.value_bytes(), self.permit.take());
+        if permit.is_none() {
+            self.wire.make_room(bytes).await?;
+        }
+        offload(bytes, || self.reply(reply));
+        self.wire.keep_room(permit);
         Ok(())
     }
 
@@ -820,8 +914,7 @@ impl Handler<'_> {
             end = ended => return Err(end),
         };
         if let Err(error) = held {
-            self.reply(error.into());
-            self.client.leave();
+            self.dismiss(error.into());
         }
         Ok(())
     }

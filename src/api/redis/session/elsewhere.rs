@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use tokio::time::Instant;
 
 use super::{
     client::Client,
     command::{Change, Plan},
     connection_commands::keyspace_of,
+    costs::CostClass,
     databases::Between,
     node::Node,
     on_leader,
@@ -29,7 +31,7 @@ use crate::{
         self as pb, RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted,
         redis_step,
     },
-    service::{Ctx, Repeat, Work, wrong_answer},
+    service::{Ctx, Repeat, Work, offload, wrong_answer},
     state::{
         Command, Compare, Operation, Txn,
         codec::{decode_command, encode_command},
@@ -104,8 +106,13 @@ impl Client {
         (origin, writes): (&Origin<'_>, bool),
         work: &mut Work,
     ) -> Result<Reply> {
+        let class = match origin {
+            Origin::Command(words) => CostClass::of(self.role(), words),
+            Origin::ForLeader(command) => CostClass::of_remote(self.role(), command),
+            Origin::Transaction(_) => CostClass::named(self.role(), b"exec"),
+        };
         loop {
-            let refusal = match self.change(change, work).await {
+            let refusal = match self.change(change, class, work).await {
                 Err(refusal) if refusal.elsewhere().is_some() => refusal,
                 done => return done,
             };
@@ -122,32 +129,49 @@ impl Client {
                 Origin::Transaction(Some(begun)) => Wanted::Transaction(begun.clone()),
                 Origin::Transaction(None) => return Err(refusal),
             };
-            if let Some(answer) = Box::pin(self.pass_on(refusal, wanted, writes)).await? {
+            if let Some(answer) = Box::pin(self.pass_on(refusal, wanted, writes, work)).await? {
                 return Ok(Reply::Encoded(answer.reply));
             }
         }
     }
 
-    /// Has the shard that `refusal` names do something. `None` if the keyspace has come here.
+    /// Has the shard that `refusal` names do something. `None` if the keyspace has come here. If
+    /// `work` must wait for the memory of the reply, nothing was applied.
     pub(crate) async fn pass_on(
         &mut self,
         refusal: Error,
         wanted: Wanted,
         writes: bool,
+        work: &mut Work,
     ) -> Result<Option<RedisAnswer>> {
         let Node { frontend, access, tracking, .. } = &*self.node;
-        let request = Request::Redis(RedisCommand {
+        let mut request = Request::Redis(RedisCommand {
             database: self.database,
             role: access.name(self.role()),
             is_three: self.version == Version::Three,
             names_written: tracking.is_active(),
             work: Some(wanted),
+            offered_bytes: 0,
         });
-        let repeat = if writes { Repeat::Never } else { Repeat::Safe };
-        let Some(answer) = frontend.pass_on(refusal, &request, repeat, self.ctx()).await? else {
-            return Ok(None);
+        let (repeat, begun) = (if writes { Repeat::Never } else { Repeat::Safe }, Instant::now());
+        let mut answer = loop {
+            let offered = work.offer();
+            if let Request::Redis(command) = &mut request {
+                command.offered_bytes = offered;
+            }
+            let ctx = self.ctx().remaining(begun);
+            let Some(answer) = frontend.pass_on(refusal.clone(), &request, repeat, ctx).await?
+            else {
+                return Ok(None);
+            };
+            let bytes = answer.len();
+            let answer = RedisAnswer::decode(answer).map_err(|_| wrong_answer())?;
+            if answer.needed_bytes == 0 {
+                work.received(bytes);
+                break answer;
+            }
+            work.expect_reply(answer.needed_bytes, offered)?;
         };
-        let mut answer = RedisAnswer::decode(answer).map_err(|_| wrong_answer())?;
         self.wrote(answer.revision);
         let written = answer.written.drain(..).map(|key| WrittenKey { key, version: None });
         self.notify_written(written.collect(), answer.revision);
@@ -155,14 +179,18 @@ impl Client {
     }
 
     /// Runs a change here, and waits for its turn if it takes long.
-    pub(crate) async fn change_in_turn(&mut self, change: &Change) -> Result<Reply> {
-        let mut work = Work::default();
+    async fn change_in_turn(
+        &mut self,
+        change: &Change,
+        class: CostClass,
+        work: &mut Work,
+    ) -> Result<Reply> {
         loop {
-            let done = self.change(change, &mut work).await;
+            let done = self.change(change, class, work).await;
             if !work.must_wait() {
                 return done;
             }
-            self.wait_for_turn(&mut work, None).await?;
+            self.wait_for_turn(work, None).await?;
         }
     }
 }
@@ -172,43 +200,57 @@ pub(crate) async fn run(
     node: Arc<Node>,
     command: RedisCommand,
     connection: Arc<Connection>,
+    work: &mut Work,
     ctx: Ctx,
 ) -> Result<RedisAnswer> {
-    let RedisCommand { database, role, is_three, names_written, work } = command;
+    let RedisCommand { database, role, is_three, names_written, work: wanted, .. } = command;
     let login = node.access.login_as(&role)?;
     let mut client = Client::stand_in(node, connection, login, ctx.timeout);
     client.select(database, keyspace_of(database)?);
     client.version = if is_three { Version::Three } else { Version::Two };
     client.written_keys = names_written.then(Vec::new);
-    let as_reply = async |client: &mut Client, plan: Plan| match plan {
-        Plan::Change(change) => Ok((Some(client.change_in_turn(&change).await?), Vec::new())),
+    let (role, wanted) = (client.role(), wanted.ok_or_else(unknown)?);
+    let mut as_reply = async |plan: Plan, class| match plan {
+        Plan::Change(change) => Ok(Some(client.change_in_turn(&change, class, work).await?)),
         // The client's node has refused the command.
         Plan::Operations(_) | Plan::Publish(_) => Err(unknown()),
     };
-    let (reply, words) = match work.ok_or_else(unknown)? {
-        Wanted::One(step) => match decode_step(step)? {
-            Step::Replied(reply) => (Some(reply), Vec::new()),
-            step => as_reply(&mut client, step.plan()).await?,
-        },
+    let (reply, words) = match wanted {
+        Wanted::One(step) => {
+            let step = decode_step(step)?;
+            let class = match &step {
+                Step::Data(_, words) => CostClass::of(role, words),
+                Step::Script(script) => CostClass::named(role, &script.text),
+                Step::Replied(_) => CostClass::named(role, b""),
+            };
+            match step {
+                Step::Replied(reply) => (Some(reply), Vec::new()),
+                step => (as_reply(step.plan(), class).await?, Vec::new()),
+            }
+        }
         Wanted::Transaction(pb::RedisTransaction { steps, conditions }) => {
             let conditions = decode_command(conditions).map_err(|_| unknown())?;
             let Operation::Txn(Txn { compares, .. }) = conditions.operation else {
                 return Err(unknown());
             };
             let steps = steps.into_iter().map(decode_step).collect::<Result<_>>()?;
-            as_reply(&mut client, as_change(compares, steps)).await?
+            let class = CostClass::named(role, b"exec");
+            (as_reply(as_change(compares, steps), class).await?, Vec::new())
         }
-        Wanted::Wait(wait) => client.look_for_other(wait).await?,
+        Wanted::Wait(wait) => client.look_for_other(wait, work).await?,
         Wanted::Between(step) => {
-            let step = Between::of_words(&step.words).ok_or_else(unknown)?;
-            match step.run_here(&mut client).await? {
+            let change = Between::of_words(&step.words).ok_or_else(unknown)?.into_change();
+            let reply = client.change_in_turn(&change, Between::class(role), work).await?;
+            match Between::words_of(reply) {
                 Ok(words) => (None, words),
                 Err(error) => (Some(error), Vec::new()),
             }
         }
     };
+    let encode = |reply: Reply| offload(reply.value_bytes(), || encoded(reply, client.version));
     Ok(RedisAnswer {
-        reply: reply.map(|reply| encoded(reply, client.version)).unwrap_or_default(),
+        reply: reply.map(encode).unwrap_or_default(),
+        needed_bytes: 0,
         revision: client.written(),
         written: client.written_keys.take().unwrap_or_default(),
         words,

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::{
     client::Client,
     command::{Plan, Source},
+    costs::CostClass,
     remote::{RemoteCommand, RemoteCommands, RemoteReplies},
     reply::Reply,
     script::{by_sha1, sha1},
@@ -126,7 +127,10 @@ impl Client {
         commands: Vec<RemoteCommand>,
     ) -> Result<RemoteReplies> {
         let (frontend, begun) = (&self.node.frontend, Instant::now());
+        let classes: Vec<_> =
+            commands.iter().map(|command| CostClass::of_remote(self.role(), command)).collect();
         let commands = RemoteCommands {
+            is_expensive: classes.iter().any(|class| self.node.costs.is_expensive(*class)),
             keyspace: self.keyspace.clone(),
             role: Some(self.role_name()),
             version: self.version,
@@ -135,6 +139,9 @@ impl Client {
         };
         let ran = frontend.run_on_leader(&self.keyspace, commands.encode(), self.ctx()).await?;
         let replies = RemoteReplies::decode(&ran.answer);
+        for (index, class) in (0..=u8::MAX).zip(classes).take(replies.replies.len()) {
+            self.node.costs.note(class, replies.expensive.contains(&index));
+        }
         if !replies.replies.is_empty() {
             self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
         }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::{
     caller::Caller,
     command::Run,
+    costs::CHEAP,
     node::Node,
     remote::{RemoteCommand, RemoteCommands, RemoteReplies},
     reply::{Output, Reply},
@@ -52,10 +53,10 @@ pub(crate) async fn run(
     let mut lines: Vec<(KeyspaceName, Vec<usize>, Vec<RoundPart>)> = Vec::new();
     for (place, NumberedChange { number, commands }) in changes.into_iter().enumerate() {
         let Some(commands) = RemoteCommands::decode(&commands) else { continue };
-        let keyspace = commands.keyspace.clone();
+        let (keyspace, is_expensive) = (commands.keyspace.clone(), commands.is_expensive);
         let node = Arc::clone(&node);
         let run = Box::new(move |draft: &mut Draft, now| run_all(&node, &commands, draft, now));
-        let part = RoundPart { number, run };
+        let part = RoundPart { number, is_expensive, run };
         match lines.iter_mut().find(|(name, ..)| *name == keyspace) {
             Some((_, places, parts)) => {
                 places.push(place);
@@ -82,22 +83,27 @@ fn run_all(node: &Node, all: &RemoteCommands, draft: &mut Draft, now: UnixMillis
     let (mut answer, begun, mut bytes) = (RemoteReplies::default(), Instant::now(), 0);
     // Without credentials there is only one role, whichever release the client's node runs.
     let role = all.role.as_deref().or_else(|| node.access.only_role());
-    for command in &all.commands {
+    let mut elapsed = Duration::ZERO;
+    for (index, command) in (0..=u8::MAX).zip(&all.commands) {
         let others = draft.writes();
         let done = draft.attempt(|draft| {
             let (reply, messages) = run_one(node, command, role, draft, now)?;
+            // Its parts may share their memory, so it is measured before it is encoded.
+            if reply.encoded_bytes() > 2 * MAX_RUN_ANSWER_BYTES {
+                return Err(Refusal::Apart);
+            }
             let mut output = Output::default();
             output.write(all.version, reply);
             let reply = output.into_bytes();
             // The first one may be this large.
-            if bytes + reply.len() > MAX_RUN_ANSWER_BYTES {
+            if bytes + reply.len() + published_bytes(&messages) > MAX_RUN_ANSWER_BYTES {
                 return Err(Refusal::Apart);
             }
             Ok((reply, messages))
         });
         match done {
             Ok((reply, messages)) => {
-                bytes += reply.len();
+                bytes += reply.len() + published_bytes(&messages);
                 answer.replies.push(reply);
                 answer.messages.extend(messages);
             }
@@ -112,7 +118,9 @@ fn run_all(node: &Node, all: &RemoteCommands, draft: &mut Draft, now: UnixMillis
         if all.names_written {
             answer.written.extend(draft.written(others).cloned());
         }
-        if begun.elapsed() >= LONGEST {
+        let before = std::mem::replace(&mut elapsed, begun.elapsed());
+        answer.expensive.extend((elapsed - before > CHEAP).then_some(index));
+        if elapsed >= LONGEST {
             break;
         }
     }
@@ -120,6 +128,10 @@ fn run_all(node: &Node, all: &RemoteCommands, draft: &mut Draft, now: UnixMillis
 }
 
 type Done = (Reply, Vec<Published>);
+
+fn published_bytes(messages: &[Published]) -> usize {
+    messages.iter().map(|one| one.channel.len() + one.message.len()).sum()
+}
 
 fn run_one(
     node: &Node,
@@ -130,38 +142,35 @@ fn run_one(
 ) -> std::result::Result<Done, Refusal> {
     let plan = match command {
         // The client's node has checked the arguments, and finds out what is wrong.
-        RemoteCommand::One(words) => step(node, words)?.plan(),
+        RemoteCommand::One(words) => step(node, words, role)?.plan(),
         RemoteCommand::Transaction(queued) => {
-            let steps = queued.iter().map(|words| step(node, words));
+            let steps = queued.iter().map(|words| step(node, words, role));
             let steps = steps.collect::<std::result::Result<_, _>>()?;
             transactions::as_change(Vec::new(), steps)
         }
     };
-    let (mut work, mut denied) = (Work::default(), None);
-    let allow = |_: &Extent<'_>, _| Ok(());
+    let (allow, mut denied) = (|_: &Extent<'_>, _| Ok(()), None);
     let mut caller = Caller::on_leader(now, &node.channels, role);
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
-    let mut checked = CheckedDraft::new(draft, &allow, &mut denied, &mut work);
-    let reply = transactions::run(plan, &mut checked, &mut caller);
-    let messages = std::mem::take(&mut caller.messages);
+    let mut checked = CheckedDraft::new(draft, &allow, &mut denied);
+    let reply = Work::default().run(|| transactions::run(plan, &mut checked, &mut caller));
     if draft.is_full() {
         return Err(Refusal::Full);
     }
-    if caller.needs_client || work.failed().is_some() {
-        return Err(Refusal::Apart);
-    }
-    Ok((reply, messages))
+    let reply = reply.ok().filter(|_| !caller.needs_client).ok_or(Refusal::Apart)?;
+    Ok((reply, caller.messages))
 }
 
 /// A command as a step of a transaction.
-fn step(node: &Node, words: &[Bytes]) -> std::result::Result<Step, Refusal> {
+fn step(node: &Node, words: &[Bytes], role: Option<&str>) -> std::result::Result<Step, Refusal> {
     if let Some(step) = data_step(words) {
         return Ok(step);
     }
     let command = words.first().and_then(|name| table::find(name)).ok_or(Refusal::Apart)?;
     command.check(words).map_err(|_| Refusal::Apart)?;
     let Run::Script(_) = command.run_for(words) else { return Err(Refusal::Apart) };
-    node.scripts.of_command(words, String::new).map(Step::Script).map_err(|_| Refusal::NeedsText)
+    let role = || role.unwrap_or_default().to_owned();
+    node.scripts.of_command(words, role).map(Step::Script).map_err(|_| Refusal::NeedsText)
 }
 
 /// The same for a command that needs no script; `None` for others.

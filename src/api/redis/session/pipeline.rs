@@ -15,7 +15,9 @@ use super::{
 };
 use crate::{
     error::Error,
-    service::{Completed, Frontend, Group, Overflow, Request, Work, wrong_outcome},
+    service::{
+        Completed, Frontend, Group, ITEM_BYTES, Overflow, Request, Work, offload, wrong_outcome,
+    },
     state::{MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, Operation, Outcome, Txn, TxnOperation},
     time::UnixMillis,
 };
@@ -68,7 +70,7 @@ impl Pipeline {
         let frontend = &client.node.frontend;
         let operations = operations.by_date(frontend.date_ahead_ms_of(client.keyspace()));
         let operations = operations.for_level(|| frontend.feature_level());
-        let Operations { list, transaction, mut answer } = operations;
+        let Operations { list, transaction, part, mut answer } = operations;
         let (keyspace, consistency) = (client.keyspace(), client.consistency());
         let before = self.requests.len();
         match transaction {
@@ -76,10 +78,10 @@ impl Pipeline {
                 answer = of_transaction(answer);
                 let txn = Txn { compares, then: list, independent, ..Txn::default() };
                 let txn = TxnOperation::Write(Operation::Txn(txn));
-                self.requests.push_back(Request::new(keyspace.clone(), txn, consistency));
+                self.requests.push_back(Request::new(keyspace.clone(), txn, part, consistency));
             }
             None => {
-                let request = |one| Request::new(keyspace.clone(), one, consistency);
+                let request = |one| Request::new(keyspace.clone(), one, part, consistency);
                 self.requests.extend(list.into_iter().map(request));
             }
         }
@@ -103,19 +105,30 @@ impl Pipeline {
         self.commands.front().is_some_and(|first| first.outcomes <= self.outcomes.len())
     }
 
-    /// The reply to the first command, if it is done.
-    pub(crate) fn next_reply(&mut self) -> Option<Reply> {
+    /// Whether the next group belongs to a command that keeps the outcomes of several.
+    pub(crate) fn has_large_command(&self) -> bool {
+        self.commands.iter().any(|command| command.outcomes > 1)
+    }
+
+    /// The bytes of values in the outcomes that have no reply yet.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The reply to the first command if it is done, and the bytes that it was made of.
+    pub(crate) fn next_reply(&mut self) -> Option<(Reply, usize)> {
         if !self.has_reply() {
             return None;
         }
         let UnansweredCommand { outcomes, answer, .. } = self.commands.pop_front()?;
-        let mut outcomes = self.outcomes.drain(..outcomes);
-        let reply = answer(&mut outcomes).unwrap_or_else(|error| error);
-        drop(outcomes);
-        if self.outcomes.is_empty() {
-            self.bytes = 0;
-        }
-        Some(reply)
+        let (bytes, items) = self
+            .outcomes
+            .range(..outcomes)
+            .fold((0, outcomes), |sums, one| (sums.0 + one.memory_bytes(), sums.1 + one.items()));
+        let weight = bytes + items * ITEM_BYTES / 2;
+        let reply = offload(weight, || answer(&mut self.outcomes.drain(..outcomes)));
+        self.bytes = if self.outcomes.is_empty() { 0 } else { self.bytes.saturating_sub(bytes) };
+        Some((reply.unwrap_or_else(|error| error), weight))
     }
 
     /// Executes a group, or a part of it if `work` must wait.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::reply::Version;
 use crate::{
-    service::{KeyspaceName, Published},
+    service::{EXPENSIVE, KeyspaceName, Published},
     state::Fields,
 };
 
@@ -21,6 +21,7 @@ const REPLY: &[u8] = b"r";
 const CHANNEL: &[u8] = b"p";
 const MESSAGE: &[u8] = b"m";
 const WRITTEN: &[u8] = b"w";
+const WAS_EXPENSIVE: &[u8] = b"x";
 const NEEDS_TEXT: &[u8] = b"s";
 
 /// A command for the leader.
@@ -35,6 +36,8 @@ pub(crate) enum RemoteCommand {
 /// Neighbouring commands of a client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemoteCommands {
+    /// Whether commands like these have taken long.
+    pub(crate) is_expensive: bool,
     pub(crate) keyspace: KeyspaceName,
     /// The name of the client's role. Nodes of release 0.3 do not send it.
     pub(crate) role: Option<String>,
@@ -49,6 +52,8 @@ pub(crate) struct RemoteCommands {
 pub(crate) struct RemoteReplies {
     /// As the client gets them.
     pub(crate) replies: Vec<Bytes>,
+    /// The indexes of the commands that have taken long.
+    pub(crate) expensive: Vec<u8>,
     /// What the commands have published.
     pub(crate) messages: Vec<Published>,
     /// The keys that were written, if they are wanted.
@@ -86,6 +91,7 @@ impl RemoteCommands {
         let keyspace = self.keyspace.other().map(|name| (KEYSPACE, name.as_bytes()));
         let flag = |name, is_set: bool| is_set.then_some((name, &b""[..]));
         let head = [
+            flag(EXPENSIVE, self.is_expensive),
             keyspace,
             self.role.as_ref().map(|role| (ROLE, role.as_bytes())),
             flag(IS_THREE, self.version == Version::Three),
@@ -105,6 +111,7 @@ impl RemoteCommands {
                     found.keyspace = KeyspaceName::try_from(name).ok()?;
                 }
                 ROLE => found.role = String::from_utf8(value.into()).ok(),
+                EXPENSIVE => found.is_expensive = true,
                 IS_THREE => found.version = Version::Three,
                 NAMES_WRITTEN => found.names_written = true,
                 COMMAND => found.commands.push(RemoteCommand::One(unpack_words(&value))),
@@ -121,14 +128,17 @@ impl RemoteCommands {
 
 impl RemoteReplies {
     pub(crate) fn encode(&self) -> Bytes {
-        let Self { replies, messages, written, needs_text } = self;
+        let Self { replies, expensive, messages, written, needs_text } = self;
+        let expensive = (!expensive.is_empty()).then_some((WAS_EXPENSIVE, &expensive[..]));
         let replies = replies.iter().map(|reply| (REPLY, &reply[..]));
         let messages = messages.iter().flat_map(|Published { channel, message }| {
             [(CHANNEL, &channel[..]), (MESSAGE, &message[..])]
         });
         let written = written.iter().map(|key| (WRITTEN, &key[..]));
         let needs_text = needs_text.then_some((NEEDS_TEXT, &b""[..]));
-        Fields::pack::<'_>(replies.chain(messages).chain(written).chain(needs_text))
+        Fields::pack::<'_>(
+            replies.chain(messages).chain(written).chain(needs_text).chain(expensive),
+        )
     }
 
     pub(crate) fn decode(message: &Bytes) -> Self {
@@ -141,6 +151,7 @@ impl RemoteReplies {
                     found.messages.push(Published { channel: published.clone(), message: value });
                 }
                 WRITTEN => found.written.push(value),
+                WAS_EXPENSIVE => found.expensive = value.into(),
                 NEEDS_TEXT => found.needs_text = true,
                 _ => {}
             }
@@ -157,6 +168,7 @@ mod tests {
     fn messages_are_read_as_they_were_written() {
         let words = |text: &str| text.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let commands = RemoteCommands {
+            is_expensive: true,
             keyspace: KeyspaceName::try_from("jobs".to_owned()).unwrap(),
             role: Some("data".into()),
             version: Version::Three,
@@ -166,6 +178,7 @@ mod tests {
                 RemoteCommand::Transaction(vec![words("xadd s * f v"), words("xlen s")]),
             ],
         };
+        assert!(crate::service::is_expensive(&commands.encode()));
         assert_eq!(RemoteCommands::decode(&commands.encode()), Some(commands));
         let plain = RemoteCommands::default();
         assert_eq!(RemoteCommands::decode(&plain.encode()), Some(plain));
@@ -177,6 +190,7 @@ mod tests {
             replies: vec![":1\r\n".into(), "$-1\r\n".into()],
             messages: vec![message("a", "1"), message("a", "2")],
             written: vec!["key".into()],
+            expensive: vec![1],
             needs_text: true,
         };
         assert_eq!(RemoteReplies::decode(&replies.encode()), replies);

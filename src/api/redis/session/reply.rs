@@ -4,6 +4,12 @@ use std::{collections::VecDeque, iter::repeat_n};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::service::budget;
+
+/// A long reply is written in parts of about this size, so that its buffer is never copied.
+const PART_BYTES: usize = 256 * 1024;
+/// About what the protocol adds to each value.
+const FRAMING_BYTES: usize = 8;
 /// Values of at least this many bytes are not copied into the buffer of a reply.
 const LARGE_BYTES: usize = 16 * 1024;
 
@@ -77,17 +83,27 @@ impl Reply {
 
     /// The bytes of the values in it, and what it takes besides.
     pub(crate) fn value_bytes(&self) -> usize {
+        self.bytes_with(size_of::<Self>())
+    }
+
+    /// About its size in the protocol.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        self.bytes_with(FRAMING_BYTES)
+    }
+
+    /// The bytes of the values in it, and `overhead` for each part.
+    fn bytes_with(&self, overhead: usize) -> usize {
+        let of_part = |part: &Self| overhead + part.bytes_with(overhead);
         match self {
             Self::Bulk(value) | Self::Text(_, value) | Self::Encoded(value) => value.len(),
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
-                size_of_val(&items[..]) + items.iter().map(Self::value_bytes).sum::<usize>()
+                items.iter().map(of_part).sum()
             }
             Self::Status(text) | Self::Error(text) | Self::Double(text) | Self::BigNumber(text) => {
                 text.len()
             }
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Entries(pairs) => {
-                let bytes = pairs.iter().map(|(a, b)| a.value_bytes() + b.value_bytes());
-                size_of_val(&pairs[..]) + bytes.sum::<usize>()
+                pairs.iter().map(|(key, value)| of_part(key) + of_part(value)).sum()
             }
             Self::Simple(_)
             | Self::Integer(_)
@@ -95,6 +111,16 @@ impl Reply {
             | Self::Null
             | Self::NullArray => 0,
         }
+    }
+
+    /// The same reply, if the request's budget allows encoding it. Its parts may share their memory,
+    /// and the encoding does not.
+    pub(crate) fn within_budget(self) -> Result<Self, Self> {
+        let bytes = self.encoded_bytes();
+        budget::check_reply(|| bytes)?;
+        // A single value is sent as it is.
+        budget::reserve(if matches!(self, Self::Bulk(_)) { 0 } else { bytes })?;
+        Ok(self)
     }
 
     pub(crate) fn value(found: Option<Bytes>) -> Self {
@@ -273,6 +299,9 @@ impl Output {
 
     fn put(&mut self, bytes: Bytes) {
         if bytes.len() < LARGE_BYTES {
+            if self.tail.len() + bytes.len() > PART_BYTES {
+                self.end_part();
+            }
             self.tail.put_slice(&bytes);
         } else {
             self.end_part();

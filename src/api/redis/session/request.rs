@@ -17,7 +17,7 @@ use crate::state::{MAX_BATCH_BYTES, MAX_TXN_OPERATIONS};
 pub(crate) const MAX_BYTES: usize =
     MAX_BATCH_BYTES + 64 * 1024 + 2 * MAX_TXN_OPERATIONS * ARGUMENT_BYTES;
 /// What an argument costs besides its bytes.
-const ARGUMENT_BYTES: usize = size_of::<Bytes>();
+pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();
 /// What follows an argument. Like Redis, the parser does not look at it.
 const LINE_BREAK_BYTES: usize = 2;
 /// The most arguments that a request may announce.

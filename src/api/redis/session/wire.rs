@@ -67,6 +67,8 @@ pub(crate) struct Wire<'a> {
     /// How much to read at once.
     read_bytes: usize,
     pub(crate) output: Output,
+    /// The bytes that were copied for replies which are not written yet.
+    pub(crate) unwritten: usize,
     /// The part of the node's response budget that the buffers take. Small ones take none.
     budget: Option<ResponsePermit>,
     /// Set while the client leaves replies unread.
@@ -98,6 +100,7 @@ impl<'a> Wire<'a> {
             has_ended: false,
             read_bytes: LEAST_READ_BYTES,
             output: Output::default(),
+            unwritten: 0,
             budget: None,
             unread: None,
             request: None,
@@ -203,6 +206,12 @@ impl<'a> Wire<'a> {
             *unfinished = Some(connection.wait());
         }
         may
+    }
+
+    /// Notes that a request has arrived as a whole. From now on the client waits for the node, so it
+    /// must not lose its connection for being slow.
+    pub(crate) fn has_arrived(&mut self) {
+        self.unfinished = None;
     }
 
     /// As [`Self::may_hold`], but waits until other clients make room.
@@ -333,7 +342,7 @@ impl<'a> Wire<'a> {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.output.len() + self.ahead.iter().map(BytesMut::len).sum::<usize>()
+        self.output.len() + self.unwritten + self.ahead.iter().map(BytesMut::len).sum::<usize>()
     }
 
     /// Takes as much of the response budget as is needed. Returns false if the rest is too small.

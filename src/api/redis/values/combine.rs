@@ -11,8 +11,8 @@ use super::{
     reply::Reply,
 };
 use crate::{
-    service::{CheckedDraft, Work},
-    state::{Elements, Score, ValueType, validate_key},
+    service::{CheckedDraft, Collection, budget},
+    state::{Score, ValueType, validate_key},
 };
 
 /// How sets are combined.
@@ -29,7 +29,7 @@ impl CheckedDraft<'_> {
         &mut self,
         key: &Bytes,
         value_type: ValueType,
-    ) -> Result<Option<Elements>, Reply> {
+    ) -> Result<Option<Collection>, Reply> {
         all_elements(self, std::slice::from_ref(key), &[value_type]).map(|mut all| all.remove(0))
     }
 }
@@ -39,7 +39,7 @@ pub(crate) fn all_elements(
     draft: &mut CheckedDraft<'_>,
     keys: &[Bytes],
     types: &[ValueType],
-) -> Result<Vec<Option<Elements>>, Reply> {
+) -> Result<Vec<Option<Collection>>, Reply> {
     let all = keys.iter().map(|key| {
         validate_key(key)?;
         match draft.elements(key)? {
@@ -52,46 +52,34 @@ pub(crate) fn all_elements(
     all.collect()
 }
 
-/// What a member of a union takes before the reply is made: a place in a tree, and one in a list.
-const MEMBER_BYTES: usize = 64;
-
 /// Combines sets, of which `None` is an empty one. If a member is in several, `merge` makes its
 /// score of two, and is told the place of the second set.
 pub(crate) fn combined<'a>(
     how: Combination,
-    sets: &'a [Option<Elements>],
+    sets: &'a [Option<Collection>],
     merge: impl Fn(Option<Score>, (usize, Score)) -> Score,
-    work: &mut Work,
 ) -> Result<Vec<(&'a [u8], Score)>, Reply> {
-    let elements = |set: &'a Option<Elements>| set.iter().flat_map(Elements::iter);
-    let bytes = |set: &Option<Elements>| {
-        set.as_ref().map_or(0, |set| set.answer_bytes(set.len()) + set.len() * MEMBER_BYTES)
-    };
-    work.reserve(match how {
-        Combination::Union => sets.iter().map(bytes).sum(),
-        Combination::Intersection => sets.iter().map(bytes).min().unwrap_or(0),
-        Combination::Difference => sets.first().map_or(0, bytes),
-    })?;
+    let elements = |set: &'a Option<Collection>| set.iter().flat_map(Collection::iter);
     let mut found = Vec::new();
     match how {
         Combination::Union => {
             let mut all: BTreeMap<&[u8], Score> = BTreeMap::new();
             for (place, set) in sets.iter().enumerate() {
                 for (member, score) in elements(set) {
-                    work.step(1)?;
                     let before = all.get(member).copied();
                     all.insert(member, merge(before, (place, score)));
                 }
             }
+            budget::reserve(all.len() * size_of::<(&[u8], Score)>())?;
             found.extend(all);
         }
         Combination::Intersection => {
-            let len = |set: &&Option<Elements>| set.as_ref().map_or(0, Elements::len);
+            let len = |set: &&Option<Collection>| set.as_ref().map_or(0, |set| set.len());
             let Some(smallest) = sets.iter().min_by_key(len) else { return Ok(found) };
             for (member, _) in elements(smallest) {
                 let mut merged = None;
                 for (place, set) in sets.iter().enumerate() {
-                    work.step(1)?;
+                    budget::step(1)?;
                     let score = set.as_ref().and_then(|set| set.score(member));
                     merged = score.map(|score| merge(merged, (place, score)));
                     if merged.is_none() {
@@ -106,7 +94,7 @@ pub(crate) fn combined<'a>(
             for (member, score) in elements(first) {
                 let mut is_alone = true;
                 for other in others.iter().flatten() {
-                    work.step(1)?;
+                    budget::step(1)?;
                     is_alone &= other.score(member).is_none();
                     if !is_alone {
                         break;
@@ -135,17 +123,19 @@ pub(crate) fn count_common(
     let keys = keys.to_vec();
     Plan::change([], move |draft| {
         let sets = all_elements(draft, &keys, types)?;
-        let (how, work) = (Combination::Intersection, draft.work());
-        let count = combined(how, &sets, |_, _| Score::default(), work)?.len();
+        let how = Combination::Intersection;
+        let count = combined(how, &sets, |_, _| Score::default())?.len();
         let limit = if limit == 0 { count } else { usize::try_from(limit).unwrap_or(count) };
         Ok(count.min(limit).into())
     })
 }
 
 /// Copies members into one buffer, which they share.
-pub(crate) fn share(members: &[(&[u8], Score)]) -> Vec<(Bytes, Score)> {
-    let mut buffer = BytesMut::with_capacity(members.iter().map(|(member, _)| member.len()).sum());
+pub(crate) fn share(members: &[(&[u8], Score)]) -> Result<Vec<(Bytes, Score)>, Reply> {
+    let bytes = members.iter().map(|(member, _)| member.len()).sum();
+    budget::reserve(bytes + members.len() * size_of::<(Bytes, Score)>())?;
+    let mut buffer = BytesMut::with_capacity(bytes);
     members.iter().for_each(|(member, _)| buffer.extend_from_slice(member));
     let mut rest = buffer.freeze();
-    members.iter().map(|(member, score)| (rest.split_to(member.len()), *score)).collect()
+    Ok(members.iter().map(|(member, score)| (rest.split_to(member.len()), *score)).collect())
 }

@@ -7,11 +7,12 @@ use super::{
     command::{Plan, next},
     errors::SYNTAX,
     pattern::Pattern,
+    pipeline::MAX_REPLY_BYTES,
     reply::Reply,
     scores,
 };
 use crate::{
-    service::{CheckedDraft, wrong_outcome},
+    service::{CheckedDraft, budget, wrong_outcome},
     state::{
         Condition, Edit, Elements, End, Look, Operation, Outcome, Picked, Score, Take, Ttl,
         TxnOperation, ValueType, Wanted, validate_key,
@@ -43,6 +44,25 @@ impl Plan {
         reply: impl FnOnce(Picked) -> Reply + Send + 'static,
     ) -> Result<Self, Reply> {
         Self::on_elements(TxnOperation::Look(key.clone(), Look { value_type, wanted }), reply)
+    }
+
+    /// Scans the elements of a key. `reply` compares them with the pattern.
+    pub(crate) fn scan(
+        key: &Bytes,
+        value_type: ValueType,
+        scan: ElementScan,
+        pattern: Pattern,
+        reply: impl Fn(Picked, &Pattern) -> Reply + Send + Sync + 'static,
+    ) -> Result<Self, Reply> {
+        let wanted = scan.wanted();
+        if pattern.is_cheap() {
+            return Self::look(key, value_type, wanted, move |picked| reply(picked, &pattern));
+        }
+        // Only a change has a budget while it makes its reply.
+        let (own, look) = (key.clone(), Look { value_type, wanted });
+        Self::change([key], move |draft| {
+            Ok(reply(draft.look(&own, &look, MAX_REPLY_BYTES)?, &pattern))
+        })
     }
 
     /// Changes elements of a key.
@@ -154,7 +174,7 @@ pub(crate) fn scan(arguments: &Arguments, value_type: ValueType) -> Result<Plan,
             _ => return Err(Reply::error(SYNTAX)),
         }
     }
-    Plan::look(&arguments[1], value_type, scan.wanted(), move |picked| {
+    Plan::scan(&arguments[1], value_type, scan, pattern, move |picked, pattern| {
         let next = picked.first();
         let mut found = Vec::new();
         for (member, score) in picked.elements {
@@ -205,9 +225,12 @@ pub(crate) fn store<'a>(
     draft: &mut CheckedDraft<'_>,
     key: &Bytes,
     value_type: ValueType,
-    elements: impl ExactSizeIterator<Item = (&'a [u8], Score)>,
+    elements: impl ExactSizeIterator<Item = (&'a [u8], Score)> + Clone,
 ) -> Result<Reply, Reply> {
     let count = elements.len();
+    // The elements may share their memory, and the packed value does not.
+    budget::step(count)?;
+    budget::reserve(elements.clone().map(|(element, _)| element.len()).sum())?;
     let key = key.clone();
     draft.write(if count == 0 {
         Operation::Delete { key, if_version: None, return_previous: false }

@@ -17,8 +17,8 @@ use super::{
     waiting::Wait,
 };
 use crate::{
-    service::{CheckedDraft, Work},
-    state::{Elements, EntryId, MAX_BATCH_BYTES, Pending, validate_key},
+    service::{CheckedDraft, Collection, budget},
+    state::{EntryId, MAX_BATCH_BYTES, Pending, validate_key},
 };
 
 /// The most entries that a consumer gets at once, even if it asks for more. Each takes room in the
@@ -41,7 +41,7 @@ impl Room {
         Self { entries: MAX_ENTRIES, mark_bytes: MAX_MARK_BYTES, reply_bytes: MAX_REPLY_BYTES };
 
     /// An entry as a reply. `names` has the bytes of the group's name and of the consumer's.
-    fn entry(&mut self, stream: &Elements, at: usize, names: usize) -> Option<Reply> {
+    fn entry(&mut self, stream: &Collection, at: usize, names: usize) -> Option<Reply> {
         self.entries = self.entries.checked_sub(1)?;
         // One always fits.
         let is_first = self.mark_bytes == MAX_MARK_BYTES;
@@ -91,7 +91,7 @@ pub(crate) fn xreadgroup(arguments: &Arguments) -> Result<Wait, Reply> {
 impl GroupRead {
     /// How many entries of a stream no consumer has got. Without the group, there is an error for
     /// all.
-    pub(crate) fn new_entries(&self, stream: &Elements) -> usize {
+    pub(crate) fn new_entries(&self, stream: &Collection) -> usize {
         let Some(last) = last_of(stream, &self.group) else { return usize::MAX };
         last.next().map_or(0, |next| stream.len() - place(stream, next))
     }
@@ -117,10 +117,10 @@ impl GroupRead {
             group.see(&self.consumer, caller.date_ms());
             let entries = match after {
                 Some(after) => {
-                    let (now_ms, work) = (caller.date_ms(), draft.work());
-                    Some(self.again(&mut group, *after, now_ms, &mut room, work)?)
+                    let now_ms = caller.date_ms();
+                    Some(self.again(&mut group, *after, now_ms, &mut room)?)
                 }
-                None => self.new_ones(&mut group, caller.date_ms(), &mut room, draft.work())?,
+                None => self.new_ones(&mut group, caller.date_ms(), &mut room)?,
             };
             group.write(draft)?;
             found.extend(entries.map(|entries| (Reply::Bulk(key.clone()), entries)));
@@ -134,14 +134,13 @@ impl GroupRead {
         group: &mut Group<'_>,
         now_ms: u64,
         room: &mut Room,
-        work: &mut Work,
     ) -> Result<Option<Reply>, Reply> {
         let stream = group.stream.clone();
         let first = group.last.next().map_or(stream.len(), |next| place(&stream, next));
         let (mut replies, names) = (Vec::new(), self.group.len() + self.consumer.len());
         let mut last = None;
         for at in (first..stream.len()).take(self.most) {
-            work.step(ENTRY_STEPS)?;
+            budget::step(1)?;
             let Some(reply) = room.entry(&stream, at, names) else { break };
             replies.push(reply);
             let id = stream.at(at).map_or(EntryId::default(), EntryId::of);
@@ -164,16 +163,15 @@ impl GroupRead {
         after: EntryId,
         now_ms: u64,
         room: &mut Room,
-        work: &mut Work,
     ) -> Result<Reply, Reply> {
         let (stream, mut replies) = (group.stream.clone(), Vec::new());
         let names = self.group.len() + self.consumer.len();
         let places = after.next().map_or(0..0, |next| stream.pending_of(&self.group, next));
-        search(&stream, places, Some(&self.consumer), work, |one, work| {
+        search(&stream, places, Some(&self.consumer), |one| {
             if replies.len() == self.most {
                 return Ok(false);
             }
-            work.step(ENTRY_STEPS)?;
+            budget::step(ENTRY_STEPS)?;
             let Some(at) = find(&stream, one.id) else {
                 replies.push(deleted(one.id));
                 return Ok(true);
@@ -296,7 +294,7 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         group.see(&claim.consumer, now_ms);
         let mut claimed = BTreeSet::new();
         for id in &ids {
-            draft.work().step(ENTRY_STEPS)?;
+            budget::step(ENTRY_STEPS)?;
             let entry = pending_one(&stream, &name, *id);
             let Some(at) = find(&stream, *id) else {
                 // It was deleted.
@@ -356,7 +354,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
                 break;
             }
             looks -= 1;
-            draft.work().step(ENTRY_STEPS)?;
+            budget::step(ENTRY_STEPS)?;
             match find(&stream, entry.id) {
                 None => {
                     group.confirm(entry);

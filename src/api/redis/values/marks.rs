@@ -10,8 +10,8 @@ use super::{
     streams::{STREAM, last},
 };
 use crate::{
-    service::CheckedDraft,
-    state::{Edit, Elements, EntryId, Mark, Operation, Removed, compare_marks},
+    service::{CheckedDraft, Collection, budget},
+    state::{Edit, EntryId, Mark, Operation, Removed, compare_marks},
 };
 
 /// New marks of a stream, and those that go.
@@ -33,15 +33,17 @@ impl Marks {
         mut self,
         draft: &mut CheckedDraft<'_>,
         key: &Bytes,
-        stream: &Elements,
+        stream: &Collection,
     ) -> Result<(), Reply> {
-        self.0.sort_by(|(one, _), (other, _)| compare_marks(one, other));
+        let order = |(one, _): &(Bytes, _), (other, _): &(Bytes, _)| compare_marks(one, other);
+        budget::sort_by(&mut self.0, |(mark, _)| mark.len(), order)?;
         // From the last place on, so that the others stay where they are. Neighbours share an
         // operation. If there are many, so do those with a few marks between them, because a
         // transaction has a limit.
         let between = if self.0.len() > 1000 { 2 } else { 0 };
         let (mut places, mut marks, mut after) = (0..0, Vec::new(), None);
         for (element, stays) in self.0.iter().rev() {
+            budget::step(1)?;
             let Some(mark) = Mark::of(element) else { continue };
             if after.is_some_and(|after| compare_marks(element, after).is_eq()) {
                 continue;
@@ -83,7 +85,7 @@ pub(crate) fn splice(
 pub(crate) fn set_last(
     draft: &mut CheckedDraft<'_>,
     key: &Bytes,
-    stream: &Elements,
+    stream: &Collection,
     last: EntryId,
     removed: &Removed,
 ) -> Result<(), Reply> {
@@ -95,7 +97,7 @@ pub(crate) fn set_last(
 pub(crate) fn delete_entries(
     draft: &mut CheckedDraft<'_>,
     key: &Bytes,
-    stream: &Elements,
+    stream: &Collection,
     places: Range<usize>,
     is_trimmed: bool,
 ) -> Result<(), Reply> {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::reply::Reply;
-use crate::state::MAX_KEY_BYTES;
+use crate::{service::budget, state::MAX_KEY_BYTES};
 
 /// The longest pattern: any key, with some special characters.
 const MAX_BYTES: usize = MAX_KEY_BYTES + 64;
@@ -69,7 +69,12 @@ impl Pattern {
         &self.prefix
     }
 
-    /// Whether the pattern matches a whole text.
+    /// Whether matching takes about as long as copying the text.
+    pub(crate) fn is_cheap(&self) -> bool {
+        !matches!(&self.rest, Rest::Parts(parts) if parts.stars.len() > 1)
+    }
+
+    /// Whether the pattern matches a whole text. False if the request's budget ends meanwhile.
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
         let Some(text) = text.strip_prefix(&self.prefix[..]) else { return false };
         match &self.rest {
@@ -147,7 +152,10 @@ impl Parts {
         let places = &mut places[..self.stars.len()];
         places[0] = 1;
         let (last, end) = (self.count / 64, 1 << (self.count % 64));
-        for byte in text {
+        for (at, byte) in text.iter().enumerate() {
+            if at % 128 == 127 && budget::step(places.len()).is_err() {
+                return false;
+            }
             if places[last] & self.stars[last] & end != 0 {
                 return true;
             }

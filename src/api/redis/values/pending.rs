@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::reply::Reply;
 use crate::{
-    service::Work,
-    state::{Elements, EntryId, Fingerprint, Mark, Pending},
+    service::{Collection, budget},
+    state::{EntryId, Fingerprint, Mark, Pending},
 };
 
 /// The most entries of a part.
@@ -34,7 +34,7 @@ struct Known {
 
 /// The pending entries of a group, from an ID on.
 pub(crate) fn pending<'a>(
-    stream: &'a Elements,
+    stream: &'a Collection,
     group: &[u8],
     from: EntryId,
 ) -> impl Iterator<Item = Pending<'a>> {
@@ -46,7 +46,7 @@ pub(crate) fn pending<'a>(
 
 /// The pending entry with this ID.
 pub(crate) fn pending_one<'a>(
-    stream: &'a Elements,
+    stream: &'a Collection,
     group: &[u8],
     id: EntryId,
 ) -> Option<Pending<'a>> {
@@ -56,11 +56,10 @@ pub(crate) fn pending_one<'a>(
 /// Visits the pending entries at some places, or those of one consumer, until `visit` returns
 /// false.
 pub(crate) fn search<'a>(
-    stream: &'a Elements,
+    stream: &'a Collection,
     places: Range<usize>,
     consumer: Option<&[u8]>,
-    work: &mut Work,
-    mut visit: impl FnMut(Pending<'a>, &mut Work) -> Result<bool, Reply>,
+    mut visit: impl FnMut(Pending<'a>) -> Result<bool, Reply>,
 ) -> Result<(), Reply> {
     let hash = consumer.map(xxh3_64);
     let mut at = places.start;
@@ -69,15 +68,14 @@ pub(crate) fn search<'a>(
         let part = at..at + len;
         at = part.end;
         if let (Some(hash), Some(fingerprint)) = (hash, fingerprint)
-            && !consumers_of(stream, part.clone(), fingerprint, work)?.contains_key(&hash)
+            && !consumers_of(stream, part.clone(), fingerprint)?.contains_key(&hash)
         {
             continue;
         }
         for one in stream.range(part) {
-            work.step(1)?;
             if consumer.is_none_or(|consumer| Mark::consumer(one) == Some(consumer))
                 && let Some(Mark::Pending { entry, .. }) = Mark::of(one)
-                && !visit(entry, work)?
+                && !visit(entry)?
             {
                 return Ok(());
             }
@@ -88,9 +86,8 @@ pub(crate) fn search<'a>(
 
 /// How many entries of each consumer of a group are pending, by their names.
 pub(crate) fn count<'a>(
-    stream: &'a Elements,
+    stream: &'a Collection,
     group: &[u8],
-    work: &mut Work,
 ) -> Result<BTreeMap<&'a [u8], u64>, Reply> {
     let places = stream.pending_of(group, EntryId::MIN);
     let (mut at, mut counts) = (places.start, Counts::new());
@@ -99,8 +96,8 @@ pub(crate) fn count<'a>(
         let part = at..at + len;
         at = part.end;
         let found = match fingerprint {
-            Some(fingerprint) => consumers_of(stream, part, fingerprint, work)?,
-            None => Arc::new(count_part(stream, part, work)?),
+            Some(fingerprint) => consumers_of(stream, part, fingerprint)?,
+            None => Arc::new(count_part(stream, part)?),
         };
         found.iter().for_each(|(name, count)| *counts.entry(*name).or_default() += count);
     }
@@ -111,18 +108,17 @@ pub(crate) fn count<'a>(
 
 /// The consumers of a whole part, which the node may know.
 fn consumers_of(
-    stream: &Elements,
+    stream: &Collection,
     part: Range<usize>,
     fingerprint: Fingerprint,
-    work: &mut Work,
 ) -> Result<Arc<Counts>, Reply> {
     static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
     let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    work.step(1)?;
+    budget::step(1)?;
     if let Some(counts) = known().parts.get(&fingerprint) {
         return Ok(Arc::clone(counts));
     }
-    let counts = Arc::new(count_part(stream, part, work)?);
+    let counts = Arc::new(count_part(stream, part)?);
     let mut known = known();
     if known.consumers + counts.len() > MAX_KNOWN {
         *known = Known::default();
@@ -132,12 +128,13 @@ fn consumers_of(
     Ok(counts)
 }
 
-fn count_part(stream: &Elements, part: Range<usize>, work: &mut Work) -> Result<Counts, Reply> {
+fn count_part(stream: &Collection, part: Range<usize>) -> Result<Counts, Reply> {
     let mut counts = Counts::new();
     for one in stream.range(part) {
-        work.step(1)?;
         *counts.entry(xxh3_64(Mark::consumer(one).unwrap_or_default())).or_default() += 1;
     }
+    // The counts outlive the request, so they must be complete.
+    budget::check()?;
     Ok(counts)
 }
 
@@ -149,6 +146,7 @@ mod tests {
     use crate::state::{
         Command, Edit, End, Found, LogPosition, Machine, Operation, Query, Stamp, ValueType,
     };
+    use crate::{service::Work, state::Elements};
 
     /// A stream with pending entries, of which consumer `b` has every thousandth.
     fn stream(machine: &mut Machine, edit: Edit) -> Elements {
@@ -172,14 +170,14 @@ mod tests {
 
     /// The pending entries of `b`, how many each consumer has, and how many steps that took.
     fn ask(stream: &Elements) -> (Vec<u64>, Vec<u64>, usize) {
-        let (mut work, mut own) = (Work::default(), Vec::new());
-        let places = stream.pending_of(b"g", EntryId::MIN);
-        let visit = |entry: Pending<'_>, _: &mut Work| {
+        let (stream, mut work) = (Collection::from(stream.clone()), Work::unlimited());
+        let (mut own, places) = (Vec::new(), stream.pending_of(b"g", EntryId::MIN));
+        let visit = |entry: Pending<'_>| {
             own.push(entry.id.ms);
             Ok(true)
         };
-        search(stream, places, Some(b"b"), &mut work, visit).unwrap();
-        let counts = count(stream, b"g", &mut work).unwrap().into_values().collect();
+        work.run(|| search(&stream, places, Some(b"b"), visit)).unwrap().unwrap();
+        let counts = work.run(|| count(&stream, b"g")).unwrap().unwrap().into_values().collect();
         (own, counts, work.steps())
     }
 

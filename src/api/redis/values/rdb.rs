@@ -11,6 +11,7 @@ use bytes::Bytes;
 use self::packed::{decompress, intset, listpack, ziplist};
 use super::reply::Reply;
 use crate::{
+    service::budget::{self, STEP_BYTES},
     state::{MAX_STAGED_BYTES, MAX_VALUE_BYTES, Score},
     time::UnixMillis,
 };
@@ -65,6 +66,11 @@ pub(crate) enum Value {
 
 /// What the parts of a payload may take in memory. A few bytes can be compressed from many.
 const MAX_BYTES: usize = 2 * MAX_STAGED_BYTES;
+
+/// All libraries in the payload of FUNCTION RESTORE may take this much.
+const MAX_FUNCTIONS_BYTES: usize = 2 * MAX_VALUE_BYTES;
+/// The checksum of so many bytes counts as a step.
+pub(crate) const CHECKSUM_STEP_BYTES: usize = 32;
 
 /// Reads a payload from its beginning, and counts the memory that is left for its parts. `None`
 /// where it is damaged, or takes too much.
@@ -138,10 +144,17 @@ impl<'a> Reader<'a> {
         self.length()?.ok().filter(|count| *count <= self.rest.len())
     }
 
+    /// Counts memory before it is allocated, also in the request's budget.
     fn spend(&mut self, bytes: usize) -> Option<()> {
         self.is_full |= bytes > self.room;
         self.room = self.room.checked_sub(bytes)?;
-        Some(())
+        budget::reserve(bytes).and_then(|()| budget::step(1 + bytes / STEP_BYTES)).ok()
+    }
+
+    /// Copies an element, and counts its memory.
+    fn copy(&mut self, length: usize) -> Option<Bytes> {
+        let bytes = self.take(length)?;
+        self.spend(length).map(|()| Bytes::copy_from_slice(bytes))
     }
 
     /// A string with a small collection.
@@ -150,16 +163,20 @@ impl<'a> Reader<'a> {
     }
 
     /// The elements of a small collection that is packed in a string.
-    fn packed(&mut self, unpack: fn(&[u8]) -> Option<Vec<Bytes>>) -> Option<Vec<Bytes>> {
-        let all = unpack(&self.short()?)?;
-        self.spend(all.len() * size_of::<Bytes>())?;
-        Some(all)
+    fn packed(&mut self, unpack: fn(&mut Reader<'_>) -> Option<Vec<Bytes>>) -> Option<Vec<Bytes>> {
+        let room = self.room;
+        // Only the elements stay in memory.
+        let packed = self.short()?;
+        let mut inner = Reader::new(&packed, room);
+        let all = unpack(&mut inner);
+        (self.room, self.is_full) = (inner.room, inner.is_full);
+        all
     }
 
     fn string(&mut self) -> Option<Bytes> {
         self.spend(size_of::<Bytes>())?;
         Some(match self.length()? {
-            Ok(length) => Bytes::copy_from_slice(self.take(length)?),
+            Ok(length) => self.copy(length)?,
             Err(0) => i8::from_le_bytes(self.array()?).to_string().into(),
             Err(1) => i16::from_le_bytes(self.array()?).to_string().into(),
             Err(2) => i32::from_le_bytes(self.array()?).to_string().into(),
@@ -254,7 +271,7 @@ fn unseal(payload: &[u8]) -> Option<&[u8]> {
 
 /// The payload of DUMP.
 pub(crate) fn encode(value: &Value) -> Bytes {
-    let mut out = Writer(Vec::new());
+    let mut out = Writer(Vec::with_capacity(value.bytes()));
     match value {
         Value::String(text) => {
             out.0.push(STRING);
@@ -301,6 +318,7 @@ pub(crate) fn encode(value: &Value) -> Bytes {
 
 /// Reads the payload of RESTORE.
 pub(crate) fn decode(payload: &[u8]) -> Result<Value, Unreadable> {
+    budget::step(payload.len() / CHECKSUM_STEP_BYTES).map_err(|_| Unreadable::TooLarge)?;
     let mut reader = Reader::new(unseal(payload).ok_or(Unreadable::Foreign)?, MAX_BYTES);
     let value = value(&mut reader).filter(|value| reader.rest.is_empty() && !value.is_empty());
     let why = if reader.is_full { Unreadable::TooLarge } else { Unreadable::Damaged };
@@ -308,6 +326,23 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Value, Unreadable> {
 }
 
 impl Value {
+    /// About the size of its payload.
+    pub(crate) fn bytes(&self) -> usize {
+        /// For the length of a string, and for a score or a date.
+        const BESIDES: usize = 10;
+        2 * BESIDES
+            + match self {
+                Self::String(text) => text.len(),
+                Self::Hash(all) => all.iter().map(|(a, b)| a.len() + b.len() + 2 * BESIDES).sum(),
+                Self::ExpiringHash(all) => {
+                    all.iter().map(|(a, b, _)| a.len() + b.len() + 3 * BESIDES).sum()
+                }
+                Self::List(all) | Self::Set(all) => all.iter().map(|one| one.len() + BESIDES).sum(),
+                Self::SortedSet(all) => all.iter().map(|(one, _)| one.len() + 2 * BESIDES).sum(),
+                Self::Stream(all) => all.iter().map(|one| one.len() + 4 * BESIDES).sum(),
+            }
+    }
+
     /// Whether it has no element, which no key can have.
     fn is_empty(&self) -> bool {
         match self {
@@ -425,7 +460,7 @@ pub(crate) fn encode_functions<'a>(codes: impl Iterator<Item = &'a Bytes>) -> By
 
 /// Reads the payload of FUNCTION RESTORE. `None` if it is damaged.
 pub(crate) fn decode_functions(payload: &[u8]) -> Option<Vec<Bytes>> {
-    let (mut reader, mut codes) = (Reader::new(unseal(payload)?, MAX_BYTES), Vec::new());
+    let (mut reader, mut codes) = (Reader::new(unseal(payload)?, MAX_FUNCTIONS_BYTES), Vec::new());
     while !reader.rest.is_empty() {
         codes.push((reader.byte()? == FUNCTION).then(|| reader.string()).flatten()?);
     }
@@ -457,6 +492,18 @@ mod tests {
         for content in [&[LIST, 2, 1, b'a'][..], &[STREAM, 200], &[HASH, 0], &[99], &[SET, 0x81]] {
             assert_eq!(decode(&seal(content.to_vec())), Err(Unreadable::Damaged), "{content:?}");
         }
+    }
+
+    #[test]
+    fn the_names_in_pending_entries_count() {
+        let mut out = Writer(vec![STREAM, 0, 0, 0, 0, 1]);
+        out.string(&[b'g'; 1 << 20]);
+        [0, 0, 0, 1000].into_iter().for_each(|number| out.length(number));
+        for consumer in 0..1000 {
+            out.string(consumer.to_string().as_bytes());
+            out.0.extend([0; 9]);
+        }
+        assert_eq!(decode(&seal(out.0)), Err(Unreadable::TooLarge));
     }
 
     #[test]

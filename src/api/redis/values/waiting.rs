@@ -36,6 +36,7 @@ use super::{
     arguments::number,
     client::Client,
     command::{Change, Plan},
+    costs::CostClass,
     elements::{at_least_one, counted_keys, take},
     errors::SYNTAX,
     group_reads::GroupRead,
@@ -47,10 +48,12 @@ use super::{
 };
 use crate::{
     error::{Error, Rejection, Result},
-    service::{Consistency, Ctx, KeyspaceName, Work, Write, wrong_answer, wrong_outcome},
+    service::{
+        Collection, Consistency, Ctx, KeyspaceName, Work, Write, wrong_answer, wrong_outcome,
+    },
     state::{
-        self, Answer, Edit, Elements, End, EntryId, Look, MAX_TXN_ANSWER_BYTES, Operation, Outcome,
-        Picked, Query, ScoreRule, Span, Summary, Take, TxnOperation, ValueType, Versioned, Wanted,
+        self, Answer, Edit, End, EntryId, Look, MAX_TXN_ANSWER_BYTES, Operation, Outcome, Picked,
+        Query, ScoreRule, Span, Summary, Take, TxnOperation, ValueType, Versioned, Wanted,
         validate_key,
     },
 };
@@ -103,8 +106,7 @@ impl Newer {
     fn reply(
         &self,
         keys: &[Bytes],
-        streams: Vec<Option<Elements>>,
-        work: &mut Work,
+        streams: Vec<Option<Collection>>,
     ) -> std::result::Result<Option<Reply>, Reply> {
         let (mut found, mut room) = (Vec::new(), MAX_REPLY_BYTES);
         for ((key, after), stream) in keys.iter().zip(&self.after).zip(streams) {
@@ -116,7 +118,7 @@ impl Newer {
             };
             if first < stream.len() {
                 let places = (first..stream.len()).take(self.most);
-                let entries = entries(&stream, places, &mut room, work)?;
+                let entries = entries(&stream, places, &mut room)?;
                 found.push((Reply::Bulk(key.clone()), entries));
             }
         }
@@ -294,7 +296,7 @@ impl Wait {
                 Aim::Read(newer) => {
                     let streams = self.keys.iter().map(|key| stream(draft, key));
                     let streams = streams.collect::<std::result::Result<_, _>>()?;
-                    let found = newer.reply(&self.keys, streams, draft.work())?;
+                    let found = newer.reply(&self.keys, streams)?;
                     return Ok(found.unwrap_or_else(|| self.nothing.clone()));
                 }
                 Aim::ReadGroup(read) => {
@@ -457,11 +459,11 @@ impl Drop for Taking {
 }
 
 /// The values in an answer, and their elements if they have some.
-fn values_of(answer: Answer) -> Result<Vec<(Option<Versioned>, Option<Elements>)>> {
+fn values_of(answer: Answer) -> Result<Vec<(Option<Versioned>, Option<Collection>)>> {
     let state::Found::Values { values, mut elements, .. } = answer.found else {
         return Err(wrong_answer());
     };
-    let with_elements = |(at, value)| (value, elements.remove(&at));
+    let with_elements = |(at, value)| (value, elements.remove(&at).map(Collection::from));
     Ok(values.into_iter().enumerate().map(with_elements).collect())
 }
 
@@ -505,7 +507,7 @@ impl Client {
         &self,
         keys: &[Bytes],
         consistency: Consistency,
-    ) -> Result<Vec<(Option<Versioned>, Option<Elements>)>> {
+    ) -> Result<Vec<(Option<Versioned>, Option<Collection>)>> {
         let query = |keyspace| Query::Get { keyspace, keys: keys.to_vec() };
         let read = self.node.frontend.read(&self.keyspace, query, consistency, self.ctx()).await;
         values_of(read?.1)
@@ -597,10 +599,11 @@ impl Client {
         {
             return Err(Rejection::WrongType.into());
         }
-        let is_stream = |one: &Elements| one.value_type() == ValueType::Stream;
+        let is_stream = |one: &Collection| one.value_type() == ValueType::Stream;
         let streams = found.into_iter().map(|(_, stream)| stream.filter(is_stream)).collect();
-        let reply = work.run(|work| newer.reply(keys, streams, work));
-        if let Some(ticket) = ticket.filter(|_| !work.must_wait()) {
+        let reply =
+            work.run(|| newer.reply(keys, streams)?.map(Reply::within_budget).transpose())?;
+        if let Some(ticket) = ticket {
             ticket.has_looked();
         }
         let reply = reply.unwrap_or_else(Some);
@@ -635,7 +638,8 @@ impl Client {
         let read = Arc::clone(read);
         let change: Change =
             Box::new(move |draft, caller| Ok(read.run(draft, caller)?.unwrap_or(Reply::NullArray)));
-        let reply = self.change(&change, work).await?;
+        let reply =
+            self.change(&change, CostClass::named(self.role(), b"xreadgroup"), work).await?;
         if let Some(ticket) = ticket {
             ticket.has_looked();
         }

@@ -50,7 +50,8 @@ impl Client {
                 ..Default::default()
             };
             if let Some(answer) =
-                Box::pin(self.pass_on(refusal, Wanted::Wait(asked), false)).await?
+                Box::pin(self.pass_on(refusal, Wanted::Wait(asked), false, &mut Work::default()))
+                    .await?
             {
                 decode(&answer.words, wait.after_mut());
                 return Ok(());
@@ -78,7 +79,7 @@ impl Client {
                 after: encode(wait.after()),
                 freshness: freshness(consistency),
             });
-            let passed = Box::pin(self.pass_on(refusal, asked, wait.wants() > 0));
+            let passed = Box::pin(self.pass_on(refusal, asked, wait.wants() > 0, work));
             if let Some(answer) = passed.await? {
                 ticket.inspect(|ticket| ticket.has_looked());
                 return Ok((!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into()));
@@ -91,6 +92,7 @@ impl Client {
     pub(crate) async fn look_for_other(
         &mut self,
         asked: StreamWait,
+        work: &mut Work,
     ) -> Result<(Option<Reply>, Vec<Bytes>)> {
         let words = &asked.command;
         let command = words.first().and_then(|name| table::find(name));
@@ -108,13 +110,13 @@ impl Client {
         if asked.has_looked {
             ticket.has_looked();
         }
-        let (mut work, consistency) = (Work::default(), consistency_of(asked.freshness));
+        let consistency = consistency_of(asked.freshness);
         loop {
-            let found = self.take_in_turn(&wait, Some(&ticket), consistency, &mut work).await;
+            let found = self.take_in_turn(&wait, Some(&ticket), consistency, work).await;
             if !work.must_wait() {
                 return Ok::<_, Error>((found?.map(|found| found.reply), Vec::new()));
             }
-            self.wait_for_turn(&mut work, None).await?;
+            self.wait_for_turn(work, None).await?;
         }
     }
 }

@@ -6,12 +6,14 @@ use std::ops::RangeInclusive;
 
 use mlua::{Lua, Table, Value};
 
-use super::{NO_MEMORY, number, number_of, text_of};
+use super::{NO_MEMORY, number, number_of, text_of, within_budget};
 
 /// The deepest table or text.
 const MAX_DEPTH: usize = 1000;
 /// An array with a higher index than this may have at most as many gaps as values.
 const SAFE_INDEX: usize = 10;
+/// Escaping or reading so many bytes of a string counts as a step.
+const STEP_BYTES: usize = 64;
 
 /// The JSON of a value, with at most `room` bytes.
 ///
@@ -88,6 +90,7 @@ enum Key {
 
 /// Writes a value, or the beginning of a table.
 fn write(value: &Value, text: &mut Vec<u8>, open: &mut Vec<Open>) -> Result<(), String> {
+    within_budget(1 + value.as_string().map_or(0, |text| text.as_bytes().len() / STEP_BYTES))?;
     match value {
         Value::Nil => text.extend(b"null"),
         value if value.is_null() => text.extend(b"null"),
@@ -114,6 +117,7 @@ fn rest(table: &Table) -> Result<Rest, String> {
     let (mut keys, mut highest, mut is_array) = (Vec::new(), 0, true);
     for pair in table.pairs::<Value, Value>() {
         let (key, _) = pair.map_err(|error| text_of(&error))?;
+        within_budget(1 + key.as_string().map_or(0, |name| name.as_bytes().len() / STEP_BYTES))?;
         let number = number_of(&key);
         match number {
             Some(index) if index >= 1.0 && index.fract() == 0.0 => {
@@ -151,7 +155,10 @@ fn quote(value: &[u8], text: &mut Vec<u8>) {
             b'\n' => text.extend(b"\\n"),
             12 => text.extend(b"\\f"),
             b'\r' => text.extend(b"\\r"),
-            0..32 | 127 => text.extend(format!("\\u{byte:04x}").bytes()),
+            0..32 | 127 => {
+                let digit = |digit: u8| b"0123456789abcdef"[usize::from(digit)];
+                text.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+            }
             other => text.push(*other),
         }
     }
@@ -163,10 +170,12 @@ fn quote(value: &[u8], text: &mut Vec<u8>) {
 /// # Errors
 /// The words of cjson.
 pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
+    within_budget(text.len() / STEP_BYTES)?;
     let mut tokens = Tokens { text, at: 0 };
     let mut open: Vec<(Table, Place)> = Vec::new();
     let mut token = tokens.next(lua);
     loop {
+        within_budget(1)?;
         // A value, or the beginning or the end of a table.
         let value = match token {
             (_, Token::Value(value, _)) => value,

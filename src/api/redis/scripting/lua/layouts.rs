@@ -5,10 +5,12 @@ use std::str::Bytes as Letters;
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::{as_number, at_call, number_of};
+use super::{MAX_MEMORY, NO_MEMORY, as_number, at_call, number_of, within_budget};
 
 /// The most bytes of an integer.
 const MAX_INTEGER: usize = 32;
+/// The most results of `unpack`: Lua has no room for more.
+const MAX_VALUES: usize = 8000;
 /// The widest alignment without a number.
 const MAX_ALIGN: usize = 8;
 
@@ -87,6 +89,7 @@ impl<'a> Layout<'a> {
     /// The next part that has bytes, which begin at `at`.
     fn next(&mut self, at: usize) -> Result<Option<Part>, String> {
         while let Some(letter) = self.letters.next() {
+            within_budget(1)?;
             let size = match letter {
                 b'b' | b'B' | b'x' => 1,
                 b'h' | b'H' => 2,
@@ -132,6 +135,9 @@ fn pack(
 ) -> Result<Vec<u8>, String> {
     let (mut layout, mut packed, mut at) = (Layout::new(layout), Vec::new(), 1);
     while let Some(Part { letter, size, gap, is_big }) = layout.next(packed.len())? {
+        if packed.len() > MAX_MEMORY {
+            return Err(NO_MEMORY.into());
+        }
         packed.resize(packed.len() + gap, 0);
         if letter == b'x' {
             packed.push(0);
@@ -186,6 +192,9 @@ fn unpack(lua: &Lua, layout: &str, data: &[u8], from: f64) -> Result<MultiValue,
         lua.create_string(bytes).map(Value::String).map_err(|error| super::text_of(&error))
     };
     while let Some(Part { letter, mut size, gap, is_big }) = layout.next(at)? {
+        if values.len() >= MAX_VALUES {
+            return Err("stack overflow (too many results)".into());
+        }
         at = at.saturating_add(gap);
         if letter == b'c' && size == 0 {
             let length = values.pop().as_ref().and_then(number_of);

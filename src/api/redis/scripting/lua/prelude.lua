@@ -3,7 +3,7 @@
 --
 -- `larder` has the functions of the node. `call` runs a command, and returns its reply or a table
 -- with `err`. It is another one for each script. `is_over` says whether the script must end. `rest`
--- looks at the clock now, and then not for a hundred instructions.
+-- looks at the clock now, and then not for a hundred instructions. `large` announces a large string.
 local larder = ...
 local is_over, search, text_of = larder.is_over, larder.search, larder.text_of
 local catch, error, raw_unpack = pcall, error, unpack
@@ -304,6 +304,10 @@ function table.sort(list, is_less)
 end
 
 function string.rep(text, count)
+    local bytes = type(text) == 'string' and #text * (tonumber(count) or 0) or 0
+    if bytes >= 2 ^ 16 and bytes < 2 ^ 25 then
+        larder.large(bytes)
+    end
     return text == '' and '' or rep(text, count)
 end
 

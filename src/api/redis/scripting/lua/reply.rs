@@ -3,10 +3,13 @@
 use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
-use super::{MAX_MEMORY, State, broken, late, number_of};
-use crate::api::redis::{
-    reply::{Reply, Version, in_arrays},
-    scores,
+use super::{MAX_MEMORY, State, broken, late, number_of, within_budget};
+use crate::{
+    api::redis::{
+        reply::{Reply, Version, in_arrays},
+        scores,
+    },
+    service::budget::STEP_BYTES,
 };
 
 /// The deepest table in the reply of a script.
@@ -14,6 +17,8 @@ const MAX_DEPTH: usize = 64;
 
 /// The value of a reply, in the version of the protocol that the script has chosen.
 pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Result<Value> {
+    let bytes = if let Reply::Bulk(value) = &reply { value.len() } else { 0 };
+    within_budget(1 + bytes / STEP_BYTES).map_err(Error::runtime)?;
     let is_three = version == Version::Three;
     let value = |reply| from_reply(lua, reply, version);
     let table = |name: &str, value: Value| {
@@ -79,25 +84,27 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
 /// # Errors
 /// If it is too large or too deep, or the time of the script is over.
 pub(super) fn to_reply(value: &Value, state: &State) -> Result<Reply, Reply> {
-    Returned { room: MAX_MEMORY, version: state.version(), state, tables: 0 }
-        .reply(value, MAX_DEPTH)
+    Returned { room: MAX_MEMORY, version: state.version() }.reply(value, MAX_DEPTH)
 }
 
-struct Returned<'a> {
+struct Returned {
     /// The most bytes that the rest may have.
     room: usize,
     version: Version,
-    state: &'a State,
-    /// How many it has so far.
-    tables: usize,
 }
 
-impl Returned<'_> {
-    /// Tables may be at most `depth` deep.
-    fn reply(&mut self, value: &Value, depth: usize) -> Result<Reply, Reply> {
-        let bytes = size_of::<Reply>() + value.as_string().map_or(0, |text| text.as_bytes().len());
+impl Returned {
+    /// Counts the bytes of a part before they are copied.
+    fn spend(&mut self, bytes: usize) -> Result<(), Reply> {
+        within_budget(1 + bytes / STEP_BYTES).map_err(|_| late())?;
         let left = self.room.checked_sub(bytes);
         self.room = left.ok_or_else(|| broken(Error::MemoryError(String::new())))?;
+        Ok(())
+    }
+
+    /// Tables may be at most `depth` deep.
+    fn reply(&mut self, value: &Value, depth: usize) -> Result<Reply, Reply> {
+        self.spend(size_of::<Reply>() + value.as_string().map_or(0, |text| text.as_bytes().len()))?;
         Ok(match value {
             Value::Boolean(value) if self.version == Version::Three => Reply::Boolean(*value),
             Value::Boolean(true) => Reply::Integer(1),
@@ -113,23 +120,18 @@ impl Returned<'_> {
         })
     }
 
+    fn text(&mut self, field: Value) -> Result<Option<String>, Reply> {
+        let Value::String(text) = field else { return Ok(None) };
+        self.spend(text.as_bytes().len()).map(|()| Some(text.to_string_lossy()))
+    }
+
     /// A table with one of these fields is a reply of its kind, and any other one an array.
     fn table(&mut self, table: &Table, depth: usize) -> Result<Reply, Reply> {
-        /// The tables between two looks at the clock.
-        const STEP: usize = 100;
-        self.tables += 1;
-        if self.tables.is_multiple_of(STEP) && self.state.check_time().is_err() {
-            return Err(late());
-        }
         let field = |name: &str| table.raw_get(name).unwrap_or(Value::Nil);
-        let text = |name: &str| match field(name) {
-            Value::String(text) => Some(text.to_string_lossy()),
-            _ => None,
-        };
-        if let Some(error) = text("err") {
+        if let Some(error) = self.text(field("err"))? {
             return Ok(Reply::Error(error));
         }
-        if let Some(word) = text("ok") {
+        if let Some(word) = self.text(field("ok"))? {
             return Ok(Reply::Status(word));
         }
         if let Some(number) = number_of(&field("double")) {
@@ -150,13 +152,14 @@ impl Returned<'_> {
             }
             return Ok(Reply::Set(items));
         }
-        if let Some(digits) = text("big_number") {
+        if let Some(digits) = self.text(field("big_number"))? {
             return Ok(Reply::BigNumber(digits));
         }
         if let Value::Table(parts) = field("verbatim_string")
             && let (Ok(Value::String(format)), Ok(Value::String(text))) =
                 (parts.raw_get("format"), parts.raw_get("string"))
         {
+            self.spend(text.as_bytes().len())?;
             let (format, text) = (format.as_bytes(), Bytes::copy_from_slice(&text.as_bytes()));
             let letter = |at| format.get(at).copied().unwrap_or(b' ');
             return Ok(Reply::Text([0, 1, 2].map(letter), text));
@@ -173,19 +176,28 @@ impl Returned<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::service::ThreadTime;
+    use crate::service::Work;
 
     #[test]
-    fn a_reply_of_endless_size_ends_with_the_time_of_the_script() {
-        let lua = Lua::new();
-        let text = "local t = {} for n = 1, 60 do t = {t, t} end return t";
-        let (endless, small): (Value, Value) =
-            (lua.load(text).eval().unwrap(), lua.load("return {{1}, {2}}").eval().unwrap());
-        let state = State::new(ThreadTime::after(Duration::ZERO));
-        assert_eq!(to_reply(&endless, &state), Err(late()));
-        assert!(to_reply(&small, &state).is_ok());
+    fn a_reply_that_repeats_its_parts_ends_with_the_budget_or_at_its_limit() {
+        let (lua, state) = (Lua::new(), State::default());
+        let repeated = |part: &str| -> Value {
+            let text = format!(
+                "local s = ('x'):rep(1e6) local t = {part} for n = 1, 60 do t = {{t, t}} end return t"
+            );
+            lua.load(text).eval().unwrap()
+        };
+        let mut work = Work::default();
+        assert!(work.run(|| assert_eq!(to_reply(&repeated("{}"), &state), Err(late()))).is_err());
+        let verbatim = "{verbatim_string = {format = 'txt', string = s}}";
+        for part in ["s", "{ok = s}", "{err = s}", "{big_number = s}", verbatim] {
+            let refused = to_reply(&repeated(part), &state);
+            assert_eq!(
+                refused,
+                Err(Reply::error("ERR the script needs more than 16 MiB")),
+                "{part}"
+            );
+        }
     }
 }

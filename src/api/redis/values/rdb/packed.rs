@@ -14,6 +14,9 @@ pub(super) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut reader = Reader::new(packed, 0);
     let mut text = Vec::with_capacity(length.min(packed.len() * MOST));
     while let Some(first) = reader.byte() {
+        if text.len() >= length {
+            return None;
+        }
         if first < 32 {
             text.extend_from_slice(reader.take(usize::from(first) + 1)?);
             continue;
@@ -24,17 +27,21 @@ pub(super) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
         }
         let back = (usize::from(first & 31) << 8 | usize::from(reader.byte()?)) + 1;
         let from = text.len().checked_sub(back)?;
-        (from..from + count).for_each(|at| text.push(text[at]));
+        // The copy may overlap what it adds, so each part doubles what the next one can take.
+        let end = text.len() + count;
+        while text.len() < end {
+            text.extend_from_within(from..text.len().min(from + end - text.len()));
+        }
     }
     (text.len() == length).then_some(text)
 }
 
 /// The elements of a set of integers.
-pub(super) fn intset(packed: &[u8]) -> Option<Vec<Bytes>> {
-    let mut reader = Reader::new(packed, 0);
+pub(super) fn intset(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
     let (width, count) =
         (u32::from_le_bytes(reader.array()?), u32::from_le_bytes(reader.array()?) as usize);
     let one = |_| {
+        reader.spend(size_of::<Bytes>())?;
         Some(Bytes::from(match width {
             2 => i16::from_le_bytes(reader.array()?).to_string(),
             4 => i32::from_le_bytes(reader.array()?).to_string(),
@@ -51,9 +58,11 @@ fn three(bytes: [u8; 3]) -> i32 {
 }
 
 /// The elements of a ziplist.
-pub(super) fn ziplist(packed: &[u8]) -> Option<Vec<Bytes>> {
-    let (mut reader, mut all) = (Reader::new(packed.get(10..)?, 0), Vec::new());
+pub(super) fn ziplist(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
+    reader.take(10)?;
+    let mut all = Vec::new();
     loop {
+        reader.spend(size_of::<Bytes>())?;
         match reader.byte()? {
             END => return reader.rest.is_empty().then_some(all),
             // The length of the element before.
@@ -69,7 +78,7 @@ pub(super) fn ziplist(packed: &[u8]) -> Option<Vec<Bytes>> {
             _ => None,
         };
         all.push(match (length, kind) {
-            (Some(length), _) => Bytes::copy_from_slice(reader.take(length)?),
+            (Some(length), _) => reader.copy(length)?,
             (None, 0xc0) => i16::from_le_bytes(reader.array()?).to_string().into(),
             (None, 0xd0) => i32::from_le_bytes(reader.array()?).to_string().into(),
             (None, 0xe0) => i64::from_le_bytes(reader.array()?).to_string().into(),
@@ -82,9 +91,11 @@ pub(super) fn ziplist(packed: &[u8]) -> Option<Vec<Bytes>> {
 }
 
 /// The elements of a listpack.
-pub(super) fn listpack(packed: &[u8]) -> Option<Vec<Bytes>> {
-    let (mut reader, mut all) = (Reader::new(packed.get(6..)?, 0), Vec::new());
+pub(super) fn listpack(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
+    reader.take(6)?;
+    let mut all = Vec::new();
     loop {
+        reader.spend(size_of::<Bytes>())?;
         let before = reader.rest.len();
         let first = reader.byte()?;
         let length = match first {
@@ -95,7 +106,7 @@ pub(super) fn listpack(packed: &[u8]) -> Option<Vec<Bytes>> {
             _ => None,
         };
         all.push(match (length, first) {
-            (Some(length), _) => Bytes::copy_from_slice(reader.take(length)?),
+            (Some(length), _) => reader.copy(length)?,
             (None, 0..=0x7f) => first.to_string().into(),
             (None, 0xc0..=0xdf) => {
                 let bits = i16::from(first & 31) << 8 | i16::from(reader.byte()?);
@@ -185,7 +196,7 @@ mod tests {
             [0, 1, 63, 64, 120, 130, 20_000, 70_000].map(|length| vec![b'x'; length]).into();
         texts.iter().for_each(|text| packed.text(text));
         [0, 127, 128, -1, i64::MIN].into_iter().for_each(|number| packed.number(number));
-        let found = listpack(&packed.finish()).unwrap();
+        let found = listpack(&mut Reader::new(&packed.finish(), usize::MAX)).unwrap();
         assert!(found.iter().zip(&texts).all(|(found, text)| found == text));
         assert_eq!(found[8..], ["0", "127", "128", "-1", "-9223372036854775808"]);
     }
@@ -195,5 +206,6 @@ mod tests {
         assert_eq!(decompress(&[2, b'a', b'b', b'c', 32, 2], 6), Some(b"abcabc".to_vec()));
         assert_eq!(decompress(&[2, b'a', b'b', b'c', 32, 3], 6), None, "before the beginning");
         assert_eq!(decompress(&[2, b'a', b'b', b'c', 32, 2], 7), None);
+        assert_eq!(decompress(&[1, b'a', b'b', 96, 1], 7), Some(b"abababa".to_vec()));
     }
 }

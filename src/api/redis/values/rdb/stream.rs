@@ -1,12 +1,17 @@
 //! Streams as Redis stores them: entries in listpacks, and the groups after them.
 
+use std::collections::{BTreeMap, HashMap};
+
 use bytes::Bytes;
 
 use super::{
     Reader, STREAM, STREAM_3, STREAM_4, STREAM_5, Writer,
     packed::{Listpack, listpack},
 };
-use crate::state::{EntryId, Mark, Pending, Removed, compare_marks, fields_of_entry};
+use crate::{
+    service::budget,
+    state::{EntryId, Mark, Pending, Removed, compare_marks, fields_of_entry},
+};
 
 /// How many entries share a listpack.
 const TOGETHER: usize = 100;
@@ -44,46 +49,40 @@ pub(super) fn write(out: &mut Writer, elements: &[Bytes]) {
     });
     out.length(entries.len() as u64);
     put_id(out, last.unwrap_or_default().max(highest));
-    let groups: Vec<_> = marks
-        .iter()
-        .filter_map(|mark| match mark {
-            Mark::Group { group, last } => Some((*group, *last)),
-            _ => None,
-        })
-        .collect();
+    let mut groups = Vec::new();
+    let mut pending = HashMap::<&[u8], Vec<&Pending<'_>>>::new();
+    let mut consumers = HashMap::<&[u8], Vec<(&[u8], u64)>>::new();
+    for mark in &marks {
+        match mark {
+            Mark::Group { group, last } => groups.push((*group, *last)),
+            Mark::Pending { group, entry } => pending.entry(group).or_default().push(entry),
+            Mark::Consumer { group, name, seen_ms } => {
+                consumers.entry(group).or_default().push((name, *seen_ms));
+            }
+            Mark::Last(_) => {}
+        }
+    }
     out.length(groups.len() as u64);
     for (name, last) in groups {
         out.string(name);
         put_id(out, last);
-        let pending: Vec<&Pending<'_>> = marks
-            .iter()
-            .filter_map(|mark| match mark {
-                Mark::Pending { group, entry } if *group == name => Some(entry),
-                _ => None,
-            })
-            .collect();
+        let pending = pending.remove(name).unwrap_or_default();
+        let mut of_consumers = HashMap::<&[u8], Vec<EntryId>>::new();
         out.length(pending.len() as u64);
-        for entry in &pending {
+        for entry in pending {
             put_raw_id(&mut out.0, entry.id);
             out.0.extend_from_slice(&entry.delivered_ms.to_le_bytes());
             out.length(entry.deliveries);
+            of_consumers.entry(entry.consumer).or_default().push(entry.id);
         }
-        let consumers: Vec<_> = marks
-            .iter()
-            .filter_map(|mark| match mark {
-                Mark::Consumer { group, name: consumer, seen_ms } if *group == name => {
-                    Some((*consumer, *seen_ms))
-                }
-                _ => None,
-            })
-            .collect();
+        let consumers = consumers.remove(name).unwrap_or_default();
         out.length(consumers.len() as u64);
         for (consumer, seen_ms) in consumers {
             out.string(consumer);
             out.0.extend_from_slice(&seen_ms.to_le_bytes());
-            let own = || pending.iter().filter(|entry| entry.consumer == consumer);
-            out.length(own().count() as u64);
-            own().for_each(|entry| put_raw_id(&mut out.0, entry.id));
+            let own = of_consumers.remove(consumer).unwrap_or_default();
+            out.length(own.len() as u64);
+            own.into_iter().for_each(|id| put_raw_id(&mut out.0, id));
         }
     }
 }
@@ -110,7 +109,10 @@ fn pack(first: EntryId, entries: &[&Bytes]) -> Vec<u8> {
 }
 
 fn unpack(reader: &mut Reader<'_>, first: EntryId, entries: &mut Vec<Bytes>) -> Option<()> {
-    let all = listpack(&reader.short()?)?;
+    let room = reader.room;
+    let all = reader.packed(listpack)?;
+    // Only the entries stay in memory.
+    reader.room = room;
     let mut all = all.iter();
     let number = |all: &mut std::slice::Iter<'_, Bytes>| -> Option<i64> {
         std::str::from_utf8(all.next()?).ok()?.parse().ok()
@@ -137,10 +139,10 @@ fn unpack(reader: &mut Reader<'_>, first: EntryId, entries: &mut Vec<Bytes>) -> 
         }
         number(&mut all)?;
         if flags & DELETED == 0 {
-            let entry = id.entry(fields);
             // A few bytes can repeat long names.
-            reader.spend(size_of::<Bytes>() + entry.len())?;
-            entries.push(entry);
+            let bytes = fields.iter().map(|(name, value)| name.len() + value.len() + 2);
+            reader.spend(size_of::<Bytes>() + size_of::<EntryId>() + bytes.sum::<usize>())?;
+            entries.push(id.entry(fields));
         }
     }
     all.next().is_none().then_some(())
@@ -188,17 +190,24 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
         return None;
     }
     let mut marks = vec![removed.mark(last)];
+    // Each mark repeats the names of its group and its consumer.
+    let mut add = |reader: &mut Reader<'_>, mark: Mark<'_>| {
+        let element = mark.element();
+        reader.spend(size_of::<Bytes>() + element.len()).map(|()| marks.push(element))
+    };
     for _ in 0..reader.count()? {
         let group = reader.string()?;
-        marks.push(Mark::Group { group: &group, last: id(reader)? }.element());
+        let last = id(reader)?;
+        add(reader, Mark::Group { group: &group, last })?;
         if kind != STREAM {
             // How many entries the group has read.
             reader.number()?;
         }
-        let mut pending = Vec::new();
+        let mut pending = BTreeMap::new();
         for _ in 0..reader.count()? {
             let id = raw_id(reader.array()?);
-            pending.push((id, u64::from_le_bytes(reader.array()?), reader.number()?));
+            reader.spend(size_of::<(EntryId, u64, u64)>())?;
+            pending.insert(id, (u64::from_le_bytes(reader.array()?), reader.number()?));
         }
         for _ in 0..reader.count()? {
             let consumer = reader.string()?;
@@ -206,12 +215,13 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
             if kind >= STREAM_3 {
                 reader.take(8)?;
             }
-            marks.push(Mark::Consumer { group: &group, name: &consumer, seen_ms }.element());
+            add(reader, Mark::Consumer { group: &group, name: &consumer, seen_ms })?;
             for _ in 0..reader.count()? {
                 let id = raw_id(reader.array()?);
-                let (_, delivered_ms, deliveries) = *pending.iter().find(|one| one.0 == id)?;
+                // An entry is pending for one consumer.
+                let (delivered_ms, deliveries) = pending.remove(&id)?;
                 let entry = Pending { id, consumer: &consumer, delivered_ms, deliveries };
-                marks.push(Mark::Pending { group: &group, entry }.element());
+                add(reader, Mark::Pending { group: &group, entry })?;
             }
         }
         if kind == STREAM_5 {
@@ -222,7 +232,7 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
     if kind >= STREAM_4 {
         pass_producers(reader)?;
     }
-    marks.sort_by(|one, other| compare_marks(one, other));
+    budget::sort_by(&mut marks, Bytes::len, |one, other| compare_marks(one, other)).ok()?;
     marks.extend(entries);
     Some(marks)
 }

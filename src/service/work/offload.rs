@@ -1,0 +1,46 @@
+//! Keeps work that needs no budget from blocking the threads that serve connections.
+//!
+//! Parsing, encoding and copying take time in proportion to data that the node has admitted. Such
+//! work cannot fail or begin again, but a large piece of it still takes many milliseconds.
+
+use std::{future::poll_fn, pin::pin};
+
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Semaphore,
+    task::block_in_place,
+};
+
+/// From this size on, copying or encoding takes more than a millisecond.
+const LARGE_BYTES: usize = 2 * 1024 * 1024;
+/// What handling an argument or an element costs, as bytes that could be copied meanwhile.
+pub const ITEM_BYTES: usize = 512;
+/// The threads that offloaded work may keep. Further work runs where it is.
+static THREADS: Semaphore = Semaphore::const_new(64);
+
+/// Runs `work`, while another thread takes over the tasks of this one.
+pub(super) fn leave_runtime<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// Runs work on this many bytes. If they are many, other connections do not wait for it.
+pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    match (bytes >= LARGE_BYTES).then(|| THREADS.try_acquire()) {
+        Some(Ok(_thread)) => leave_runtime(work),
+        _ => work(),
+    }
+}
+
+/// The same for each poll of a future.
+pub async fn offload_polls<F: Future>(bytes: usize, future: F) -> F::Output {
+    let mut future = pin!(future);
+    poll_fn(|context| offload(bytes, || future.as_mut().poll(context))).await
+}
+
+/// Whether work on this many bytes is offloaded.
+pub fn is_large(bytes: usize) -> bool {
+    bytes >= LARGE_BYTES
+}
