@@ -87,7 +87,8 @@ async fn a_followed_stream_delivers_new_events_and_ends_with_the_node() {
     let mut stream = server.cluster_client().events(request).await.unwrap().into_inner();
     assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 3);
     add("1", event("1", 2, 2));
-    let next = timeout(Duration::from_secs(30), stream.message()).await.unwrap().unwrap().unwrap();
+    let next = timeout(Duration::from_secs(30), stream.message()).await;
+    let next = next.unwrap_or_else(|_| panic!("the event never arrives")).unwrap().unwrap();
     assert_eq!((next.events[0].node.as_str(), next.events[0].sequence), ("1", 2));
     server.begin_stop();
     let end = timeout(Duration::from_secs(30), stream.message()).await.unwrap().unwrap_err();

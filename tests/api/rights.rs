@@ -249,7 +249,8 @@ async fn a_removed_token_is_useless_on_what_is_open() {
     assert_eq!(end("the watch", watch).await, Code::Unauthenticated);
     assert_eq!(end("the pipeline", pipeline).await, Code::Unauthenticated);
     assert_eq!(end("the stream of events", events.into_inner()).await, Code::Unauthenticated);
-    let refused = timeout(PATIENCE, waiting).await.expect("the lock is refused");
+    let refused = timeout(PATIENCE, waiting).await;
+    let refused = refused.unwrap_or_else(|_| panic!("the lock is not refused"));
     let refused = refused.unwrap().unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
     server.stop().await;

@@ -19,7 +19,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::harness::{Cluster, Node, Options, eventually, larder, signal};
+use crate::harness::{Cluster, Node, Options, converges, eventually, larder, signal};
 use crate::watch::kill_leaders;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -139,7 +139,7 @@ async fn the_write_of_a_paused_holder_is_refused_and_its_command_ends() {
     assert!(lock.token() > token && lock.is_held());
     assert!(!client.txn(write(token)).await.unwrap().succeeded, "the paused holder could write");
     signal("CONT", holder.id());
-    let exit = eventually("the command to end", PATIENCE, async || {
+    let exit = converges("the command to end", PATIENCE, async || {
         holder.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     })
     .await;

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use larder::proto::v1::{self as pb, Policy, batch_operation::Operation as Op};
 use tonic::Code;
 
-use crate::harness::{Cluster, Failure, Options, Rpc, eventually, timed};
+use crate::harness::{Cluster, Failure, Options, Rpc, converges, eventually, timed};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Bytes that an entry counts besides its key and value.
@@ -113,7 +113,7 @@ async fn each_node_makes_changes_and_drops_keyspaces_also_after_elections_and_re
         let leader = cluster.leader().await;
         cluster.nodes[leader].kill();
         let client = cluster.client(leader + 1);
-        eventually("another leader to know the keyspaces", PATIENCE, async || {
+        converges("another leader to know the keyspaces", PATIENCE, async || {
             let found = get_in(&client, &format!("of-0.{round}"), "key")
                 .await
                 .map_err(|e| e.to_string())?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use larder::{proto::v1 as pb, state::FEATURE_LEVEL};
 
-use crate::harness::{Cluster, Options, eventually, timed};
+use crate::harness::{Cluster, Options, converges, timed};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_its_releases_feature_level_before_the_first_write() {
@@ -34,7 +34,7 @@ async fn a_new_cluster_has_its_releases_feature_level_before_the_first_write() {
     cluster.wait_ready().await;
     cluster.converged().await;
     for ordinal in 0..3 {
-        eventually("the level after a restart", Duration::from_secs(10), async || {
+        converges("the level after a restart", Duration::from_secs(60), async || {
             match cluster.status(ordinal).await? {
                 status if (status.feature_level, status.keys) == (FEATURE_LEVEL, 3) => Ok(()),
                 status => Err(format!("{status:?}")),

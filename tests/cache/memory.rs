@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-use crate::harness::{Cluster, Options, Rpc, only, released, timed};
+use crate::harness::{Cluster, Options, Rpc, assert_in_time, only, released, timed};
 
 const PATIENCE: Duration = Duration::from_secs(400);
 const MIB: u64 = 1 << 20;
@@ -151,12 +151,8 @@ async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
         while let Some(ended) = writers.try_join_next() {
             ended.unwrap();
         }
-        assert!(
-            began.elapsed() < PATIENCE,
-            "{} of {} are written",
-            written.load(Ordering::Relaxed),
-            10 * cap
-        );
+        let progress = format!("writing {} of {}", written.load(Ordering::Relaxed), 10 * cap);
+        assert_in_time(&progress, began.elapsed(), PATIENCE);
         looks.tick().await;
         for (node, most) in cluster.nodes.iter().zip(&mut most) {
             let snapshot = node.writes_snapshot();

@@ -7,7 +7,7 @@ use larder::proto::v1::{self as pb, Consistency};
 use tokio::{task::JoinSet, time::Instant};
 use tonic::Code;
 
-use crate::harness::{Cluster, Failure, Options, Rpc, eventually, only, signal, timed};
+use crate::harness::{Cluster, Failure, Options, Rpc, converges, eventually, only, signal, timed};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_secs(2);
@@ -90,7 +90,7 @@ async fn each_consistency_on_each_node() {
 /// Reads with a staleness bound until the answer is as wanted: served or refused.
 async fn fresh_enough(client: &Rpc, max_staleness_ms: i64, wanted: bool) {
     let read = pb::ReadOptions { max_staleness_ms, ..options(Consistency::Local) };
-    eventually(&format!("max_staleness to be met: {wanted}"), PATIENCE, async || {
+    converges(&format!("max_staleness to be met: {wanted}"), PATIENCE, async || {
         match (value(client, read).await, wanted) {
             (Ok(_), true) => Ok(()),
             (Err(failure), false) if failure.code == Code::Unavailable => Ok(()),

@@ -28,7 +28,7 @@ use tokio::{
 use crate::{
     expiry::{Judge, Pulse},
     fleet::{Fleet, Options as FleetOptions},
-    harness::{Cluster, Options, Rpc, eventually},
+    harness::{Cluster, Options, Rpc, converges},
 };
 
 /// The most time that any expected event may take.
@@ -107,7 +107,7 @@ async fn a_hundred_thousand_keys_expire_in_time_while_leaders_are_killed() {
     }
     cluster.wait_ready().await;
     let client = cluster.client(0);
-    eventually("all of them to be gone", PATIENCE, async || {
+    converges("all of them to be gone", PATIENCE, async || {
         let request =
             pb::ScanRequest { prefix: "ttl/".into(), keys_only: true, ..Default::default() };
         let (entries, _) = client.scan(request, SHORT).await.map_err(|e| e.to_string())?;
@@ -346,7 +346,7 @@ async fn an_idle_cluster_with_nothing_due_writes_no_entry_for_ten_seconds() {
     };
     // A new cluster records its members' boots in the log, perhaps after the first writes.
     let (mut since, mut ends) = (Instant::now(), last().await);
-    eventually("ten seconds without an entry", PATIENCE, async || {
+    converges("ten seconds without an entry", PATIENCE, async || {
         // Reads write nothing either.
         client.get(name(1)).await.unwrap();
         let now = last().await;

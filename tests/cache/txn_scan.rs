@@ -22,7 +22,9 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::harness::{Cluster, Failure, Options, Rpc, eventually, released, timed, within};
+use crate::harness::{
+    Cluster, Failure, Options, Rpc, assert_in_time, eventually, released, timed, within,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The timeout of one request, generous because the machine may be busy.
@@ -302,7 +304,7 @@ async fn write_many(cluster: &Cluster, keys: std::ops::Range<usize>) {
                     (first..end.min(first + 1_000)).map(|n| (many(n), vec![7; VALUE_BYTES].into()));
                 let sets: Vec<_> = sets.collect();
                 while let Err(failure) = client.set_all(sets.clone()).await {
-                    assert!(began.elapsed() < 5 * PATIENCE, "{failure}");
+                    assert_in_time(&format!("retrying {failure}"), began.elapsed(), 5 * PATIENCE);
                     patience.tick().await;
                 }
             }

@@ -52,7 +52,9 @@ async fn watch_through(kills: usize) {
         let mut changes = client(&cluster, first).watch(options).await.unwrap();
         watchers.spawn(async move {
             for sum in 1_u64.. {
-                let next = timeout(PATIENCE, changes.try_next()).await.expect("the watch is stuck");
+                // A change that never arrives is lost, so this is no timeout of the test.
+                let next = timeout(PATIENCE, changes.try_next()).await;
+                let next = next.unwrap_or_else(|_| panic!("change {sum} never arrives"));
                 let change = next.unwrap().expect("a watch never ends by itself");
                 if change.key == "counter-end" {
                     return sum - 1;

@@ -4,7 +4,7 @@
 
 use std::{fs, io::Write, path::PathBuf, time::Duration};
 
-use super::harness::{Cluster, Failure, Node, Options, disk::Disk, eventually};
+use super::harness::{Cluster, Failure, Node, Options, converges, disk::Disk, eventually};
 
 const SOON: Duration = Duration::from_secs(30);
 /// Small, so that it fills up soon. The watermark for free space is at its minimum, 16 MiB.
@@ -33,7 +33,7 @@ fn fill(disk: &Disk) -> PathBuf {
 
 /// Waits until a node knows that its disk is full.
 async fn notices(node: &Node) {
-    eventually("a node to notice that its disk is full", SOON, async || {
+    converges("a node to notice that its disk is full", SOON, async || {
         match node.output().contains("too little room on the disk") {
             true => Ok(()),
             false => Err(format!("node {} has not noticed", node.ordinal)),
@@ -84,7 +84,7 @@ async fn alive(node: &Node) {
 }
 
 async fn refused(cluster: &Cluster, ordinal: usize) -> Failure {
-    eventually("a write to be refused for lack of space", SOON, async || {
+    converges("a write to be refused for lack of space", SOON, async || {
         match cluster.client(ordinal).set("refused", "value").await {
             Err(failure) if failure.reason == "RESOURCE_EXHAUSTED" => Ok(failure),
             other => Err(format!("{other:?}")),
@@ -160,7 +160,7 @@ pub async fn leadership_moves_to_a_node_with_room() {
     let full = cluster.leader().await;
     has_spare(&disks[full]).await;
     let filler = fill(&disks[full]);
-    eventually("another leader", SOON, async || match cluster.leader().await {
+    converges("another leader", SOON, async || match cluster.leader().await {
         leader if leader == full => Err(format!("node {leader} still leads")),
         _ => Ok(()),
     })

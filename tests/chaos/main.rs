@@ -18,14 +18,17 @@ mod memory_limit;
 mod power_cut;
 mod process_one;
 
-use std::{process::ExitCode, time::Duration};
+use std::{process::ExitCode, thread, time::Duration};
 
-use harness::disk;
+use harness::{disk, timed_out};
 use libtest_mimic::{Arguments, Failed, Trial};
 use memory_limit::Version;
 
 /// The time limit of each test.
 const LIMIT: Duration = Duration::from_secs(300);
+
+/// The usual stack size of a main thread.
+const STACK_BYTES: usize = 8 << 20;
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
@@ -79,10 +82,9 @@ fn trial(name: &str, missing: &Option<String>, test: impl FnOnce() + Send + 'sta
     if let Some(missing) = missing {
         println!("SKIPPED: {name}: {missing}");
     }
-    let run = move || {
-        test();
-        Ok::<(), Failed>(())
-    };
+    // As in libtest, a panic names its test by the name of the thread. tests/run relies on that.
+    let thread = thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
+    let run = move || thread.spawn(test).unwrap().join().map_err(|_| Failed::without_message());
     Trial::test(name, run).with_ignored_flag(missing.is_some())
 }
 
@@ -90,5 +92,5 @@ fn block_on(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let done = runtime.block_on(async { tokio::time::timeout(LIMIT, test).await });
     runtime.shutdown_background();
-    done.unwrap_or_else(|_| panic!("it took longer than {LIMIT:?}"));
+    done.unwrap_or_else(|_| timed_out(format!("the test took longer than {LIMIT:?}")));
 }

@@ -22,7 +22,7 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
 
-from nodes import Nodes  # noqa: E402
+from nodes import Nodes, exit_with  # noqa: E402
 from service import leader  # noqa: E402
 
 LIMIT = 600.0  # seconds for installing packages, generating code, and the program
@@ -89,9 +89,10 @@ def main(directory: Path, limit: int) -> None:
                 run(directory, limit, nodes, output)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 said = output.read_text() if output.exists() else ""
-                sys.exit(
+                exit_with(
+                    error,
                     f"the nodes said:\n{nodes.logs()}\n{said}\n"
-                    f"FAILED: {directory.name}, leader killed after {limit} bytes: {error}"
+                    f"FAILED: {directory.name}, leader killed after {limit} bytes: {error}",
                 )
     seconds = time.monotonic() - begun
     print(f"{directory.name}: {RESULT}; leader killed after {limit} bytes ({seconds:.0f} s)")

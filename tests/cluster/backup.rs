@@ -18,7 +18,7 @@ use larder::{
 };
 use serde_json::Value;
 
-use crate::harness::{Cluster, Options, eventually, larder, said};
+use crate::harness::{Cluster, Options, converges, eventually, larder, said};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -111,7 +111,7 @@ async fn everything_is_lost_installed_again_and_restored() {
         serde_json::from_str(&ok(&lost, &["backup", "--show", text(&file), "--output", "json"]))
             .unwrap();
     assert_eq!((&shown["keys"], &shown["release"]), (&5.into(), &env!("CARGO_PKG_VERSION").into()));
-    eventually("the end of the brief key", PATIENCE, async || {
+    converges("the end of the brief key", PATIENCE, async || {
         let found = in_sessions.get("brief").await.map_err(|e| e.to_string())?.found;
         found.map_or(Ok(()), |_| Err("it is still there".to_owned()))
     })
@@ -151,7 +151,7 @@ async fn a_restore_waits_until_a_new_cluster_has_formed() {
     let mut new = Cluster::prepare(&Options::default());
     new.nodes[0].start();
     new.nodes[1].start();
-    eventually("an answer to `upgrade finish`", PATIENCE, async || {
+    converges("an answer to `upgrade finish`", PATIENCE, async || {
         let output = run(&new, &["upgrade", "finish"]);
         assert!(!output.status.success(), "there is no cluster: {}", said(&output));
         let said = said(&output);

@@ -5,7 +5,7 @@ use std::{fs::File, process::Stdio, time::Duration};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Options, eventually, larder, said};
+use crate::harness::{Cluster, Node, Options, assert_in_time, eventually, larder, said};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_load_follows_the_leader_and_the_report_shows_the_gap() {
@@ -49,7 +49,8 @@ async fn the_load_follows_the_leader_and_the_report_shows_the_gap() {
     // No voter elects another leader before the old leader's lease has ended.
     let (gap, at) =
         (report["longest_gap_ms"].as_f64().unwrap(), report["longest_gap_at_s"].as_f64().unwrap());
-    assert!((100.0..10_000.0).contains(&gap) && at >= 0.9, "a gap of {gap} ms at {at} s\n{said}");
+    assert!(gap >= 100.0 && at >= 0.9, "a gap of {gap} ms at {at} s\n{said}");
+    assert_in_time("the failover", Duration::from_secs_f64(gap / 1e3), Duration::from_secs(10));
     let after = at + gap / 1e3 + 1.0;
     let seconds = report["timeline"].as_array().unwrap();
     let went_on = |second: &Value| {

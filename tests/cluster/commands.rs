@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Options, eventually, larder, said, signal};
+use crate::harness::{Cluster, Options, converges, eventually, larder, said, signal};
 
 /// How long anything may take.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -67,7 +67,7 @@ async fn locked(cluster: &Cluster, ttl: &str, note: &Path) -> (Child, Vec<u32>) 
 }
 
 async fn gone(why: &str, pids: &[u32]) {
-    eventually(&format!("the end of the command after {why}"), PATIENCE, async || {
+    converges(&format!("the end of the command after {why}"), PATIENCE, async || {
         match pids.iter().find(|pid| runs(**pid)) {
             Some(pid) => Err(format!("process {pid} still runs")),
             None => Ok(()),
@@ -115,7 +115,7 @@ async fn a_stopped_lock_stops_its_command_and_both_go_on_together() {
     let all = [pids[0], pids[1], holder.id()];
     for (name, stopped) in [("TSTP", true), ("CONT", false)] {
         signal(name, holder.id());
-        eventually(name, PATIENCE, async || {
+        converges(name, PATIENCE, async || {
             let states = all.map(state);
             let done = states.iter().all(|state| (*state == Some('T')) == stopped);
             if done { Ok(()) } else { Err(format!("{states:?}")) }
@@ -180,7 +180,7 @@ async fn without_a_majority_an_error_says_so() {
     }
     for arguments in [["set", "a", "1"].as_slice(), &["get", "a"]] {
         // It takes some time until the survivor knows that the leader is gone.
-        eventually("the reason", PATIENCE, async || {
+        converges("the reason", PATIENCE, async || {
             let mut command = larder();
             command.args(arguments).args(["--endpoints", &cluster.nodes[survivor].endpoint()]);
             let output = command.output().unwrap();

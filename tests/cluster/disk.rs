@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout};
 
-use crate::harness::{Cluster, Node, Options, content, eventually};
+use crate::harness::{Cluster, Node, Options, content, converges, eventually};
 
 /// The number of overwrites, and of keys that they go to.
 const OVERWRITES: u64 = 2_000_000;
@@ -107,7 +107,7 @@ async fn an_idle_cluster_stops_writing_to_disk() {
     cluster.converged().await;
     let written = || cluster.nodes.iter().map(Node::written_bytes).collect::<Vec<_>>();
     let mut quiet = (Instant::now(), written());
-    eventually("ten quiet seconds", Duration::from_secs(90), async || {
+    converges("ten quiet seconds", Duration::from_secs(90), async || {
         let now = written();
         let new: Vec<_> = now.iter().zip(&quiet.1).map(|(now, before)| now - before).collect();
         // 100 kB per minute.
@@ -141,7 +141,7 @@ async fn a_node_refuses_writes_before_it_takes_more_than_its_limit() {
     };
     // The node also refuses writes while a snapshot has yet to replace the log.
     let fits = async |n: u64| {
-        let written = eventually("room for a write", 10 * FULL_AFTER, async || {
+        let written = converges("room for a write", 10 * FULL_AFTER, async || {
             set(&cluster, n).await.map_err(|refused| {
                 assert_eq!(refused.reason, "RESOURCE_EXHAUSTED", "{refused}");
                 refused.to_string()

@@ -12,7 +12,7 @@ use std::{
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
-use crate::harness::{Cluster, Node, Options, eventually, larder, said};
+use crate::harness::{Cluster, Node, Options, converges, eventually, larder, said};
 
 /// The most time that any expected event may take.
 const SOON: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ fn find<'a>(
 
 /// Waits until such an event exists.
 async fn told(cluster: &Cluster, node: usize, kind: &str, details: &[(&str, Value)]) -> Value {
-    eventually(&format!("node {node} to tell {kind} {details:?}"), SOON, async || {
+    converges(&format!("node {node} to tell {kind} {details:?}"), SOON, async || {
         let events = events(cluster).await;
         find(&events, node, kind, details).cloned().ok_or_else(|| {
             let lines: Vec<_> = events.iter().map(|event| format!("{event}\n")).collect();
@@ -146,7 +146,7 @@ impl Follower {
 
     /// Waits until this event of this node was printed `times` times.
     async fn saw(&self, node: usize, kind: &str, times: usize) {
-        eventually(&format!("{kind} of node {node}, {times} times"), SOON, async || {
+        converges(&format!("{kind} of node {node}, {times} times"), SOON, async || {
             let lines = self.lines.lock().unwrap();
             let is_it = |line: &&String| {
                 let mut words = line.split_whitespace().skip(1);

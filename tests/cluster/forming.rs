@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use crate::harness::{Cluster, Options, eventually};
+use crate::harness::{Cluster, Options, converges, eventually};
 
 /// Long enough for a wrong decision to show.
 const STEADY: Duration = Duration::from_secs(2);
@@ -142,7 +142,7 @@ async fn not_ready_naming(cluster: &Cluster, ordinal: usize, reason: &str) {
         let (code, body) = cluster.nodes[ordinal].http("/readyz").await?;
         if code == 503 && body.contains(reason) { Ok(()) } else { Err(format!("{code} {body}")) }
     };
-    eventually(
+    converges(
         &format!("/readyz of node {ordinal} to say {reason:?}"),
         Duration::from_secs(20),
         ask,

@@ -18,7 +18,7 @@ use tokio::{
 };
 use tonic::{Code, Request};
 
-use crate::harness::{Cluster, Options, copy_dir, eventually, larder, only, said};
+use crate::harness::{Cluster, Options, converges, copy_dir, larder, only, said};
 
 /// How long anything may take.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -157,7 +157,7 @@ async fn a_running_cluster_gets_keys_without_a_failed_request() {
     new.more(20).await;
     old.finish().await;
     for node in &cluster.nodes {
-        eventually("the last connection without TLS to end", PATIENCE, async || {
+        converges("the last connection without TLS to end", PATIENCE, async || {
             let (_, metrics) = node.http("/metrics").await?;
             let open = "larder_plaintext_connections_open ";
             let line = metrics.lines().find(|line| line.starts_with(open)).unwrap_or("none");
@@ -203,7 +203,7 @@ async fn all_keys_are_replaced_without_a_failed_request() {
         for name in ["token", "admin-token"] {
             fs::write(dir.join(name), both(name)).unwrap();
         }
-        eventually("the node to use its new keys", PATIENCE, async || {
+        converges("the node to use its new keys", PATIENCE, async || {
             let is_done = node.output().contains("the keys have changed");
             if is_done { Ok(()) } else { Err("not yet".to_owned()) }
         })
@@ -222,7 +222,7 @@ async fn all_keys_are_replaced_without_a_failed_request() {
     let mut thief = PeerClient::new(channel);
     thief.hello(larder::proto::raft::HelloRequest::default()).await.unwrap();
     for node in &cluster.nodes {
-        eventually("the old authority to be refused", Duration::from_secs(900), async || {
+        converges("the old authority to be refused", Duration::from_secs(900), async || {
             // Each of these clients opens its own connection.
             client(&cluster, Some(&application)).set("key", "value").await.expect("no write fails");
             let peer = larder::net::Connector::system(&node.socket(1));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, Load, Options, Workload};
+use crate::harness::{Cluster, Load, Options, Workload, assert_in_time};
 
 /// Successful operations before, during and after each fault (A8).
 const ENOUGH: u64 = 100;
@@ -60,10 +60,7 @@ async fn a_killed_leader_is_replaced_once_its_lease_ends() {
     // The last heartbeat came a moment before the kill.
     assert!(took > Duration::from_millis(3500), "the lease was not over: {took:?}");
     // An election timeout of 4 s would have begun when the lease ended.
-    assert!(
-        took < Duration::from_millis(7500),
-        "the followers waited for an election timeout: {took:?}"
-    );
+    assert_in_time("the election at the end of the lease", took, Duration::from_millis(7500));
 }
 
 #[tokio::test(flavor = "multi_thread")]

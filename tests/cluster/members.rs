@@ -19,8 +19,8 @@ use tokio::{
 
 use super::events::events;
 use crate::harness::{
-    Cluster, Load, Node, Options, Rpc, Workload, copy_dir, eventually, history::Action, larder,
-    only, said, signal,
+    Cluster, Load, Node, Options, Rpc, Workload, converges, copy_dir, eventually, history::Action,
+    larder, only, said, signal,
 };
 
 /// The most time that any expected event may take.
@@ -60,7 +60,7 @@ async fn all_vote(cluster: &Cluster) -> Vec<Member> {
     let want: BTreeSet<String> =
         cluster.nodes.iter().map(|node| node.ordinal.to_string()).collect();
     let running = cluster.running();
-    eventually("one voter of each name", SOON * 2, async || {
+    converges("one voter of each name", SOON * 2, async || {
         let first = members(cluster, running[0]).await?;
         for &ordinal in &running {
             let seen = members(cluster, ordinal).await?;
@@ -87,7 +87,7 @@ async fn cli(nodes: &[Node], arguments: &[&str]) -> Output {
 
 /// Waits until the node's `/readyz` answers 503 and names the reason.
 async fn waits_because(node: &Node, reason: &str) -> String {
-    eventually(&format!("node {} to wait because {reason:?}", node.ordinal), SOON, async || {
+    converges(&format!("node {} to wait because {reason:?}", node.ordinal), SOON, async || {
         match node.http("/readyz").await? {
             (503, body) if body.contains(reason) => Ok(body),
             (code, body) => Err(format!("{code} {body}")),
@@ -426,7 +426,7 @@ async fn of_two_processes_on_copies_of_one_directory_one_stops_for_good() {
     copy.start();
     let before = terms.last();
     cluster.nodes[leader].kill();
-    let original_ended = eventually("one of the two to end", SOON, async || {
+    let original_ended = converges("one of the two to end", SOON, async || {
         match (cluster.nodes[ordinal].ended(), copy.ended()) {
             (false, false) => Err("both run".to_owned()),
             (original, _) => Ok(original),
@@ -753,7 +753,7 @@ async fn a_pod_stops_once_the_others_can_do_without_it() {
 
     cluster.nodes[0].kill();
     let mut hook = Hook::start(&cluster.nodes[2], &scale, 600);
-    eventually("the hook to wait", SOON, async || match hook.said() {
+    converges("the hook to wait", SOON, async || match hook.said() {
         said if said.contains("majority without this node: node 0 does not answer") => Ok(()),
         said => Err(said),
     })

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::{Cluster, Exit, Node, Options, eventually, larder};
+use crate::harness::{Cluster, Exit, Node, Options, converges, eventually, larder};
 
 /// The most time that a process may take to refuse its start.
 const SOON: Duration = Duration::from_secs(10);
@@ -184,20 +184,19 @@ async fn the_data_directory_of_another_cluster_never_mixes_in() {
     // The right name in the wrong cluster: the node must neither join this cluster nor disturb it.
     first.nodes[2].set_data_dir(&second.nodes[2].data);
     first.nodes[2].start();
-    let why = eventually(
-        "the foreign node to end, or to say why it is not ready",
-        SOON * 2,
-        async || match first.nodes[2].http("/readyz").await {
-            Ok((503, body)) if body.contains("cluster") => Ok(body),
-            Ok((200, body)) => panic!("a node of another cluster became ready: {body}"),
-            Ok((code, body)) => Err(format!("{code} {body}")),
-            Err(e) if first.nodes[2].output().contains("another cluster") => {
-                Ok(first.nodes[2].output() + &e)
+    let why =
+        converges("the foreign node to end, or to say why it is not ready", SOON * 2, async || {
+            match first.nodes[2].http("/readyz").await {
+                Ok((503, body)) if body.contains("cluster") => Ok(body),
+                Ok((200, body)) => panic!("a node of another cluster became ready: {body}"),
+                Ok((code, body)) => Err(format!("{code} {body}")),
+                Err(e) if first.nodes[2].output().contains("another cluster") => {
+                    Ok(first.nodes[2].output() + &e)
+                }
+                Err(e) => Err(e),
             }
-            Err(e) => Err(e),
-        },
-    )
-    .await;
+        })
+        .await;
     println!("the node of another cluster says: {why}");
     for ordinal in [0, 1] {
         assert_eq!(
@@ -285,7 +284,7 @@ async fn a_damaged_file_is_refused_or_harmless_and_never_a_silent_loss() {
             node.start();
             let what =
                 format!("node 0 to be ready or to end, with {} damaged", files[damaged].display());
-            let ready = eventually(&what, SOON * 2, async || match node.ended() {
+            let ready = converges(&what, SOON * 2, async || match node.ended() {
                 true => Ok(false),
                 false => node.ready().await.map(|()| true),
             })

@@ -5,7 +5,7 @@ use std::{process::Output, time::Duration};
 
 use tokio::task::spawn_blocking;
 
-use crate::harness::{Cluster, Node, Options, copy_dir, eventually, larder, only, said};
+use crate::harness::{Cluster, Node, Options, converges, copy_dir, eventually, larder, only, said};
 
 /// The most time that any expected event may take.
 const SOON: Duration = Duration::from_secs(30);
@@ -79,7 +79,7 @@ async fn the_survivor_of_three_recovers_after_two_are_lost_for_good() {
         cluster.nodes[ordinal].start();
     }
     for ordinal in lost {
-        let why = eventually("a wiped node to wait and say why", SOON, async || {
+        let why = converges("a wiped node to wait and say why", SOON, async || {
             match cluster.nodes[ordinal].http("/readyz").await? {
                 (503, body) => Ok(body),
                 other => Err(format!("{other:?}")),
@@ -88,7 +88,7 @@ async fn the_survivor_of_three_recovers_after_two_are_lost_for_good() {
         .await;
         println!("wiped node {ordinal}: {}", why.trim());
     }
-    let why = eventually("the survivor to say why it is not ready", SOON, async || {
+    let why = converges("the survivor to say why it is not ready", SOON, async || {
         match cluster.nodes[survivor].http("/readyz").await? {
             (503, body)
                 if body.contains("[-]leader: no leader can be elected")
@@ -121,7 +121,7 @@ async fn the_survivor_of_three_recovers_after_two_are_lost_for_good() {
     let new_id = String::from_utf8(done.stdout).unwrap().trim().to_owned();
     assert!(new_id.len() == 32 && new_id != old_id, "{new_id}");
 
-    let recovered = eventually("the survivor ready in the new cluster", SOON, async || {
+    let recovered = converges("the survivor ready in the new cluster", SOON, async || {
         let status = cluster.status(survivor).await?;
         let id = status.header.as_ref().unwrap().cluster_id.clone();
         if status.ready && id == new_id {
@@ -160,7 +160,7 @@ async fn the_survivor_of_three_recovers_after_two_are_lost_for_good() {
     cluster.nodes[lost[1]].kill();
     cluster.nodes[lost[1]].set_data_dir(&fossil);
     cluster.nodes[lost[1]].start();
-    eventually("the others to refuse the fossil", SOON, async || {
+    converges("the others to refuse the fossil", SOON, async || {
         let metrics = cluster.nodes[survivor].http("/metrics").await?.1;
         let refusals = metrics.lines().find(|line| {
             line.contains("refused") && line.contains("CLUSTER") && !line.ends_with(" 0")
@@ -210,7 +210,7 @@ async fn the_leader_that_lost_its_followers_is_recovered_too() {
     for ordinal in (0..3).filter(|ordinal| *ordinal != leader) {
         cluster.nodes[ordinal].kill();
     }
-    eventually("the leader to say why it is not ready", SOON, async || {
+    converges("the leader to say why it is not ready", SOON, async || {
         match cluster.nodes[leader].http("/readyz").await? {
             (503, body) if body.contains("[-]leader: no leader") => Ok(()),
             other => Err(format!("{other:?}")),
@@ -229,7 +229,7 @@ async fn the_leader_that_lost_its_followers_is_recovered_too() {
     let done = cli(&cluster.nodes[leader], &["recover", "--confirm", &old_id]).await;
     assert_eq!(done.status.code(), Some(0), "{}", said(&done));
     let new_id = String::from_utf8(done.stdout).unwrap().trim().to_owned();
-    eventually("the survivor ready in the new cluster", SOON, async || {
+    converges("the survivor ready in the new cluster", SOON, async || {
         let status = cluster.status(leader).await?;
         let id = status.header.as_ref().unwrap().cluster_id.clone();
         if status.ready && id == new_id {

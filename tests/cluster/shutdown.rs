@@ -3,7 +3,7 @@
 
 use std::{os::fd::AsRawFd, time::Duration};
 
-use crate::harness::{Cluster, Load, Options, Workload, eventually, full_pipe, signal};
+use crate::harness::{Cluster, Load, Options, Workload, converges, eventually, full_pipe, signal};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_request() {
@@ -87,7 +87,7 @@ async fn signals_that_mean_nothing_to_a_node_do_no_harm() {
         signal(name, cluster.nodes[0].pid());
     }
     for name in ["SIGHUP", "SIGUSR1", "SIGUSR2"] {
-        eventually("a line in the log", Duration::from_secs(10), async || {
+        converges("a line in the log", Duration::from_secs(10), async || {
             let log = cluster.nodes[0].output();
             log.contains(&format!("{name}: ignored")).then_some(()).ok_or(log)
         })

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    harness::{Installation, Node, eventually, machine::Machine},
+    harness::{Installation, Node, converges, eventually, machine::Machine},
     rig::Rig,
 };
 
@@ -88,7 +88,7 @@ async fn absolute_times_count_by_the_date(rig: &Rig) {
     let now = SystemClock::new().wall().0.unsigned_abs() / 1000;
     for node in &rig.cluster.nodes {
         // A leader compares the dates within a second.
-        eventually("the corrected date", SOON, async || {
+        converges("the corrected date", SOON, async || {
             let time = redis(node, "TIME").await?;
             match time.parse::<u64>().unwrap().abs_diff(now) {
                 ..600 => Ok(()),

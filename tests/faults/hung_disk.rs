@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    harness::{Node, eventually, larder, machine::Syncs, said},
+    harness::{Node, converges, eventually, larder, machine::Syncs, said},
     rig::Rig,
 };
 
@@ -18,7 +18,7 @@ fn run(node: &Node, args: &[&str]) -> (String, bool) {
 
 /// Waits until a text contains all these words.
 async fn shows(what: &str, words: &[&str], text: impl AsyncFn() -> String) {
-    eventually(what, PATIENCE, async || {
+    converges(what, PATIENCE, async || {
         let text = text().await;
         if words.iter().all(|word| text.contains(word)) { Ok(()) } else { Err(text) }
     })

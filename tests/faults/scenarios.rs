@@ -6,7 +6,7 @@ use larder::proto::v1 as pb;
 
 use crate::{
     Verdict,
-    harness::{Rpc, eventually, machine::Syncs, network::Way, only, timed, within},
+    harness::{Rpc, converges, eventually, machine::Syncs, network::Way, only, timed, within},
     rig::Rig,
 };
 
@@ -196,7 +196,7 @@ pub async fn wrong_wall_clocks(rig: &mut Rig) -> Verdict {
         }
     }
     for node in &rig.cluster.nodes {
-        eventually("the end of a short TTL", Duration::from_secs(5), async || {
+        converges("the end of a short TTL", Duration::from_secs(5), async || {
             match only(node).get("short").await? {
                 None => Ok(()),
                 Some(_) => Err(format!("the key is still at node {}", node.ordinal)),

@@ -28,7 +28,7 @@ from larder.v1 import (
     keyspace_pb2_grpc,
 )
 
-from nodes import Nodes, eventually
+from nodes import Nodes, converges, eventually, verdict
 
 DEADLINE = 5  # seconds for a call
 WRITERS = 16  # writes in flight
@@ -236,7 +236,7 @@ def time_to_live_keyspace_and_session(nodes: Nodes) -> None:
     client, other = Client(nodes, 0), Client(nodes, 2)
     client.set(b"brief", b"value", ttl_ms=200)
     client.set(b"long", b"value", ttl_ms=MAX_TTL_MS)
-    eventually("the key to be gone at its time", lambda: not other.get(b"brief").found)
+    converges("the key to be gone at its time", lambda: not other.get(b"brief").found)
     assert 0 < other.get(b"long").ttl_ms <= MAX_TTL_MS
 
     client.keyspaces.CreateKeyspace(
@@ -288,12 +288,10 @@ def main() -> int:
                 nodes.start_all()
                 test(nodes)
             print(f"test foreign::{name} ... ok", flush=True)
-        except Exception:
+        except Exception as error:
             failed += 1
-            print(
-                f"test foreign::{name} ... FAILED\n{traceback.format_exc()}\n{nodes.logs()}",
-                flush=True,
-            )
+            print(f"test foreign::{name} ... {verdict(error)}")
+            print(f"{traceback.format_exc()}\n{nodes.logs()}", flush=True)
     word = "FAILED" if failed else "ok"
     seconds = time.monotonic() - start
     print(

@@ -2,26 +2,16 @@
 
 import os
 import subprocess
-import threading
-import time
+import sys
 import urllib.error
 import urllib.request
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
 
-def eventually(what, condition, seconds=30.0):
-    """Polls until `condition` returns a true value, and returns it. Fails with the last error."""
-    end = time.monotonic() + seconds
-    tick = threading.Event()
-    last = "never true"
-    while time.monotonic() < end:
-        try:
-            if found := condition():
-                return found
-        except Exception as error:  # the next poll may fare better
-            last = error
-        tick.wait(0.02)
-    raise AssertionError(f"waited {seconds} s for {what}; last seen: {last}")
+from timeouts import converges, eventually, exit_with, is_timeout, run_test, verdict  # noqa: E402
+
+__all__ = ["Nodes", "converges", "eventually", "exit_with", "run_test", "verdict"]
 
 
 class Nodes:
@@ -114,8 +104,11 @@ class Nodes:
     def __enter__(self) -> "Nodes":
         return self
 
-    def __exit__(self, *_) -> None:
+    def __exit__(self, _kind, error, _traceback) -> None:
+        crashed = [ordinal for ordinal, process in self.processes.items() if process.poll()]
         for process in self.processes.values():
             process.kill()
         for process in self.processes.values():
             process.wait()
+        # A wait for a node that has crashed runs out, but the crash is the failure.
+        assert not (crashed and is_timeout(error)), f"the nodes {crashed} have crashed"

@@ -12,7 +12,7 @@ use larder::proto::v1::{self as pb, Role};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::{Node, Rpc, eventually};
+use super::{Node, Rpc, converges, eventually, wait::report_violation};
 
 /// How long any expected event may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -165,31 +165,31 @@ impl Cluster {
     /// are equal. Returns the applied index.
     pub async fn converged(&self) -> u64 {
         let running = self.running();
-        eventually(
-            "one leader, one applied index, one state",
-            Duration::from_secs(10),
-            async || {
-                let mut seen = Vec::new();
-                for &ordinal in &running {
-                    let s = self.status(ordinal).await?;
-                    seen.push((s.applied_index, s.state_hash, s.keys));
-                }
-                if seen.iter().any(|s| s.0 != seen[0].0) {
-                    return Err(format!("applied indexes, hashes and keys {seen:?}"));
-                }
-                assert!(
-                    seen.iter().all(|s| *s == seen[0]),
-                    "states differ at one applied index: {seen:?}"
-                );
-                Ok(seen[0].0)
-            },
-        )
+        converges("one leader, one applied index, one state", PATIENCE, async || {
+            let mut seen = Vec::new();
+            for &ordinal in &running {
+                let s = self.status(ordinal).await?;
+                seen.push((s.applied_index, s.state_hash, s.keys));
+            }
+            if seen.iter().any(|s| s.0 != seen[0].0) {
+                return Err(format!("applied indexes, hashes and keys {seen:?}"));
+            }
+            assert!(
+                seen.iter().all(|s| *s == seen[0]),
+                "states differ at one applied index: {seen:?}"
+            );
+            Ok(seen[0].0)
+        })
         .await
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if thread::panicking() {
+            // A wait for a node that has crashed runs out, but the crash is the failure.
+            self.nodes.iter_mut().filter_map(Node::crash).for_each(report_violation);
+        }
         self.nodes.iter_mut().for_each(Node::strike);
         if let (true, Some(home)) = (thread::panicking(), self.home.take()) {
             eprintln!("kept the nodes' logs and data in {}", home.keep().display());

@@ -63,6 +63,14 @@ pub async fn eventually<T>(
     wait::eventually(what, SOON, condition).await
 }
 
+/// Like [`eventually`], for a guarantee: see [`wait::converges`].
+pub async fn converges<T>(
+    what: &str,
+    condition: impl AsyncFnMut() -> std::result::Result<T, String>,
+) -> T {
+    wait::converges(what, SOON, condition).await
+}
+
 /// Checks that a condition holds for three seconds. That is long enough for unwanted changes to
 /// happen: the rounds of bootstrap, of the reconciler and of the self check take at most a second.
 pub async fn stays(what: &str, condition: impl Fn() -> std::result::Result<(), String>) {
@@ -416,7 +424,7 @@ impl Fleet {
     /// Waits until each of these nodes reports a reason that contains `what`.
     pub async fn says(&self, ordinals: &[u32], what: &str) {
         for ordinal in ordinals {
-            eventually(&format!("node {ordinal} to say {what:?}"), async || {
+            converges(&format!("node {ordinal} to say {what:?}"), async || {
                 match self.unready(*ordinal) {
                     why if why.contains(what) => Ok(()),
                     why => Err(why),
@@ -432,7 +440,7 @@ impl Fleet {
         let wanted: Vec<String> = ordinals.iter().map(ToString::to_string).collect();
         let count =
             if ordinals.len().is_multiple_of(2) { ordinals.len() - 1 } else { ordinals.len() };
-        eventually(&format!("the members {wanted:?}"), async || {
+        converges(&format!("the members {wanted:?}"), async || {
             let seen: Vec<Membership> =
                 ordinals.iter().map(|ordinal| self.members(*ordinal)).collect();
             let fits = |members: &Membership| {

@@ -83,6 +83,22 @@ pub fn check(ops: &[Op]) -> Vec<String> {
     keys.iter().flat_map(|(key, values)| check_key(*key, values)).collect()
 }
 
+/// Like [`check`], while clients still run. A write in flight is not recorded yet, so the reads of
+/// unrecorded values are left out.
+pub fn check_unfinished(ops: &[Op]) -> Vec<String> {
+    let write = |op: &Op| match op.action {
+        Action::Write(value) | Action::WriteUnknown(value) => Some((op.key, value)),
+        Action::Read(_) => None,
+    };
+    let written: BTreeSet<(u64, u64)> = ops.iter().filter_map(write).collect();
+    let is_known = |op: &&Op| match op.action {
+        Action::Read(value) => value == MISSING || written.contains(&(op.key, value)),
+        _ => true,
+    };
+    let known: Vec<Op> = ops.iter().filter(is_known).copied().collect();
+    check(&known)
+}
+
 fn check_key(key: u64, values: &BTreeMap<u64, Seen>) -> Vec<String> {
     let mut wrong = Vec::new();
     let (mut forward, mut backward) = (Vec::new(), Vec::new());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use larder::proto::v1 as pb;
 
 use super::{
-    Cluster, Failure, Node, Options, PATIENCE, Rpc, eventually, only,
+    Cluster, Failure, Node, Options, PATIENCE, Rpc, converges, only,
     proxy::{Proxy, Way, Wire},
 };
 
@@ -156,7 +156,7 @@ impl Installation {
     /// Waits until all running nodes list the keyspace only on this shard, and without a move.
     pub async fn settled(&self, name: &str, shard: u32) {
         for client in self.nodes().filter(|node| node.runs()).map(only) {
-            eventually(&format!("keyspace {name} on shard {shard}"), PATIENCE, async || {
+            converges(&format!("keyspace {name} on shard {shard}"), PATIENCE, async || {
                 let shards = client.call(pb::ListShardsRequest {}).await?.shards;
                 match Self::places(&shards, name)[..] {
                     [(at, found)] if at == shard && found.moving.is_none() => Ok(()),

@@ -16,6 +16,7 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 use super::{
     Cluster, Failure, Node, Rpc, eventually,
     history::{self, Action, MISSING, Op},
+    wait::report_violation,
 };
 
 /// What the clients do.
@@ -160,6 +161,17 @@ impl Load {
             wrong.join("\n")
         );
         Seen { ops, failures }
+    }
+}
+
+/// A test that fails early never calls [`Load::judge`]. A timeout must not hide a wrong history.
+impl Drop for Load {
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Ok(ops) = self.shared.ops.lock()
+        {
+            history::check_unfinished(&ops).iter().take(10).for_each(report_violation);
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! - Each cluster has its own loopback address (127.x.y.z, from the process id and a counter). So
 //!   its ports do not collide with other tests or programs.
 //! - Tests do not sleep. [`eventually`] polls a condition until a deadline, and reports the last
-//!   result if it fails.
+//!   result if it fails. [`converges`] does so for a guarantee, whose failure is never retried.
 //! - A failing test keeps the data directories and logs and prints their path. Processes never
 //!   outlive their [`Cluster`].
 //! - [`history`] checks exactly what clients saw. Each key is a register with unique values.
@@ -34,4 +34,4 @@ pub use node::{
     Exit, Node, copy_dir, full_pipe, larder, only, released, said, signal, without_settings,
 };
 pub use rpc::{Failure, Rpc, timed, within};
-pub use wait::eventually;
+pub use wait::{assert_in_time, converges, eventually, timed_out};

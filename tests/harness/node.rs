@@ -172,6 +172,18 @@ impl Node {
         self.child.as_mut().is_some_and(|child| child.try_wait().unwrap().is_some())
     }
 
+    /// Describes a panic in the log, or a failed exit that the test has not asked for.
+    pub fn crash(&mut self) -> Option<String> {
+        let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
+        let (ordinal, output) = (self.ordinal, self.output());
+        if let Some(status) = ended.filter(|status| !status.success()) {
+            let last = output.lines().last().unwrap_or_default();
+            return Some(format!("node {ordinal} ended with {status}: {last}"));
+        }
+        let panic = output.lines().find(|line| line.contains("panicked"))?;
+        Some(format!("node {ordinal}: {panic}"))
+    }
+
     /// Sends SIGTERM.
     pub fn terminate(&self) {
         signal("TERM", self.pid());

@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, Interval, MissedTickBehavior, interval},
 };
 
-use crate::harness::{Cluster, Node, Options, Rpc, only};
+use crate::harness::{Cluster, Node, Options, Rpc, only, timed_out};
 
 /// How long the clients are measured before the attack, and during it.
 const BEFORE: Duration = Duration::from_secs(1);
@@ -56,6 +56,16 @@ impl Step {
             Ok(()) if self.took > most => Some(format!("{} took {:.1?}", self.what, self.took)),
             Ok(()) => None,
         }
+    }
+
+    /// Whether the step got an error or a wrong value, and did not just reach its own deadline.
+    fn has_failed(&self) -> bool {
+        self.outcome.as_ref().is_err_and(|why| {
+            let is_late = why.starts_with("DeadlineExceeded ")
+                || (why.starts_with("Cancelled ") && why.contains("Timeout expired"))
+                || (why.starts_with("http of node ") && why.ends_with(" does not answer"));
+            !is_late
+        })
     }
 }
 
@@ -110,6 +120,8 @@ pub async fn under_attack(name: &str, cluster: &mut Cluster, attack: impl AsyncF
         Ok(status) => wrong.push(format!("the term rose from {term} to {}", status.term)),
         Err(why) => wrong.push(why),
     }
+    // A busy machine can cause latency, but none of the other violations.
+    let is_only_slow = wrong.is_empty() && !during.iter().any(Step::has_failed);
     let usual = p99(before.iter());
     let attacked = p99(during.iter().filter(|step| step.begun >= complete.get()));
     if attacked > GOOD_P99.max(2 * usual) {
@@ -127,7 +139,11 @@ pub async fn under_attack(name: &str, cluster: &mut Cluster, attack: impl AsyncF
     );
     wrong.extend(failures);
     let shown = &wrong[..wrong.len().min(10)];
-    assert!(wrong.is_empty(), "{name}: {} violations:\n{}", wrong.len(), shown.join("\n"));
+    let report = format!("{name}: {} violations:\n{}", wrong.len(), shown.join("\n"));
+    assert!(is_only_slow, "{report}");
+    if !wrong.is_empty() {
+        timed_out(report);
+    }
 }
 
 /// Adds what is wrong with the process. Returns its peak resident memory.

@@ -5,7 +5,7 @@ use larder::{
     service::{ClusterView, Role},
 };
 
-use crate::fleet::{Fleet, Options, assert_written, eventually, stays, write};
+use crate::fleet::{Fleet, Options, assert_written, converges, eventually, stays, write};
 
 const SEEDS: [u32; 3] = [0, 1, 2];
 
@@ -84,7 +84,7 @@ async fn left_alone(rule: &'static str) -> (Fleet, String) {
         Fleet::formed(Options { on_majority_lost: Some(rule), ..Options::replicas(3) }).await;
     write(&fleet.client(), 0..20).await;
     // Node 0 must hold all keys, including those that only the others know to be committed.
-    eventually("node 0 to have it", async || match fleet.status(0).keys {
+    converges("node 0 to have it", async || match fleet.status(0).keys {
         20 => Ok(()),
         count => Err(count.to_string()),
     })

@@ -10,7 +10,6 @@
 )]
 
 #[path = "../harness/wait.rs"]
-#[allow(dead_code, reason = "no test here reserves the machine")]
 mod wait;
 
 #[path = "../harness/dns.rs"]

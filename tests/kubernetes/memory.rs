@@ -12,7 +12,7 @@ use larder::{
     state::{Applied, Command, Condition, Found, LimitsInfo, Operation, Query, Ttl, ValueType},
 };
 
-use crate::fleet::{Fleet, Options, SOON, eventually, stays};
+use crate::fleet::{Fleet, Options, SOON, converges, stays};
 
 const MIB: u64 = 1 << 20;
 const SOON_ENOUGH: Ctx = Ctx::within(SOON);
@@ -63,7 +63,7 @@ async fn a_new_cluster_has_the_level_and_the_smallest_budget_of_its_members() {
         fleet.stop(&[ordinal]).await;
         fleet.set_memory(ordinal, memory);
         fleet.start(ordinal).await;
-        eventually("the budget of the smallest", async || match limits(&fleet, 0).await.budget {
+        converges("the budget of the smallest", async || match limits(&fleet, 0).await.budget {
             found if found == MemoryBudget::of(budget).entries => Ok(()),
             found => Err(format!("{found}")),
         })
@@ -80,13 +80,13 @@ async fn keys_expire_without_client_writes_and_an_idle_cluster_writes_nothing() 
     set(&fleet, 0, "long", 10, Ttl::After(3_600_000)).await.unwrap();
     set(&fleet, 0, "for ever", 10, Ttl::Never).await.unwrap();
     for ordinal in 0..3 {
-        eventually("the short ones to be removed", async || match fleet.status(ordinal).keys {
+        converges("the short ones to be removed", async || match fleet.status(ordinal).keys {
             2 => Ok(()),
             keys => Err(format!("{keys} keys on node {ordinal}")),
         })
         .await;
     }
-    let before = eventually("all that was to be written", async || {
+    let before = converges("all that was to be written", async || {
         let at = [0, 1, 2].map(|ordinal| fleet.status(ordinal).raft.last_log_index);
         if at[0] == at[1] && at[1] == at[2] { Ok(at) } else { Err(format!("{at:?}")) }
     })
@@ -101,7 +101,7 @@ async fn keys_expire_without_client_writes_and_an_idle_cluster_writes_nothing() 
     // After an idle hour, the long-lived key expires without a client write too.
     fleet.world.pass(Duration::from_secs(3600));
     for ordinal in 0..3 {
-        eventually("the long one to be removed", async || match fleet.status(ordinal).keys {
+        converges("the long one to be removed", async || match fleet.status(ordinal).keys {
             1 => Ok(()),
             keys => Err(format!("{keys} keys on node {ordinal}")),
         })

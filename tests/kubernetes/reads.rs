@@ -16,7 +16,7 @@ use larder::{
     state::{Command, Found, Operation, Outcome, Query},
 };
 
-use crate::fleet::{ELECTION_MAX, Fleet, HEARTBEAT, Options, SOON, eventually};
+use crate::fleet::{ELECTION_MAX, Fleet, HEARTBEAT, Options, SOON, converges, eventually};
 
 const KEY: &[u8] = b"counter";
 const SOON_ENOUGH: Ctx = Ctx::within(SOON);
@@ -179,7 +179,7 @@ async fn without_a_quorum_leases_expire_and_errors_name_the_staleness() {
         .await;
         let others: Vec<u32> = (0..3).filter(|ordinal| *ordinal != survivor).collect();
         fleet.crash(&others).await;
-        eventually("the lease to run out", async || {
+        converges("the lease to run out", async || {
             match counter(&*cache, Consistency::Lease, AT_ONCE).await {
                 Err(Error::Unavailable(why)) => Ok(why),
                 other => Err(format!("{other:?}")),
@@ -187,7 +187,7 @@ async fn without_a_quorum_leases_expire_and_errors_name_the_staleness() {
         })
         .await;
         let limit = ELECTION_MAX.as_millis() as u64;
-        let why = eventually("what it holds to be old", async || {
+        let why = converges("what it holds to be old", async || {
             match counter(&*cache, local(0, Some(limit)), AT_ONCE).await {
                 Err(Error::Unavailable(why)) => Ok(why),
                 other => Err(format!("{other:?}")),

@@ -9,8 +9,9 @@ use larder::{
 use tokio::time::Instant;
 
 use crate::{
-    fleet::{ELECTION_MAX, Fleet, Options, SOON, assert_written, eventually, write},
+    fleet::{ELECTION_MAX, Fleet, Options, SOON, assert_written, converges, write},
     reads::{counter, increment},
+    wait::assert_in_time,
 };
 
 /// How long it may take until nodes that start one after another in this process look for a leader.
@@ -39,7 +40,7 @@ async fn a_restart_of_all_pods_with_new_addresses_changes_only_the_term() {
         fleet.start_all(&[0, 1, 2]).await;
         fleet.leader().await;
         let took = begun.elapsed();
-        assert!(took < START_UP + 3 * ELECTION_MAX, "{took:?}");
+        assert_in_time("the election after a restart", took, START_UP + 3 * ELECTION_MAX);
         fleet.ready(&[0, 1, 2]).await;
     }
 
@@ -79,7 +80,7 @@ async fn pods_with_exchanged_addresses_are_not_confused() {
     fleet.dns.swap(1, 2);
     fleet.start(0).await;
     // Which of the two refuses depends on the leader: nobody else calls both.
-    eventually("a call that was meant for the other node to be refused", async || {
+    converges("a call that was meant for the other node to be refused", async || {
         match fleet.refused(1, MISDIRECTED).await + fleet.refused(2, MISDIRECTED).await {
             0 => Err(format!("{:?}", [0, 1, 2].map(|ordinal| fleet.status(ordinal).raft.leader))),
             _ => Ok(()),
@@ -109,7 +110,7 @@ async fn an_address_reused_by_another_cluster_does_no_harm() {
 
     ours.crash(&[1]).await;
     ours.dns.set(1, theirs.dns.address(1));
-    eventually("the other cluster to refuse what was meant for ours", async || {
+    converges("the other cluster to refuse what was meant for ours", async || {
         match theirs.refused(1, "CLUSTER").await {
             0 => Err(theirs.http(1, "/metrics").await),
             _ => Ok(()),
@@ -127,7 +128,7 @@ async fn an_address_reused_by_another_cluster_does_no_harm() {
         5 => Ok(()),
         keys => Err(format!("{keys} keys")),
     };
-    eventually("the other cluster to hold its own 5 keys and none of ours", async || held()).await;
+    converges("the other cluster to hold its own 5 keys and none of ours", async || held()).await;
     assert_ne!(ours.cluster_id(1), theirs.cluster_id(1));
 }
 

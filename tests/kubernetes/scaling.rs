@@ -8,8 +8,12 @@ use larder::{
     store::Binding,
 };
 
-use crate::fleet::{
-    Fleet, Membership, Options, SOON, Writer, assert_written, eventually, stays, write,
+use crate::{
+    fleet::{
+        Fleet, Membership, Options, SOON, Writer, assert_written, converges, eventually, stays,
+        write,
+    },
+    wait::assert_in_time,
 };
 
 const FIVE: [u32; 5] = [0, 1, 2, 3, 4];
@@ -95,7 +99,7 @@ async fn scaling_from_five_to_one_keeps_the_data_and_the_quorum() {
         );
     }
     // A member that has left rejects requests at once, so no client waits for a timeout.
-    assert!(writer.slowest() < SOON / 3, "{:?}", writer.slowest());
+    assert_in_time("the slowest write", writer.slowest(), SOON / 3);
     writer.all_there(&fleet.client()).await;
 }
 
@@ -146,7 +150,7 @@ async fn a_dead_member_is_retired_only_if_it_was_scaled_away() {
     fleet.crash(&[3]).await;
     fleet.scale(4);
     fleet.crash(&[4]).await;
-    eventually("node 4 to be retired", async || match ids(&fleet.members(0)) {
+    converges("node 4 to be retired", async || match ids(&fleet.members(0)) {
         now if now == without_4 => Ok(()),
         now => Err(format!("{now:?}")),
     })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fleet::{Fleet, Options, SOON, World, eventually, write};
+use crate::fleet::{Fleet, Options, SOON, World, converges, eventually, write};
 use larder::service::ClusterView;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -12,7 +12,7 @@ const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 /// taken so far.
 async fn is_right(fleet: &Fleet, world: &World) {
     for ordinal in fleet.running() {
-        eventually(&format!("node {ordinal} to know the time"), async || {
+        converges(&format!("node {ordinal} to know the time"), async || {
             let (clock, truth) = (fleet.status(ordinal).clock_ms, world.now_ms());
             let late = truth - clock;
             if (-1_000..SOON.as_millis() as i64).contains(&late) {
@@ -95,7 +95,7 @@ async fn idle_hours_count_even_if_two_of_three_nodes_restart_with_wrong_clocks()
             // At most one percent of the idle hours, plus the time that the test has taken since
             // the last write.
             let most = (5 * HOUR / 100 + SOON).as_millis() as i64;
-            eventually("the hours to have passed", async || {
+            converges("the hours to have passed", async || {
                 match world.now_ms() - fleet.status(ordinal).clock_ms {
                     late if late.abs() < most => Ok(()),
                     late => Err(format!("node {ordinal} is late by {late} ms")),
@@ -113,7 +113,7 @@ async fn time_advances_for_readers_without_writes() {
     fleet.world.pass(HOUR);
     for ordinal in 0..3 {
         // Every node has heard the leader's clock, before or after the hour.
-        eventually("an hour to have passed", async || {
+        converges("an hour to have passed", async || {
             let (now, applied) =
                 (fleet.cache(ordinal).now().unwrap().0, fleet.status(ordinal).clock_ms);
             let late = fleet.world.now_ms() - now;

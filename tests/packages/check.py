@@ -22,6 +22,10 @@ import tomllib
 import traceback
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+
+import timeouts  # noqa: E402
+
 ROOT = Path(__file__).parents[2]
 BINARY = Path(os.environ.pop("LARDER_BIN"))
 # The command line would warn of this variable, which it does not know.
@@ -73,7 +77,8 @@ def until(what: str, condition) -> None:
     """Waits until the condition returns something true."""
     end = time.monotonic() + PATIENCE
     while not condition():
-        assert time.monotonic() < end, f"not within {PATIENCE} s: {what}"
+        if time.monotonic() >= end:
+            raise timeouts.TimedOut(f"not within {PATIENCE} s: {what}")
         time.sleep(0.05)
 
 
@@ -457,8 +462,8 @@ def verdict(test, place) -> str:
     except Skipped as why:
         print(f"SKIPPED: packages::{test.__name__}: {why}")
         return "ignored"
-    except Exception:
-        return f"FAILED\n{traceback.format_exc()}"
+    except Exception as error:
+        return f"{timeouts.verdict(error)}\n{traceback.format_exc()}"
     return "ok"
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
 
 from browser import Browser  # noqa: E402
-from nodes import Nodes, eventually  # noqa: E402
+from nodes import Nodes, converges, eventually, run_test  # noqa: E402
 
 # The settings of this test are not for `larder`.
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
@@ -46,7 +46,7 @@ class Page:
 
     def shows(self, selector: str, *words: str) -> None:
         """Waits until an element shows all these words."""
-        eventually(
+        converges(
             f"{words} in {selector}",
             lambda: all(word in self.text(selector) for word in words) or self.complain(selector),
         )
@@ -158,7 +158,7 @@ def check_loss(nodes: Nodes, page: Page, leader: str) -> None:
     page.shows("#events", f"the leader, node {leader}, was silent", "stopped answering")
     page.shows("#advice", f"log of node {leader}")
     marked = "document.querySelector('.mark.bad') !== null"
-    eventually("a mark of the loss", lambda: page.browser.run(marked))
+    converges("a mark of the loss", lambda: page.browser.run(marked))
 
 
 def run(nodes: Nodes, home: Path, pictures: Path) -> None:
@@ -229,4 +229,4 @@ def main() -> None:
     print(f"the page was seen; pictures are in {pictures}")
 
 
-main()
+run_test(main)

@@ -6,7 +6,7 @@ import threading
 import redis
 from redis.cache import CacheConfig, CacheEntryStatus, CacheKey
 
-from nodes import Nodes, eventually
+from nodes import Nodes, converges, eventually
 from service import leader
 
 KEYS = [f"count:{number}" for number in range(20)]
@@ -60,7 +60,7 @@ def run(nodes: Nodes) -> None:
     final = [int(value) for value in writers[0].mget(KEYS)]
     for client in readers:
         # Every client learns of the last change, although it reads only from its cache.
-        eventually("the last values", lambda: [int(client.get(key)) for key in KEYS] == final)
+        converges("the last values", lambda: [int(client.get(key)) for key in KEYS] == final)
         assert client.get_cache().size >= len(KEYS)
     whatever_changes_a_key(nodes, readers)
     print(f"{3 * READS} reads through caches of redis-py, {sum(hits)} of them without the node")
@@ -79,7 +79,7 @@ def whatever_changes_a_key(nodes: Nodes, readers: list[redis.Redis]) -> None:
 
     def expect(value, why: str) -> None:
         for client in readers:
-            eventually(why, lambda: client.get("other") == value)
+            converges(why, lambda: client.get("other") == value)
 
     plain = redis.Redis(host=nodes.address, port=nodes.port(0, 3))
     plain.set("other", 1, px=1500)
@@ -100,6 +100,6 @@ def whatever_changes_a_key(nodes: Nodes, readers: list[redis.Redis]) -> None:
     client = redis.Redis(host=nodes.address, port=nodes.port(others[0], 3))
     eventually("a new leader", lambda: client.set("other", 5))
     for ordinal in others:
-        eventually("a value after the leader", lambda: readers[ordinal].get("other") == b"5")
+        converges("a value after the leader", lambda: readers[ordinal].get("other") == b"5")
     nodes.start(killed)
     nodes.wait_ready()

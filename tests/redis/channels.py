@@ -7,7 +7,7 @@ import time
 import redis
 
 from hostile import MIB, memory
-from nodes import Nodes, eventually
+from nodes import Nodes, converges
 from wire import Connection
 
 NAMES = ["a", "b", "news:1", "a b"]
@@ -105,7 +105,7 @@ class Listener:
             assert self.next()["type"].endswith("subscribe")
 
     def next(self) -> dict:
-        return eventually("a message", lambda: self.pubsub.get_message(timeout=1))
+        return converges("a message", lambda: self.pubsub.get_message(timeout=1))
 
     def data(self) -> bytes:
         return self.next()["data"]
@@ -116,7 +116,7 @@ def every_node(nodes: Nodes) -> None:
     clients = [redis.Redis(host=nodes.address, port=nodes.port(n, 3)) for n in range(3)]
     listeners = [Listener(nodes, n, version, "news") for n in range(3) for version in (2, 3)]
     for sender in clients:
-        eventually("all subscribers", lambda: sender.pubsub_numsub("news") == [(b"news", 6)])
+        converges("all subscribers", lambda: sender.pubsub_numsub("news") == [(b"news", 6)])
         for number in range(500):
             assert sender.publish("news", number) == 6, "those on all nodes"
         for listener in listeners:

@@ -2,7 +2,7 @@
 
 import redis
 
-from nodes import Nodes, eventually
+from nodes import Nodes, converges
 from service import leader
 
 
@@ -20,7 +20,7 @@ def run(nodes: Nodes) -> None:
                 raise AssertionError(found)
         return True
 
-    eventually("all nodes to name the same leader", agree)
+    converges("all nodes to name the same leader", agree)
     direct = redis.Redis(host=nodes.address, port=leading)
     for number, client in enumerate(clients):
         assert direct.set("foo", number)

@@ -4,7 +4,7 @@ import subprocess
 
 import redis
 
-from nodes import Nodes, eventually
+from nodes import Nodes, converges
 
 
 def run(nodes: Nodes) -> None:
@@ -52,5 +52,5 @@ def monitor(nodes: Nodes) -> None:
             if "SETNAME end" in line["command"]:
                 break
         assert any(line.startswith("SET strange") for line in lines), lines
-    eventually("no more monitors", lambda: all(one["cmd"] != "monitor" for one in client.client_list()))
+    converges("no more monitors", lambda: all(one["cmd"] != "monitor" for one in client.client_list()))
     print("keys went to another database and back, and MONITOR showed the commands")

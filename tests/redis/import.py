@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
 
 import redis  # noqa: E402
 
-from nodes import Nodes, eventually  # noqa: E402
+from nodes import Nodes, converges, eventually, run_test  # noqa: E402
 
 KEYS = int(os.environ.get("REDIS_IMPORT_KEYS", "30000"))
 PASSWORD = "s3cret@/%"
@@ -63,7 +63,7 @@ class Import:
         return "".join(self.lines)
 
     def until(self, text: str, times: int = 1) -> None:
-        eventually(f"{text!r}, not {self.said}", lambda: self.said.count(text) >= times, 600)
+        converges(f"{text!r}, not {self.said}", lambda: self.said.count(text) >= times, 600)
 
     def ends(self, code: int) -> str:
         assert self.process.wait(600) == code, self.said
@@ -417,4 +417,4 @@ def main() -> None:
                 source.stop()
 
 
-main()
+run_test(main)

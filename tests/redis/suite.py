@@ -21,7 +21,7 @@ import expiring_fields  # noqa: E402
 import failover  # noqa: E402
 import hostile  # noqa: E402
 import lossy  # noqa: E402
-from nodes import Nodes, eventually  # noqa: E402
+from nodes import Nodes, eventually, run_test  # noqa: E402
 from wire import Connection  # noqa: E402
 
 SEQUENCES = int(os.environ.get("REDIS_SEQUENCES", "250"))
@@ -89,4 +89,4 @@ def main() -> None:
                 raise
 
 
-main()
+run_test(main)

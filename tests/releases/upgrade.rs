@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use crate::{
     built,
     content::Clients,
-    harness::{Cluster, Load, Workload, eventually, larder, only, said, timed},
+    harness::{Cluster, Load, Workload, converges, eventually, larder, only, said, timed},
     options, releases,
 };
 
@@ -117,7 +117,7 @@ impl Upgraded {
     /// The highest level of the release that all nodes run, once the cluster is at it.
     async fn level(&self) -> u32 {
         let mut level = 0;
-        eventually("the highest feature level", PATIENCE, async || {
+        converges("the highest feature level", PATIENCE, async || {
             let status = self.cluster.status(0).await?;
             level = status.feature_level;
             if level == status.feature_level_offered { Ok(()) } else { Err(level.to_string()) }
@@ -128,7 +128,7 @@ impl Upgraded {
 
     /// Waits until every node is at this feature level.
     async fn at_level(&self, level: u32) {
-        eventually(&format!("feature level {level}"), PATIENCE, async || {
+        converges(&format!("feature level {level}"), PATIENCE, async || {
             for ordinal in 0..3 {
                 let status = self.cluster.status(ordinal).await?;
                 if status.feature_level != level {

@@ -26,6 +26,7 @@ use crate::{
     harness::{
         Failure, Installation, PATIENCE, Rpc, eventually,
         history::{self, Action, MISSING, Op},
+        wait::report_violation,
         within,
     },
     support::*,
@@ -90,6 +91,22 @@ impl Shared {
     }
 }
 
+/// Reports what is already wrong if the test fails before [`Clients::finish`]. A timeout must not
+/// hide a wrong history.
+struct EarlyCheck(Arc<Shared>);
+
+impl Drop for EarlyCheck {
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Ok(record) = self.0.record.lock()
+        {
+            let histories = record.keyspaces.values();
+            let wrong = histories.flat_map(|seen| history::check_unfinished(&seen.ops));
+            record.wrong.iter().cloned().chain(wrong).take(10).for_each(report_violation);
+        }
+    }
+}
+
 /// Running clients.
 pub struct Clients {
     shared: Arc<Shared>,
@@ -97,6 +114,7 @@ pub struct Clients {
     /// A client for each keyspace, for the last reads.
     judges: Vec<Client>,
     nodes: usize,
+    _early_check: EarlyCheck,
 }
 
 impl Clients {
@@ -128,7 +146,8 @@ impl Clients {
             }
             judges.push(client(name).await);
         }
-        Self { shared, running, judges, nodes: all.nodes().count() }
+        let early_check = EarlyCheck(Arc::clone(&shared));
+        Self { shared, running, judges, nodes: all.nodes().count(), _early_check: early_check }
     }
 
     /// Waits until every client has completed more steps, or a promise is broken. A fault that

@@ -3,7 +3,9 @@
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{Cluster, Installation, Load, Node, Options, PATIENCE, Workload, eventually},
+    harness::{
+        Cluster, Installation, Load, Node, Options, PATIENCE, Workload, converges, eventually,
+    },
     support::*,
 };
 
@@ -86,7 +88,7 @@ async fn two_shards_grow_to_three() {
 async fn a_new_shard_is_not_ready_before_it_has_heard_shard_0() {
     let mut all = Installation::prepare(&[1, 1], &[]);
     all.shards[1].start_all();
-    eventually("the reason", PATIENCE, async || {
+    converges("the reason", PATIENCE, async || {
         let why = all.at(1).status().await?.not_ready_because.join("\n");
         ensure(why.contains("shard"), why)
     })

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually, only, within},
+    harness::{Installation, PATIENCE, converges, eventually, only, within},
     support::*,
 };
 
@@ -202,7 +202,8 @@ async fn a_pipeline_over_several_shards_keeps_its_order_while_keyspaces_move() {
             let mut last_write = 0;
             while !expected.is_empty() {
                 let answer = tokio::time::timeout(PATIENCE, answers.message()).await;
-                let answer = answer.unwrap().unwrap().unwrap();
+                let answer = answer.unwrap_or_else(|_| panic!("an operation has no answer"));
+                let answer = answer.unwrap().unwrap();
                 let sum = expected.remove(&answer.id).expect("one answer for each operation");
                 match answer.result.unwrap() {
                     pipeline_response::Result::Increment(found) => {
@@ -281,7 +282,7 @@ async fn keyspaces_are_managed_through_any_shard() {
     assert_eq!(client.call(change(1 << 20)).await.unwrap_err().reason, "CAP_BELOW_USAGE");
     client.call(change(5 << 20)).await.unwrap();
     for shard in 0..3 {
-        eventually("the new settings", PATIENCE, async || {
+        converges("the new settings", PATIENCE, async || {
             let found = keyspace(&all.at(shard), "far").await;
             let seen = (found.shard, found.keys, found.cap_bytes, found.policy());
             ensure(seen == (2, 1000, 5 << 20, pb::Policy::NoEviction), format!("{found:?}"))
@@ -296,7 +297,7 @@ async fn keyspaces_are_managed_through_any_shard() {
     client.call(set("far", "key", "earlier")).await.unwrap();
     client.call(pb::DropKeyspaceRequest { name: name() }).await.unwrap();
     for shard in 0..3 {
-        eventually("the keyspace to be gone", PATIENCE, async || {
+        converges("the keyspace to be gone", PATIENCE, async || {
             let found = all.at(shard).call(get("far", "key")).await;
             ensure(found.as_ref().is_err_and(|e| e.code == Code::NotFound), format!("{found:?}"))
         })

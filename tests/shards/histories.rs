@@ -22,7 +22,7 @@ use tokio::{task::JoinSet, time::Instant};
 use crate::{
     clients::{Clients, all_kinds},
     harness::{
-        Installation, PATIENCE, Rpc, eventually,
+        Installation, PATIENCE, Rpc, converges, eventually,
         network::{Network, Way},
         signal, within,
     },
@@ -220,7 +220,7 @@ async fn run(length: Duration) {
     assert!(rig.all.hits() > 0, "the shards do not use the network between them");
     assert!(rig.networks.iter().any(|network| network.hits() > 0), "no node was cut off");
     for name in NAMES {
-        eventually("one shard for the keyspace, and no move", PATIENCE, async || {
+        converges("one shard for the keyspace, and no move", PATIENCE, async || {
             let shards = rig.all.list(0).await?;
             let places = Installation::places(&shards, name);
             ensure(matches!(places[..], [(_, k)] if k.moving.is_none()), format!("{shards:?}"))

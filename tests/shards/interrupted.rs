@@ -4,7 +4,7 @@ use larder::proto::v1 as pb;
 use tonic::Code;
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually, network::Way, within},
+    harness::{Installation, PATIENCE, converges, eventually, network::Way, within},
     resp::Redis,
     support::*,
 };
@@ -81,7 +81,7 @@ async fn a_move_to_a_stopped_shard_says_why_it_waits_and_can_be_given_up() {
     let mut all = half_copied(&[1, 1], &[]).await;
     all.shards[1].kill_all();
     all.set_wires(Way::Open);
-    let why = eventually("the reason why the move waits", PATIENCE, async || {
+    let why = converges("the reason why the move waits", PATIENCE, async || {
         let moving = progress(&all, 0).await?.expect("the move goes on");
         ensure(!moving.waiting.is_empty(), "none").map(|()| moving.waiting)
     })

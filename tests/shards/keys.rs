@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Code;
 
 use crate::{
-    harness::{Failure, Installation, PATIENCE, Rpc, eventually, larder, said, timed},
+    harness::{Failure, Installation, PATIENCE, Rpc, converges, larder, said, timed},
     resp::Redis,
     support::*,
 };
@@ -59,7 +59,7 @@ async fn a_role_has_its_rights_and_no_others_on_every_shard() {
             assert_eq!(refused.code, Code::PermissionDenied, "{refused}");
         }
         call(&all.at(0), &admin, wish).await.unwrap();
-        eventually("the move", PATIENCE, async || {
+        converges("the move", PATIENCE, async || {
             let shards = call(&all.at(0), &admin, pb::ListShardsRequest {}).await?.shards;
             let places = Installation::places(&shards, "1");
             ensure(matches!(places[..], [(at, _)] if at == owner), format!("{shards:?}"))

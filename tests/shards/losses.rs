@@ -3,7 +3,7 @@
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually, within},
+    harness::{Installation, PATIENCE, converges, eventually, within},
     resp::Redis,
     support::*,
 };
@@ -38,7 +38,7 @@ async fn assert_holds_back(all: &Installation, shard: u32) {
     let write = client.send(within(A_WHILE, set(name, "early", "value")));
     let (read, write) = tokio::join!(read, write);
     assert!(read.is_err() && write.is_err(), "{read:?} {write:?}");
-    eventually("the shard's problem", PATIENCE, async || {
+    converges("the shard's problem", PATIENCE, async || {
         let shards = all.list(shard).await?;
         let found = shards.iter().find(|found| found.number == shard);
         ensure(found.is_some_and(|found| !found.problem.is_empty()), format!("{shards:?}"))
@@ -95,7 +95,7 @@ async fn loses_all_volumes(lost: u32) {
     all.start_all().await;
     let name = NAMES[lost as usize];
     for shard in 0..3 {
-        let found = eventually("the empty keyspace", PATIENCE, async || {
+        let found = converges("the empty keyspace", PATIENCE, async || {
             Ok(value(&all.at(shard), name, "key").await?)
         });
         assert_eq!(found.await, None);
@@ -130,14 +130,14 @@ async fn a_recovered_shard_does_not_serve_a_keyspace_that_has_left_it() {
     all.shards[1].kill_all();
     all.shards[2].kill_all();
     all.shards[1].nodes[survivor].start();
-    eventually("the survivor to miss the others", PATIENCE, async || {
+    converges("the survivor to miss the others", PATIENCE, async || {
         let (_, body) = all.node(1).http("/readyz").await?;
         ensure(body.contains("does not answer"), body)
     })
     .await;
     let recover = pb::RecoverRequest { cluster_id: own_id.clone() };
     all.at(1).send(within(PATIENCE, recover)).await.unwrap();
-    eventually("the new cluster", PATIENCE, async || {
+    converges("the new cluster", PATIENCE, async || {
         let found = all.at(1).status().await?.shard_cluster_id;
         ensure(!found.is_empty() && found != own_id, found)
     })
@@ -149,7 +149,7 @@ async fn a_recovered_shard_does_not_serve_a_keyspace_that_has_left_it() {
     all.shards[2].start_all();
     for (name, expected) in [("left", "current"), ("on-1", "before")] {
         for shard in [1, 0, 2] {
-            let found = eventually("the keyspace to be served", PATIENCE, async || {
+            let found = converges("the keyspace to be served", PATIENCE, async || {
                 Ok(value(&all.at(shard), name, "key").await?)
             });
             assert_eq!(found.await.as_deref(), Some(expected), "through shard {shard}");
@@ -166,13 +166,13 @@ async fn the_command_line_recovers_a_shard_by_its_own_id() {
     all.shards[1].converged().await;
     let own_id = all.at(1).status().await.unwrap().shard_cluster_id;
     all.shards[1].nodes[1..].iter_mut().for_each(|node| node.kill());
-    eventually("the survivor to miss the others", PATIENCE, async || {
+    converges("the survivor to miss the others", PATIENCE, async || {
         let (_, body) = all.node(1).http("/readyz").await?;
         ensure(body.contains("does not answer"), body)
     })
     .await;
     cli(all.node(1), &["recover", "--confirm", &own_id]).await;
-    let found = eventually("the keyspace to be served", PATIENCE, async || {
+    let found = converges("the keyspace to be served", PATIENCE, async || {
         Ok(value(&all.at(0), "1", "key").await?)
     });
     assert_eq!(found.await.as_deref(), Some("value"));
@@ -213,7 +213,7 @@ async fn the_data_of_other_shards_do_not_need_shard_0() {
     assert!(!listed[0].answers && listed[1].answers, "{listed:?}");
 
     all.start_all().await;
-    eventually("shard 0 to serve", PATIENCE, async || Ok(client.call(get("", "key")).await?)).await;
+    converges("shard 0 to serve", PATIENCE, async || Ok(client.call(get("", "key")).await?)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -224,7 +224,7 @@ async fn one_listed_address_of_a_shard_is_enough_to_find_its_other_nodes() {
     all.start_all().await;
     all.create("1", 1).await;
     all.at(0).call(set("1", "key", "value")).await.unwrap();
-    eventually("the addresses of all members", PATIENCE, async || {
+    converges("the addresses of all members", PATIENCE, async || {
         let members = all.list(0).await?.remove(1).members;
         let known = members.iter().filter(|member| !member.client_address.is_empty()).count();
         ensure(known == 3, format!("{members:?}"))

@@ -4,7 +4,7 @@ use larder::proto::v1 as pb;
 use tonic::Code;
 
 use crate::{
-    harness::{Cluster, Failure, Installation, Options, PATIENCE, eventually, only, within},
+    harness::{Cluster, Failure, Installation, Options, PATIENCE, converges, only, within},
     support::*,
 };
 
@@ -114,8 +114,7 @@ async fn a_node_with_the_wrong_number_does_not_start() {
         node.set_arg("--shard", own);
         all.start_all().await;
     }
-    let found =
-        eventually("the key", PATIENCE, async || Ok(value(&all.at(0), "far", "key").await?));
+    let found = converges("the key", PATIENCE, async || Ok(value(&all.at(0), "far", "key").await?));
     assert_eq!(found.await.as_deref(), Some("value"));
 }
 
@@ -156,7 +155,7 @@ async fn a_shard_of_another_installation_at_a_listed_address_is_refused() {
     stranger.set_arg("--client-addr", address);
     stranger.start();
 
-    eventually("the problem of shard 1", PATIENCE, async || {
+    converges("the problem of shard 1", PATIENCE, async || {
         let problem = ours.list(0).await?.remove(1).problem;
         ensure(problem.contains("installation"), problem)
     })
@@ -173,7 +172,7 @@ async fn a_shard_of_another_installation_at_a_listed_address_is_refused() {
     for (all, expected) in [(&mut theirs, "theirs"), (&mut ours, "ours")] {
         all.start_all().await;
         let found =
-            eventually("the key", PATIENCE, async || Ok(value(&all.at(0), "1", "key").await?));
+            converges("the key", PATIENCE, async || Ok(value(&all.at(0), "1", "key").await?));
         assert_eq!(found.await.as_deref(), Some(expected));
     }
     assert_everywhere(&theirs, "1", "stray", None).await;

@@ -7,7 +7,7 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use crate::{
     clients::{Clients, Kind},
-    harness::{Installation, PATIENCE, eventually, network::Way, released, within},
+    harness::{Installation, PATIENCE, converges, network::Way, released, within},
     resp::Redis,
     support::*,
 };
@@ -83,7 +83,7 @@ async fn times_to_live_go_on_at_the_target() {
     all.move_to("1", 0).await;
 
     // Nothing reads the key, so the target must expire it by itself.
-    eventually("the key to expire", PATIENCE, async || {
+    converges("the key to expire", PATIENCE, async || {
         let keys = keyspace(&client, "1").await.keys;
         ensure(keys == 2, format!("{keys} keys"))
     })

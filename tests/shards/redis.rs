@@ -5,7 +5,7 @@
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{PATIENCE, eventually},
+    harness::{PATIENCE, converges},
     resp::Redis,
     support::*,
 };
@@ -162,7 +162,7 @@ async fn a_client_waits_through_another_shard() {
     waiting.waits().await;
     drop(waiting);
     let mut neighbour = Redis::at(&all, 0, 1).await;
-    eventually("the client to be gone", PATIENCE, async || {
+    converges("the client to be gone", PATIENCE, async || {
         let list = neighbour.ask("CLIENT LIST").await;
         ensure(!list.contains("name=leaving"), list)
     })
@@ -276,7 +276,7 @@ async fn info_flushall_and_the_list_of_clients_concern_all_shards() {
         clients[0].script("SET a 1 EX 1000 => OK\nSET b 2 => OK").await;
         clients[1].is("SET a 1", "OK").await;
         let mut asking = Redis::connect(&all, shard).await;
-        eventually("all databases and clients", PATIENCE, async || {
+        converges("all databases and clients", PATIENCE, async || {
             let (info, list) = (asking.ask("INFO keyspace").await, asking.ask("CLIENT LIST").await);
             let has_keys = info.contains("db1:keys=2,expires=1") && info.contains("db2:keys=1,");
             let is_once = |name| list.matches(name).count() == 1;
@@ -319,7 +319,7 @@ async fn clients_that_never_read_stop_nobody_on_either_shard() {
     drop(deaf);
     for shard in 0..2 {
         let mut client = Redis::at(&all, shard, 1).await;
-        eventually("a large reply", PATIENCE, async || {
+        converges("a large reply", PATIENCE, async || {
             ensure(client.ask("GET large").await == value, "another reply")
         })
         .await;

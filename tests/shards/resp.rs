@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually},
+    harness::{Installation, PATIENCE, converges},
     support::{assert_waits, ensure, text},
 };
 
@@ -126,7 +126,7 @@ impl Redis {
 
     /// Repeats a command until it has this reply.
     pub async fn becomes(&mut self, command: &str, expected: &str) {
-        eventually(&format!("{command} => {expected}"), PATIENCE, async || {
+        converges(&format!("{command} => {expected}"), PATIENCE, async || {
             let found = self.ask(command).await;
             ensure(found == expected, found)
         })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{Installation, PATIENCE, eventually},
+    harness::{Installation, PATIENCE, converges},
     support::*,
 };
 
@@ -64,7 +64,7 @@ async fn a_closed_session_is_closed_on_all_shards() {
     }
     all.at(1).call(pb::CloseSessionRequest { session }).await.unwrap();
     for (name, sequence) in [("1", 1), ("2", 2)] {
-        eventually("the session to be closed", PATIENCE, async || {
+        converges("the session to be closed", PATIENCE, async || {
             let again = all.at(1).call(increment(name, "n", nth(session, sequence))).await;
             let is_closed = again.as_ref().is_err_and(|e| e.reason == "SESSION_EXPIRED");
             ensure(is_closed, format!("{again:?}"))

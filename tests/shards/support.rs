@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, Interval, MissedTickBehavior, interval, timeout},
 };
 
-use crate::harness::{Failure, Installation, Node, PATIENCE, Rpc, eventually, larder, said};
+use crate::harness::{Failure, Installation, Node, PATIENCE, Rpc, converges, larder, said};
 
 /// An hour in milliseconds: a time to live that outlasts every test.
 pub const HOUR_MS: i64 = 3_600_000;
@@ -193,7 +193,7 @@ pub async fn keyspace(client: &Rpc, name: &str) -> pb::Keyspace {
 
 /// Waits until a shard has freed the memory of all keys.
 pub async fn emptied(all: &Installation, shard: u32) {
-    eventually(&format!("shard {shard} without data"), PATIENCE, async || {
+    converges(&format!("shard {shard} without data"), PATIENCE, async || {
         let listed = all.list(shard).await?[shard as usize].bytes;
         let counted = all.at(shard).status().await?.bytes;
         ensure((listed, counted) == (0, 0), format!("{listed} bytes listed, {counted} counted"))

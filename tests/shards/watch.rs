@@ -43,7 +43,8 @@ async fn change(changes: &mut Changes) -> Result<pb::WatchedChange, Failure> {
             }
         }
     };
-    timeout(PATIENCE, found).await.expect("a change arrives")
+    // A change that never arrives is lost, so this is no timeout of the test.
+    timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("the change never arrives"))
 }
 
 /// Checks that the values count from `first` to `last`, unless the watch ends with COMPACTED.
@@ -88,7 +89,8 @@ async fn a_watch_through_another_shard_sees_every_change() {
     let version = owner.call(short).await.unwrap().version;
     let mut seen = Vec::new();
     while seen.len() < 2 {
-        seen.extend(timeout(PATIENCE, next(&mut changes)).await.unwrap().unwrap().changes);
+        let found = timeout(PATIENCE, next(&mut changes)).await;
+        seen.extend(found.unwrap_or_else(|_| panic!("a change never arrives")).unwrap().changes);
     }
     let reasons: Vec<_> = seen.iter().map(pb::WatchedChange::reason).collect();
     assert_eq!(reasons, [pb::ChangeReason::Set, pb::ChangeReason::Expired]);

@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import sys
+import traceback
 from pathlib import Path
 
 from . import examples, faults, planted, shards, steps  # noqa: F401  (most register their steps)
@@ -130,6 +131,10 @@ def main() -> int:
     except KeyboardInterrupt:
         print("tests/k8s/run: stopped", file=sys.stderr)
         return 130
+    except Exception:
+        # Exit code 1 says that all steps ran.
+        traceback.print_exc()
+        return 3
 
 
 if __name__ == "__main__":

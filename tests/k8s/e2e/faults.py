@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from .fleet import Fleet
-from .kube import Failed, Skipped, command, eventually
+from .kube import Failed, Skipped, command, converges, eventually
 from .run import Run, step
 
 
@@ -127,7 +127,7 @@ def upgrade_with_one_down(run: Run) -> None:
     def waits():
         return "no majority without this node" in fleet.kube.logs(pod, "--tail", "20")
 
-    eventually("the stopping pod to say that it waits", waits, 60, every=0.5)
+    converges("the stopping pod to say that it waits", waits, 60, every=0.5)
     goes_on(fleet)
     fleet.fault()
     back(run, nodes[lost])
@@ -261,7 +261,7 @@ def dns_down(run: Run) -> None:
             raise Failed(f"members {sorted(statuses)} run")
         return all(status.not_ready_because for status in statuses.values())
 
-    eventually("all pods to run again, and to say why they are not ready", waits, 120)
+    converges("all pods to run again, and to say why they are not ready", waits, 120)
     fleet.fault()
     dns(names)
     fleet.whole(3, before)

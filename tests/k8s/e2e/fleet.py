@@ -2,7 +2,7 @@
 
 import time
 
-from .kube import Failed, Helm, Kube, eventually, ready
+from .kube import Failed, Helm, Kube, Violated, eventually, ready
 from .load import Endpoints, Load
 from .watch import Pod, Watch
 
@@ -134,7 +134,7 @@ class Fleet:
         """The cluster id, which all nodes must share."""
         found = {status.header.cluster_id for status in self.statuses().values()}
         if len(found) != 1:
-            raise Failed(f"the nodes are of {len(found)} clusters: {sorted(found)}")
+            raise Violated(f"the nodes are of {len(found)} clusters: {sorted(found)}")
         return found.pop()
 
     def claims(self, pod: Pod) -> list[str]:
@@ -195,7 +195,7 @@ class Fleet:
         self.cluster_id()
         for name, status in statuses.items():
             if status.header.node.name != name:
-                raise Failed(
+                raise Violated(
                     f"the pod of member {name} says that it is member {status.header.node.name}"
                 )
             if not status.ready:
@@ -208,7 +208,7 @@ class Fleet:
                 raise Failed(f"member {name} is still the process from before")
         leaders = [name for name, status in statuses.items() if status.role == 1]
         if len(leaders) != 1:
-            raise Failed(f"{len(leaders)} nodes lead: {leaders}")
+            raise (Violated if leaders else Failed)(f"{len(leaders)} nodes lead: {leaders}")
         self.members_are_whole(leaders[0], statuses)
         return True
 
@@ -217,14 +217,14 @@ class Fleet:
         members = self.endpoints.of(self.pod(leader)).members().members
         known = sorted(member.node.name for member in members)
         if known != sorted(statuses):
-            raise Failed(f"the members are {known}, the pods {sorted(statuses)}")
+            raise Violated(f"the members are {known}, the pods {sorted(statuses)}")
         voters = sum(member.voter for member in members)
         if voters != voters_of(len(members)):
-            raise Failed(f"{voters} of {len(members)} vote")
+            raise Violated(f"{voters} of {len(members)} vote")
         for member in members:
             status = statuses[member.node.name]
             if member.node.id != status.header.node.id:
-                raise Failed(f"member {member.node.name} is another than the member of that name")
+                raise Violated(f"member {member.node.name} is not the member of that name")
         behind = [
             member.node.name
             for member in members

@@ -11,6 +11,14 @@ class Failed(Exception):
     """A step failed. The text says what was seen."""
 
 
+class TimedOut(Failed):
+    """A time limit of the step ran out. tests/run retries no other failure."""
+
+
+class Violated(Failed):
+    """The cluster breaks a guarantee. A wait that ends with this error is no timeout."""
+
+
 class Skipped(Exception):
     """This cluster cannot run the step. The text says what it lacks."""
 
@@ -18,10 +26,12 @@ class Skipped(Exception):
 def eventually(what: str, condition, seconds: float = 60.0, every: float = 0.2):
     """Polls until `condition` returns a true value, and returns it.
 
-    Fails after `seconds`, with the last error or result.
+    Fails as a timeout after `seconds`, with the last error or result. This is for progress: a false
+    value or an exception other than `Violated` must mean "not yet".
     """
     end, tick, last = time.monotonic() + seconds, threading.Event(), "never true"
     while True:
+        failure = TimedOut
         try:
             found = condition()
             if found:
@@ -31,9 +41,19 @@ def eventually(what: str, condition, seconds: float = 60.0, every: float = 0.2):
             raise
         except Exception as error:  # the next poll may fare better
             last = str(error) or type(error).__name__
+            if isinstance(error, Violated):
+                failure = Violated
         if time.monotonic() >= end:
-            raise Failed(f"waited {seconds:.0f} s for {what}; last seen: {last}")
+            raise failure(f"waited {seconds:.0f} s for {what}; last seen: {last}")
         tick.wait(every)
+
+
+def converges(what: str, condition, seconds: float = 60.0, every: float = 0.2):
+    """Like `eventually`, for a condition that Larder guarantees. Its failure is never retried."""
+    try:
+        return eventually(what, condition, seconds, every)
+    except TimedOut as error:
+        raise Violated(str(error)) from None
 
 
 def command(
@@ -44,7 +64,7 @@ def command(
     try:
         done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=timeout)
     except subprocess.TimeoutExpired as error:
-        raise Failed(f"`{' '.join(words)}` did not end within {timeout:.0f} s") from error
+        raise TimedOut(f"`{' '.join(words)}` did not end within {timeout:.0f} s") from error
     if check and done.returncode != 0:
         raise Failed(
             f"`{' '.join(words)}` ended with {done.returncode}: "

@@ -21,7 +21,7 @@ import grpc
 from google.rpc import error_details_pb2, status_pb2
 from larder.v1 import cache_pb2, cache_pb2_grpc, cluster_pb2, cluster_pb2_grpc
 
-from .kube import Failed, Kube, eventually
+from .kube import Failed, Kube, TimedOut, eventually
 from .watch import Direct, Forward, Pod, Watch
 
 WRITERS, READERS = 6, 2
@@ -333,7 +333,7 @@ class Load:
         self.go.clear()
         for idle in self.idle:
             if not idle.wait(30):
-                raise Failed("a writer did not come to rest within 30 s")
+                raise TimedOut("a writer did not come to rest within 30 s")
 
     def stop(self) -> None:
         self.stopped.set()

@@ -13,7 +13,7 @@ from google.rpc import error_details_pb2, status_pb2
 from grpc_status import rpc_status
 from larder.v1 import cache_pb2, cache_pb2_grpc
 
-from .kube import Failed, eventually
+from .kube import Failed, converges
 from .load import Endpoint, Load
 from .watch import Pod
 
@@ -103,7 +103,7 @@ def found(wrong: str) -> list[str]:
     load = Load(One(f"127.0.0.1:{port}"), "planted")
     try:
         load.resume()
-        eventually(
+        converges(
             f"the error `{wrong}` to be found" if wrong else "writes",
             lambda: load.ledger.violations or not wrong and load.ledger.count >= 8 * EVERY,
             30,

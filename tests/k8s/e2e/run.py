@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Callable
 
 from .fleet import Fleet
-from .kube import Failed, Helm, Kube, Skipped, command
+from .kube import Failed, Helm, Kube, Skipped, TimedOut, command
 
 STEPS: list["Step"] = []
 
@@ -75,6 +75,7 @@ class Row:
     seconds: float = 0.0
     verdict: str = "ok"
     why: str = ""
+    timed_out: bool = False
 
 
 class Run:
@@ -214,15 +215,36 @@ class Run:
             row.verdict, row.why = "ignored", str(skip)
         except Exception as error:
             row.verdict, row.why = "FAILED", str(error) or type(error).__name__
+            if isinstance(error, TimedOut):
+                hidden = self.hidden_failure(error)
+                row.timed_out = hidden is None
+                row.why += f"; also: {hidden}" if hidden else ""
             self.show_failure(error)
         row.seconds = time.monotonic() - start
         why = f": {row.why}" if row.why else ""
+        marker = " (TEST TIMEOUT)" if row.timed_out else ""
         print(
-            f"test k8s::{row.name} ... {row.verdict}{why}   "
+            f"test k8s::{row.name} ... {row.verdict}{marker}{why}   "
             f"[write gap {text(row.gap)}, full redundancy {text(row.redundancy)}, "
             f"{row.seconds:.0f} s in all]",
             flush=True,
         )
+
+    def hidden_failure(self, timeout: TimedOut) -> str | None:
+        """A failure behind a timeout: an earlier error of the step, or a lost or stale write."""
+        earlier = timeout.__context__
+        while isinstance(earlier, (TimedOut, subprocess.TimeoutExpired)):
+            earlier = earlier.__context__
+        if earlier:
+            return repr(earlier)
+        fleets = [self.fleet, *self.fleet.others] if self.fleet else []
+        for load in [fleet.load for fleet in fleets if fleet.load]:
+            # Pods may be unreachable. The ledger has every wrong value that was read.
+            with contextlib.suppress(Exception):
+                load.verify()
+            if load.ledger.violations:
+                return load.ledger.violations[0]
+        return None
 
     def measure(self) -> None:
         """Records the step's figures, and reads every acknowledged write."""

@@ -12,7 +12,7 @@ from larder.v1 import shard_pb2, shard_pb2_grpc
 from .faults import back, down
 from .fleet import Fleet
 from .jobs import DATABASE, Jobs, connect
-from .kube import Failed, Helm, Skipped, command, eventually, ready
+from .kube import Failed, Helm, Skipped, command, converges, eventually, ready
 from .load import Endpoint, Keys
 from .run import Run, step
 from .sidekiq import Sidekiq
@@ -200,7 +200,7 @@ def grow(both: Installation) -> None:
             raise Failed(done.stdout + done.stderr)
         return True
 
-    eventually("`larder shards` to say why shard 1 waits", says_why, 60, every=1)
+    converges("`larder shards` to say why shard 1 waits", says_why, 60, every=1)
     if any(ready(pod) for pod in both.kube.items("pods", "--selector", second.selector)):
         raise Failed("a pod of shard 1 is ready before the upgrade is finished")
     both.larder("upgrade", "finish")
@@ -209,7 +209,7 @@ def grow(both: Installation) -> None:
     # These writes go to shard 0, through the pods of shard 1.
     second.start_load()
     everyone = {pod.name for pod in both.pods()}
-    eventually("the Service to have all pods", lambda: both.behind_the_service() == everyone)
+    converges("the Service to have all pods", lambda: both.behind_the_service() == everyone)
     both.tested()
 
 
@@ -228,7 +228,7 @@ def move_a_queue(both: Installation) -> None:
 
 
 def refuse_fewer_shards(both: Installation) -> None:
-    eventually("shard 0 to note that both shards have data", lambda: both.used() == "0,1")
+    converges("shard 0 to note that both shards have data", lambda: both.used() == "0,1")
     helm = both.run.helm
     lowered = ["--reuse-values", "--set", "shards=1"]
     done = helm.run("upgrade", both.release, helm.chart, *lowered, check=False)
@@ -269,7 +269,7 @@ def cut_the_power(both: Installation) -> None:
 
 def replace_every_pod(both: Installation) -> None:
     jobs = both.jobs("upgrade", faults=True)
-    eventually("shard 0 to note that both shards have data", lambda: both.used() == "0,1")
+    converges("shard 0 to note that both shards have data", lambda: both.used() == "0,1")
     before = [fleet.identities() for fleet in both.fleets]
     for fleet in both.fleets:
         fleet.fault()
@@ -304,7 +304,7 @@ def shrink(both: Installation) -> None:
     """An empty shard can be removed, and its volumes stay."""
     first, second = both.fleets
     both.move(0)
-    eventually("shard 0 to note that shard 1 is empty", lambda: both.used() == "0")
+    converges("shard 0 to note that shard 1 is empty", lambda: both.used() == "0")
     second.load.pause()
     second.load.verify()
     before = first.identities()

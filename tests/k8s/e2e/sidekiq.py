@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from urllib.parse import quote
 
 from .jobs import DATABASE
-from .kube import Failed, Skipped, eventually
+from .kube import Failed, Skipped, converges, eventually
 from .watch import Pod
 
 JOBS = Path(__file__).parents[2] / "redis" / "queues"
@@ -63,7 +63,7 @@ class Sidekiq:
         if self.sender.wait(PATIENCE):
             raise Failed(f"Sidekiq's sender failed: {self.log.read_text()[-1000:]}")
         sent = Counter(self.sent.read_text().split())
-        eventually("Sidekiq to run all jobs", lambda: len(self.runs()) >= len(sent), PATIENCE)
+        converges("Sidekiq to run all jobs", lambda: len(self.runs()) >= len(sent), PATIENCE)
         ran = Counter(job for job, _ in self.runs())
         if ran != sent:
             lost, repeated = list(sent - ran), list(ran - sent)

@@ -8,7 +8,7 @@ import grpc
 from larder.v1 import cache_pb2
 
 from .fleet import Fleet
-from .kube import Failed, Skipped, command, eventually, ready
+from .kube import Failed, Skipped, Violated, command, converges, eventually, ready
 from .load import Endpoint, Keys
 from .run import Run, step
 
@@ -65,7 +65,7 @@ def backup(run: Run) -> None:
         def ended():
             status = fleet.kube.get("job", job)["status"]
             if status.get("failed"):
-                raise Failed(fleet.kube("logs", f"job/{job}", check=False))
+                raise Violated(fleet.kube("logs", f"job/{job}", check=False))
             return status.get("succeeded")
 
         eventually(f"job {job} to end", ended, 90)
@@ -158,7 +158,7 @@ def lose_two_volumes(run: Run) -> None:
             raise Failed(f"members {silent} are ready, or do not say why not")
         return {name: "; ".join(status.not_ready_because) for name, status in statuses.items()}
 
-    why = eventually("all three to wait and to say why", waits, 90)
+    why = converges("all three to wait and to say why", waits, 90)
     for name, reasons in why.items():
         print(f"  member {name} waits: {reasons}")
     # Not earlier: the deleted pods serve until they have ended, and writes that only they
@@ -403,7 +403,7 @@ def replace_keys(run: Run) -> None:
     for _, endpoint in fleet.endpoints.all():
         # The nodes show their old certificate for five more minutes.
         other = Endpoint(endpoint.address, Keys(old.authority, new.token))
-        eventually("a node to accept the new token", other.status, 90)
+        converges("a node to accept the new token", other.status, 90)
         other.channel.close()
         endpoint.status()
 
@@ -451,7 +451,7 @@ def role_missing(run: Run) -> None:
         ]
         return lines or None
 
-    lines = eventually("the log to say what is missing", told, 60)
+    lines = converges("the log to say what is missing", told, 60)
     if len(lines) > 1:
         raise Failed(f"the log says it {len(lines)} times: {lines}")
     print(f"  logged: {lines[0]}")

@@ -19,7 +19,7 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
 
-from nodes import Nodes, eventually  # noqa: E402
+from nodes import Nodes, eventually, exit_with  # noqa: E402
 from service import Service, leader  # noqa: E402
 from wire import Connection  # noqa: E402
 
@@ -78,7 +78,8 @@ def main(*arguments: str) -> None:
                 result = run(name, command, nodes, output, followers)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 said = output.read_text() if output.exists() else ""
-                sys.exit(f"the nodes said:\n{nodes.logs()}\n{said}\nFAILED: {name}: {error}")
+                logs = nodes.logs()
+                exit_with(error, f"the nodes said:\n{logs}\n{said}\nFAILED: {name}: {error}")
     print(f"{name}: {result} ({time.monotonic() - begun:.0f} s)")
 
 

@@ -24,7 +24,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE.parents[1] / "foreign"), str(HERE.parent)]
 
-from nodes import Nodes, eventually  # noqa: E402
+from nodes import Nodes, converges, eventually, exit_with  # noqa: E402
 from service import Service, leader  # noqa: E402
 from wire import Connection  # noqa: E402
 
@@ -169,7 +169,7 @@ def finish(
     queue.more("after it all")
     queue.end.touch()
     assert sender.wait(PATIENCE) == 0, "the sender failed"
-    eventually("an empty queue", queue.is_empty, PATIENCE)
+    converges("an empty queue", queue.is_empty, PATIENCE)
     for worker in workers:
         queue.stop_worker(worker)
     sent, runs = set(queue.sent.read_text().split()), queue.runs()
@@ -198,7 +198,7 @@ def main(name: str, *options: str) -> None:
                     result = run(queue, nodes, options == ("--own",))
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 said = (home / "log").read_text()[-8000:]
-                sys.exit(f"{nodes.logs()}\n{said}\nFAILED: {name}: {error}")
+                exit_with(error, f"{nodes.logs()}\n{said}\nFAILED: {name}: {error}")
             finally:
                 for process in queue.processes:
                     process.kill()
