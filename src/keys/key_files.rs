@@ -20,12 +20,10 @@ use tokio_rustls::rustls::pki_types::DnsName;
 
 use super::{
     ClientKeys,
-    files::{ADMIN_TOKEN, CA, CERTIFICATE, KEY, TOKEN},
+    files::{ADMIN_TOKEN, CA, CERTIFICATE, KEY, PASSWORD, TOKEN, tokens_in},
 };
 use crate::error::{Error, Result};
 
-/// The newest token for all data, without a newline. A pod gets it as a variable, as it is.
-const PASSWORD: &str = "password";
 /// The end of a certificate in `ca.crt`.
 const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
@@ -75,23 +73,29 @@ impl KeyFiles {
     /// Adds or corrects the file `password`, which the keys of earlier releases lack.
     #[must_use]
     pub fn with_password(mut self) -> Self {
-        let lines = self.0.get(TOKEN).into_iter().flat_map(|text| text.lines());
-        if let Some(newest) = lines.map(str::trim).find(|line| !line.is_empty()) {
-            let newest = newest.to_owned();
+        if let Some(newest) = self.first_token(TOKEN) {
             self.0.insert(PASSWORD.to_owned(), newest);
         }
         self
+    }
+
+    fn first_token(&self, name: &str) -> Option<String> {
+        tokens_in(self.0.get(name)?).next().map(str::to_owned)
     }
 
     /// Accepts the authority and the tokens of `earlier` too, so that its clients and nodes stay
     /// connected. What `earlier` had accepted from the keys before it is dropped.
     #[must_use]
     pub fn also_accept(mut self, earlier: &Self) -> Self {
-        for (name, end) in [(CA, PEM_END), (TOKEN, "\n"), (ADMIN_TOKEN, "\n")] {
-            if let (Some(text), Some(earlier)) = (self.0.get_mut(name), earlier.0.get(name))
-                && let Some(first) = earlier.split_inclusive(end).next()
-            {
-                text.push_str(first);
+        if let (Some(text), Some(earlier)) = (self.0.get_mut(CA), earlier.0.get(CA))
+            && let Some(first) = earlier.split_inclusive(PEM_END).next()
+        {
+            text.push_str(first);
+        }
+        for name in [TOKEN, ADMIN_TOKEN] {
+            if let (Some(text), Some(first)) = (self.0.get_mut(name), earlier.first_token(name)) {
+                text.push_str(&first);
+                text.push('\n');
             }
         }
         self
@@ -236,6 +240,18 @@ mod tests {
             older.0.remove(PASSWORD);
             assert!(older.with_password() == keys);
         }
+    }
+
+    #[test]
+    fn a_comment_is_neither_the_password_nor_the_last_token() {
+        let made = KeyFiles::make("larder").unwrap();
+        let mut edited = made.clone();
+        let text = format!("#the-token-that-has-leaked\n{} # since May\n", made.0[PASSWORD]);
+        edited.0.insert(TOKEN.to_owned(), text);
+        let edited = edited.with_password();
+        assert_eq!(edited.0[PASSWORD], made.0[PASSWORD]);
+        let next = KeyFiles::make("larder").unwrap().also_accept(&edited);
+        assert_eq!(next.0[TOKEN], format!("{}\n{}\n", next.0[PASSWORD], made.0[PASSWORD]));
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //! | `admin-token` | gives access to everything | operators, nodes |
 //!
 //! Several tokens may stand in a file, one on each line. A client shows the first, and a node
-//! accepts all.
+//! accepts all. Comments are skipped.
 //!
 //! # Purpose
 //! A process with `tls.key` is a node: Raft trusts its members. So all nodes share one certificate,

@@ -51,6 +51,8 @@ struct Current {
 struct Tokens {
     data: Vec<String>,
     admin: Vec<String>,
+    /// Likely mistakes in the files. They are logged whenever the keys change.
+    warnings: Vec<String>,
 }
 
 impl NodeKeys {
@@ -154,6 +156,9 @@ impl NodeKeys {
 
 impl Current {
     fn new(rotation: &Rotation, tokens: Tokens) -> Result<Self, String> {
+        for warning in &tokens.warnings {
+            tracing::warn!("{warning}");
+        }
         let (identity, trusted) = (rotation.shown(), rotation.trusted());
         let make = || {
             let verifier = Arc::new(PeerVerifier::new(identity, &trusted)?);
@@ -174,7 +179,11 @@ impl Current {
 fn read(dir: &Path) -> Result<(Vec<CertificateDer<'static>>, Identity, Tokens), String> {
     let files = Dir(dir);
     let read = || {
-        let tokens = Tokens { data: files.tokens(TOKEN)?, admin: files.tokens(ADMIN_TOKEN)? };
+        let tokens = Tokens {
+            data: files.tokens(TOKEN)?,
+            admin: files.tokens(ADMIN_TOKEN)?,
+            warnings: files.token_warnings(),
+        };
         Ok((files.authorities()?, files.identity()?, tokens))
     };
     read().map_err(|error: ClientError| error.to_string())

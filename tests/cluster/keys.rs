@@ -128,6 +128,85 @@ async fn clients_without_tls_need_a_token_if_they_are_allowed() {
     cache.set(request).await.unwrap();
 }
 
+/// One node that accepts tokens without TLS, so that a test can send any text as a token.
+async fn node_with(keys: &Path) -> Cluster {
+    let mut options = Options { nodes: 1, ..Options::with("--keys-dir", keys.display()) };
+    options.args.extend(["--plaintext", "clients"].map(str::to_owned));
+    Cluster::start(&options).await
+}
+
+/// The status code of a write with this token.
+async fn write_with(cluster: &Cluster, token: &str) -> Code {
+    let mut request = Request::new(pb::SetRequest { key: "k".into(), ..Default::default() });
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+    let mut cache = only(&cluster.nodes[0]).cache();
+    cache.set(request).await.map_or_else(|status| status.code(), |_| Code::Ok)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_that_is_commented_out_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let keys = init_keys(home.path(), "keys");
+    let files = ["token", "admin-token"].map(|name| {
+        let old = fs::read_to_string(keys.join(name)).unwrap().trim().to_owned();
+        fs::write(keys.join(name), format!("#{old}\nthe-new-secret-of-{name} # since May\n"))
+            .unwrap();
+        (name, old)
+    });
+    let cluster = node_with(&keys).await;
+    for (name, old) in files {
+        assert_eq!(write_with(&cluster, &format!("the-new-secret-of-{name}")).await, Code::Ok);
+        assert_eq!(write_with(&cluster, &old).await, Code::Unauthenticated);
+        assert_eq!(write_with(&cluster, &format!("#{old}")).await, Code::Unauthenticated);
+        let log = cluster.nodes[0].output();
+        assert!(log.contains(&format!("line 1 of `{name}` looks like a token")), "{log}");
+        assert!(log.contains("`password` differs"), "{log}");
+        assert!(!log.contains(&old) && !log.contains("the-new-secret"), "{log}");
+    }
+    // Clients skip the comments, too.
+    client(&cluster, Some(&keys)).set("key", "value").await.unwrap();
+    client(&cluster, Some(&for_application(&keys))).set("key", "value").await.unwrap();
+}
+
+/// Runs the commands of "Replace keys" in docs/security.md.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_is_rotated_as_the_manual_says() {
+    let page = include_str!("../../docs/security.md");
+    let section = page.split("\n## ").find(|part| part.starts_with("Replace keys")).unwrap();
+    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let steps: Vec<&str> = blocks.collect();
+    assert_eq!(steps.len(), 2, "one step adds a token, and one removes the old token");
+
+    let home = tempfile::tempdir().unwrap();
+    let keys = init_keys(home.path(), "keys");
+    let run = |step: &str| {
+        let done =
+            Command::new("sh").args(["-ec", step]).current_dir(home.path()).output().unwrap();
+        assert!(done.status.success(), "{step}: {}", said(&done));
+    };
+    let read = |name: &str| fs::read_to_string(keys.join(name)).unwrap();
+    let cluster = node_with(&keys).await;
+    let becomes = async |token: &str, expected: Code| {
+        converges("the node to read its tokens", PATIENCE, async || {
+            let code = write_with(&cluster, token).await;
+            if code == expected { Ok(()) } else { Err(format!("{code:?}")) }
+        })
+        .await;
+    };
+
+    let old = read("password");
+    run(steps[0]);
+    let new = read("password");
+    assert_ne!(new, old);
+    becomes(&new, Code::Ok).await;
+    assert_eq!(write_with(&cluster, &old).await, Code::Ok);
+
+    run(steps[1]);
+    becomes(&old, Code::Unauthenticated).await;
+    assert_eq!(write_with(&cluster, &read("password")).await, Code::Ok);
+    assert_eq!(files_with(&keys, &old), "", "no file has the old token");
+}
+
 /// Restarts the nodes one by one, with these arguments beside those that they began with.
 async fn restart_with(cluster: &mut Cluster, arguments: &[&str], usual: usize) {
     for node in &mut cluster.nodes {

@@ -49,15 +49,20 @@ impl ClientKeys {
         Ok(keys)
     }
 
-    /// Only a token: the first line of the text, which may be the content of the file `token`. It
+    /// Only a token: the first one in the text, which may be the content of the file `token`. It
     /// is only shown on this machine, because without `ca.crt` nothing proves who gets it:
     /// `kubectl port-forward`, for example, ends here.
     ///
     /// # Errors
     /// `Invalid` if the token is too short, or HTTP does not allow it.
     pub fn token_only(token: &str) -> Result<Self> {
-        let lines = token.trim_start_matches('\u{feff}').lines().map(str::trim);
-        let token = lines.into_iter().find(|line| !line.is_empty()).unwrap_or_default().to_owned();
+        let first = files::tokens_in(token).next();
+        if first.is_none() && !token.trim().is_empty() {
+            return Err(ClientError::Invalid(
+                "the token is only a comment; give one that does not begin with #, ; or //".into(),
+            ));
+        }
+        let token = first.unwrap_or_default().to_owned();
         files::check_token(&token).map_err(|why| ClientError::Invalid(why.into()))?;
         Ok(Self(Source::Token(token)))
     }

@@ -25,6 +25,11 @@ pub const KEY: &str = "tls.key";
 pub const TOKEN: &str = "token";
 /// The tokens for everything.
 pub const ADMIN_TOKEN: &str = "admin-token";
+/// The first token of [`TOKEN`] without a newline, for an environment variable.
+pub const PASSWORD: &str = "password";
+
+/// What begins a comment in a file of tokens. No token that Larder generates begins like this.
+const COMMENT_MARKS: [&str; 3] = ["#", ";", "//"];
 
 /// Both forms of an encrypted key contain this.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
@@ -58,6 +63,24 @@ pub fn check_token(token: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// The tokens in the text of a file, unchecked: its lines without comments and empty lines.
+pub fn tokens_in(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    lines.filter(|line| !line.is_empty() && !is_comment(line)).map(without_trailing_comment)
+}
+
+fn is_comment(text: &str) -> bool {
+    COMMENT_MARKS.iter().any(|mark| text.starts_with(mark))
+}
+
+/// A trailing comment follows white space, because a token may contain a comment mark.
+fn without_trailing_comment(line: &str) -> &str {
+    match line.split_once(char::is_whitespace) {
+        Some((token, rest)) if is_comment(rest.trim_start()) => token,
+        _ => line,
+    }
+}
+
 /// A directory of keys.
 pub struct Dir<'a>(pub &'a Path);
 
@@ -87,15 +110,45 @@ impl Dir<'_> {
 
     /// The tokens in a file; none if it does not exist.
     pub fn tokens(&self, name: &str) -> Result<Vec<String>> {
-        let text = match fs::read(self.0.join(name)).and_then(text::decode) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(self.wrong(name, &error)),
-        };
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let tokens: Vec<String> = lines.map(str::to_owned).collect();
+        let tokens: Vec<String> = tokens_in(&self.text(name)?).map(str::to_owned).collect();
         tokens.iter().try_for_each(|token| check_token(token)).map_err(|e| self.wrong(name, &e))?;
         Ok(tokens)
+    }
+
+    /// Likely mistakes in the files of tokens, for the log of a node. No warning contains a token.
+    pub fn token_warnings(&self) -> Vec<String> {
+        // `tokens` reports a file that cannot be read.
+        let text = |name: &str| self.text(name).unwrap_or_default();
+        let mut warnings = Vec::new();
+        for name in [TOKEN, ADMIN_TOKEN] {
+            for (index, line) in text(name).lines().map(str::trim).enumerate() {
+                if is_comment(line) && check_token(line).is_ok() {
+                    warnings.push(format!(
+                        "line {} of `{name}` looks like a token, but is ignored as a comment; \
+                         delete the line, and give a new token to any client that still uses it",
+                        index + 1
+                    ));
+                }
+            }
+        }
+        let password = text(PASSWORD);
+        if !password.is_empty() && tokens_in(&text(TOKEN)).next() != Some(password.trim()) {
+            warnings.push(
+                "`password` differs from the first token in `token`, so applications may get an \
+                 old token; copy the first token to `password`, without a newline"
+                    .to_owned(),
+            );
+        }
+        warnings
+    }
+
+    /// The text of a file; empty if it does not exist.
+    fn text(&self, name: &str) -> Result<String> {
+        match fs::read(self.0.join(name)).and_then(text::decode) {
+            Ok(text) => Ok(text),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            Err(error) => Err(self.wrong(name, &error)),
+        }
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>> {
@@ -110,5 +163,70 @@ impl Dir<'_> {
             "cannot use the keys: {}: {why}; `larder init-keys DIR` makes a directory of keys",
             path.display()
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::ClientKeys;
+
+    const NEW: &str = "the-new-token-of-a-test";
+    const OLD: &str = "the-old-token-of-a-test";
+
+    fn dir_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            fs::write(dir.path().join(name), text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn comments_are_no_tokens() {
+        for text in [
+            format!("#{OLD}\n{NEW}\n"),
+            format!("{NEW}\n \t#{OLD}\n# {OLD}\n##{OLD}\n#\n"),
+            format!("\u{feff}#{OLD}\r\n{NEW}\r\n"),
+            format!(";{OLD}\n//{OLD}\n{NEW}"),
+            format!("# ge\u{e4}ndert im Mai\n\n{NEW} # replaces {OLD}\n"),
+            format!("{NEW}\t#{OLD}\n"),
+        ] {
+            let dir = dir_with(&[(TOKEN, &text)]);
+            assert_eq!(Dir(dir.path()).tokens(TOKEN).unwrap(), [NEW], "{text}");
+            let sent = ClientKeys::token_only(&text).unwrap().token().unwrap();
+            assert_eq!(sent.as_deref(), Some(NEW), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_token_may_contain_a_comment_mark_but_no_space() {
+        let marked = format!("--{NEW}#;//");
+        let dir = dir_with(&[(TOKEN, &marked), (ADMIN_TOKEN, &format!("{NEW} {OLD} # two"))]);
+        assert_eq!(Dir(dir.path()).tokens(TOKEN).unwrap(), [marked]);
+        assert!(Dir(dir.path()).tokens(ADMIN_TOKEN).is_err());
+    }
+
+    #[test]
+    fn a_file_with_only_comments_has_no_token() {
+        let text = format!("#{OLD}\n");
+        assert!(Dir(dir_with(&[(TOKEN, &text)]).path()).tokens(TOKEN).unwrap().is_empty());
+        let why = ClientKeys::token_only(&text).unwrap_err().to_string();
+        assert!(why.contains("comment") && !why.contains(OLD), "{why}");
+    }
+
+    #[test]
+    fn warnings_name_skipped_tokens_and_a_stale_password_without_showing_them() {
+        let warnings = |files: &[(&str, &str)]| Dir(dir_with(files).path()).token_warnings();
+        let sound = format!("# replaced in May\n{NEW}\n{OLD}\n");
+        assert!(warnings(&[(TOKEN, &sound)]).is_empty());
+        assert!(warnings(&[(TOKEN, &sound), (PASSWORD, NEW)]).is_empty());
+
+        let skipped = format!("{NEW}\n  #{OLD}\n");
+        let found = warnings(&[(TOKEN, &sound), (ADMIN_TOKEN, &skipped), (PASSWORD, OLD)]);
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].starts_with("line 2 of `admin-token`"), "{found:?}");
+        assert!(found[1].starts_with("`password` differs"), "{found:?}");
+        assert!(!found.concat().contains("of-a-test"), "{found:?}");
     }
 }

@@ -7,7 +7,8 @@
 //! | `token` | gives access to all data |
 //! | `admin-token` | gives access to everything |
 //!
-//! Several tokens may stand in a file, one on each line. A client shows the first.
+//! Several tokens may stand in a file, one on each line. A client shows the first. `#`, `;` and
+//! `//` begin a comment, at the start of a line or after the white space that follows a token.
 //!
 //! No key and no token is ever part of a message, a log line or `Debug`. Nodes read their keys
 //! through this module, too.
