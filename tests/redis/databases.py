@@ -52,5 +52,7 @@ def monitor(nodes: Nodes) -> None:
             if "SETNAME end" in line["command"]:
                 break
         assert any(line.startswith("SET strange") for line in lines), lines
-    converges("no more monitors", lambda: all(one["cmd"] != "monitor" for one in client.client_list()))
+    converges(
+        "no more monitors", lambda: all(one["cmd"] != "monitor" for one in client.client_list())
+    )
     print("keys went to another database and back, and MONITOR showed the commands")
