@@ -30,7 +30,8 @@ const PACKED_BYTES: usize = 16;
 pub struct CheckedDraft<'a> {
     draft: &'a mut Draft,
     check: Check<'a>,
-    /// The first right that was missing. Nothing is allowed afterwards.
+    /// The first right that was missing, or the first write that did not fit. Nothing is allowed
+    /// afterwards, and the whole change fails.
     denied: &'a mut Option<Error>,
     /// The number of writes by other changes before this one.
     others: usize,
@@ -43,7 +44,7 @@ impl<'a> CheckedDraft<'a> {
         Self { draft, check, denied, others }
     }
 
-    /// Why the whole change fails: the caller lacked a right, or its budget is exhausted.
+    /// Why the whole change fails: it lacked a right, or has exceeded a limit.
     pub fn failed(&self) -> Option<Error> {
         self.denied.clone().or_else(budget::failure)
     }
@@ -90,7 +91,11 @@ impl<'a> CheckedDraft<'a> {
         });
         allowed?;
         budget::step(self.steps_of(&operation))?;
-        self.draft.write(operation)
+        let done = self.draft.write(operation);
+        if self.draft.is_full() {
+            *self.denied = done.as_ref().err().cloned();
+        }
+        done
     }
 
     /// An operation has no checkpoints, so its steps count before it runs.
@@ -128,7 +133,7 @@ impl<'a> CheckedDraft<'a> {
     ) -> std::result::Result<T, E> {
         let Self { draft, check, denied, others } = self;
         let (check, others) = (*check, *others);
-        draft.attempt(|draft| run(&mut CheckedDraft { draft, check, denied, others }))
+        draft.attempt_part(|draft| run(&mut CheckedDraft { draft, check, denied, others }))
     }
 
     /// Whether the state was so when the change began. It must be asked before its first operation.

@@ -154,9 +154,9 @@ impl Frontend {
             let is_first = round.callers.len() == 0;
             let id = round.keyspace;
             let done = round.draft.attempt(|draft| {
-                let done = self.run_change(id, draft, change, work, ctx).map_err(Some)?;
+                let done = self.run_change(id, draft, change, work, ctx);
                 // Alone it may have room.
-                if draft.is_full() && !is_first { Err(None) } else { Ok(done) }
+                if draft.is_full() && !is_first { Err(None) } else { done.map_err(Some) }
             });
             match done {
                 Ok(done) => break done,
@@ -421,7 +421,7 @@ pub(super) mod tests {
                 other => panic!("{other:?}"),
             };
             async move {
-                let (mut work, ctx) = (Work::default(), Ctx::default());
+                let (mut work, ctx) = (Work::unlimited(), Ctx::default());
                 frontend.draft(keyspace, change, &mut work, ctx).await
             }
         }));

@@ -66,7 +66,7 @@ const MANY_WRITES: usize = 1024;
 const MANY_BYTES: usize = 1024 * 1024;
 /// A string with so many bytes is large. Once its writes would copy that many, they become one.
 const LARGE_BYTES: usize = 4 * 1024;
-const MANY_COPIED_BYTES: usize = 64 * 1024 * 1024;
+const MANY_COPIED_BYTES: usize = 8 * 1024 * 1024;
 
 impl Draft {
     /// A draft on this state.
@@ -244,6 +244,20 @@ impl Draft {
             // All of its writes may have been taken back.
             self.write_set.extend((!own.is_empty()).then_some(TxnOperation::Write(merged)));
         }
+    }
+
+    /// As [`Self::attempt`], for a part of a change. The draft stays [full](Self::is_full).
+    ///
+    /// # Errors
+    /// The error of `run`.
+    pub fn attempt_part<T, E>(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
+    ) -> std::result::Result<T, E> {
+        let mut is_full = false;
+        let done = self.attempt(|draft| run(draft).inspect_err(|_| is_full = draft.is_full));
+        self.is_full |= is_full;
+        done
     }
 
     /// Runs several operations, and takes back their writes if `run` fails. What they have read

@@ -190,7 +190,9 @@ async fn a_request_that_needs_too_much_memory_changes_nothing() {
     assert!(reply.starts_with("-ERR") && reply.contains("MiB"), "{reply}");
     client.exec((0..600).map(|n| format!("SETBIT bits:{n} 8000000 1"))).await;
     let reply = client.line().await;
-    assert!(reply.starts_with("-ERR") || reply.starts_with("-EXECABORT"), "{reply}");
+    assert!(reply.starts_with("-ERR"), "{reply}");
+    client.exec(["SET written 1".to_owned()].into_iter().chain(times(1_000, "COMMAND"))).await;
+    assert!(client.line().await.contains("outside of MULTI"));
     assert_eq!(client.ask("DBSIZE").await, ":1");
     server.stop().await;
 }
@@ -237,24 +239,6 @@ async fn a_few_elements_cost_little_however_many_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_stream_with_many_consumers_is_copied_in_time() {
-    let server = Server::start().await;
-    let mut client = Client::new(&server).await;
-    assert_eq!(client.ask("XGROUP CREATE jobs group 0 MKSTREAM").await, "+OK");
-    for part in 0..20 {
-        let step = format!(
-            "redis.call('xadd', 'jobs', '*', 'f', n) redis.call('xreadgroup', 'GROUP', 'group', \
-             '{part}:' .. n, 'STREAMS', 'jobs', '>')"
-        );
-        client.eval(&format!("for n = 1, 200 do {step} end return 1")).await;
-    }
-    let copy = "redis.call('restore', 'copy', 0, redis.call('dump', 'jobs')) \
-                return redis.call('xpending', 'copy', 'group')[1]";
-    assert_eq!(client.ask(&format!("EVAL \"{copy}\" 0")).await, ":4000");
-    server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn many_writes_of_a_large_string_have_the_result_of_all() {
     let server = Server::start().await;
     let mut client = Client::new(&server).await;
@@ -274,6 +258,20 @@ async fn many_writes_of_a_large_string_have_the_result_of_all() {
         assert_eq!([client.ask("BITCOUNT k").await, client.ask("TTL k").await], [count, ttl]);
     }
     assert_eq!(client.ask("BITCOUNT moved").await, ":201");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn commands_that_need_no_value_work_on_any_number_of_large_ones() {
+    let server = Server::start().await;
+    let mut client = Client::new(&server).await;
+    assert_eq!(client.ask("SETBIT k 8000000 1").await, ":0");
+    assert_eq!(client.ask(&format!("EXISTS {}", "k ".repeat(500))).await, ":500");
+    client.exec(times(500, "STRLEN k")).await;
+    assert_eq!(client.line().await, "*500");
+    for _ in 0..500 {
+        assert_eq!(client.line().await, ":1000001");
+    }
     server.stop().await;
 }
 

@@ -354,7 +354,8 @@ async fn parts_of_a_large_value_and_large_replies_are_the_same_through_another_s
             assert_eq!(far.ask(&command).await, near.ask(&command).await, "{command}");
         }
     }
-    for command in ["LRANGE large 0 -1", "SORT_RO large ALPHA", "MGET big big big big big big"] {
+    let many = format!("MGET {}", "big ".repeat(20));
+    for command in ["LRANGE large 0 -1", "SORT_RO large ALPHA", &many] {
         let reply = far.ask(command).await;
         assert!(reply.len() > 5_000_000 && reply == near.ask(command).await, "{reply:.100}");
     }

@@ -144,6 +144,10 @@ impl Shards {
         loop {
             let (answer, _) = self.call_any(shard, request, repeat, ctx.remaining(begun)).await?;
             let bytes = answer.len();
+            if offered_bytes(request) > budget.bytes().max(bytes) as u64 {
+                // The caller has the node's largest permit, and its command may need several calls.
+                return Ok(answer);
+            }
             // The outcome of a write must not be lost.
             if budget.resize(&mut permit, bytes) || repeat == Repeat::Never {
                 return Ok(permit.into_iter().fold(answer, |answer, permit| permit.hold(answer)));
@@ -193,5 +197,14 @@ impl Shards {
                 sleep(RETRY_PAUSE).await;
             }
         }
+    }
+}
+
+/// For how many bytes of an answer the caller has a permit.
+fn offered_bytes(request: &Request) -> u64 {
+    match request {
+        Request::Read(read) => read.offered_bytes,
+        Request::Redis(command) => command.offered_bytes,
+        _ => 0,
     }
 }

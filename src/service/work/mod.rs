@@ -332,7 +332,8 @@ impl Work {
             // Twice as much as before, so that a growing request begins again only a few times.
             let before = permit.map_or(0, |permit| permit.bytes());
             long.thread = None;
-            let bytes = wanted.max(2 * before).min(pool.largest_permit);
+            let bytes = wanted.max(2 * before);
+            let bytes = if bytes > pool.largest_permit / 2 { pool.largest_permit } else { bytes };
             let held_by_caller = caller_bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES);
             let deadline = held_by_caller.map_or(long.deadline, |_| {
                 long.deadline

@@ -54,7 +54,7 @@ async fn short_work_ends_after_many_steps_or_much_time_or_much_memory() {
 #[tokio::test]
 async fn memory_is_limited_although_nothing_is_reserved() {
     let mut work = long(&pool(), None, CTX).await;
-    let refused = work.run(|| assert_eq!(allocate(1000).len(), 33)).unwrap_err();
+    let refused = work.run(|| assert!(allocate(1000).len() <= 33)).unwrap_err();
     assert!(refused.to_string().contains("more than 32 MiB") && !work.must_wait(), "{refused}");
 }
 

@@ -133,10 +133,7 @@ fn sscan(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 /// The members of a combination of sets.
-fn members_of<'a>(
-    how: Combination,
-    sets: &'a [Option<Collection>],
-) -> Result<Vec<(&'a [u8], Score)>, Reply> {
+fn members_of(how: Combination, sets: &[Option<Collection>]) -> Result<Vec<(&[u8], Score)>, Reply> {
     combined(how, sets, |_, _| Score::default())
 }
 

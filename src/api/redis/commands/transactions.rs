@@ -192,8 +192,7 @@ pub(crate) fn exec(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
     if is_broken {
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
-    let steps: Vec<Step> =
-        commands.into_iter().map(|arguments| Step::new(client, arguments)).collect();
+    let steps = steps_of(client, commands)?;
     let mut as_change = |watched: Vec<Compare>, steps: Vec<Step>| {
         let is_needed = client.node.frontend.shards().is_some();
         *origin = Origin::Transaction(
@@ -216,6 +215,31 @@ pub(crate) fn exec(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
     }
     Ok(as_operations(watched, operations))
 }
+
+/// Commands that use no data run here, outside the budget, because they cannot begin again. So their
+/// replies have a limit of their own.
+fn steps_of(client: &mut Client, commands: Vec<Vec<Bytes>>) -> Result<Vec<Step>, Reply> {
+    let (mut steps, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    for arguments in commands {
+        // A reply such as that of ECHO is no larger than its command, which has been admitted.
+        let own: usize = arguments.iter().map(|one| size_of::<Reply>() + one.len()).sum();
+        let step = Step::new(client, arguments);
+        if let Step::Replied(reply) = &step {
+            if bytes > MAX_REPLIED_BYTES {
+                return Err(Reply::error(
+                    "ERR commands such as INFO and COMMAND have more than 2 MiB of replies in this \
+                     transaction, so no key was changed; send them outside of MULTI",
+                ));
+            }
+            bytes += reply.value_bytes().saturating_sub(own);
+        }
+        steps.push(step);
+    }
+    Ok(steps)
+}
+
+/// See [`steps_of`].
+const MAX_REPLIED_BYTES: usize = 2 * 1024 * 1024;
 
 /// A queued command, as far as it can run before the transaction.
 pub(crate) enum Step {
@@ -265,6 +289,8 @@ impl Step {
 fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
     let mut list = Vec::new();
     let mut answers: Vec<(usize, Answer)> = Vec::with_capacity(commands.len());
+    let shared = commands.first().map(|first| first.part);
+    let part = shared.filter(|part| commands.iter().all(|one| one.part == *part));
     for command in commands {
         answers.push((command.list.len(), command.answer));
         list.extend(command.list);
@@ -291,7 +317,12 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
         });
         Ok(Reply::Array(replies.collect()))
     });
-    Plan::Operations(Operations { list, transaction, part: ValuePart::Whole, answer })
+    Plan::Operations(Operations {
+        list,
+        transaction,
+        part: part.unwrap_or(ValuePart::Whole),
+        answer,
+    })
 }
 
 /// Plans steps as one change, if the watched keys are still the same.

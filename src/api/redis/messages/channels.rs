@@ -360,6 +360,8 @@ pub(crate) struct Subscriber {
     pub(crate) inbox: Arc<Inbox>,
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
+    /// How many of the channels are sharded.
+    sharded: usize,
     /// The memory of all subscriptions.
     bytes: usize,
     /// Keeps the notifications running. Set if any subscription gets them.
@@ -369,7 +371,7 @@ pub(crate) struct Subscriber {
 impl Subscriber {
     pub(crate) fn new(shared: Arc<Channels>, inbox: Arc<Inbox>) -> Self {
         let (channels, patterns) = (BTreeSet::new(), BTreeSet::new());
-        Self { shared, inbox, channels, patterns, bytes: 0, notified: None }
+        Self { shared, inbox, channels, patterns, sharded: 0, bytes: 0, notified: None }
     }
 
     /// The memory that its subscriptions take. Messages have their own limits.
@@ -391,8 +393,7 @@ impl Subscriber {
 
     /// The number of subscriptions to sharded channels, or of all others.
     pub(crate) fn count_of(&self, are_sharded: bool) -> usize {
-        let sharded = self.channels.iter().filter(|name| shown(name).1).count();
-        if are_sharded { sharded } else { self.count() - sharded }
+        if are_sharded { self.sharded } else { self.count() - self.sharded }
     }
 
     /// The numbers of channels and of patterns.
@@ -431,6 +432,7 @@ impl Subscriber {
         let name = Bytes::copy_from_slice(name);
         if self.names(kind).insert(name.clone()) {
             self.bytes += SUBSCRIPTION_BYTES + name.len();
+            self.sharded += usize::from(kind == Kind::Channel && shown(&name).1);
             self.shared.add(kind, &name, &self.inbox);
         }
     }
@@ -443,6 +445,7 @@ impl Subscriber {
     pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &Bytes) {
         if self.names(kind).remove(name) {
             self.bytes -= SUBSCRIPTION_BYTES + name.len();
+            self.sharded -= usize::from(kind == Kind::Channel && shown(name).1);
             self.shared.remove(kind, name, &self.inbox);
         }
     }

@@ -828,8 +828,12 @@ impl Handler<'_> {
             if self.wire.is_over() {
                 self.pipeline.fail(&unread(), group.results());
             } else {
-                let frontend = &self.node.frontend;
+                let (frontend, weight) = (&self.node.frontend, group.results());
                 self.pipeline.execute(group, &mut self.client, frontend, &mut work).await;
+                // Large values divide a command into many groups, and a read may never wait.
+                if self.pipeline.is_in_command() && pacing::is_over(weight) {
+                    self.throttle().await;
+                }
             }
         }
     }

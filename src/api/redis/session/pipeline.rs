@@ -95,11 +95,6 @@ impl Pipeline {
         self.commands.push_back(UnansweredCommand { requests: 0, outcomes: 0, answer });
     }
 
-    /// Whether the next outcome is the first one of a command.
-    pub(crate) fn is_between_commands(&self) -> bool {
-        self.outcomes.is_empty()
-    }
-
     /// Whether the first command is done.
     pub(crate) fn has_reply(&self) -> bool {
         self.commands.front().is_some_and(|first| first.outcomes <= self.outcomes.len())

@@ -495,6 +495,30 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_takes_time_in_proportion_to_its_consumers_and_pending_entries() {
+        use crate::{
+            service::ThreadTime,
+            state::{EntryId, Mark, Pending},
+        };
+        let time = |count: u64| {
+            let (group, last) = (b"group", EntryId { ms: count, number: 0 });
+            let mut marks = vec![Mark::Group { group, last }.element()];
+            for ms in 0..count {
+                let (name, id) = (&ms.to_be_bytes(), EntryId { ms, number: 0 });
+                let entry = Pending { id, consumer: name, delivered_ms: 0, deliveries: 1 };
+                marks.push(Mark::Consumer { group, name, seen_ms: 0 }.element());
+                marks.push(Mark::Pending { group, entry }.element());
+            }
+            let begun = ThreadTime::now();
+            assert!(decode(&encode(&Value::Stream(marks))).is_ok());
+            ThreadTime::now() - begun
+        };
+        // Quadratic work would take 900 times as long.
+        let (small, large) = (time(500), time(15_000));
+        assert!(large < 200 * small, "{small:?} and {large:?}");
+    }
+
+    #[test]
     fn the_names_in_pending_entries_count() {
         let mut out = Writer(vec![STREAM, 0, 0, 0, 0, 1]);
         out.string(&[b'g'; 1 << 20]);
