@@ -24,6 +24,8 @@
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+// `tests/fuzz/run` compiles the library as an executable, and libFuzzer has its `main`.
+#![cfg_attr(fuzzing, no_main)]
 
 pub mod api;
 pub mod backup;
@@ -32,6 +34,10 @@ pub mod cluster;
 pub mod cmd;
 pub mod config;
 pub mod error;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
+#[cfg(any(test, fuzzing))]
+mod fuzzer;
 pub mod history;
 pub mod keys;
 pub mod kubernetes;
@@ -52,10 +58,11 @@ pub use larder_client as client;
 #[doc(hidden)]
 pub use larder_client::text;
 
-/// The limits on requests read its counters.
-#[cfg(test)]
+/// jemalloc, whose counters limit requests, with another counter for the fuzz targets.
+#[cfg(any(test, fuzzing))]
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: alloc_tracker::Allocator<tikv_jemallocator::Jemalloc> =
+    alloc_tracker::Allocator::new(tikv_jemallocator::Jemalloc);
 
 /// Compiles the README's Rust examples as documentation tests.
 #[cfg(doctest)]

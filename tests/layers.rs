@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("observe", 0),
     ("planted", 0),
     ("proto", 0),
+    ("fuzz", 0),
     ("state", 1),
     ("store", 1),
     ("net", 1),
@@ -44,6 +45,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("bench", 5),
     ("cmd", 6),
     ("main", 6),
+    ("fuzzer", 6),
 ];
 
 /// Allowed imports within a layer, as (importing module, imported module).

@@ -39,6 +39,8 @@
 //!
 //! Not here: how a node makes a backup (`service`, `api`), and what a restore does (`cmd`).
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod join;
 mod read;
 #[cfg(test)]

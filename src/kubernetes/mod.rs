@@ -40,6 +40,8 @@ use crate::error::Error;
 pub use api::Api;
 pub use fake::Fake;
 pub use secret::{KeysSecret, Secret};
+#[cfg(any(test, fuzzing))]
+pub(crate) use tokens::fuzz;
 pub use tokens::{Issuer, ServiceAccount};
 
 /// The timeout of one request, including its connection.

@@ -10,6 +10,9 @@
 //!   was deleted, because only the API server knows that.
 //! - A refusal says why, and repeats only text that the API server wrote.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};

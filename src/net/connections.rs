@@ -285,13 +285,13 @@ impl Chosen {
 
 impl Connection {
     /// The only connection of a port, for tests.
-    #[cfg(test)]
+    #[cfg(any(test, fuzzing))]
     pub(crate) fn alone() -> Arc<Self> {
         Self::alone_from([127, 0, 0, 1])
     }
 
     /// The only connection of a port, from this address, for tests.
-    #[cfg(test)]
+    #[cfg(any(test, fuzzing))]
     pub(crate) fn alone_from(address: [u8; 4]) -> Arc<Self> {
         Connections::new(1, &PortGroup::default()).open(SocketAddr::from((address, 1000)))
     }

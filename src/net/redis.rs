@@ -3,6 +3,9 @@
 //! The caller sees a reply where it arrived, without a copy, so that a measurement of the server
 //! includes little of the client.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::{
     future::{Future, poll_fn},
     io,

@@ -116,6 +116,8 @@ pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use sampler::Sampler;
 pub use scan::{Chunk, ChunkEnd, MAX_CHUNK_BYTES, RunningScan, Scan, ScanEntry};
 pub use scan_views::{MAX_VIEWS, ReadPoint};
+#[cfg(any(test, fuzzing))]
+pub(crate) use shards::fuzz;
 pub use shards::{
     Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, Repeat, Routed, RunRedis, ShardOptions,
     ShardStatus, Shards, consistency_of, freshness,

@@ -37,6 +37,8 @@ mod draft;
 mod elements;
 mod eviction;
 mod fields;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod garbage;
 mod ghost;
 mod hash;

@@ -34,6 +34,8 @@
 //! The meaning of entries, and the consensus library: `raft` has an adapter for it.
 
 mod appender;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod mark;
 mod memory;
 mod queue;

@@ -45,6 +45,8 @@
 //! snapshot (`raft`).
 
 mod format;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod read;
 #[cfg(test)]
 mod tests;

@@ -31,6 +31,8 @@
 
 mod commands;
 mod errors;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod messages;
 mod node;
 mod scripting;

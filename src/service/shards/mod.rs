@@ -27,6 +27,8 @@ mod answers;
 mod arrivals;
 mod commands;
 mod frames;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod keeper;
 mod link;
 mod links;

@@ -34,6 +34,8 @@
 
 mod decode;
 mod encode;
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
 mod section;
 
 pub use decode::SnapshotDecoder;

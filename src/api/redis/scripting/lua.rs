@@ -14,6 +14,8 @@
 //! `random` replaces `math.random`. `reply` translates between replies and values.
 
 mod bits;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod json;
 mod layouts;
 mod msgpack;
