@@ -106,6 +106,8 @@ pub struct Connection {
     ending: CancellationToken,
     /// Whether it was asked to end, or is closed.
     is_ending: AtomicBool,
+    /// See [`Self::mark_as_link`].
+    is_link: AtomicBool,
     /// Whether the reason for its end was logged.
     is_logged: AtomicBool,
     /// Cancelled when it must end at once.
@@ -215,6 +217,7 @@ impl Connections {
             names: OnceLock::new(),
             ending: self.closing.child_token(),
             is_ending: AtomicBool::new(false),
+            is_link: AtomicBool::new(false),
             is_logged: AtomicBool::new(false),
             cut: CancellationToken::new(),
             opened: Instant::now(),
@@ -367,6 +370,12 @@ impl Connection {
         self.port.group.cut_least_active(Some(self.address.ip()));
     }
 
+    /// Notes that the client is a node of another shard. Its connection carries the calls of many
+    /// clients, and may always have unread answers. So it is not cut off as long as it reads.
+    pub fn mark_as_link(&self) {
+        self.is_link.store(true, Relaxed);
+    }
+
     /// Closes the connection at once.
     pub fn cut_off(&self, why: &str) {
         self.log_closing(why);
@@ -452,7 +461,7 @@ pub struct InProgress(Arc<Connection>);
 impl InProgress {
     /// The same data, which counts as unread until it is written to the socket.
     pub(super) fn unread(&self, data: Bytes) -> Bytes {
-        Bytes::from_owner(Unread { data, _waiting: self.0.wait() })
+        Bytes::from_owner(Unread { data, waiting: self.0.wait() })
     }
 }
 
@@ -484,7 +493,16 @@ impl Drop for ClientsTurn {
 
 struct Unread {
     data: Bytes,
-    _waiting: ClientsTurn,
+    waiting: ClientsTurn,
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        let connection = &self.waiting.0;
+        if connection.is_link.load(Relaxed) {
+            connection.waiting_since.store(connection.port.group.next(), Relaxed);
+        }
+    }
 }
 
 impl AsRef<[u8]> for Unread {
@@ -634,5 +652,20 @@ mod tests {
         assert!(first.take_place(2).is_none() && other.take_place(2).is_some());
         drop(taken);
         assert!(second.take_place(2).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_with_a_backlog_stays_as_long_as_it_reads() {
+        let link = Connection::alone();
+        link.mark_as_link();
+        let (request, mut backlog) = (link.request(), Vec::new());
+        backlog.resize_with(5, || request.unread(Bytes::from_static(b"reply")));
+        for reads in [true, true, true, false] {
+            assert!(!link.cut.is_cancelled());
+            backlog.truncate(backlog.len() - usize::from(reads));
+            link.cut_least_active();
+            tokio::time::advance(PAUSE).await;
+        }
+        assert!(link.cut.is_cancelled());
     }
 }

@@ -78,6 +78,7 @@ impl Answering {
 
     /// Answers the calls in a body. Returns the body with the replies.
     pub fn serve(self: &Arc<Self>, calls: Body, connection: Arc<Connection>) -> Body {
+        connection.mark_as_link();
         let asker = Arc::new(Asker { outbox: Arc::default(), connection });
         let replies = Arc::clone(&asker.outbox).body();
         let receive = {

@@ -11,8 +11,8 @@ use tokio::{
     task::block_in_place,
 };
 
-/// From this size on, copying or encoding takes more than a millisecond.
-const LARGE_BYTES: usize = 2 * 1024 * 1024;
+/// A little more than the largest value. Copying or encoding it takes about a millisecond.
+const LARGE_BYTES: usize = 1280 * 1024;
 /// What handling an argument or an element costs, as bytes that could be copied meanwhile.
 pub const ITEM_BYTES: usize = 512;
 /// The threads that offloaded work may keep. Further work runs where it is.

@@ -24,7 +24,7 @@ use super::{
     scripts, table,
 };
 use crate::{
-    service::{CheckedDraft, Completed, ValuePart, budget},
+    service::{CheckedDraft, Completed, ValuePart, budget, offload},
     state::{
         Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
         Outcome, TxnOperation, validate_key,
@@ -192,7 +192,13 @@ pub(crate) fn exec(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
     if is_broken {
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
-    let steps = steps_of(client, commands)?;
+    let uses_no_data = |arguments: &&Vec<Bytes>| {
+        let run = table::find(&arguments[0]).map(|command| command.run_for(arguments));
+        matches!(run, Some(Run::Client(_) | Run::Cluster(_)))
+    };
+    let many = commands.len() > FEW_COMMANDS;
+    let weight = if many { commands.iter().filter(uses_no_data).count() * REPLY_WEIGHT } else { 0 };
+    let steps = offload(weight, || steps_of(client, commands))?;
     let mut as_change = |watched: Vec<Compare>, steps: Vec<Step>| {
         let is_needed = client.node.frontend.shards().is_some();
         *origin = Origin::Transaction(
@@ -240,6 +246,9 @@ fn steps_of(client: &mut Client, commands: Vec<Vec<Bytes>>) -> Result<Vec<Step>,
 
 /// See [`steps_of`].
 const MAX_REPLIED_BYTES: usize = 2 * 1024 * 1024;
+/// What such a reply may cost, as bytes that could be copied meanwhile. A few need no thread.
+const REPLY_WEIGHT: usize = 128 * 1024;
+const FEW_COMMANDS: usize = 8;
 
 /// A queued command, as far as it can run before the transaction.
 pub(crate) enum Step {

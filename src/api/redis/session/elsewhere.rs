@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::time::Instant;
 
 use super::{
     client::Client,
@@ -153,13 +152,14 @@ impl Client {
             work: Some(wanted),
             offered_bytes: 0,
         });
-        let (repeat, begun) = (if writes { Repeat::Never } else { Repeat::Safe }, Instant::now());
+        let repeat = if writes { Repeat::Never } else { Repeat::Safe };
         let mut answer = loop {
             let offered = work.offer();
             if let Request::Redis(command) = &mut request {
                 command.offered_bytes = offered;
             }
-            let ctx = self.ctx().remaining(begun);
+            // The command runs again if the offer was too small, and needs its whole time again.
+            let ctx = self.ctx();
             let Some(answer) = frontend.pass_on(refusal.clone(), &request, repeat, ctx).await?
             else {
                 return Ok(None);
