@@ -1,0 +1,165 @@
+"""The nodes under test, on free ports of a loopback address, and their CPU time and memory."""
+
+import os
+import shutil
+import socket
+import subprocess
+import time
+from pathlib import Path
+from typing import Self
+
+from nodes import eventually
+from resp import Client
+
+MEMORY_LIMIT = "512Mi"
+PORTS = ("client", "peer", "http", "redis", "redis-cluster")
+#: The Redis database of the probes on shard 0. The next one is on shard 1.
+PROBE_DATABASE = 14
+#: A node's threads follow its CPUs. With a fixed number, two clients can occupy all of them.
+CPUS = 2
+
+
+class Node:
+    """One `larder serve` process."""
+
+    def __init__(self, host: str, shard: int, ordinal: int, ports: list[int]):
+        self.host, self.shard, self.ordinal = host, shard, ordinal
+        self.ports = dict(zip(PORTS, ports, strict=True))
+        self.name = f"shard-{shard}-node-{ordinal}"
+        self.process: subprocess.Popen | None = None
+
+    def address(self, port: str = "redis") -> tuple[str, int]:
+        return self.host, self.ports[port]
+
+    def endpoint(self, port: str = "client") -> str:
+        return f"{self.host}:{self.ports[port]}"
+
+    def cpu_ms(self) -> float:
+        """The CPU time of all threads. The clock is that of clock_getcpuclockid(3)."""
+        return time.clock_gettime(~self.process.pid << 3 | 2) * 1000
+
+    def peak_mb(self) -> float:
+        """The most resident memory since `reset_peak`, or 0 if the process has ended."""
+        status = Path(f"/proc/{self.process.pid}/status").read_bytes()
+        fields = status.partition(b"VmHWM:")[2].split(maxsplit=1)
+        return int(fields[0]) * 1024 / 1e6 if fields else 0
+
+    def reset_peak(self) -> None:
+        Path(f"/proc/{self.process.pid}/clear_refs").write_bytes(b"5")
+
+    def is_running(self) -> bool:
+        """Whether a thread has a CPU, waits for one, or waits for the disk."""
+        for task in Path(f"/proc/{self.process.pid}/task").iterdir():
+            try:
+                if (task / "stat").read_bytes().rpartition(b") ")[2][:1] in b"RD":
+                    return True
+            except OSError:
+                continue  # The thread has ended.
+        return False
+
+
+class Installation:
+    """Shards with the given numbers of nodes. As a context manager, it runs them.
+
+    The data of all cases is in the keyspace `default`, whose leader is `owner`. A request to
+    `other` takes a detour: that node belongs to another shard, or it is a follower.
+    """
+
+    def __init__(self, binary: str, home: Path, sizes: list[int]):
+        self.binary, self.home, self.sizes = binary, home, sizes
+        pid = os.getpid()
+        host = f"127.{1 + (pid >> 8) % 250}.{pid % 256}.252"
+        listeners = [socket.create_server((host, 0)) for _ in range(sum(sizes) * len(PORTS))]
+        ports = iter([listener.getsockname()[1] for listener in listeners])
+        for listener in listeners:
+            listener.close()
+        self.nodes = [
+            Node(host, shard, ordinal, [next(ports) for _ in PORTS])
+            for shard, size in enumerate(sizes)
+            for ordinal in range(size)
+        ]
+        self.owner, self.other = self.nodes[0], self.nodes[-1]
+        self.detour = "another shard" if len(sizes) > 1 else "a follower"
+        self.env = {k: v for k, v in os.environ.items() if not k.startswith("LARDER_")}
+
+    def start(self) -> None:
+        """Starts all nodes without data, and creates the keyspaces."""
+        self.home.mkdir(parents=True)
+        for node in self.nodes:
+            self.spawn(node)
+        first = self.nodes[0]
+        self.command(first, "keyspace", "set", "default", "--policy", "noeviction")
+        last = len(self.sizes) - 1
+        # Database 1 is the destination of MOVE and COPY.
+        keyspaces = [(1, last, "64MiB" if last else "2MiB")]
+        keyspaces += [(PROBE_DATABASE + shard, shard, "2MiB") for shard in range(last + 1)]
+        for name, shard, size in keyspaces:
+            settings = ["--shard", str(shard), "--max-memory", size, "--policy", "noeviction"]
+            self.command(first, "keyspace", "create", str(name), *settings)
+        if self.sizes[0] > 1:
+            self.owner = eventually("a leader", self.leader)
+            self.other = next(node for node in self.nodes if node is not self.owner)
+
+    def spawn(self, node: Node) -> None:
+        peers = [f"{n.ordinal}={n.endpoint('peer')}" for n in self.nodes if n.shard == node.shard]
+        arguments = ["--name", str(node.ordinal), "--peers", ",".join(peers)]
+        arguments += ["--data-dir", str(self.home / node.name), "--memory-limit", MEMORY_LIMIT]
+        for port in PORTS:
+            arguments += [f"--{port}-addr", node.endpoint(port)]
+        if len(self.sizes) > 1:
+            shards = ",".join(f"{n.shard}={n.endpoint()}" for n in self.nodes)
+            arguments += ["--shard", str(node.shard), "--shards", shards]
+        own = os.sched_getaffinity(0)
+        os.sched_setaffinity(0, sorted(own)[:CPUS])  # The child inherits it.
+        with open(self.home / f"{node.name}.log", "ab") as log:
+            node.process = subprocess.Popen(
+                [self.binary, "serve", *arguments], env=self.env, stdout=log, stderr=log
+            )
+        os.sched_setaffinity(0, own)
+
+    def command(self, node: Node, *arguments: str) -> None:
+        """Runs `larder` as a client, until it succeeds."""
+
+        def succeeds() -> bool:
+            line = [self.binary, *arguments, "--endpoints", node.endpoint()]
+            done = subprocess.run(line, env=self.env, capture_output=True, text=True, check=False)
+            assert done.returncode == 0 or "already exists" in done.stderr, done.stderr
+            return True
+
+        eventually(f"larder {' '.join(arguments)}", succeeds)
+
+    def leader(self) -> Node | None:
+        client = Client(self.nodes[0].address("redis-cluster"))
+        port = client.call("CLUSTER", "SLOTS")[0][2][1]
+        client.close()
+        return next((node for node in self.nodes if node.ports["redis-cluster"] == port), None)
+
+    def kill(self) -> None:
+        for node in self.nodes:
+            if node.process:
+                node.process.kill()
+                node.process.wait()
+
+    def stop(self) -> None:
+        self.kill()
+        shutil.rmtree(self.home, ignore_errors=True)
+
+    def logs(self) -> str:
+        """The end of each node's log."""
+        ends = (
+            [f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-10:]]
+            for log in sorted(self.home.glob("*.log"))
+        )
+        return "\n".join(line[:300] for end in ends for line in end)
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            print(self.logs())
+            self.stop()
+            raise
+        return self
+
+    def __exit__(self, *_) -> None:
+        self.stop()
