@@ -1,0 +1,83 @@
+"""The bars, the findings, and the result lines that tests/results reads."""
+
+import time
+from collections import Counter
+
+from measure import Figures
+
+MEMORY_BAR_MB = 512
+#: In CPU time of the node.
+TIME_BARS_MS = {"GET": 50, "SMEMBERS": 200, "XADD": 50}
+
+
+def summary(figures: Figures) -> str:
+    waits = "".join(f", {probe} waits {ms:.0f} ms" for probe, ms in sorted(figures.waits.items()))
+    return (
+        f"peak {figures.peak_mb:.0f} MB (+{figures.growth_mb:.0f}, {figures.peak_node}){waits}, "
+        f"CPU {figures.cost_ms:.0f} ms, reply {figures.reply_bytes:,.0f} bytes {figures.reply}"
+    )
+
+
+class Report:
+    """Prints findings at once, and the results of the rows at the end."""
+
+    def __init__(self, is_verbose: bool):
+        self.is_verbose = is_verbose
+        self.begun = time.monotonic()
+        self.cases = self.runs = 0
+        #: Whether each row has passed so far.
+        self.rows: dict[str, bool] = {}
+        self.skipped: dict[str, str] = {}
+        self.findings = Counter()
+        #: For memory and each probe, the worst figure and its case.
+        self.worst: dict[str, tuple[float, str]] = {}
+
+    def progress(self, text: str) -> None:
+        print(f"after {time.monotonic() - self.begun:.0f} s: {text}")
+
+    def ran(self, description: str, figures: Figures, seconds: float) -> None:
+        self.runs += 1
+        if self.is_verbose:
+            print(f"{seconds:6.3f} s {description}: {summary(figures)}")
+
+    def judged(
+        self, row: str, way: str, description: str, figures: Figures, late: list[str], runs: int
+    ) -> None:
+        self.rows.setdefault(row, True)
+        values = {f"wait of {probe}, ms": ms for probe, ms in figures.waits.items()}
+        for name, value in (values | {"peak memory, MB": figures.peak_mb}).items():
+            self.worst[name] = max(self.worst.get(name, (0, "")), (value, description))
+        kinds = ["memory"] * (figures.peak_mb >= MEMORY_BAR_MB) + sorted(late)
+        kinds += ["error"] * bool(figures.error)
+        if kinds:
+            self.findings.update((kind, way) for kind in kinds)
+            details = [summary(figures), figures.error, runs > 1 and f"least of {runs} runs"]
+            text = f"[{', '.join(kinds)}] {description}\n    {'; '.join(filter(None, details))}"
+            self.fail(row, text)
+
+    def fail(self, row: str, text: str) -> None:
+        self.rows[row] = False
+        print(f"FINDING {row} {text}")
+
+    def finish(self) -> bool:
+        """Prints the results, and returns whether all rows have passed."""
+        for row, passed in sorted(self.rows.items()):
+            print(f"test amplify::{row} ... {'ok' if passed else 'FAILED'}")
+        for row, reason in sorted(self.skipped.items()):
+            print(f"not sent: {row}, which {reason}")
+        for (kind, way), count in sorted(self.findings.items()):
+            print(f"findings: {count:4} {kind}, {way}")
+        for name, (value, description) in sorted(self.worst.items()):
+            print(f"worst {name}: {value:.0f} ({description})")
+        families = Counter(row.partition(".")[0] for row in self.rows)
+        others = families["grpc"] + families["lua"] + families["busy-scripts"]
+        print(
+            f"{len(self.rows) - others} Redis commands and subcommands, {families['grpc']} gRPC "
+            f"methods, {families['lua']} Lua functions; {self.cases} cases in {self.runs} runs"
+        )
+        failed = list(self.rows.values()).count(False)
+        print(
+            f"test result: {'FAILED' if failed else 'ok'}. {len(self.rows) - failed} passed; "
+            f"{failed} failed; 0 ignored; finished in {time.monotonic() - self.begun:.0f}s"
+        )
+        return not failed
