@@ -1,0 +1,90 @@
+"""Tries to make one request cost a node too much memory, or delay its other clients.
+
+No case is written for a particular command. `plan` asks the server for its rows, finds arguments
+that each accepts, and amplifies them. `sweep` runs the cases, and `measure` takes the figures.
+`fixtures` explains the keys `1`, `2` and `3` in the descriptions of findings.
+"""
+
+import argparse
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+import busy_scripts
+from case import Case
+from fixtures import KINDS
+from installation import Installation
+from plan import Plan
+from report import Report
+from sweep import Sweep
+
+#: Through a follower, the default run has one of so many core cases on these kinds of value.
+FOLLOWER_SAMPLE, FOLLOWER_KINDS = 20, ("string", "list")
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="tests/amplify/run")
+    parser.add_argument("--short", action="store_true", help="the default")
+    parser.add_argument("--long", action="store_true", help="run all cases")
+    parser.add_argument("--verbose", action="store_true", help="print each request")
+    parser.add_argument("rows", nargs="*", type=str.lower, help="only these rows")
+    return parser.parse_args()
+
+
+def fast_directory() -> str | None:
+    """A tmpfs with enough space, if there is one: the repairs of fixtures wait for fsync."""
+    has_space = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 4 << 30
+    return "/dev/shm" if has_space else None
+
+
+def run(options: argparse.Namespace, home: Path, report: Report) -> None:
+    def is_selected(row: str) -> bool:
+        return not options.rows or any(f"{row}.".startswith(f"{one}.") for one in options.rows)
+
+    # A named row gets all its cases, so that a finding of any run can be repeated.
+    has_all_cases = options.long or bool(options.rows)
+
+    def on_follower(case: Case, kind: str) -> bool:
+        is_sampled = kind in FOLLOWER_KINDS and case.rank % FOLLOWER_SAMPLE == 0
+        return case.is_core and not case.takes_detour and (has_all_cases or is_sampled)
+
+    binary = os.environ["LARDER_BIN"]
+    with Installation(binary, home / "shards", [1, 1]) as installation:
+        sweep = Sweep(installation, report, options.long, has_all_cases)
+        plan = Plan(sweep, is_selected)
+        report.progress(f"discovered {sum(map(len, plan.cases.values()))} cases")
+        # Discovery has changed settings, and left sessions and locks.
+        sweep.restart()
+        selected = plan.cases if has_all_cases else plan.selection()
+        for kind in KINDS:
+            sweep.run(kind, selected[kind.name])
+    with Installation(binary, home / "replicas", [3]) as installation:
+        if is_selected(busy_scripts.ROW):
+            busy_scripts.run(installation, report)
+        plan.sweep = sweep = Sweep(installation, report, options.long, has_all_cases)
+        for kind in KINDS:
+            cases = [case for case in plan.cases[kind.name] if on_follower(case, kind.name)]
+            sweep.run(kind, [case.with_detour() for case in cases])
+
+
+def main() -> int:
+    options = parse()
+    sys.stdout.reconfigure(line_buffering=True)
+    # An exception unwinds the installations, which kill their nodes.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    report = Report(options.verbose)
+    with tempfile.TemporaryDirectory(prefix="larder-amplify-", dir=fast_directory()) as home:
+        run(options, Path(home), report)
+    for name in options.rows:
+        if not any(f"{row}.".startswith(f"{name}.") for row in [*report.rows, *report.skipped]):
+            report.fail(
+                name, "[no row] the server has no such row. See the head of tests/amplify/run."
+            )
+    return 0 if report.finish() else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,121 @@
+"""Discovers the shapes of all selected rows, and makes their cases for each kind of value."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+
+import grpc_cases
+import grpc_shapes
+import lua_cases
+import redis_rows
+import redis_shapes
+from case import Case
+from exceptions import REFUSED, SKIPPED
+from fixtures import ALL_TINY, KEYSPACE, KINDS, STRING, source
+from redis_cases import RedisCases
+from redis_trials import Trials
+from resp import Client
+from sweep import Sweep
+from traffic import channel
+
+KIND_NAMED = {kind.name: kind for kind in KINDS}
+
+
+class Plan:
+    """The cases by the name of their kind of value."""
+
+    def __init__(self, sweep: Sweep, is_selected: Callable[[str], bool]):
+        self.sweep, self.report, self.is_selected = sweep, sweep.report, is_selected
+        self.cases: dict[str, list[Case]] = defaultdict(list)
+        #: The sweep's store when a case runs: the plan outlives the nodes of its discovery.
+        self.dump = lambda fixture: self.sweep.store.client.call("DUMP", source(fixture))
+        sweep.store.load(ALL_TINY)
+        self.add_redis()
+        self.add_lua()
+        self.add_grpc()
+
+    def selection(self) -> dict[str, list[Case]]:
+        """The cases of the default run: the core cases, and one other for each row."""
+        others = [case for cases in self.cases.values() for case in cases if not case.is_core]
+        sample = {case.row: case for case in sorted(others, key=lambda case: case.rank)}
+        return {
+            kind: [c for c in self.cases[kind] if c.is_core or sample[c.row] is c]
+            for kind in KIND_NAMED
+        }
+
+    def is_sent(self, row: str) -> bool:
+        if self.is_selected(row) and row in SKIPPED:
+            self.report.skipped[row] = SKIPPED[row]
+        return self.is_selected(row) and row not in SKIPPED
+
+    def check_found(self, row: str, is_found: bool) -> None:
+        if not is_found and row not in REFUSED:
+            self.report.fail(
+                row,
+                "[no shape] discovery found no arguments that the server accepts. Add an example "
+                "to tests/api/redis, or the row with a reason to tests/amplify/exceptions.py.",
+            )
+
+    def add(self, kind: str, cases: Iterable[Case]) -> None:
+        """Shapes overlap, so some cases come twice. A core case wins."""
+        unique = {}
+        for case in cases:
+            name = (case.text, case.fixture, case.takes_detour)
+            if name not in unique or case.is_core:
+                unique[name] = case
+        self.cases[kind] += unique.values()
+
+    def add_redis(self) -> None:
+        node, store = self.sweep.installation.owner, self.sweep.store
+        # Only this port knows the subcommands of CLUSTER.
+        client = Client(node.address("redis-cluster"))
+        rows, names = redis_rows.rows(client), redis_rows.special_values(client)
+        client.close()
+        for row in rows:
+            if not self.is_sent(row.name):
+                continue
+            trials = Trials(node, store, row)
+            found = {}
+            if row.name not in REFUSED:
+                found = redis_shapes.Discovery(trials, list(names)).shapes()
+            self.check_found(row.name, bool(found))
+            found = found or {KEYSPACE.name: [redis_shapes.refused(row)]}
+            # A row that takes several kinds of value has most of its core cases on one.
+            main = STRING.name if STRING.name in found else list(found)[-1]
+            for kind, shapes in found.items():
+                cases = RedisCases(row, KIND_NAMED[kind], trials.port, names, self.dump)
+                self.add(kind, cases.all(shapes, kind == main))
+
+    def add_lua(self) -> None:
+        client = self.sweep.store.client
+        for function in lua_cases.functions(client):
+            if self.is_sent(lua_cases.row_of(function)):
+                shapes = lua_cases.shapes(client, function)
+                self.check_found(lua_cases.row_of(function), bool(shapes))
+                self.add("string", lua_cases.cases(function, shapes or [(lua_cases.TEXT,)]))
+
+    def add_grpc(self) -> None:
+        methods = grpc_shapes.methods()
+        selected = [method for method in methods if self.is_sent(method.name)]
+        if not selected:
+            return
+        # A batch needs the shapes of other methods, even if these are not selected.
+        nested = {one for method in selected for one in grpc_shapes.messages_in(method.request)}
+        needed = [one for one in methods if one.request in nested and one.name not in REFUSED]
+        # The shapes of each method on the first kind of value.
+        found: dict[str, list[dict]] = {}
+        with channel(self.sweep.installation.owner.endpoint()) as on:
+            discovery = grpc_shapes.Discovery(on, self.sweep.store)
+            for kind in (kind for kind in KINDS if kind.group is None):
+                discovery.kind = STRING.name if kind is KEYSPACE else kind.name
+                for method in needed:
+                    if kind is not KEYSPACE and not grpc_shapes.has_key(method.request):
+                        continue
+                    if (shapes := discovery.shapes(method)) and method in selected:
+                        usual = found.get(method.name, [])
+                        self.add(kind.name, grpc_cases.cases(method, kind, shapes, usual))
+                        found.setdefault(method.name, shapes)
+        for method in selected:
+            self.check_found(method.name, method.name in found)
+            if method.name not in found:
+                shapes = [discovery.refused(method)]
+                self.add(KEYSPACE.name, grpc_cases.cases(method, KEYSPACE, shapes, []))
