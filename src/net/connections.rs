@@ -149,8 +149,8 @@ impl Group {
             return;
         };
         connection.cut_off(
-            "its client does not read its replies or does not finish its request, and other clients \
-             need the memory",
+            "its client does not read its replies or does not finish its request, and other \
+             clients need the memory",
         );
     }
 }

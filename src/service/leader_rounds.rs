@@ -58,7 +58,8 @@ const MAX_ALL_LOGGED: usize = 1024 * 1024;
 const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
 const LEAST_PATIENCE: Duration = Duration::from_millis(100);
 
-/// The name of the first of the [`Fields`] of an encoded change, if changes like it have taken long.
+/// The name of the first of the [`Fields`] of an encoded change, if changes like it have taken
+/// long.
 pub const EXPENSIVE: &[u8] = b"x";
 
 /// Whether an encoded change is marked as [`EXPENSIVE`].
@@ -140,8 +141,8 @@ impl LeaderRounds {
         }
         let expired: VecDeque<_>;
         (*line, expired) = line.drain(..).partition(|one| one.begin_by > now);
-        let why = "the leader is busy with other scripts and transactions of this keyspace; nothing \
-                   was applied; try again";
+        let why = "the leader is busy with other scripts and transactions of this keyspace; \
+                   nothing was applied; try again";
         expired.into_iter().for_each(|one| one.answer(Err(Error::ResourceExhausted(why.into()))));
     }
 

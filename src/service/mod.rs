@@ -232,7 +232,8 @@ pub trait Cache: Send + Sync + 'static {
     async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32>;
 
     /// All shards, if there are several. Then a read of values, of a view or of changes fails with
-    /// [`Rejection::Elsewhere`](crate::error::Rejection::Elsewhere) if another shard has the keyspace.
+    /// [`Rejection::Elsewhere`](crate::error::Rejection::Elsewhere) if another shard has the
+    /// keyspace.
     fn shards(&self) -> Option<&Arc<Shards>> {
         None
     }

@@ -23,7 +23,10 @@ pub(crate) const CLAIMS: Harness = Harness { corpus: claims, run: run_claims };
 pub(crate) const KEY_SETS: Harness = Harness { corpus: || vec![key_set()], run: run_key_set };
 
 const HEADER: &str = r#"{"alg":"ES256","kid":"k"}"#;
-const CART: &str = r#"{"iss":"here","sub":"system:serviceaccount:shop:cart","aud":["larder"],"nbf":1000,"exp":2000}"#;
+const CART: &str = concat!(
+    r#"{"iss":"here","sub":"system:serviceaccount:shop:cart","#,
+    r#""aud":["larder"],"nbf":1000,"exp":2000}"#
+);
 /// Their signature. A new one would be random, and so would the corpus.
 const SIGNATURE: &str =
     "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpaUPdc0HvmAIhDJXzNk4JwfA0JR1I2sDGJSZJS2sjOuEQ";

@@ -179,8 +179,8 @@ impl Answering {
         let group = group_of(read)?;
         let done = self.frontend.execute_in_turn(group, &mut left, overflow, &mut work, ctx).await;
         let bytes = done.as_ref().map_or(0, GroupDone::memory_bytes);
-        // The caller keeps these values while it asks for the rest. It gets the memory for that now,
-        // because it must not wait for memory while it holds some.
+        // The caller keeps these values while it asks for the rest. It gets the memory for that
+        // now, because it must not wait for memory while it holds some.
         let has_more = done.as_ref().is_ok_and(|done| !done.deferred.is_empty());
         drop(work.check_reply(|| if has_more { 2 * bytes } else { bytes }));
         if let Some(needed_bytes) = work.caller_needs() {

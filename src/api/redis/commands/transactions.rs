@@ -222,8 +222,8 @@ pub(crate) fn exec(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
     Ok(as_operations(watched, operations))
 }
 
-/// Commands that use no data run here, outside the budget, because they cannot begin again. So their
-/// replies have a limit of their own.
+/// Commands that use no data run here, outside the budget, because they cannot begin again. So
+/// their replies have a limit of their own.
 fn steps_of(client: &mut Client, commands: Vec<Vec<Bytes>>) -> Result<Vec<Step>, Reply> {
     let (mut steps, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for arguments in commands {

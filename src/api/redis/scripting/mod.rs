@@ -1,6 +1,6 @@
 //! Scripts: `script` knows their texts, and `lua` runs them. `caller` has what they need of the
-//! client. `library` is a library of functions, and `catalog` says who owns and sees which. `stored`
-//! has the loaded scripts. Both are in a `node_keyspace`.
+//! client. `library` is a library of functions, and `catalog` says who owns and sees which.
+//! `stored` has the loaded scripts. Both are in a `node_keyspace`.
 
 pub(super) mod caller;
 pub(super) mod catalog;

@@ -1,8 +1,9 @@
 //! The scripts that SCRIPT LOAD has stored in the cluster, by their SHA-1.
 //!
-//! Without roles, the keyspace evicts unused scripts. With roles, an index in the same keyspace says
-//! which role has stored which. When they take too much, the role with the most bytes loses its
-//! oldest script. So no role can push out the scripts of a smaller one, through however many nodes.
+//! Without roles, the keyspace evicts unused scripts. With roles, an index in the same keyspace
+//! says which role has stored which. When they take too much, the role with the most bytes loses
+//! its oldest script. So no role can push out the scripts of a smaller one, through however many
+//! nodes.
 
 use std::collections::HashMap;
 
@@ -32,8 +33,8 @@ const INDEX: Bytes = Bytes::from_static(b"index");
 /// How often storing begins again because another node has changed the index.
 const MAX_ATTEMPTS: usize = 20;
 
-/// The oldest script first. It is stored as [`Fields`]: the role, and then the SHA-1 followed by the
-/// length of the text in four bytes, little-endian.
+/// The oldest script first. It is stored as [`Fields`]: the role, and then the SHA-1 followed by
+/// the length of the text in four bytes, little-endian.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Index(Vec<IndexEntry>);
 

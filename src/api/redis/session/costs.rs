@@ -1,9 +1,9 @@
 //! Predicts which changes are expensive, so that cheap ones need not wait behind them.
 //!
-//! A change of a few hundred microseconds is short work. But 200 clients that repeat one would delay
-//! each other request by a tenth of a second. The node predicts as a CPU predicts branches: a table
-//! has a two-bit saturating counter for each class of changes. So a single measurement, which a
-//! preemption may have spoilt, changes nothing.
+//! A change of a few hundred microseconds is short work. But 200 clients that repeat one would
+//! delay each other request by a tenth of a second. The node predicts as a CPU predicts branches: a
+//! table has a two-bit saturating counter for each class of changes. So a single measurement, which
+//! a preemption may have spoilt, changes nothing.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},

@@ -113,8 +113,8 @@ impl Reply {
         }
     }
 
-    /// The same reply, if the request's budget allows encoding it. Its parts may share their memory,
-    /// and the encoding does not.
+    /// The same reply, if the request's budget allows encoding it. Its parts may share their
+    /// memory, and the encoding does not.
     pub(crate) fn within_budget(self) -> Result<Self, Self> {
         let bytes = self.encoded_bytes();
         budget::check_reply(|| bytes)?;

@@ -208,8 +208,8 @@ impl<'a> Wire<'a> {
         may
     }
 
-    /// Notes that a request has arrived as a whole. From now on the client waits for the node, so it
-    /// must not lose its connection for being slow.
+    /// Notes that a request has arrived as a whole. From now on the client waits for the node, so
+    /// it must not lose its connection for being slow.
     pub(crate) fn has_arrived(&mut self) {
         self.unfinished = None;
     }

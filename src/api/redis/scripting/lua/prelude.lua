@@ -3,7 +3,8 @@
 --
 -- `larder` has the functions of the node. `call` runs a command, and returns its reply or a table
 -- with `err`. It is another one for each script. `is_over` says whether the script must end. `rest`
--- looks at the clock now, and then not for a hundred instructions. `large` announces a large string.
+-- looks at the clock now, and then not for a hundred instructions. `large` announces a large
+-- string.
 local larder = ...
 local is_over, search, text_of = larder.is_over, larder.search, larder.text_of
 local catch, error, raw_unpack = pcall, error, unpack

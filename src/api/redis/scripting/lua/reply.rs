@@ -184,7 +184,8 @@ mod tests {
         let (lua, state) = (Lua::new(), State::default());
         let repeated = |part: &str| -> Value {
             let text = format!(
-                "local s = ('x'):rep(1e6) local t = {part} for n = 1, 60 do t = {{t, t}} end return t"
+                "local s = ('x'):rep(1e6) local t = {part} for n = 1, 60 do t = {{t, t}} end \
+                 return t"
             );
             lua.load(text).eval().unwrap()
         };
