@@ -148,6 +148,10 @@ pub(super) fn decode_record(before: u32, bytes: &Bytes) -> Result<(Record, u32),
     if sum != checksum(before, bytes, &payload) {
         return Err(End::Broken("its checksum is wrong"));
     }
+    // No index could follow this one.
+    if index == u64::MAX {
+        return Err(End::Broken("its index is invalid"));
+    }
     Ok((Record { index, term, kind, payload }, sum))
 }
 
@@ -211,6 +215,13 @@ mod tests {
         let sum = crc32c::crc32c(&later[..HEADER_BYTES - 4]);
         later[HEADER_BYTES - 4..].copy_from_slice(&sum.to_be_bytes());
         assert_eq!(Header::decode(&later), Err(NoHeader::Newer(2)));
+    }
+
+    #[test]
+    fn a_record_with_the_highest_index_is_invalid() {
+        let record = Record { index: u64::MAX, term: 4, kind: 1, payload: Bytes::new() };
+        let decoded = decode_record(5, &whole(5, &record).into());
+        assert_eq!(decoded, Err(End::Broken("its index is invalid")));
     }
 
     #[test]
