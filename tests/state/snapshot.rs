@@ -352,6 +352,19 @@ fn orders_too_large_for_a_record_are_refused() {
     assert!(error.to_string().contains("used up its orders"), "{error}");
 }
 
+/// The summary of a collection precedes its elements, and can announce any size.
+#[test]
+fn a_collection_whose_size_overflows_is_refused() {
+    let mut machine = open_machine();
+    apply_one(&mut machine, set("a", "1"));
+    let mut changed = sections(&machine);
+    // The keyspace, the key, its version, the flag of a collection, its order, and a set's summary.
+    let payload = [&[0, 1, b'a', 1, 16, 0, 25, ValueType::Set as u8][..], &[0xff; 24]].concat();
+    changed[END - 1] = section(10, 1, 1, &payload);
+    let error = restore(&sealed(changed, machine.keys(), machine.bytes())).unwrap_err();
+    assert!(error.to_string().contains("larger than any memory"), "{error}");
+}
+
 /// The same for a snapshot with every kind of content. An accepted state must also apply further
 /// entries.
 #[test]

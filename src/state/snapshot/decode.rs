@@ -31,6 +31,9 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
+/// No state has more bytes of elements. Below this size, no sum of counted bytes overflows.
+const MAX_ELEMENT_BYTES: u64 = 1 << 62;
+
 /// Reads a snapshot section by section. [`SnapshotDecoder::finish`] returns the state only if it is
 /// complete.
 #[derive(Debug, Default)]
@@ -43,6 +46,8 @@ pub struct SnapshotDecoder {
     chain: u32,
     /// Keys and bytes per keyspace, as announced by the keyspaces section.
     announced: BTreeMap<u32, (u64, u64)>,
+    /// The bytes of elements that the summaries of all entries so far announce.
+    element_bytes: u64,
     /// The keyspace and the key of the last entry.
     last_entry: (u32, Bytes),
     /// The last session and outcome.
@@ -330,6 +335,11 @@ impl SnapshotDecoder {
                 return Err(reader.inconsistent("a key has an order that was not assigned yet"));
             }
             let record = Record::new(&key, &value, value_type, version, deadline, order);
+            let announced = record.summary().map_or(0, |summary| summary.counted);
+            self.element_bytes = self.element_bytes.saturating_add(announced);
+            if self.element_bytes > MAX_ELEMENT_BYTES {
+                return Err(reader.inconsistent("its collections are larger than any memory"));
+            }
             if !keyspace.restore(record, flags >> MARK_SHIFT & MARK_MAX) {
                 return Err(reader.inconsistent("two keys have the same order"));
             }
