@@ -151,7 +151,7 @@ fn values_of_redis() -> Vec<Vec<u8>> {
     ]
     .concat();
     let values: [&[&[u8]]; 18] = [
-        &[&[STRING], &compressed(b"ab", 8, b"c")],
+        &[&[STRING], &compressed(b"ab", 60, b"c")],
         &[b"\x01\x03\xc0\x01\xc1\x01\x02\xc2\x01\x02\x03\x04"],
         &[b"\x03\x02\x01a\x031.5\x01b\xfe"],
         &[&[10], &ziplist],
