@@ -70,4 +70,5 @@ def run(installation: Installation, report: Report) -> None:
         figures = min(runs, key=lambda one: (not one.error, one.waits["XADD"]))
         late = ["XADD"] * (figures.waits["XADD"] > TIME_BARS_MS["XADD"])
         report.cases += 1
+        report.note_worst(text, figures)
         report.judged(ROW, "short scripts", text, figures, late, len(runs))

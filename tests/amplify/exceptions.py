@@ -1,6 +1,8 @@
 """The rows that the test treats differently, each with its reason."""
 
-from dataclasses import dataclass
+import re
+
+from case import Case
 
 #: Rows that are never sent.
 SKIPPED = {
@@ -34,17 +36,13 @@ REFUSED = {
     "lua.redis.library": "only works in the code that the server wraps around a library",
 }
 
-
-@dataclass(frozen=True)
-class HigherBar:
-    """A higher bar on time for some cases, such as one large atomic write."""
-
-    #: A regular expression that is searched in the case's description.
-    cases: str
-    #: `GET` or `SMEMBERS`.
-    probe: str
-    ms: int
-    reason: str
+#: A write is applied atomically, and all other requests wait for that, as in Redis. It takes 1 to
+#: 2 µs for each element, so the first sizes of some cases already pass the usual bars. This bar
+#: finds a write whose cost is out of proportion to the elements that it changes.
+ATOMIC_WRITE_MS = 750
+#: Any gRPC case may change the fixtures. These words show the ones that write keys.
+GRPC_WRITES = re.compile(r"\b(delete|edit|increment|set|take|touch):? [{\[]", re.IGNORECASE)
 
 
-HIGHER_BARS: list[HigherBar] = []
+def is_write(case: Case) -> bool:
+    return bool(GRPC_WRITES.search(case.text)) if case.row.startswith("grpc.") else case.writes

@@ -40,13 +40,16 @@ class Report:
         if self.is_verbose:
             print(f"{seconds:6.3f} s {description}: {summary(figures)}")
 
+    def note_worst(self, description: str, figures: Figures, is_write: bool = False) -> None:
+        beside = " beside a write" if is_write else ""
+        values = {f"wait of {probe}{beside}, ms": ms for probe, ms in figures.waits.items()}
+        for name, value in (values | {"peak memory, MB": figures.peak_mb}).items():
+            self.worst[name] = max(self.worst.get(name, (0, "")), (value, description))
+
     def judged(
         self, row: str, way: str, description: str, figures: Figures, late: list[str], runs: int
     ) -> None:
         self.rows.setdefault(row, True)
-        values = {f"wait of {probe}, ms": ms for probe, ms in figures.waits.items()}
-        for name, value in (values | {"peak memory, MB": figures.peak_mb}).items():
-            self.worst[name] = max(self.worst.get(name, (0, "")), (value, description))
         kinds = ["memory"] * (figures.peak_mb >= MEMORY_BAR_MB) + sorted(late)
         kinds += ["error"] * bool(figures.error)
         if kinds:

@@ -6,13 +6,12 @@ while its memory or the waits of the probes grow with it. Work that yields and k
 there, and work that does not soon passes a bar.
 """
 
-import re
 import time
 from collections import Counter
 from dataclasses import replace
 
 from case import STALLED_CLIENTS, Case
-from exceptions import HIGHER_BARS
+from exceptions import ATOMIC_WRITE_MS, is_write
 from fixtures import KEYSPACE, MB, Kind, Store
 from installation import CPUS, Installation
 from measure import Figures, create_probes, measure
@@ -96,7 +95,8 @@ class Sweep:
                 and ms > 1.5 * earlier.waits.get(probe, 0)
                 for probe, ms in figures.waits.items()
             )
-            is_late = bool(self.late(case, size, figures))
+            # A write stops growing at the usual bars, too.
+            is_late = any(ms > TIME_BARS_MS[probe] for probe, ms in figures.waits.items())
             factor = self.target_ms / max(figures.cost_ms, 0.01)
             if grows or (blocks and not is_late):
                 factor = max(factor, 4)
@@ -135,19 +135,16 @@ class Sweep:
         self.report.ran(self.describe(case, size), figures, time.monotonic() - begun)
         return figures
 
-    def late(self, case: Case, size: int, figures: Figures) -> dict[str, float]:
+    def late(self, case: Case, figures: Figures) -> dict[str, float]:
         """The probes that have passed their bars, each with its wait as a multiple of the bar."""
-        bars = dict(TIME_BARS_MS)
-        for higher in HIGHER_BARS:
-            if re.search(higher.cases, self.describe(case, size)):
-                bars[higher.probe] = higher.ms
+        bars = dict.fromkeys(TIME_BARS_MS, ATOMIC_WRITE_MS) if is_write(case) else TIME_BARS_MS
         return {probe: ms / bars[probe] for probe, ms in figures.waits.items() if ms > bars[probe]}
 
     def judge(self, case: Case, size: int, figures: Figures) -> None:
         """Reports a run. A wait is measured again; memory and errors are not."""
         runs = 1
         while runs < RUNS and not figures.error and figures.peak_mb < MEMORY_BAR_MB:
-            late = self.late(case, size, figures).items()
+            late = self.late(case, figures).items()
             if not any(
                 times < BEYOND_NOISE and self.confirmed[case.way, probe] < CONFIRMED
                 for probe, times in late
@@ -156,8 +153,9 @@ class Sweep:
             again, runs = self.once(case, size), runs + 1
             again.waits = {p: min(ms, again.waits.get(p, 0)) for p, ms in figures.waits.items()}
             figures = again
-        late = list(self.late(case, size, figures))
+        late = list(self.late(case, figures))
         self.confirmed.update((case.way, probe) for probe in late)
+        self.report.note_worst(self.describe(case, size), figures, is_write(case))
         self.report.judged(case.row, case.way, self.describe(case, size), figures, late, runs)
 
     def describe(self, case: Case, size: int) -> str:
