@@ -239,7 +239,7 @@ fn a_newer_feature_level_and_another_group_are_refused() {
     assert!(header(0, 1).is_ok());
     assert_eq!(
         header(0, FEATURE_LEVEL as u8 + 1).unwrap_err(),
-        SnapshotError::FeatureLevel { found: FEATURE_LEVEL + 1, known: FEATURE_LEVEL }
+        SnapshotError::FeatureLevel { found: u64::from(FEATURE_LEVEL) + 1, known: FEATURE_LEVEL }
     );
     assert_eq!(header(3, 1).unwrap_err(), SnapshotError::Group { found: 3 });
     assert!(matches!(header(0, 0), Err(SnapshotError::Inconsistent(_))));
