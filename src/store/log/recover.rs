@@ -60,6 +60,12 @@ pub(super) fn open(
     // `first` holds that entry, and all earlier segments are purged.
     let start = files.begun.iter().rposition(|(header, ..)| header.first <= mark.first);
     let live = files.begun.split_off(start.unwrap_or(files.begun.len()));
+    if let Some([(_, _, one), (_, _, other)]) =
+        live.windows(2).find(|pair| pair[0].0.number == pair[1].0.number)
+    {
+        let why = format!("it has the same segment number as {}", other.path.display());
+        return Err(StoreError::damaged(&one.path, why));
+    }
     let mut scan = Scan::new(mark, options.tail_bytes, syncer.clone());
     for (header, sum, file) in live {
         scan.segment(dir, header, sum, file)?;

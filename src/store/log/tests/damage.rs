@@ -176,6 +176,18 @@ fn a_missing_short_or_foreign_segment_is_refused() {
 }
 
 #[test]
+fn two_segments_with_the_same_number_are_refused() {
+    let dir = written(records(0..10, 1, 100));
+    let (path, _) = segments(dir.path()).pop().unwrap();
+    let copy = path.with_file_name("999");
+    fs::copy(&path, &copy).unwrap();
+    let error = Log::open(options(&dir)).err().unwrap();
+    assert!(error.to_string().contains("same segment number"), "{error}");
+    fs::remove_file(copy).unwrap();
+    assert_eq!(all(&open(&dir).0), records(0..10, 1, 100));
+}
+
+#[test]
 fn a_log_in_an_older_format_is_refused_with_advice() {
     let dir = written(records(0..3, 1, 10));
     let path = layout::format(dir.path());
