@@ -30,8 +30,7 @@ const PACKED_BYTES: usize = 16;
 pub struct CheckedDraft<'a> {
     draft: &'a mut Draft,
     check: Check<'a>,
-    /// The first right that was missing, or the first write that did not fit. Nothing is allowed
-    /// afterwards, and the whole change fails.
+    /// The first right that was missing. Nothing is allowed afterwards.
     denied: &'a mut Option<Error>,
     /// The number of writes by other changes before this one.
     others: usize,
@@ -91,11 +90,12 @@ impl<'a> CheckedDraft<'a> {
         });
         allowed?;
         budget::step(self.steps_of(&operation))?;
-        let done = self.draft.write(operation);
-        if self.draft.is_full() {
-            *self.denied = done.as_ref().err().cloned();
-        }
-        done
+        self.draft.write(operation)
+    }
+
+    /// The error of a write that did not fit, if there was one.
+    pub fn overflow(&self) -> Option<Error> {
+        self.draft.is_full().then(|| self.draft.too_large())
     }
 
     /// An operation has no checkpoints, so its steps count before it runs.

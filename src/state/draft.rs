@@ -160,15 +160,10 @@ impl Draft {
             _ => 0,
         };
         let written_bytes = self.written_bytes + operation.payload_bytes() + zeros;
-        let (most, most_bytes) = match self.view.feature_level {
-            ..3 => (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES),
-            3.. => (MAX_STAGED_OPERATIONS, MAX_STAGED_BYTES),
-        };
+        let (most, most_bytes) = self.most_writes();
         if self.write_set.len() == most || written_bytes > most_bytes {
             self.is_full = true;
-            return Err(Error::Invalid(format!(
-                "one transaction may write at most {most} times and {most_bytes} bytes; split it"
-            )));
+            return Err(self.too_large());
         }
         let ignores_before = ignores_before(&operation);
         for key in operation.keys() {
@@ -189,6 +184,22 @@ impl Draft {
             self.write_set.push(TxnOperation::Write(operation));
         }
         Ok(outcome)
+    }
+
+    /// The most writes, and the most bytes of them.
+    fn most_writes(&self) -> (usize, usize) {
+        match self.view.feature_level {
+            ..3 => (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES),
+            3.. => (MAX_STAGED_OPERATIONS, MAX_STAGED_BYTES),
+        }
+    }
+
+    /// The error of a write that does not fit.
+    pub fn too_large(&self) -> Error {
+        let (most, most_bytes) = self.most_writes();
+        Error::Invalid(format!(
+            "one transaction may write at most {most} times and {most_bytes} bytes; split it"
+        ))
     }
 
     /// The length of a key's value, or 0 if that is no string.

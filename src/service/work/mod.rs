@@ -205,7 +205,9 @@ impl Work {
             return if is_over || self.steps > SHORT_STEPS { Err(self.restart(0)) } else { Ok(()) };
         };
         if now >= long.deadline {
-            return Err(self.fail(long.late()));
+            // On a busy machine, the deadline comes before the end of a script's CPU time.
+            let is_scripts_fault = self.script_deadline.is_some() && long.is_to_blame();
+            return Err(if is_scripts_fault { self.end_script() } else { self.fail(long.late()) });
         }
         if long.slice.is_none_or(|slice| now >= slice.begun + SLICE) {
             if now >= long.begun + GRACE && long.client.as_ref().is_some_and(Presence::has_gone) {
@@ -213,12 +215,16 @@ impl Work {
             }
             self.next_slice()?;
         }
-        // Only the script fails, not its transaction.
         if self.script_deadline.is_some_and(ThreadTime::is_over) {
-            self.unclocked_steps = CLOCK_STEPS;
-            return Err(Error::Invalid("the script has no time for this".into()));
+            return Err(self.end_script());
         }
         Ok(())
+    }
+
+    /// Only the script fails, not its transaction.
+    fn end_script(&mut self) -> Error {
+        self.unclocked_steps = CLOCK_STEPS;
+        Error::Invalid("the script has no time for this".into())
     }
 
     fn net_bytes(&self) -> i64 {
@@ -430,11 +436,15 @@ impl Long {
         self.slice.take().inspect(|slice| self.attained += slice.begun.elapsed())
     }
 
-    /// The error at the deadline. It blames the request only if that has had most of the time.
-    fn late(&self) -> Error {
-        let limit = self.deadline - self.begun;
+    /// Whether the request has had most of its time, and has not waited for others.
+    fn is_to_blame(&self) -> bool {
         let running = self.slice.map_or(Duration::ZERO, |slice| slice.begun.elapsed());
-        if self.attained + running >= limit / 2 { too_long(limit) } else { busy() }
+        self.attained + running >= (self.deadline - self.begun) / 2
+    }
+
+    /// The error at the deadline.
+    fn late(&self) -> Error {
+        if self.is_to_blame() { too_long(self.deadline - self.begun) } else { busy() }
     }
 }
 

@@ -351,7 +351,7 @@ pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> Plan {
                     return Err(Reply::error(TOO_MANY_VALUES));
                 }
                 replies.push(reply);
-                if let Some(error) = draft.failed() {
+                if let Some(error) = draft.failed().or_else(|| draft.overflow()) {
                     return Err(error.into());
                 }
             }
