@@ -83,9 +83,15 @@ impl ValuePart {
                 Outcome::Picked(Picked { numbers: vec![Some(length as i64)], elements })
             }
             (Self::Whole, found) => Outcome::Got(found),
-            (_, found) => Outcome::Got(found.map(|all| Versioned { value: Bytes::new(), ..all })),
+            (_, found) => Outcome::Got(found.map(head)),
         }
     }
+}
+
+/// What was found, without its value. A collection keeps its summary, which has its type.
+pub(super) fn head(found: Versioned) -> Versioned {
+    let value = if found.value_type.has_elements() { found.value } else { Bytes::new() };
+    Versioned { value, ..found }
 }
 
 /// A write.

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use crate::{
-    harness::{Installation, PATIENCE, converges, eventually, only, within},
+    harness::{Installation, PATIENCE, converges, eventually, only, timed_out, within},
     support::*,
 };
 
@@ -354,6 +354,9 @@ async fn more_large_writes_than_the_owner_has_room_for_get_clear_answers() {
         let request = set("", number, "x".repeat(1_000_000));
         eventually("room for a large write", PATIENCE, async || {
             let Err(refused) = client.call(request.clone()).await else { return Ok(()) };
+            if matches!(refused.code, Code::Cancelled | Code::DeadlineExceeded) {
+                timed_out(&refused);
+            }
             assert!(refused.surely_not_applied, "{refused:?}");
             Err(refused.text)
         })

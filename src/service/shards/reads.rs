@@ -16,7 +16,9 @@ use crate::{
         Changes, Completed, Consistency, Ctx, Frontend, Group, GroupDone, KeyspaceName, Overflow,
         ValuePart, Work,
         group::{KeyRead, Operations},
-        offload, wrong_answer,
+        offload,
+        request::head,
+        wrong_answer,
     },
     state::{
         Answer, Applied, Claim, ClaimKind, Found, Look, MAX_QUERY_KEYS, Outcome, Position, Query,
@@ -220,11 +222,6 @@ impl Frontend {
             deadline_ms: claim.map_or(0, |claim| claim.deadline.0),
         }))
     }
-}
-
-fn head(found: Versioned) -> Versioned {
-    let value = if found.value_type.has_elements() { found.value } else { Bytes::new() };
-    Versioned { value, ..found }
 }
 
 impl Shards {
