@@ -177,14 +177,14 @@ fn a_missing_short_or_foreign_segment_is_refused() {
 
 #[test]
 fn two_segments_with_the_same_number_are_refused() {
-    let dir = written(records(0..10, 1, 100));
+    let dir = written(records(0..150, 1, 300));
     let (path, _) = segments(dir.path()).pop().unwrap();
     let copy = path.with_file_name("999");
     fs::copy(&path, &copy).unwrap();
     let error = Log::open(options(&dir)).err().unwrap();
     assert!(error.to_string().contains("same segment number"), "{error}");
     fs::remove_file(copy).unwrap();
-    assert_eq!(all(&open(&dir).0), records(0..10, 1, 100));
+    assert_eq!(all(&open(&dir).0), records(0..150, 1, 300));
 }
 
 #[test]
