@@ -116,8 +116,10 @@ impl Frontend {
                 break (draft, done);
             }
         };
-        // This frees the copies of what the change has written.
-        let Some(txn) = work.run(|| draft.into_txn())? else { return Ok(Alone::Done(0, done)) };
+        // This frees the copies of what the change has written. Without writes, the result stands
+        // even if the deadline has passed.
+        let txn = work.enter(|| draft.into_txn().map(|txn| super::budget::keep().map(|()| txn)));
+        let Some(txn) = txn.transpose()? else { return Ok(Alone::Done(0, done)) };
         if ctx.remaining(begun).timeout.is_zero() {
             return Err(too_long(ctx.timeout));
         }
