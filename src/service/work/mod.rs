@@ -14,7 +14,7 @@
 //! 4. The request begins again as long work. It keeps its thread, while another one takes over the
 //!    runtime's tasks. It runs in time `slices`, and its permit grows with what it allocates.
 //!
-//! [`offload`] is for large work that cannot begin again, such as encoding a reply.
+//! [`offload()`] is for large work that cannot begin again, such as encoding a reply.
 //!
 //! # Invariants
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
