@@ -7,6 +7,7 @@ import redis
 
 from nodes import Nodes
 from service import leader
+from timeouts import TimedOut
 
 WRITERS = 12
 CHANGES = 250  # of each writer
@@ -108,6 +109,17 @@ def while_the_leader_dies(nodes: Nodes) -> None:
     print(f"{WRITERS * CHANGES} changes took effect once while the leader was killed")
 
 
+def eval_in_time(client: redis.Redis, *arguments: object) -> object:
+    """Repeats a script for which a busy machine was too slow. The node has applied nothing then."""
+    for _ in range(3):
+        try:
+            return client.eval(*arguments)
+        except redis.ResponseError as error:
+            if "takes longer than" not in str(error) and "ran longer than" not in str(error):
+                raise
+    raise TimedOut("the script has exceeded its time limit three times")
+
+
 def large(nodes: Nodes) -> None:
     """Scripts that move and delete thousands of items, although others use the same queue."""
     client = redis.Redis(host=nodes.address, port=nodes.port(0, 3), socket_timeout=10)
@@ -127,7 +139,7 @@ def large(nodes: Nodes) -> None:
     for other in others:
         other.start()
     try:
-        assert client.eval(MIGRATE, 3, "delayed", "queue", "notify", JOBS) == JOBS
+        assert eval_in_time(client, MIGRATE, 3, "delayed", "queue", "notify", JOBS) == JOBS
     finally:
         is_over.set()
         for other in others:
@@ -136,5 +148,5 @@ def large(nodes: Nodes) -> None:
     keys = [f"job:{number}" for number in range(JOBS)]
     for start in range(0, JOBS, 500):
         client.mset(dict.fromkeys(keys[start : start + 500], "x"))
-    assert client.eval(CLEAR, 0, "job:*") == JOBS and client.exists(*keys[:10]) == 0
+    assert eval_in_time(client, CLEAR, 0, "job:*") == JOBS and client.exists(*keys[:10]) == 0
     print(f"a script moved {JOBS} jobs while others pushed {len(pushed)}, and one deleted as many")
