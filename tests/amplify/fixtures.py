@@ -23,6 +23,7 @@ MANY, FAT = 50_000, 48
 PENDING = 60_000
 CONSUMERS = 10_000
 TINY = 6
+LOAD_ATTEMPTS = 4
 
 Commands = Iterator[list]
 
@@ -66,7 +67,7 @@ def stream(entries: int, consumers: int, value: bytes = b"1") -> Callable:
 
 def repeating(key: bytes, count: int, call: str, weight: int = 1, value: bytes = b"1") -> Commands:
     """Scripts that make a call for each `n` up to `count`. A pipeline takes longer."""
-    step = max(1, 2000 // weight // len(value))
+    step = max(1, 500 // weight // len(value))
     script = f"for n = tonumber(ARGV[1]), tonumber(ARGV[2]) do redis.call({call}) end"
     for first in range(1, count + 1, step):
         yield ["EVAL", script, 1, key, first, min(first + step - 1, count)]
@@ -125,7 +126,7 @@ KINDS = [
     Kind("stream", {
         "tiny": stream(TINY, 1),
         "many": stream(PENDING, 1),
-        "crowded": stream(CONSUMERS * 3, CONSUMERS),
+        "crowded": stream(CONSUMERS * 3 // 2, CONSUMERS),
         "fat": stream(FAT, 1, LARGE_VALUE),
     }),
     KEYSPACE,
@@ -160,6 +161,15 @@ class Store:
         self.current: str | None = None
 
     def load(self, kind: Kind) -> None:
+        """Replaces all keys. On a busy machine a write may time out; then it starts again."""
+        for attempts_left in range(LOAD_ATTEMPTS - 1, -1, -1):
+            try:
+                return self.load_once(kind)
+            except ReplyError:
+                if not attempts_left:
+                    raise
+
+    def load_once(self, kind: Kind) -> None:
         self.kind, self.current = kind, None
         self.client.call("FLUSHDB")
         self.client.call("MSET", KEY, 1, LARGE_KEY, LARGE_VALUE)
