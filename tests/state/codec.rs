@@ -521,3 +521,13 @@ fn an_inconsistent_membership_is_refused() {
     let shuffled = Membership { configs: vec![vec![300, 5, 9, 5]], ..good.clone() };
     assert_eq!(codec::decode_membership(codec::encode_membership(&shuffled)), Ok(good));
 }
+
+/// Otherwise a command without answers would have two encodings.
+#[test]
+fn an_empty_list_of_answers_is_refused() {
+    let mut bytes = codec::encode_command(&Command::new(Operation::Open)).to_vec();
+    bytes[1] |= 16;
+    bytes.push(0);
+    let decoded = codec::decode_command(bytes.into());
+    assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
+}

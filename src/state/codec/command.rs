@@ -81,6 +81,9 @@ pub fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
     let Head { edits_hashes, elements, keyspace, session, number, has_answers } = head;
     let operation = get_operation(&mut reader)?;
     let answers = if has_answers { get_answers(&mut reader)? } else { Vec::new() };
+    if has_answers && answers.is_empty() {
+        return Err(reader.inconsistent("it announces answers and has none"));
+    }
     if operation.edits_hashes() != edits_hashes || operation.elements_cost() != elements {
         return Err(reader.inconsistent("its flags do not match its operation"));
     }
