@@ -531,3 +531,13 @@ fn an_empty_list_of_answers_is_refused() {
     let decoded = codec::decode_command(bytes.into());
     assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
 }
+
+/// The same for the number of elements, which follows the keyspace.
+#[test]
+fn a_flag_for_no_elements_is_refused() {
+    let mut bytes = codec::encode_command(&Command::new(Operation::Open)).to_vec();
+    bytes[1] |= 4;
+    bytes.insert(3, 0);
+    let decoded = codec::decode_command(bytes.into());
+    assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
+}

@@ -107,14 +107,18 @@ impl Head {
         let known = HAS_SESSION | EDITS_HASHES | HAS_ELEMENTS | HAS_NUMBER | HAS_ANSWERS;
         let flags = reader.flags(known)?;
         let has = |flag| flags & flag != 0;
-        Ok(Self {
+        let head = Self {
             edits_hashes: has(EDITS_HASHES),
             keyspace: reader.varint_u32()?,
             elements: if has(HAS_ELEMENTS) { reader.varint_u32()? as usize } else { 0 },
             session: has(HAS_SESSION).then(|| get_session(reader)).transpose()?,
             number: has(HAS_NUMBER).then(|| get_number(reader)).transpose()?,
             has_answers: has(HAS_ANSWERS),
-        })
+        };
+        if has(HAS_ELEMENTS) && head.elements == 0 {
+            return Err(reader.inconsistent("it announces elements and has none"));
+        }
+        Ok(head)
     }
 }
 
