@@ -92,34 +92,38 @@ impl Ghost {
         }
     }
 
-    /// Creates an empty table for [`Self::decode_chunk`]; `None` if there are too many buckets.
+    /// Creates a table without chunks for [`Self::decode_chunk`]; `None` if there are too many
+    /// buckets.
     pub(super) fn begin(buckets: u64) -> Option<Self> {
-        let mut ghost = Self::default();
-        match buckets {
-            0 => {}
-            1..=MAX_BUCKETS => ghost.resize(buckets),
-            _ => return None,
-        }
-        Some(ghost)
+        (buckets <= MAX_BUCKETS).then(|| Self { chunks: Vec::new(), buckets })
     }
 
-    /// Reads one chunk up to the end of `reader`.
+    /// Whether the table has all its chunks. It cannot be used before.
+    pub(super) fn is_complete(&self) -> bool {
+        self.chunks.len() == (self.buckets as usize).div_ceil(CHUNK_BUCKETS)
+    }
+
+    /// Reads the next chunk up to the end of `reader`.
     pub(super) fn decode_chunk(
         &mut self,
         chunk: usize,
         reader: &mut Reader,
     ) -> Result<(), DecodeError> {
-        if chunk >= self.chunks.len() {
+        if self.is_complete() {
             return Err(reader.inconsistent("it has more chunks than its keyspace announced"));
         }
+        if chunk != self.chunks.len() {
+            return Err(reader.inconsistent("a chunk before it is missing"));
+        }
         if reader.left() == 0 {
+            self.chunks.push(None);
             return Ok(());
         }
         let mut slots = Box::new([[0; SLOTS]; CHUNK_BUCKETS]);
         for slot in slots.as_flattened_mut() {
             *slot = u16::from_le_bytes(reader.array()?);
         }
-        self.chunks[chunk] = Some(Arc::from(slots));
+        self.chunks.push(Some(Arc::from(slots)));
         Ok(())
     }
 }

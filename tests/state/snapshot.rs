@@ -365,6 +365,18 @@ fn a_collection_whose_size_overflows_is_refused() {
     assert!(error.to_string().contains("larger than any memory"), "{error}");
 }
 
+/// Each chunk has a section, so a table takes memory in proportion to the snapshot.
+#[test]
+fn a_ghost_table_without_its_chunks_is_refused() {
+    let mut changed = sections(&open_machine());
+    let mut keyspaces = payload_of(&changed[4]);
+    assert_eq!(keyspaces.pop(), Some(0), "the buckets come last");
+    keyspaces.extend([0x80, 0x80, 0x80, 0x80, 0x01]);
+    changed[4] = section(5, 1, 1, &keyspaces);
+    let error = restore(&sealed(changed, 0, 0)).unwrap_err();
+    assert!(error.to_string().contains("lacks chunks"), "{error}");
+}
+
 /// The same for a snapshot with every kind of content. An accepted state must also apply further
 /// entries.
 #[test]

@@ -394,6 +394,9 @@ impl SnapshotDecoder {
                 "sections are missing, repeated or out of order",
             ));
         }
+        if !self.machine.keyspaces.values().all(|one| one.order.ghost.is_complete()) {
+            return Err(SnapshotError::Inconsistent("a ghost table lacks chunks"));
+        }
         self.complete_changes()?;
         let actual = (self.machine.keys(), self.machine.bytes());
         let each = self.machine.keyspaces.iter().map(|(id, one)| (*id, (one.keys(), one.bytes())));
