@@ -541,3 +541,16 @@ fn a_flag_for_no_elements_is_refused() {
     let decoded = codec::decode_command(bytes.into());
     assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
 }
+
+#[test]
+fn addresses_of_shards_must_be_in_ascending_order() {
+    let addresses = BTreeMap::from([(0, Vec::new()), (1, Vec::new())]);
+    let operation = Operation::SetShards { shard: 0, cluster: [7; 16], addresses };
+    let bytes = codec::encode_command(&Command::new(operation));
+    // Each shard is its number, and a count of addresses.
+    let head = bytes.strip_suffix(&[0, 0, 1, 0]).unwrap();
+    for shards in [[1, 0, 0, 0], [1, 0, 1, 0]] {
+        let decoded = codec::decode_command([head, &shards].concat().into());
+        assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
+    }
+}

@@ -113,8 +113,10 @@ pub(in crate::state) fn put_addresses(out: &mut Writer, addresses: &BTreeMap<u32
 }
 
 pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32, Vec<String>>> {
+    let mut last = None;
     get_all(reader, |reader| {
         let (shard, all): (_, Vec<String>) = (get_shard(reader)?, get_all(reader, Reader::text)?);
+        require(reader, last.replace(shard) < Some(shard), "a shard is out of order")?;
         let fit = all.len() <= MAX_SHARD_ADDRESSES
             && all.iter().all(|address| address.len() <= MAX_ADDRESS_BYTES);
         require(reader, fit, "a shard has too many or too long addresses").map(|()| (shard, all))
