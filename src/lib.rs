@@ -24,14 +24,18 @@
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
-// `tests/fuzz/run` compiles the library as an executable, and libFuzzer has its `main`.
+// `tests/fuzz/run` compiles the library as an executable, and libFuzzer has its `main`. It leaves
+// out the top layers, which would make the compiler generate code for the whole server.
 #![cfg_attr(fuzzing, no_main)]
 
 pub mod api;
 pub mod backup;
+#[cfg(not(fuzzing))]
 pub mod bench;
 pub mod cluster;
+#[cfg(not(fuzzing))]
 pub mod cmd;
+#[cfg(not(fuzzing))]
 pub mod config;
 pub mod error;
 #[cfg(any(test, fuzzing))]
@@ -46,6 +50,7 @@ pub mod observe;
 pub mod planted;
 pub mod proto;
 pub mod raft;
+#[cfg(not(fuzzing))]
 pub mod server;
 pub mod service;
 pub mod state;
