@@ -19,11 +19,6 @@ use crate::{
 /// checksums. The end marker has the kind 255, and lacks its count of sections.
 pub(crate) const SECTIONS: Harness = Harness { corpus, run };
 
-/// A keyspace announces the size of its ghost table, which may be far larger than its present keys
-/// need. The format limits the table's index to this size.
-const GHOST_INDEX_BYTES: usize = 2 * 1024 * 1024;
-const LEAST_KEYSPACE_BYTES: usize = 16;
-
 /// Restores a state.
 pub(in crate::state) fn restore(
     sections: impl IntoIterator<Item = Bytes>,
@@ -80,15 +75,11 @@ fn corpus() -> Vec<Vec<u8>> {
 
 fn run(input: &[u8]) -> bool {
     let (mut sections, mut checksums) = (Vec::new(), 0);
-    let mut limit = 64 * 1024 + BYTES_PER_BYTE * input.len();
     for mut piece in pieces(input) {
         let kind = match take(&mut piece) {
             [u8::MAX] => END,
             [kind] => kind.into(),
         };
-        if kind == super::KEYSPACES {
-            limit += piece.len() / LEAST_KEYSPACE_BYTES * GHOST_INDEX_BYTES;
-        }
         let mut section = SectionWriter::new(kind, VERSION, piece.len());
         if kind == END {
             section.out.varint(sections.len() as u64);
@@ -101,7 +92,7 @@ fn run(input: &[u8]) -> bool {
         checksums = chain(checksums, checksum);
         sections.push(section);
     }
-    let Ok(machine) = within(limit, || restore(sections)) else {
+    let Ok(machine) = within(64 * 1024 + BYTES_PER_BYTE * input.len(), || restore(sections)) else {
         return false;
     };
     machine.check_invariants();
