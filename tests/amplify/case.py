@@ -9,6 +9,8 @@ from traffic import Traffic
 
 #: The clients that send a request at once and do not read the replies.
 STALLED_CLIENTS = 30
+#: Many limits are near 1,000, and a refused request shows little. So no case skips that size.
+MIDDLE_SIZE, FULL_SIZE = 1000, 5000
 
 
 @dataclass(frozen=True)
@@ -31,6 +33,8 @@ class Case:
     #: Whether the request goes to another node than the leader of its keyspace.
     takes_detour: bool = False
     is_stalled: bool = False
+    #: Where the size starts. It is higher if a fixed cost would hide the growth.
+    first_size: int = 2
 
     @property
     def has_size(self) -> bool:

@@ -6,7 +6,7 @@ A description is the script itself, for EVAL_RO without keys.
 import itertools
 from collections.abc import Callable, Iterator
 
-from case import Case
+from case import MIDDLE_SIZE, Case
 from resp import Client
 from traffic import RedisTraffic
 from wire import request
@@ -120,7 +120,10 @@ def cases(function: str, accepted: list[tuple[str, ...]]) -> Iterator[Case]:
             data = request("EVAL_RO", script.replace("{n}", str(size)), 0)
             return lambda node, *how: RedisTraffic(node.address(), data, *how)
 
-        return Case(row_of(function), script, "tiny", build, f"Lua, {way}", False, is_core)
+        # Making `big` takes as long as some calls.
+        size = MIDDLE_SIZE if "fill({n}, big)" in code and way != "loop" else 16
+        row, way = row_of(function), f"Lua, {way}"
+        return Case(row, script, "tiny", build, way, False, is_core, first_size=size)
 
     for rank, shape in enumerate(accepted):
         can_be_large = any(one != NUMBER for one in shape)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 import payloads
-from case import Case
+from case import MIDDLE_SIZE, Case
 from fixtures import KEYSPACE, LARGE_VALUE, LIBRARY, MISSING_KEY, SCRIPT, Kind
 from redis_rows import Row
 from redis_shapes import COUNTS, Repeat, Shape, put
@@ -146,15 +146,17 @@ class RedisCases:
                 # As a pattern of keys, this names the large key.
                 yield self.repeat(put(shape.arguments, at, b"*"), repeat, (), fixture, False)
             if slots[-1] == len(shape.arguments) - 1 and is_first:
-                yield self.case(
-                    f"a script with {self.text(shape.arguments)} (<1 MB>)*{{n}}",
-                    fixture,
-                    "script with large arguments",
-                    lambda n: request(
-                        "EVAL", LARGE_ARGUMENTS, 0, n, *self.command(shape.arguments)
-                    ),
-                    False,
-                )
+                yield self.large_arguments(shape, fixture)
+
+    def large_arguments(self, shape: Shape, fixture: str) -> Case:
+        """Only a script can name one large value many times as an argument."""
+
+        def data(size: int) -> bytes:
+            return request("EVAL", LARGE_ARGUMENTS, 0, size, *self.command(shape.arguments))
+
+        text = f"a script with {self.text(shape.arguments)} (<1 MB>)*{{n}}"
+        case = self.case(text, fixture, "script with large arguments", data, False)
+        return replace(case, first_size=MIDDLE_SIZE)
 
     def repeat(
         self, arguments: tuple, repeat: Repeat, distinct: tuple, fixture: str, is_core: bool

@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from dataclasses import replace
 
-from case import STALLED_CLIENTS, Case
+from case import FULL_SIZE, MIDDLE_SIZE, STALLED_CLIENTS, Case
 from exceptions import ATOMIC_WRITE_MS, is_write
 from fixtures import KEYSPACE, MB, Kind, Store
 from installation import CPUS, Installation
@@ -18,8 +18,6 @@ from measure import Figures, create_probes, measure
 from report import MEMORY_BAR_MB, TIME_BARS_MS, Report
 from resp import ReplyError
 
-#: Many limits are near 1,000, and a refused request shows little. So no case skips that size.
-FIRST_SIZE, MIDDLE_SIZE, FULL_SIZE = 2, 1000, 5000
 #: The growth of memory, and the wait of a probe, from which a case may grow beyond its target.
 NOTABLE_MB, NOTABLE_MS = 24, 15
 #: Replies from this size on are also requested by clients that do not read.
@@ -83,13 +81,16 @@ class Sweep:
     def climb(self, case: Case) -> tuple[int, Figures]:
         """Runs a case at growing sizes. Returns the run with the largest reply."""
         self.report.cases += 1
-        size, earlier = FIRST_SIZE if case.has_size else FULL_SIZE, Figures()
-        largest = (size, earlier)
+        size, earlier = case.first_size if case.has_size else FULL_SIZE, Figures()
+        largest, least_mb, grown_mb = (size, earlier), float("inf"), 0.0
         while True:
             figures = self.once(case, size)
             if figures.reply_bytes > largest[1].reply_bytes:
                 largest = (size, figures)
-            grows = figures.growth_mb > max(NOTABLE_MB, 1.5 * earlier.growth_mb)
+            # Since the first run, because the allocator keeps freed memory for a moment.
+            least_mb = min(least_mb, figures.peak_mb - figures.growth_mb)
+            grows = figures.peak_mb - least_mb > max(NOTABLE_MB, 1.3 * grown_mb)
+            grown_mb = figures.peak_mb - least_mb
             blocks = any(
                 ms > max(min(TIME_BARS_MS[probe], figures.cost_ms) / 2, NOTABLE_MS)
                 and ms > 1.5 * earlier.waits.get(probe, 0)
@@ -118,7 +119,7 @@ class Sweep:
         installation = self.installation
         node = installation.other if case.takes_detour else installation.owner
         # Reads come from a client for each thread of the node. Writes would only conflict.
-        clients = CPUS if case.has_size and size > FIRST_SIZE and not case.writes else 1
+        clients = CPUS if case.has_size and size > case.first_size and not case.writes else 1
         clients = STALLED_CLIENTS if case.is_stalled else clients
         probes = [probe for probe in self.probes if probe.node in (node, installation.owner)]
         start = case.build(size)
