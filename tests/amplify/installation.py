@@ -65,6 +65,9 @@ class Installation:
     `other` takes a detour: that node belongs to another shard, or it is a follower.
     """
 
+    #: More flags of each node.
+    flags: tuple[str, ...] = ()
+
     def __init__(self, binary: str, home: Path, sizes: list[int]):
         self.binary, self.home, self.sizes = binary, home, sizes
         pid = os.getpid()
@@ -87,6 +90,12 @@ class Installation:
         self.home.mkdir(parents=True)
         for node in self.nodes:
             self.spawn(node)
+        self.create_keyspaces()
+        if self.sizes[0] > 1:
+            self.owner = eventually("a leader", self.leader)
+            self.other = next(node for node in self.nodes if node is not self.owner)
+
+    def create_keyspaces(self) -> None:
         first = self.nodes[0]
         self.command(first, "keyspace", "set", "default", "--policy", "noeviction")
         last = len(self.sizes) - 1
@@ -96,14 +105,12 @@ class Installation:
         for name, shard, size in keyspaces:
             settings = ["--shard", str(shard), "--max-memory", size, "--policy", "noeviction"]
             self.command(first, "keyspace", "create", str(name), *settings)
-        if self.sizes[0] > 1:
-            self.owner = eventually("a leader", self.leader)
-            self.other = next(node for node in self.nodes if node is not self.owner)
 
     def spawn(self, node: Node) -> None:
         peers = [f"{n.ordinal}={n.endpoint('peer')}" for n in self.nodes if n.shard == node.shard]
         arguments = ["--name", str(node.ordinal), "--peers", ",".join(peers)]
         arguments += ["--data-dir", str(self.home / node.name), "--memory-limit", MEMORY_LIMIT]
+        arguments += self.flags
         for port in PORTS:
             arguments += [f"--{port}-addr", node.endpoint(port)]
         if len(self.sizes) > 1:

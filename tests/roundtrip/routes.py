@@ -1,0 +1,170 @@
+"""The routes out of Larder and back in. Each returns what has gone wrong."""
+
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+
+from contents import FUNCTIONS, Contents, describe, differences, read
+from resp import ReplyError
+from servers import DATABASES, SPARE, Larder, Redis, Server
+
+#: Larder refuses a longer command, and says so.
+COMMAND_BYTES = 4 * 1024 * 1024
+#: The releases of Redis disagree on the encoding of a listpack element of this length, so Larder
+#: writes a payload that they all refuse.
+AMBIGUOUS_BYTES = 16378
+
+
+@dataclass
+class Setting:
+    """`source` has what `commands` build, which is `expected`. `target` is empty."""
+
+    source: Larder
+    target: Larder
+    commands: dict[int, list]
+    expected: Contents
+    home: Path
+
+
+def contents(server: Server, databases=DATABASES) -> Contents:
+    client = server.connect()
+    try:
+        return read(client, databases)
+    finally:
+        client.close()
+
+
+def keyspace(database: int) -> str:
+    return str(database or "default")
+
+
+def keys_of(expected: Contents) -> Contents:
+    return {place: value for place, value in expected.items() if place != FUNCTIONS}
+
+
+def backup_and_restore(setting: Setting) -> list[str]:
+    file = setting.home / "larder.backup"
+    file.unlink(missing_ok=True)
+    setting.source.tool("backup", file)
+    setting.target.tool("restore", file, "--restart")
+    return differences(setting.expected, contents(setting.target))
+
+
+def dump_and_load(setting: Setting) -> list[str]:
+    for name in map(keyspace, DATABASES):
+        lines = setting.source.tool("dump", "--keyspace", name)
+        setting.target.tool("load", "-", "--keyspace", name, stdin=lines)
+    return differences(keys_of(setting.expected), contents(setting.target))
+
+
+def by_payloads(source: Server, target: Server, expected: Contents) -> list[str]:
+    """Copies each key with DUMP and RESTORE."""
+    reader, writer, arrived, faults = source.connect(), target.connect(), {}, []
+    for place, value in keys_of(expected).items():
+        database, key = place
+        reader.call("SELECT", database)
+        writer.call("SELECT", database)
+        payload, deadline = reader.call("DUMP", key), max(value["deadline"].ms, 0)
+        if isinstance(target, Larder) and len(payload) > COMMAND_BYTES:
+            continue
+        (reply,) = writer.pipeline([["RESTORE", key, deadline, payload, "ABSTTL"]])
+        if not isinstance(reply, ReplyError):
+            arrived[place] = value
+        elif not (isinstance(target, Redis) and may_refuse(target, value)):
+            faults.append(f"{describe(place)}: RESTORE: {reply}")
+    return faults + differences(arrived, contents(target))
+
+
+def may_refuse(redis: Redis, value: dict) -> bool:
+    """Whether no payload of this value suits all servers."""
+    words = (word for _, fields in value.get("entries", []) for word in fields)
+    if any(len(word) == AMBIGUOUS_BYTES for word in words):
+        return True
+    # Valkey has a format of its own for these.
+    is_valkey = redis.knows("DELIFEQ")
+    return bool(value.get("field deadlines")) and (is_valkey or not redis.knows("HEXPIRE"))
+
+
+def dump_and_restore(setting: Setting) -> list[str]:
+    return by_payloads(setting.source, setting.target, setting.expected)
+
+
+def copy_and_move(setting: Setting) -> list[str]:
+    """Copies each key of database 0 to another shard, and moves it back."""
+    setting.target.write({0: setting.commands[0]})
+    expected = contents(setting.target, [0])
+    client, faults = setting.target.connect(), []
+    for place in keys_of(expected):
+        key = place[1]
+        commands = [["SELECT", 0], ["COPY", key, "copy"], ["COPY", "copy", key, "DB", SPARE]]
+        commands += [["DEL", key, "copy"], ["SELECT", SPARE], ["MOVE", key, 0]]
+        if (replies := client.pipeline(commands)) != [b"OK", 1, 1, 2, b"OK", 1]:
+            faults.append(f"{describe(place)}: {replies}")
+    return faults + differences(expected, contents(setting.target, [0, SPARE]))
+
+
+def between_shards(setting: Setting) -> list[str]:
+    """The keyspace `default` cannot move, so another one gets its keys."""
+    setting.target.write({SPARE: setting.commands[0]})
+    expected, faults = contents(setting.target, [SPARE]), []
+    for shard in "0", "1":
+        setting.target.tool("keyspace", "move", keyspace(SPARE), "--shard", shard)
+        faults += differences(expected, contents(setting.target, [SPARE]))
+    return faults
+
+
+def snapshot_and_restart(setting: Setting) -> list[str]:
+    source = setting.source
+    # These writes cause a snapshot that has all keys.
+    for database in 0, 1:
+        source.write({database: [["SET", "filler", b"x" * 1_000_000], ["DEL", "filler"]] * 24})
+    source.kill_and_restart()
+    assert list(source.home.glob("shard-0-*/**/*.snap*")), "the node has no snapshot"
+    return differences(setting.expected, contents(source))
+
+
+def readable_by(redis: Redis, expected: Contents) -> Contents:
+    if redis.knows("HEXPIRE"):
+        return expected
+    lacking = {"field deadlines": {}}
+    return {at: one | lacking if "fields" in one else one for at, one in expected.items()}
+
+
+def export_and_import(setting: Setting, redis: Redis) -> list[str]:
+    """The way to Redis and back that the manual describes."""
+    commands = setting.source.tool("dump", "--redis", "--all")
+    with socket.create_connection(redis.address, timeout=60) as pipe:
+        pipe.sendall(commands + b"QUIT\r\n")
+        errors = {line for line in pipe.makefile("rb") if line.startswith(b"-")}
+    faults = [f"the server replied {line}" for line in errors if b"'HPEXPIRE'" not in line]
+    expected = readable_by(redis, setting.expected)
+    faults += differences(expected, contents(redis))
+    setting.target.tool("import", "--all", redis.url)
+    return faults + differences(expected, contents(setting.target))
+
+
+def payloads_to(setting: Setting, redis: Redis) -> list[str]:
+    return by_payloads(setting.source, redis, setting.expected)
+
+
+def payloads_from(setting: Setting, redis: Redis) -> list[str]:
+    """The server builds the values itself, so the payloads have its own encodings."""
+    redis.write(setting.commands, unknown=() if redis.knows("HEXPIRE") else ("HPEXPIREAT",))
+    if redis.knows("XNACK"):
+        key = "stream:returned-jobs"
+        jobs = [["XADD", key, f"{n}-0", "f", "v"] for n in (1, 2, 3)]
+        jobs += [["XGROUP", "CREATE", key, "g", "0"]]
+        jobs += [["XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">"]]
+        redis.write({0: [*jobs, ["XNACK", key, "g", "FAIL", "IDS", 2, "3-0", "1-0"]]})
+    return by_payloads(redis, setting.target, contents(redis))
+
+
+WITHIN_LARDER = [
+    backup_and_restore,
+    dump_and_load,
+    dump_and_restore,
+    copy_and_move,
+    between_shards,
+    snapshot_and_restart,
+]
+WITH_REDIS = [export_and_import, payloads_to, payloads_from]
