@@ -101,8 +101,13 @@ pub struct Removed {
 impl Removed {
     /// Those of a stream.
     pub fn of(stream: &Elements) -> Self {
-        let fields = stream.at(0).filter(|first| matches!(Mark::of(first), Some(Mark::Last(_))));
-        let fields = fields.and_then(|first| first.get(ID_BYTES..)).unwrap_or_default();
+        stream.at(0).map(Self::in_mark).unwrap_or_default()
+    }
+
+    /// Those of the stream with this first element.
+    pub fn in_mark(first: &[u8]) -> Self {
+        let is_last = matches!(Mark::of(first), Some(Mark::Last(_)));
+        let fields = first.get(ID_BYTES..).filter(|_| is_last).unwrap_or_default();
         let text = |name: &[u8]| std::str::from_utf8(find(fields, name)?).ok();
         let count = text(b"removed").and_then(|count| count.parse().ok());
         let deleted = text(b"deleted").and_then(|id| id.parse().ok());

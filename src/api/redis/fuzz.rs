@@ -205,14 +205,8 @@ fn run_value(input: &[u8]) -> bool {
         }
     };
     let again = rdb::decode(&rdb::encode(&value));
-    match (&value, &again) {
-        (_, Err(Unreadable::TooLarge)) => {}
-        // Version 9 has no counters of deleted entries. Marks have the ID 0-0.
-        (Value::Stream(written), Ok(Value::Stream(read))) => {
-            let is_entry = |element: &&Bytes| EntryId::of(element) != EntryId::default();
-            assert!(written.iter().filter(is_entry).eq(read.iter().filter(is_entry)));
-        }
-        _ => assert_eq!(again, Ok(value)),
+    if again != Err(Unreadable::TooLarge) {
+        assert_eq!(again, Ok(value));
     }
     true
 }

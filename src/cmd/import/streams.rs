@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{report::Unfit, source::Reply};
 use crate::{
     client::Element,
-    state::{EntryId, Mark, Pending, compare_marks},
+    state::{EntryId, Mark, Pending, Removed, compare_marks},
 };
 
 /// A part of the reply.
@@ -56,12 +56,22 @@ fn unknown() -> Unfit {
     Unfit::Type("stream".into())
 }
 
+fn removed(stream: &Part) -> Result<Removed, Unfit> {
+    let (added, length): (u64, u64) =
+        (stream.field("entries-added")?.parse()?, stream.field("length")?.parse()?);
+    let deleted = stream.field("max-deleted-entry-id")?.parse()?;
+    Ok(Removed { count: added.saturating_sub(length), deleted })
+}
+
 /// The elements of the stream that the reply describes.
 pub(super) fn elements(reply: Vec<Reply>) -> Result<Vec<Element>, Unfit> {
     /// The stream, its groups, their consumers, what is pending for each, and one of these.
     const DEPTH: usize = 7;
     let stream = Part::take(&mut reply.into_iter(), DEPTH);
-    let mut marks = vec![Mark::Last(stream.field("last-generated-id")?.parse()?).element()];
+    let last = stream.field("last-generated-id")?.parse()?;
+    // Redis 6 does not count the removed entries.
+    let removed = removed(&stream).ok().filter(|removed| *removed != Removed::default());
+    let mut marks = vec![removed.map_or_else(|| Mark::Last(last).element(), |all| all.mark(last))];
     for one in stream.field("groups")?.list() {
         let group = one.field("name")?.text();
         let last = one.field("last-delivered-id")?.parse()?;
@@ -81,9 +91,14 @@ pub(super) fn elements(reply: Vec<Reply>) -> Result<Vec<Element>, Unfit> {
                 deliveries: deliveries.parse()?,
             };
             marks.push(Mark::Pending { group, entry }.element());
+            // XNACK leaves an entry without a consumer, which then has no name here.
+            if entry.consumer.is_empty() {
+                marks.push(Mark::Consumer { group, name: b"", seen_ms: 0 }.element());
+            }
         }
     }
     marks.sort_by(|one, other| compare_marks(one, other));
+    marks.dedup_by(|one, other| compare_marks(one, other).is_eq());
     let mut elements: Vec<Element> = marks.into_iter().map(Element::new).collect();
     for entry in stream.field("entries")?.list() {
         let [id, fields] = entry.list() else { return Err(unknown()) };

@@ -1,7 +1,8 @@
 //! Values in the format in which Redis stores them, for DUMP and RESTORE.
 //!
-//! Larder writes the oldest form of each type that Redis 5 and later releases read, and reads all
-//! that they write, and Valkey. A payload ends with the version of the format and a checksum.
+//! Larder writes the oldest form of a type that keeps the whole value, and reads all that Redis 5
+//! and later releases write, and Valkey. A payload ends with the version of the format and a
+//! checksum.
 
 mod packed;
 mod stream;
@@ -16,9 +17,14 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The version that Larder writes, and that of a hash with fields that expire.
+/// The version that Larder writes: usually, for a stream that counts its removed entries, and for a
+/// hash with fields that expire.
 const VERSION: u16 = 9;
+const STREAM_2_VERSION: u16 = 10;
 const EXPIRING_VERSION: u16 = 12;
+/// The version of a payload that some releases of Redis would misread, and so must all refuse. See
+/// [`packed::is_ambiguous`].
+const ONLY_LARDER: u16 = 0x4c00;
 /// The latest version that Larder reads, and that of Valkey 9.
 const LATEST: u16 = 14;
 const VALKEY: u16 = 80;
@@ -157,16 +163,11 @@ impl<'a> Reader<'a> {
         self.spend(length).map(|()| Bytes::copy_from_slice(bytes))
     }
 
-    /// A string with a small collection.
-    fn short(&mut self) -> Option<Bytes> {
-        self.string().filter(|packed| packed.len() <= MAX_VALUE_BYTES)
-    }
-
     /// The elements of a small collection that is packed in a string.
     fn packed(&mut self, unpack: fn(&mut Reader<'_>) -> Option<Vec<Bytes>>) -> Option<Vec<Bytes>> {
         let room = self.room;
         // Only the elements stay in memory.
-        let packed = self.short()?;
+        let packed = self.string()?;
         let mut inner = Reader::new(&packed, room);
         let all = unpack(&mut inner);
         (self.room, self.is_full) = (inner.room, inner.is_full);
@@ -249,9 +250,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 }
 
 /// Adds the version and the checksum.
-fn seal(mut payload: Vec<u8>) -> Bytes {
-    let expires = payload.first() == Some(&EXPIRING_HASH);
-    let version = if expires { EXPIRING_VERSION } else { VERSION };
+fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {
     payload.extend_from_slice(&version.to_le_bytes());
     let sum = checksum(&payload);
     payload.extend_from_slice(&sum.to_le_bytes());
@@ -263,7 +262,7 @@ fn unseal(payload: &[u8]) -> Option<&[u8]> {
     let (sealed, sum) = payload.split_last_chunk()?;
     let (content, version) = sealed.split_last_chunk()?;
     let version = u16::from_le_bytes(*version);
-    let is_right = (version <= LATEST || version == VALKEY)
+    let is_right = (version <= LATEST || [VALKEY, ONLY_LARDER].contains(&version))
         // A server without checksums writes 0.
         && [0, checksum(sealed)].contains(&u64::from_le_bytes(*sum));
     is_right.then_some(content)
@@ -272,6 +271,7 @@ fn unseal(payload: &[u8]) -> Option<&[u8]> {
 /// The payload of DUMP.
 pub(crate) fn encode(value: &Value) -> Bytes {
     let mut out = Writer(Vec::with_capacity(value.bytes()));
+    let mut version = VERSION;
     match value {
         Value::String(text) => {
             out.0.push(STRING);
@@ -285,6 +285,7 @@ pub(crate) fn encode(value: &Value) -> Bytes {
         Value::ExpiringHash(fields) => {
             let first = fields.iter().filter_map(|(.., expires)| *expires).min();
             let first = first.unwrap_or_default();
+            version = EXPIRING_VERSION;
             out.0.push(EXPIRING_HASH);
             out.0.extend_from_slice(&first.0.to_le_bytes());
             out.length(fields.len() as u64);
@@ -308,12 +309,9 @@ pub(crate) fn encode(value: &Value) -> Bytes {
                 out.0.extend_from_slice(&score.value().to_le_bytes());
             }
         }
-        Value::Stream(elements) => {
-            out.0.push(STREAM);
-            stream::write(&mut out, elements);
-        }
+        Value::Stream(elements) => version = stream::write(&mut out, elements),
     }
-    seal(out.0)
+    seal(out.0, version)
 }
 
 /// Reads the payload of RESTORE.
@@ -455,7 +453,7 @@ pub(crate) fn encode_functions<'a>(codes: impl Iterator<Item = &'a Bytes>) -> By
         out.0.push(FUNCTION);
         out.string(code);
     }
-    seal(out.0)
+    seal(out.0, VERSION)
 }
 
 /// Reads the payload of FUNCTION RESTORE. `None` if it is damaged.
@@ -490,7 +488,8 @@ mod tests {
         }
         // With the right checksum, the content may still be wrong.
         for content in [&[LIST, 2, 1, b'a'][..], &[STREAM, 200], &[HASH, 0], &[99], &[SET, 0x81]] {
-            assert_eq!(decode(&seal(content.to_vec())), Err(Unreadable::Damaged), "{content:?}");
+            let payload = seal(content.to_vec(), VERSION);
+            assert_eq!(decode(&payload), Err(Unreadable::Damaged), "{content:?}");
         }
     }
 
@@ -519,6 +518,28 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_names_each_group_consumer_and_pending_entry_once() {
+        let stream = |groups: u64, consumers: u64, pending: u64| {
+            let mut out = Writer(vec![STREAM, 0, 0, 1, 1]);
+            out.length(groups);
+            for _ in 0..groups {
+                out.string(b"group");
+                [1, 1, pending].into_iter().for_each(|number| out.length(number));
+                (0..pending).for_each(|_| out.0.extend([1; 16 + 8 + 1]));
+                out.length(consumers);
+                for _ in 0..consumers {
+                    out.string(b"consumer");
+                    out.0.extend([0; 8 + 1]);
+                }
+            }
+            decode(&seal(out.0, VERSION)).err()
+        };
+        assert_eq!(stream(1, 1, 1), None);
+        let refused = [stream(2, 1, 1), stream(1, 2, 1), stream(1, 1, 2)];
+        assert_eq!(refused, [Some(Unreadable::Damaged); 3]);
+    }
+
+    #[test]
     fn the_names_in_pending_entries_count() {
         let mut out = Writer(vec![STREAM, 0, 0, 0, 0, 1]);
         out.string(&[b'g'; 1 << 20]);
@@ -527,7 +548,7 @@ mod tests {
             out.string(consumer.to_string().as_bytes());
             out.0.extend([0; 9]);
         }
-        assert_eq!(decode(&seal(out.0)), Err(Unreadable::TooLarge));
+        assert_eq!(decode(&seal(out.0, VERSION)), Err(Unreadable::TooLarge));
     }
 
     #[test]
@@ -543,7 +564,7 @@ mod tests {
                 out.length(1 + 264 * 3900);
                 out.0.extend_from_slice(&packed);
             }
-            decode(&seal(out.0))
+            decode(&seal(out.0, VERSION))
         };
         assert!(matches!(list(2), Ok(Value::List(all)) if all[1].len() == 1 + 264 * 3900));
         assert_eq!(list(70), Err(Unreadable::TooLarge));

@@ -6,6 +6,8 @@ use super::Reader;
 
 /// The end of a ziplist or a listpack.
 pub(super) const END: u8 = 0xff;
+/// What precedes a text of 4,096 bytes or more in a listpack.
+const LONG_HEAD_BYTES: usize = 5;
 
 /// Decompresses a text of LZF. `None` if it is damaged, or has another length.
 pub(super) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
@@ -118,19 +120,27 @@ pub(super) fn listpack(reader: &mut Reader<'_>) -> Option<Vec<Bytes>> {
             (None, 0xf4) => i64::from_le_bytes(reader.array()?).to_string().into(),
             _ => return None,
         });
-        reader.take(width_of(before - reader.rest.len()))?;
+        let length = before - reader.rest.len();
+        let is_padded = is_longest_of_its_width(length) && reader.rest.first() == Some(&0);
+        reader.take(width_of(length) + usize::from(is_padded))?;
     }
 }
 
-/// The bytes that the length of an element takes after it.
+/// The bytes that the length of an element takes after it, with seven bits in each.
 fn width_of(length: usize) -> usize {
-    match length {
-        0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => 5,
-    }
+    (length | 1).ilog2() as usize / 7 + 1
+}
+
+/// Before such a length, earlier releases of Redis write one more byte, which is 0. Redis 8.8 and
+/// Valkey 9.1 do not.
+fn is_longest_of_its_width(length: usize) -> bool {
+    length > 127 && width_of(length + 1) > width_of(length)
+}
+
+/// Whether the releases of Redis disagree on how a listpack holds this text. Each of them crashes
+/// when it reads the other form, and there is no third one.
+pub(super) fn is_ambiguous(text: &[u8]) -> bool {
+    is_longest_of_its_width(LONG_HEAD_BYTES + text.len())
 }
 
 /// Writes a listpack.
@@ -199,6 +209,18 @@ mod tests {
         let found = listpack(&mut Reader::new(&packed.finish(), usize::MAX)).unwrap();
         assert!(found.iter().zip(&texts).all(|(found, text)| found == text));
         assert_eq!(found[8..], ["0", "127", "128", "-1", "-9223372036854775808"]);
+    }
+
+    #[test]
+    fn both_forms_of_an_ambiguous_element_are_read() {
+        let text = vec![b'x'; 16_378];
+        assert!(is_ambiguous(&text) && !is_ambiguous(&text[1..]) && !is_ambiguous(&text[..122]));
+        for length in [&[0x7f, 0xff][..], &[0, 0xff, 0xff]] {
+            let head = [0, 0, 0, 0, 0, 0, 0xf0, 0xfa, 0x3f, 0, 0];
+            let packed = [&head[..], &text, length, b"\x81y\x02\xff"].concat();
+            let found = listpack(&mut Reader::new(&packed, usize::MAX)).unwrap();
+            assert_eq!(found, [&text[..], b"y"]);
+        }
     }
 
     #[test]

@@ -5,16 +5,21 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 
 use super::{
-    Reader, STREAM, STREAM_3, STREAM_4, STREAM_5, Writer,
-    packed::{Listpack, listpack},
+    ONLY_LARDER, Reader, STREAM, STREAM_2, STREAM_2_VERSION, STREAM_3, STREAM_4, STREAM_5, VERSION,
+    Writer,
+    packed::{Listpack, is_ambiguous, listpack},
 };
 use crate::{
     service::budget,
     state::{EntryId, Mark, Pending, Removed, compare_marks, fields_of_entry},
 };
 
-/// How many entries share a listpack.
+/// The most entries that share a listpack, and the most bytes of several. Redis copies the listpack
+/// for each change of an entry.
 const TOGETHER: usize = 100;
+const TOGETHER_BYTES: usize = 4096;
+/// Redis does not know how many entries a group has read.
+const UNKNOWN: u64 = u64::MAX;
 /// The entry was deleted.
 const DELETED: i64 = 1;
 /// The entry has the fields of the first one.
@@ -30,11 +35,30 @@ fn put_raw_id(out: &mut Vec<u8>, id: EntryId) {
     out.extend_from_slice(&id.number.to_be_bytes());
 }
 
-pub(super) fn write(out: &mut Writer, elements: &[Bytes]) {
+/// Splits entries into those that share a listpack.
+fn listpacks<'a>(entries: &'a [&'a Bytes]) -> Vec<&'a [&'a Bytes]> {
+    let (mut count, mut bytes) = (0, 0);
+    let joins = |one: &&Bytes, next: &&Bytes| {
+        (count, bytes) = (count + 1, bytes + one.len());
+        let fits = count < TOGETHER && bytes + next.len() <= TOGETHER_BYTES;
+        if !fits {
+            (count, bytes) = (0, 0);
+        }
+        fits
+    };
+    entries.chunk_by(joins).collect()
+}
+
+/// Writes a stream with its type. Returns the version that the payload needs.
+pub(super) fn write(out: &mut Writer, elements: &[Bytes]) -> u16 {
     let (marks, entries): (Vec<_>, Vec<_>) =
         elements.iter().partition(|element| Mark::of(element).is_some());
-    out.length(entries.len().div_ceil(TOGETHER) as u64);
-    for together in entries.chunks(TOGETHER) {
+    let removed = elements.first().map(|first| Removed::in_mark(first)).unwrap_or_default();
+    let has_counters = removed != Removed::default();
+    out.0.push(if has_counters { STREAM_2 } else { STREAM });
+    let listpacks = listpacks(&entries);
+    out.length(listpacks.len() as u64);
+    for together in listpacks {
         let first = EntryId::of(together[0]);
         let mut id = Vec::new();
         put_raw_id(&mut id, first);
@@ -49,15 +73,26 @@ pub(super) fn write(out: &mut Writer, elements: &[Bytes]) {
     });
     out.length(entries.len() as u64);
     put_id(out, last.unwrap_or_default().max(highest));
+    let lowest = entries.first().map_or(EntryId::default(), |entry| EntryId::of(entry));
+    let added = removed.count.saturating_add(entries.len() as u64);
+    if has_counters {
+        put_id(out, lowest);
+        put_id(out, removed.deleted);
+        out.length(added);
+    }
     let mut groups = Vec::new();
     let mut pending = HashMap::<&[u8], Vec<&Pending<'_>>>::new();
-    let mut consumers = HashMap::<&[u8], Vec<(&[u8], u64)>>::new();
+    let mut consumers = HashMap::<&[u8], BTreeMap<&[u8], u64>>::new();
     for mark in &marks {
         match mark {
             Mark::Group { group, last } => groups.push((*group, *last)),
-            Mark::Pending { group, entry } => pending.entry(group).or_default().push(entry),
+            Mark::Pending { group, entry } => {
+                pending.entry(group).or_default().push(entry);
+                // An import of release 0.3 gave the entries of XNACK no consumer.
+                consumers.entry(group).or_default().entry(entry.consumer).or_default();
+            }
             Mark::Consumer { group, name, seen_ms } => {
-                consumers.entry(group).or_default().push((name, *seen_ms));
+                consumers.entry(group).or_default().insert(name, *seen_ms);
             }
             Mark::Last(_) => {}
         }
@@ -66,6 +101,12 @@ pub(super) fn write(out: &mut Writer, elements: &[Bytes]) {
     for (name, last) in groups {
         out.string(name);
         put_id(out, last);
+        if has_counters {
+            // Removed entries after the group's last one cannot be counted.
+            let is_known = last >= lowest.max(removed.deleted);
+            let lag = entries.len() - entries.partition_point(|entry| EntryId::of(entry) <= last);
+            out.length(if is_known { added - lag as u64 } else { UNKNOWN });
+        }
         let pending = pending.remove(name).unwrap_or_default();
         let mut of_consumers = HashMap::<&[u8], Vec<EntryId>>::new();
         out.length(pending.len() as u64);
@@ -84,6 +125,14 @@ pub(super) fn write(out: &mut Writer, elements: &[Bytes]) {
             out.length(own.len() as u64);
             own.into_iter().for_each(|id| put_raw_id(&mut out.0, id));
         }
+    }
+    let mut fields = entries.iter().flat_map(|entry| fields_of_entry(entry));
+    if fields.any(|field| is_ambiguous(field.name) || is_ambiguous(field.value)) {
+        ONLY_LARDER
+    } else if has_counters {
+        STREAM_2_VERSION
+    } else {
+        VERSION
     }
 }
 
@@ -186,7 +235,9 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
     }
     let rise = entries.is_sorted_by(|one, next| EntryId::of(one) < EntryId::of(next));
     let highest = entries.last().map_or(EntryId::default(), |entry| EntryId::of(entry));
-    if !rise || highest > last || length != entries.len() as u64 {
+    // The ID 0-0 is that of the marks.
+    let is_mark = entries.first().is_some_and(|first| EntryId::of(first) < EntryId::MIN);
+    if !rise || is_mark || highest > last || length != entries.len() as u64 {
         return None;
     }
     let mut marks = vec![removed.mark(last)];
@@ -207,10 +258,15 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
         for _ in 0..reader.count()? {
             let id = raw_id(reader.array()?);
             reader.spend(size_of::<(EntryId, u64, u64)>())?;
-            pending.insert(id, (u64::from_le_bytes(reader.array()?), reader.number()?));
+            let delivery = (u64::from_le_bytes(reader.array()?), reader.number()?);
+            if pending.insert(id, delivery).is_some() {
+                return None;
+            }
         }
+        let mut has_nameless = false;
         for _ in 0..reader.count()? {
             let consumer = reader.string()?;
+            has_nameless |= consumer.is_empty();
             let seen_ms = u64::from_le_bytes(reader.array()?);
             if kind >= STREAM_3 {
                 reader.take(8)?;
@@ -225,14 +281,26 @@ pub(super) fn read(reader: &mut Reader<'_>, kind: u8) -> Option<Vec<Bytes>> {
             }
         }
         if kind == STREAM_5 {
-            // Pending entries that consumers have given back.
+            // The entries that XNACK has given back. They are still in `pending`.
             (0..reader.count()?).try_for_each(|_| reader.take(16).map(drop))?;
+        }
+        // Larder has no pending entry without a consumer. Any other one can claim these.
+        if !pending.is_empty() && !has_nameless {
+            add(reader, Mark::Consumer { group: &group, name: b"", seen_ms: 0 })?;
+        }
+        for (id, (delivered_ms, deliveries)) in pending {
+            let entry = Pending { id, consumer: b"", delivered_ms, deliveries };
+            add(reader, Mark::Pending { group: &group, entry })?;
         }
     }
     if kind >= STREAM_4 {
         pass_producers(reader)?;
     }
     budget::sort_by(&mut marks, Bytes::len, |one, other| compare_marks(one, other)).ok()?;
+    for pair in marks.windows(2) {
+        budget::step(1 + pair[0].len() / budget::STEP_BYTES).ok()?;
+        compare_marks(&pair[0], &pair[1]).is_lt().then_some(())?;
+    }
     marks.extend(entries);
     Some(marks)
 }
