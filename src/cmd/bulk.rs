@@ -5,7 +5,8 @@
 //! client, nor counts it twice. Writing waits while too many batches are unanswered, so the memory
 //! for them is bounded.
 //!
-//! Two writes to the same key keep their order.
+//! Two writes to the same key keep their order. A key that the cluster refuses for its own sake
+//! does not stop the others: see [`Bulk::take_refused`].
 //!
 //! Unless [`BulkOptions::evict`] is set, no key of the cluster is evicted to make room: writing
 //! ends with an error (NO_ROOM) before that. Clients that fill the same keyspace meanwhile may
@@ -26,14 +27,14 @@ use tokio::{
 use tonic::Code;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{gathering::Gathering, versions::Versions};
+use super::{gathering::Gathering, long_ttl, versions::Versions};
 use crate::{
     client::{
         AnyEntry, AnyValue, Applied, BatchOutcome, Client, ClientError, Condition, Consistency,
         Element, ElementsType, Hash, Operation, Refusal, SetOptions, Ttl,
     },
     state::{
-        ENTRY_OVERHEAD_BYTES, Fields, MAX_HASH_FIELDS, MAX_TTL_MS, MAX_VALUE_BYTES, validate_key,
+        ENTRY_OVERHEAD_BYTES, Fields, MAX_HASH_FIELDS, MAX_VALUE_BYTES, validate_key,
         validate_value,
     },
 };
@@ -102,12 +103,12 @@ impl BulkKey {
         validate_key(&self.key).map_err(|error| error.to_string())?;
         match &self.value {
             AnyValue::String(value) => validate_value(value).map_err(|error| error.to_string()),
-            AnyValue::Hash(hash) if hash.is_empty() => Err("the hash has no fields".into()),
-            AnyValue::Hash(_) => Ok(()),
-            AnyValue::Elements(_, elements) if elements.is_empty() => {
-                Err("the key has no elements".into())
+            AnyValue::Hash(hash) => {
+                check_parts("field", hash.iter().map(|(name, value)| name.len() + value.len()))
             }
-            AnyValue::Elements(..) => Ok(()),
+            AnyValue::Elements(_, all) => {
+                check_parts("element", all.iter().map(|one| one.name.len() + one.value.len()))
+            }
         }
     }
 
@@ -118,6 +119,15 @@ impl BulkKey {
     /// What the key counts towards the cap of its keyspace.
     fn counted(&self) -> u64 {
         (self.key.len() + self.payload()) as u64 + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+/// Checks the fields or the elements of a value by their lengths.
+fn check_parts(what: &str, lengths: impl Iterator<Item = usize>) -> Result<(), String> {
+    match lengths.max() {
+        None => Err(format!("the key has no {what}; give it one, or leave it out")),
+        Some(..=MAX_VALUE_BYTES) => Ok(()),
+        Some(bytes) => Err(format!("one {what} has {bytes} bytes; the limit is {MAX_VALUE_BYTES}")),
     }
 }
 
@@ -146,22 +156,10 @@ pub(super) fn set(key: Bytes, value: AnyValue, options: SetOptions) -> Operation
     }
 }
 
-/// Checks the limits of elements that are written at once.
-pub(super) fn check_elements(value: &AnyValue) -> Result<(), String> {
-    let (count, bytes) = (parts(value) - 1, payload(value));
-    if !(1..=MAX_ELEMENTS).contains(&count) {
-        Err(format!(
-            "the key has {count} elements, and the limit is 1 to {MAX_ELEMENTS}; split them over \
-             several keys, or use a backup"
-        ))
-    } else if bytes > MAX_ELEMENTS_BYTES {
-        Err(format!(
-            "the elements take {bytes} bytes, and the limit is {MAX_ELEMENTS_BYTES}; split them \
-             over several keys, or use a backup"
-        ))
-    } else {
-        Ok(())
-    }
+/// Whether a value has more elements than a request can have, and needs a [`Gathering`].
+pub(super) fn is_large(value: &AnyValue) -> bool {
+    matches!(value, AnyValue::Elements(_, all) if all.len() > MAX_ELEMENTS)
+        || payload(value) > MAX_ELEMENTS_BYTES
 }
 
 /// Bytes of a hash as a node stores it.
@@ -205,6 +203,7 @@ impl BulkCounts {
 struct Batch {
     /// Counted from 0.
     sequence: u64,
+    keyspace: Arc<str>,
     keys: Vec<BulkKey>,
 }
 
@@ -215,6 +214,15 @@ struct Done {
     keys: Vec<u64>,
     versions: Vec<u64>,
     counts: BulkCounts,
+    refused: Vec<RefusedKey>,
+}
+
+/// A key that Larder cannot hold.
+#[derive(Debug)]
+pub(super) struct RefusedKey {
+    pub(super) keyspace: Arc<str>,
+    pub(super) key: Bytes,
+    pub(super) why: String,
 }
 
 /// Writes keys, in batches.
@@ -238,6 +246,7 @@ pub(super) struct Bulk {
     next: u64,
     acknowledged: u64,
     counts: BulkCounts,
+    refused: Vec<RefusedKey>,
     versions: Versions,
     /// Bytes that the keyspace has room for without an eviction, when last asked, less what was
     /// sent since. `None` if it must be asked.
@@ -262,6 +271,7 @@ impl Bulk {
             next: 0,
             acknowledged: 0,
             counts: BulkCounts::default(),
+            refused: Vec::new(),
             versions: Versions::default(),
             room: None,
         }
@@ -271,16 +281,20 @@ impl Bulk {
     /// one, and the answer may come later. Keys of the same keyspace should follow each other.
     ///
     /// # Errors
-    /// The first error of any batch. Do not write on after it. A key must pass
-    /// [`BulkKey::check`], or its whole batch fails.
+    /// The first error of any batch. Do not write on after it.
     pub(super) async fn write(
         &mut self,
         keyspace: &Arc<str>,
         key: BulkKey,
     ) -> Result<(), ClientError> {
-        debug_assert!(key.check().is_ok(), "the caller checks keys");
+        if let Err(why) = key.check() {
+            self.enter(keyspace).await?;
+            self.acknowledged += 1;
+            self.refused.push(RefusedKey { keyspace: Arc::clone(keyspace), key: key.key, why });
+            return Ok(());
+        }
         let key = BulkKey { value: fitting(key.value), ..key };
-        if matches!(key.value, AnyValue::Elements(..)) && check_elements(&key.value).is_err() {
+        if is_large(&key.value) {
             return self.write_large(keyspace, key).await;
         }
         if self.keyspace != *keyspace {
@@ -307,14 +321,9 @@ impl Bulk {
         self.reserve(&key).await?;
         let BulkKey { key, value, expires } = key;
         let AnyValue::Elements(kind, elements) = value else { return Ok(()) };
-        let mut large = Gathering::new(key, kind);
-        match large.write(&self.client, elements, expires, self.options.replace).await {
-            Ok(version) => self.wrote_apart(version),
-            Err(error) => {
-                large.give_up(&self.client).await;
-                return Err(error);
-            }
-        }
+        let large = Gathering::new(key, kind);
+        let version = large.write(&self.client, elements, expires, self.options.replace).await?;
+        self.wrote_apart(version);
         Ok(())
     }
 
@@ -377,6 +386,12 @@ impl Bulk {
         self.counts
     }
 
+    /// The keys that were not written since the last call, because Larder cannot hold them. They
+    /// count as [acknowledged](Self::acknowledged).
+    pub(super) fn take_refused(&mut self) -> Vec<RefusedKey> {
+        std::mem::take(&mut self.refused)
+    }
+
     /// Whether a write to this key is under way.
     pub(super) fn is_busy(&self, key: &[u8]) -> bool {
         self.busy.contains(&xxh3_64(key))
@@ -392,7 +407,8 @@ impl Bulk {
         if !self.options.evict {
             self.make_sure_of_room().await?;
         }
-        let batch = Batch { sequence: self.sequence, keys: std::mem::take(&mut self.keys) };
+        let (keyspace, keys) = (Arc::clone(&self.keyspace), std::mem::take(&mut self.keys));
+        let batch = Batch { sequence: self.sequence, keyspace, keys };
         self.sequence += 1;
         (self.bytes, self.parts) = (0, 0);
         self.tasks.spawn(store(self.client.clone(), batch, self.options.replace));
@@ -433,6 +449,7 @@ impl Bulk {
             ClientError::OutcomeUnknown(format!("a request was aborted: {error}"))
         })??;
         self.counts.add(done.counts);
+        self.refused.extend(done.refused);
         done.versions.iter().for_each(|version| self.versions.insert(*version));
         for key in &done.keys {
             self.busy.remove(key);
@@ -519,13 +536,12 @@ fn ttl(expires: Option<Instant>, now: Instant, replace: bool) -> Option<Ttl> {
     let left = expires.saturating_duration_since(now);
     // A former value must not outlive the one that replaces it.
     let left = if replace { left.max(LEAST) } else { left };
-    // A key can be extended beyond the longest time that a write may give it.
-    (left >= LEAST).then(|| Ttl::After(left.min(Duration::from_millis(MAX_TTL_MS))))
+    (left >= LEAST).then(|| Ttl::After(long_ttl::first(left)))
 }
 
 /// Writes a batch.
 async fn store(client: Client, batch: Batch, replace: bool) -> Result<Done, ClientError> {
-    let Batch { sequence, keys } = batch;
+    let Batch { sequence, keyspace, keys } = batch;
     let (now, condition) =
         (Instant::now(), if replace { Condition::None } else { Condition::IfAbsent });
     let mut done = Done {
@@ -533,26 +549,30 @@ async fn store(client: Client, batch: Batch, replace: bool) -> Result<Done, Clie
         keys: keys.iter().map(|key| xxh3_64(&key.key)).collect(),
         versions: Vec::new(),
         counts: BulkCounts::default(),
+        refused: Vec::new(),
     };
-    let mut operations = Vec::with_capacity(keys.len());
+    let (mut operations, mut sent) = (Vec::with_capacity(keys.len()), Vec::new());
     for BulkKey { key, value, expires } in keys {
         let Some(ttl) = ttl(expires, now, replace) else {
             done.counts.expired += 1;
             continue;
         };
+        sent.push((key.clone(), expires.unwrap_or(now).saturating_duration_since(now)));
         let options = SetOptions { condition, ttl, return_previous: false };
         operations.push(set(key, value, options));
     }
-    if operations.is_empty() {
-        return Ok(done);
-    }
-    for result in client.batch(operations).await?.results {
+    for ((key, ttl), result) in sent.into_iter().zip(send_each(&client, operations).await?) {
         match result {
             Ok(BatchOutcome::Set(set)) => {
+                long_ttl::extend(&client, &key, ttl).await?;
                 done.counts.written += 1;
                 done.versions.push(set.version);
             }
             Err(error) if error.is_condition_failed() => done.counts.kept += 1,
+            Err(error) if error.code() == Code::InvalidArgument => {
+                let (keyspace, why) = (Arc::clone(&keyspace), error.to_string());
+                done.refused.push(RefusedKey { keyspace, key, why });
+            }
             Ok(other) => {
                 return Err(ClientError::BadAnswer(format!("a Set was answered by {other:?}")));
             }
@@ -560,6 +580,30 @@ async fn store(client: Client, batch: Batch, replace: bool) -> Result<Done, Clie
         }
     }
     Ok(done)
+}
+
+/// The result of each operation. One invalid operation makes a node refuse its whole batch, so they
+/// are then sent one by one.
+async fn send_each(
+    client: &Client,
+    operations: Vec<Operation>,
+) -> Result<Vec<Result<BatchOutcome, ClientError>>, ClientError> {
+    if operations.is_empty() {
+        return Ok(Vec::new());
+    }
+    match client.batch(operations.clone()).await {
+        Err(error) if error.code() == Code::InvalidArgument => {}
+        answer => return answer.map(|answer| answer.results),
+    }
+    let mut results = Vec::with_capacity(operations.len());
+    for operation in operations {
+        match client.batch(vec![operation]).await {
+            Ok(answer) => results.extend(answer.results),
+            Err(error) if error.code() == Code::InvalidArgument => results.push(Err(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(results)
 }
 
 #[cfg(test)]

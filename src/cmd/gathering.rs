@@ -1,4 +1,4 @@
-//! Writes a list, a set or a sorted set with more elements than a request can have.
+//! Writes a collection with more elements than a request can have.
 //!
 //! They gather under another key, so that nobody sees a part of them. That key expires if the
 //! writer does not go on.
@@ -9,9 +9,10 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bulk::ELEMENT_OVERHEAD_BYTES;
-use crate::client::{
-    Client, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, TtlChange,
+use super::{bulk::ELEMENT_OVERHEAD_BYTES, long_ttl};
+use crate::{
+    client::{Client, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, TtlChange},
+    state::MAX_HASH_FIELDS,
 };
 
 /// How long the other key stays after the last elements.
@@ -37,12 +38,25 @@ impl Gathering {
         Self { target, key, kind, written: 0 }
     }
 
-    /// Writes the next elements.
+    /// Writes the next elements, in as many requests as they need.
     pub(super) async fn add(
         &mut self,
         client: &Client,
         elements: Vec<Element>,
     ) -> Result<(), ClientError> {
+        let (mut next, mut bytes) = (Vec::new(), 0);
+        for element in elements {
+            bytes += ELEMENT_OVERHEAD_BYTES + element.name.len() + element.value.len();
+            next.push(element);
+            if bytes >= REQUEST_BYTES || next.len() == MAX_HASH_FIELDS {
+                self.send(client, std::mem::take(&mut next)).await?;
+                bytes = 0;
+            }
+        }
+        if next.is_empty() { Ok(()) } else { self.send(client, next).await }
+    }
+
+    async fn send(&mut self, client: &Client, elements: Vec<Element>) -> Result<(), ClientError> {
         let (key, is_first) = (self.key.clone(), self.written == 0);
         self.written += elements.len();
         if is_first {
@@ -64,11 +78,13 @@ impl Gathering {
         replace: bool,
     ) -> Result<Option<u64>, ClientError> {
         self.make_sure_of_all(client).await?;
-        let change = match expires.map(|at| at.saturating_duration_since(Instant::now())) {
+        let ttl = expires.map(|at| at.saturating_duration_since(Instant::now()));
+        let change = match ttl {
             None => TtlChange::Remove,
-            Some(left) => TtlChange::Set(left.max(Duration::from_millis(1))),
+            Some(left) => TtlChange::Set(long_ttl::first(left).max(Duration::from_millis(1))),
         };
         client.touch(self.key.clone(), change).await?;
+        long_ttl::extend(client, &self.key, ttl.unwrap_or_default()).await?;
         let version = client.rename_if(self.key.clone(), self.target.clone(), replace).await?;
         if version.is_none() {
             self.make_sure_of_all(client).await?;
@@ -90,26 +106,22 @@ impl Gathering {
     }
 
     /// Writes all elements of a key, as [`Self::add`] and [`Self::finish`] do.
+    /// An error leaves none.
     pub(super) async fn write(
-        &mut self,
+        mut self,
         client: &Client,
         elements: Vec<Element>,
         expires: Option<Instant>,
         replace: bool,
     ) -> Result<Option<u64>, ClientError> {
-        let (mut next, mut bytes) = (Vec::new(), 0);
-        for element in elements {
-            bytes += ELEMENT_OVERHEAD_BYTES + element.name.len() + element.value.len();
-            next.push(element);
-            if bytes >= REQUEST_BYTES {
-                self.add(client, std::mem::take(&mut next)).await?;
-                bytes = 0;
-            }
+        let written = match self.add(client, elements).await {
+            Ok(()) => self.finish(client, expires, replace).await,
+            Err(error) => Err(error),
+        };
+        if written.is_err() {
+            self.give_up(client).await;
         }
-        if !next.is_empty() {
-            self.add(client, next).await?;
-        }
-        self.finish(client, expires, replace).await
+        written
     }
 
     /// Deletes what was written, after an error. It would take memory until it expires.

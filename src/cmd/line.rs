@@ -9,12 +9,12 @@ use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Number, Value};
 
 use super::{
-    bulk::{check_elements, fitting, payload},
+    bulk::{BulkKey, fitting, payload},
     flags::ttl_ms,
     output::{put_any, put_bytes},
 };
 use crate::client::{AnyValue, Element, ElementsType};
-use crate::state::{EntryId, MAX_KEY_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Mark, compare_marks};
+use crate::state::{EntryId, MAX_KEY_BYTES, MAX_VALUE_BYTES, Mark, compare_marks};
 
 /// A parsed line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,24 +126,21 @@ pub(super) fn parse(line: &[u8]) -> Result<Line, String> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
         return Err(format!("the key has {} bytes; keys have 1 to {MAX_KEY_BYTES}", key.len()));
     }
-    match &value {
-        AnyValue::String(value) if value.len() > MAX_VALUE_BYTES => {
-            return Err(format!(
-                "the value has {} bytes; values have at most {MAX_VALUE_BYTES}",
-                value.len()
-            ));
-        }
-        AnyValue::Elements(..) => check_elements(&value)?,
-        AnyValue::String(_) | AnyValue::Hash(_) => {}
+    if let AnyValue::String(value) = &value
+        && value.len() > MAX_VALUE_BYTES
+    {
+        let bytes = value.len();
+        return Err(format!("the value has {bytes} bytes; values have at most {MAX_VALUE_BYTES}"));
     }
+    let checked = BulkKey { key, value, expires: None };
+    checked.check()?;
     if fields.ttl_ms == Some(0) {
         return Err(
             "ttl_ms is 0; give 1 or more, or leave it out for a key that does not expire".into()
         );
     }
-    // A key can be extended beyond the longest time that a write may give it.
-    let ttl = fields.ttl_ms.map(|ttl| Duration::from_millis(ttl.min(MAX_TTL_MS)));
-    Ok(Line { key, value, ttl })
+    let BulkKey { key, value, .. } = checked;
+    Ok(Line { key, value, ttl: fields.ttl_ms.map(Duration::from_millis) })
 }
 
 /// What to do about a line that is not a valid object.
@@ -151,6 +148,9 @@ fn advice(line: &[u8], ends_early: bool) -> &'static str {
     match line.trim_ascii_start().first() {
         _ if std::str::from_utf8(line).is_err() => {
             "save the text as UTF-8, and give other data as key_base64 or value_base64"
+        }
+        Some(b'{') if line.trim_ascii_end().contains(&b'\r') => {
+            "end each line with LF or CRLF, not with CR alone"
         }
         Some(b'[') => "write one object on each line; jq -c '.[]' FILE does that",
         Some(b'{') if ends_early => "write each object on one line; jq -c . FILE does that",
@@ -308,10 +308,6 @@ mod tests {
         let line = format(b"k", Some(&stream), None);
         assert!(line.contains(r#"[{"name":"last","value":"5-1"}],"id":"0-0"}"#), "{line}");
         assert_eq!(parse(line.as_bytes()).unwrap().value, stream);
-        // The time that remains after `touch --extend` may be longer than any that can be set.
-        let text = AnyValue::String(Bytes::new());
-        let line = format(b"k", Some(&text), Some(Duration::from_millis(MAX_TTL_MS + 1)));
-        assert_eq!(parse(line.as_bytes()).unwrap().ttl, Some(Duration::from_millis(MAX_TTL_MS)));
         assert_eq!(format(b"k", None, None), r#"{"key":"k"}"#);
         assert_eq!(format(b"k", None, Some(Duration::ZERO)), r#"{"key":"k","ttl_ms":1}"#);
     }
@@ -337,7 +333,8 @@ mod tests {
             (r#"{"key":"a","value":"","hash":[]}"#, "both value and hash"),
             (r#"{"key":"a","hash":[{"value":"b"}]}"#, "neither name nor name_base64"),
             (r#"{"key":"a","list":[],"set":[]}"#, "both set and list"),
-            (r#"{"key":"a","list":[]}"#, "the key has 0 elements"),
+            (r#"{"key":"a","list":[]}"#, "the key has no element"),
+            (r#"{"key":"a","hash":[]}"#, "the key has no field"),
             (r#"{"key":"a","list":[{"value":"b","score":"1"}]}"#, "only members"),
             (r#"{"key":"a","sorted_set":[{"value":"b"}]}"#, "no score"),
             (r#"{"key":"a","sorted_set":[{"value":"b","score":"x"}]}"#, "\"x\" is no number"),
@@ -346,6 +343,7 @@ mod tests {
             (r#"{"key":"a","value":"b","ttl_ms":-1}"#, "invalid value"),
             (r#"{"key":"a","value":"b","ttl_ms":1.5}"#, "invalid value"),
             (r#"{"key":"a","value":"b""#, "column"),
+            ("{\"key\":\"a\",\"value\":\"b\"}\r{}\r", "not with CR alone"),
             ("key=value", "column 1"),
             (r#"[{"key":"a","value":"b"}]"#, "jq -c '.[]' FILE"),
             ("[", "jq -c '.[]' FILE"),

@@ -29,20 +29,21 @@ use tokio::{
 use super::{
     Failure, InKeyspace, Printer, bulk,
     checkpoint::{Checkpoint, FileIdentity, Position},
+    gathering::Gathering,
     line::{self, Line},
     lines::Lines,
+    long_ttl,
     output::count,
     positive_duration,
     progress::{Progress, Unit},
 };
 use crate::{
-    client::{Client, ClientError, SetOptions, Ttl},
+    client::{AnyValue, Client, ClientError, SetOptions, Ttl},
     state::{DEFAULT_KEYSPACE_NAME, MAX_BATCH_OPERATIONS},
 };
 
-/// The longest line: the longest key and value, with six characters for each escaped byte, and two
-/// bytes for each character; or the most elements, in UTF-8.
-const MAX_LINE_BYTES: u64 = 24 * 1024 * 1024;
+/// The longest line. A line has a whole collection, so this only stops input without line ends.
+const MAX_LINE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 
 /// Send a batch at this size. Even with the longest value added, it stays below the limit of 4 MiB.
 const BATCH_BYTES: usize = 1024 * 1024;
@@ -280,7 +281,8 @@ fn read_batch(
         let number = position.lines + 1;
         if read == MAX_LINE_BYTES && !line.ends_with(b"\n") {
             break End::Wrong(Failure::Input(format!(
-                "line {number} is longer than {MAX_LINE_BYTES} bytes, which no key and value need"
+                "line {number} is longer than {MAX_LINE_BYTES} bytes; copy such a key with \
+                 larder backup"
             )));
         }
         if !line.trim_ascii().is_empty() {
@@ -405,13 +407,34 @@ impl Load<'_> {
     }
 }
 
-/// Writes a batch and retries unacknowledged lines until `patience` ends.
+/// Writes a batch.
 async fn store(client: Client, batch: Batch, patience: Duration) -> Result<Batch, ClientError> {
-    let mut left = batch.sets.clone();
+    let (large, small): (Vec<_>, Vec<_>) =
+        batch.sets.iter().partition(|line| bulk::is_large(&line.value));
+    store_together(&client, small.clone(), patience).await?;
+    // These steps are not safe to repeat.
+    let client = client.with_timeout(patience).exactly_once();
+    for Line { key, ttl, .. } in small {
+        long_ttl::extend(&client, key, ttl.unwrap_or_default()).await?;
+    }
+    for Line { key, value, ttl } in large {
+        let AnyValue::Elements(kind, elements) = value else { continue };
+        let expires = ttl.and_then(|ttl| Instant::now().checked_add(ttl));
+        Gathering::new(key.clone(), *kind).write(&client, elements.clone(), expires, true).await?;
+    }
+    Ok(batch)
+}
+
+/// Writes lines with one request, and retries unacknowledged ones until `patience` ends.
+async fn store_together(
+    client: &Client,
+    mut left: Vec<&Line>,
+    patience: Duration,
+) -> Result<(), ClientError> {
     let until = Instant::now() + patience;
     while !left.is_empty() {
         let operations = left.iter().map(|Line { key, value, ttl }| {
-            let ttl = ttl.map_or(Ttl::Never, Ttl::After);
+            let ttl = ttl.map(long_ttl::first).map_or(Ttl::Never, Ttl::After);
             let options = SetOptions { ttl, ..SetOptions::default() };
             let key = key.clone();
             bulk::set(key, value.clone(), options)
@@ -447,7 +470,7 @@ async fn store(client: Client, batch: Batch, patience: Duration) -> Result<Batch
             sleep(AGAIN).await;
         }
     }
-    Ok(batch)
+    Ok(())
 }
 
 /// Whether a retry may help. Setting the same value again is harmless, so an unknown outcome may be

@@ -37,6 +37,7 @@ mod lines;
 mod load;
 mod lock;
 mod lock_guard;
+mod long_ttl;
 mod member;
 mod node;
 mod notify;

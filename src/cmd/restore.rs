@@ -25,17 +25,17 @@ use tonic::Code;
 use super::{
     Failure, Printer,
     backup_source::Source,
-    bulk::{Bulk, BulkCounts, BulkKey, BulkOptions, fitting},
+    bulk::{Bulk, BulkCounts, BulkKey, BulkOptions, RefusedKey, fitting},
     checkpoint::{Checkpoint, FileIdentity, Position},
     gathering::Gathering,
-    output::{count, no_wildcard},
+    output::{count, escaped, no_wildcard, shown},
     positive_duration,
     progress::{Progress, Unit},
     restore_settings,
 };
 use crate::{
     backup::{BackupError, BackupKey, BackupValue, Decoder, Head, Keys, Part},
-    client::{AnyValue, Client, ClientError, Element, ElementsType, Header},
+    client::{AnyValue, Applied, Client, ClientError, Element, ElementsType, Header},
     state::{Field, LOST_REVISIONS, Score, ValueType, validate_keyspace_name},
     time::{Clock, SystemClock},
 };
@@ -51,6 +51,7 @@ const CHECKPOINT_PERIOD: Duration = Duration::from_secs(1);
 The cluster may be empty or in use. A key that exists keeps its value, unless --replace is given.
 Keys that are not in the backup always stay: the restore ends before a keyspace is so full that it
 would evict keys, unless --evict is given. Keys that have expired since the backup are not restored.
+A key that the cluster refuses is named and skipped; the exit code is then 3.
 
 Missing keyspaces are created with their settings, and existing ones keep theirs. An empty cluster
 also takes the total cap and the policy of the keyspace default. The cluster's revision is raised
@@ -158,6 +159,7 @@ pub(super) async fn run(
             },
         ),
         expired: 0,
+        refused: Vec::new(),
         sent: 0,
         large: None,
         ends: VecDeque::new(),
@@ -169,7 +171,7 @@ pub(super) async fn run(
     let written = restore.write_all(&mut source, start).await;
     let counts = restore.counts();
     restore.advance();
-    let Restore { checkpoint, done, progress, .. } = restore;
+    let Restore { checkpoint, done, progress, refused, .. } = restore;
     drop(progress);
     if let Some(checkpoint) = &checkpoint {
         let kept = if written.is_ok() { checkpoint.remove() } else { checkpoint.write(done) };
@@ -178,7 +180,7 @@ pub(super) async fn run(
         }
     }
     written?;
-    report(printer, counts, client.keyspaces().await?.header.revision)
+    report(printer, counts, &refused, client.keyspaces().await?.header.revision)
 }
 
 /// Raises the revision of the cluster above those that clients of the lost cluster may remember.
@@ -277,6 +279,7 @@ struct Restore<'a> {
     bulk: Bulk,
     /// Keys that had expired before they were sent.
     expired: u64,
+    refused: Vec<RefusedKey>,
     /// Keys that were given to `bulk`.
     sent: u64,
     /// A key that comes in parts.
@@ -419,9 +422,16 @@ impl Restore<'_> {
         BulkCounts { expired: counts.expired + self.expired, ..counts }
     }
 
-    /// Moves on to the last part whose keys are all acknowledged.
+    /// Moves on to the last part whose keys are all acknowledged. The checkpoint stays before a
+    /// refused key, so that a run that continues reports it again.
     fn advance(&mut self) {
+        for one in self.bulk.take_refused() {
+            let RefusedKey { keyspace, key, why } = &one;
+            self.progress.note(&format!("skipped {} of the keyspace {keyspace}: {why}", shown(key)));
+            self.refused.push(one);
+        }
         while let Some((keys, end)) = self.ends.front()
+            && self.refused.is_empty()
             && *keys <= self.bulk.acknowledged()
         {
             self.done = *end;
@@ -464,16 +474,36 @@ fn field(element: &Bytes, date_ms: i64) -> Element {
     Element { score: ttl_ms as f64, ..Element::field(name, value) }
 }
 
-fn report(printer: Printer, counts: BulkCounts, revision: u64) -> Result<(), Failure> {
+fn report(
+    printer: Printer,
+    counts: BulkCounts,
+    refused: &[RefusedKey],
+    revision: u64,
+) -> Result<(), Failure> {
     let BulkCounts { written, kept, expired } = counts;
     if printer.is_json() {
-        return printer.json(&json!({
+        let skipped = refused.iter().map(|RefusedKey { keyspace, key, why }| {
+            json!({ "keyspace": &**keyspace, "key": escaped(key), "message": why })
+        });
+        printer.json(&json!({
             "restored": written,
             "kept": kept,
             "expired": expired,
+            "skipped": skipped.collect::<Vec<_>>(),
             "revision": revision,
-        }));
+        }))?;
+    } else {
+        printer.note(&summary(counts));
     }
+    if refused.is_empty() {
+        return Ok(());
+    }
+    let keys = count(refused.len() as u64, "key");
+    let message = format!("the cluster has refused {keys} of the backup; the others are restored");
+    Err(Failure::Unmet { message, applied: if written > 0 { Applied::Yes } else { Applied::No } })
+}
+
+fn summary(BulkCounts { written, kept, expired }: BulkCounts) -> String {
     let mut text = format!("restored {}", count(written, "key"));
     if kept > 0 {
         let values = if kept == 1 { "its value" } else { "their values" };
@@ -482,8 +512,7 @@ fn report(printer: Printer, counts: BulkCounts, revision: u64) -> Result<(), Fai
     if expired > 0 {
         text.push_str(&format!("; {} expired since the backup", count(expired, "key")));
     }
-    printer.note(&text);
-    Ok(())
+    text
 }
 
 #[cfg(test)]

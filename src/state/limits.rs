@@ -89,6 +89,12 @@ pub fn validate_ttl(ttl_ms: u64) -> Result<()> {
     }
 }
 
+/// Checks the time to live of a hash's field. HEXPIRE takes far longer ones than a key can get, and
+/// the restore of a backup must take them again.
+pub(super) fn validate_field_ttl(ttl_ms: u64) -> Result<()> {
+    validate_ttl(ttl_ms.min(MAX_TTL_MS))
+}
+
 impl Command {
     /// Checks the command against the limits. Called for every command of a client before it is
     /// proposed, but not for the leader's own commands.

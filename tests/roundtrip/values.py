@@ -76,9 +76,9 @@ class Values:
                 yield self.add(kind, f"{kind}:boundaries{size}".encode(), element)
         for kind in "list", "set", "zset":
             yield self.add(kind, f"{kind}:longest-element".encode(), self.text(VALUE_BYTES))
-        yield ["HSET", "hash:longest-field", "f", self.text(VALUE_BYTES - 5)]
+        yield ["HSET", "hash:longest-field", "f", self.text(VALUE_BYTES - 1)]
         # A field with a deadline takes more bytes.
-        yield ["HSET", "hash:longest-field-expires", "f", self.text(VALUE_BYTES - 5)]
+        yield ["HSET", "hash:longest-field-expires", "f", self.text(VALUE_BYTES - 1)]
         yield ["HPEXPIREAT", "hash:longest-field-expires", self.now_ms + YEAR_MS, "FIELDS", 1, "f"]
         yield ["XADD", "stream:longest-entry", "1-1", "f", self.text(VALUE_BYTES - 32)]
 

@@ -107,6 +107,9 @@ fn hash(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
     let mut hash = Hash::with_capacity(reply.len() / 2);
     let mut texts = texts(reply);
     while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
+        if name.len() + value.len() > MAX_VALUE_BYTES {
+            return Err(Unfit::Large);
+        }
         hash.push((name, value));
     }
     let value = AnyValue::Hash(hash);
@@ -129,6 +132,9 @@ fn elements(
     kind: ElementsType,
     elements: Vec<Element>,
 ) -> Result<AnyValue, Unfit> {
+    if elements.iter().any(|one| one.value.len() > MAX_VALUE_BYTES) {
+        return Err(Unfit::Large);
+    }
     let value = AnyValue::Elements(kind, elements);
     if payload(&value) > MAX_ELEMENTS_BYTES { Err(Unfit::ManyParts(name)) } else { Ok(value) }
 }
@@ -234,6 +240,7 @@ mod tests {
         };
         let value = hash(fields(20_000, 100)).unwrap();
         assert_eq!(BulkKey { key: "key".into(), value, expires: None }.check(), Ok(()));
-        assert_eq!(hash(fields(300, 1 << 20)), Err(Unfit::ManyParts("hash")));
+        assert_eq!(hash(fields(300, 1_000_000)), Err(Unfit::ManyParts("hash")));
+        assert_eq!(hash(fields(1, MAX_VALUE_BYTES)), Err(Unfit::Large));
     }
 }

@@ -26,6 +26,8 @@ pub(super) enum Unfit {
     ManyParts(&'static str),
     /// A score is no number.
     Score,
+    /// The cluster has refused the key with this message.
+    Refused(String),
 }
 
 impl fmt::Display for Unfit {
@@ -40,6 +42,7 @@ impl fmt::Display for Unfit {
             ),
             Self::ManyParts(name) => write!(f, "with a {name} of too many parts"),
             Self::Score => write!(f, "with a score that is no number"),
+            Self::Refused(why) => write!(f, "that the cluster refuses ({why})"),
         }
     }
 }
@@ -153,6 +156,7 @@ impl Report {
                 Unfit::Large => ("VALUE_BYTES", None),
                 Unfit::ManyParts(name) => ("PARTS", Some(*name)),
                 Unfit::Score => ("SCORE", None),
+                Unfit::Refused(_) => ("REFUSED", None),
             };
             let mut object = group.json();
             object["reason"] = reason.into();

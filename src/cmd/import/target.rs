@@ -16,7 +16,7 @@ use crate::{
     },
     cmd::{
         Failure,
-        bulk::{Bulk, BulkCounts, BulkKey, BulkOptions},
+        bulk::{Bulk, BulkCounts, BulkKey, BulkOptions, RefusedKey},
     },
 };
 
@@ -164,6 +164,11 @@ impl Target {
             expired: now.expired - before.expired,
         };
         (new, mem::take(&mut self.deleted))
+    }
+
+    /// The keys that Larder has refused since the last call.
+    pub(super) fn take_refused(&mut self) -> Vec<RefusedKey> {
+        self.bulk.take_refused()
     }
 
     /// Repeats a call that is safe to repeat, until the patience ends.

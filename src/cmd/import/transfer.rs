@@ -138,6 +138,9 @@ impl Transfer<'_> {
         self.report.copied += counts.written;
         self.report.kept.keys += counts.kept;
         self.report.deleted += deleted;
+        for refused in self.target.take_refused() {
+            self.report.unfit.entry(Unfit::Refused(refused.why)).or_default().add(&refused.key);
+        }
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use crate::{
             wire::{Reader, Writer},
         },
         fields::{Edited, find},
-        limits::validate_payload,
+        limits::{validate_field_ttl, validate_payload},
         map::Record,
         operation::row,
     },
@@ -91,7 +91,10 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
             )));
         }
         if let HashEdit::Put(fields) = self.edit {
-            fields.iter().try_for_each(|(.., ttl)| ttl.check())?;
+            fields.iter().try_for_each(|(.., ttl)| match ttl {
+                Ttl::After(ms) => validate_field_ttl(*ms),
+                Ttl::Never | Ttl::At(_) | Ttl::Keep => Ok(()),
+            })?;
         }
         validate_payload("edit", self.edit.payload_bytes())
     }

@@ -17,7 +17,7 @@ use crate::{
             wire::{Reader, Writer},
         },
         keyspace::versioned,
-        limits::{validate_elements, validate_ttl, validate_value},
+        limits::{validate_elements, validate_field_ttl, validate_ttl, validate_value},
         map::Record,
         operation::row,
     },
@@ -166,10 +166,15 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
                 Ok((packed_type, elements)) if packed_type == *value_type => elements,
                 _ => Vec::new(),
             };
-            let longest = elements.iter().map(|(one, _)| one.len()).max().unwrap_or(0);
+            // As in an edit, only the name and the value of a field count.
+            let bytes = |one: &[u8]| match (value_type, Field::of_element(one)) {
+                (ValueType::LargeHash, Some((field, _))) => field.name.len() + field.value.len(),
+                _ => one.len(),
+            };
+            let longest = elements.iter().map(|(one, _)| bytes(one)).max().unwrap_or(0);
             validate_elements(elements.len(), longest, value.len())?;
             deadlines(*value_type, &elements)
-                .try_for_each(|ttl| validate_ttl(u64::try_from(ttl.0).unwrap_or(0)))?;
+                .try_for_each(|ttl| validate_field_ttl(u64::try_from(ttl.0).unwrap_or(0)))?;
         } else {
             validate_value(value)?;
         }
