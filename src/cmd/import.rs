@@ -4,12 +4,14 @@
 //! `address` and `source` connect to the server and explain its errors. `read` reads keys there,
 //! and `kinds` has the types that can be copied. `target` reads and writes keys in Larder.
 //! `transfer` compares both sides and decides what to write; `report` counts. `follow` repeats that
-//! for the changes that `changes` collects, after `notifications` has switched them on.
+//! for the changes that `changes` collects, after `notifications` has switched them on. `left_out`
+//! finds what the source has besides.
 
 mod address;
 mod changes;
 mod follow;
 mod kinds;
+mod left_out;
 mod notifications;
 mod read;
 mod report;
@@ -23,6 +25,8 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 use clap::Args;
 
 use self::{
+    address::Address,
+    left_out::LeftOut,
     report::Report,
     source::{Link, Source},
     target::Target,
@@ -33,7 +37,11 @@ use super::{
     output::{count, no_wildcard},
     positive_duration,
 };
-use crate::client::{Applied, Client};
+use crate::{
+    api::redis::keyspace_of_database,
+    client::{Applied, Client},
+    state::DEFAULT_KEYSPACE_NAME,
+};
 
 pub use address::SourceAddress;
 pub(super) use address::without_password;
@@ -44,6 +52,7 @@ pub(super) use address::without_password;
 Copies strings, hashes, lists, sets, sorted sets and streams with their times to live. A key that
 exists in Larder keeps its value, unless --replace is given. Keys that do not fit are skipped, and
 listed at the end; the exit code is then 3. The command is safe to interrupt and to repeat.
+It copies one database, unless --all is given, and names the other databases and the functions.
 
 With --follow, the source's writers may go on. The command copies all keys, and then each change,
 until you press Ctrl-C. Stop the writers first: a last comparison then makes both sides equal, and
@@ -52,6 +61,7 @@ you can switch to Larder. For that time, the command sets notify-keyspace-events
 Examples:
   larder import --dry-run redis://10.0.0.5         what does not fit?
   larder import --follow redis://10.0.0.5          copy and follow
+  larder import --all redis://10.0.0.5             copy all databases
   larder import --verify redis://10.0.0.5          compare only
   larder import rediss://USER@cache.example:6380/0 with the password in LARDER_IMPORT_PASSWORD
   larder import --prefix user: --keyspace users redis://10.0.0.5")]
@@ -68,6 +78,10 @@ pub struct ImportArgs {
     /// Compare all keys with those in Larder. Write nothing.
     #[arg(long)]
     pub verify: bool,
+    /// Copy each database to the keyspace in which Redis clients look for it. --keyspace and the
+    /// database of the address have no effect.
+    #[arg(long, conflicts_with = "follow")]
+    pub all: bool,
     /// Replace the values of keys that exist in Larder.
     #[arg(long)]
     pub replace: bool,
@@ -121,14 +135,81 @@ pub(super) async fn run(
     printer: Printer,
     args: ImportArgs,
 ) -> Result<(), Failure> {
-    let source = Source::new(args.source.parse()?, args.source_ca)?;
+    let address = args.source.parse()?;
+    let source = Source::new(address.clone(), args.source_ca.clone())?;
     if let Some(hint) = no_wildcard(args.prefix.as_encoded_bytes()) {
         printer.note(&hint);
     }
+    let mut left_out = LeftOut::ask(&mut source.connect().await?).await?;
+    if args.all {
+        return copy_all(client, printer, &args, address, left_out).await;
+    }
+    let (database, keyspace) = (address.database, &args.keyspace.keyspace);
+    left_out.databases.remove(&database);
+    left_out.lines().iter().for_each(|line| printer.note(line));
+    if database > 0 && keyspace == DEFAULT_KEYSPACE_NAME {
+        printer.note(&format!(
+            "the keys of database {database} belong to the keyspace default here, which is \
+             database 0; for programs that SELECT {database}, add --keyspace {database}"
+        ));
+    }
+    copy(client, printer, &args, (&source, keyspace), &left_out).await
+}
+
+/// Copies each database that has keys. One that does not fit does not stop the others.
+async fn copy_all(
+    client: &Client,
+    printer: Printer,
+    args: &ImportArgs,
+    address: Address,
+    mut left_out: LeftOut,
+) -> Result<(), Failure> {
+    if left_out.is_unknown {
+        return Err(Failure::Source(
+            "the source refuses INFO, which lists its databases; allow it (ACL SETUSER NAME \
+             +info), or import each database by its address"
+                .into(),
+        ));
+    }
+    let mut databases = std::mem::take(&mut left_out.databases);
+    databases.entry(0).or_default();
+    let present = client.keyspaces().await?.keyspaces;
+    let names = databases.keys().map(|database| keyspace_of_database(*database));
+    let missing = names.filter(|name| present.iter().all(|keyspace| keyspace.name != *name));
+    let create: Vec<_> = missing.map(|name| format!("larder keyspace create {name}")).collect();
+    if !create.is_empty() {
+        return Err(Failure::NotFound(format!(
+            "nothing was copied, because each database needs its keyspace; choose their memory and \
+             eviction policy, and create them first: {}",
+            create.join("; ")
+        )));
+    }
+    left_out.lines().iter().for_each(|line| printer.note(line));
+    let mut result = Ok(());
+    for database in databases.into_keys() {
+        let keyspace = keyspace_of_database(database);
+        printer.note(&format!("database {database}, keyspace {keyspace}:"));
+        let source = Source::new(Address { database, ..address.clone() }, args.source_ca.clone())?;
+        match copy(client, printer, args, (&source, &keyspace), &left_out).await {
+            Err(unmet @ Failure::Unmet { .. }) => result = result.and(Err(unmet)),
+            other => other?,
+        }
+    }
+    result
+}
+
+/// Copies one database to one keyspace.
+async fn copy(
+    client: &Client,
+    printer: Printer,
+    args: &ImportArgs,
+    (source, keyspace): (&Source, &str),
+    left_out: &LeftOut,
+) -> Result<(), Failure> {
     let job = Job {
-        source: &source,
+        source,
         client,
-        keyspace: &args.keyspace.keyspace,
+        keyspace,
         prefix: args.prefix.as_encoded_bytes(),
         rules: Rules {
             is_dry_run: args.dry_run,
@@ -159,7 +240,17 @@ pub(super) async fn run(
         transfer.everything(None).await?;
         transfer.report
     };
-    let room = if args.dry_run { room(client, &args.keyspace.keyspace).await? } else { None };
+    let room = if args.dry_run { room(client, keyspace).await? } else { None };
+    if printer.is_json() {
+        let mut result = report.json();
+        result["database"] = source.address.database.into();
+        result["keyspace"] = keyspace.into();
+        result["left_out"] = left_out.json();
+        if let Some(room) = room {
+            result["room_bytes"] = room.into();
+        }
+        printer.json(&result)?;
+    }
     conclude(printer, job.rules, &report, room)
 }
 
@@ -182,13 +273,6 @@ fn conclude(
     report: &Report,
     room: Option<u64>,
 ) -> Result<(), Failure> {
-    if printer.is_json() {
-        let mut result = report.json();
-        if let Some(room) = room {
-            result["room_bytes"] = room.into();
-        }
-        printer.json(&result)?;
-    }
     report.lines().iter().for_each(|line| printer.note(line));
     let keys = count(report.keys, "key");
     if rules.is_dry_run {

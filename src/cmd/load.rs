@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// The longest line. A line has a whole collection, so this only stops input without line ends.
-const MAX_LINE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
+const MAX_LINE_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 
 /// Send a batch at this size. Even with the longest value added, it stays below the limit of 4 MiB.
 const BATCH_BYTES: usize = 1024 * 1024;

@@ -20,6 +20,7 @@ mod completions;
 mod data;
 pub mod dev;
 mod dump;
+mod dump_redis;
 mod environment;
 mod events;
 mod events_of_shards;

@@ -1,5 +1,6 @@
 """The routes out of Larder and back in. Each returns what has gone wrong."""
 
+import json
 import socket
 from dataclasses import dataclass
 from pathlib import Path
@@ -139,7 +140,15 @@ def export_and_import(setting: Setting, redis: Redis) -> list[str]:
     faults = [f"the server replied {line}" for line in errors if b"'HPEXPIRE'" not in line]
     expected = readable_by(redis, setting.expected)
     faults += differences(expected, contents(redis))
+    said = json.loads(setting.target.tool("import", "--dry-run", redis.url, "--output", "json"))
+    if [one["database"] for one in said["left_out"]["databases"]] != list(DATABASES[1:]):
+        faults.append(f"import does not name the other databases: {said}")
+    if said["left_out"]["libraries"] != len(expected[FUNCTIONS]):
+        faults.append(f"import does not name the functions: {said}")
     setting.target.tool("import", "--all", redis.url)
+    setting.target.tool("import", "--all", "--verify", redis.url)
+    functions = redis.connect().call("FUNCTION", "DUMP")
+    setting.target.write({0: [["FUNCTION", "RESTORE", functions]]})
     return faults + differences(expected, contents(setting.target))
 
 

@@ -51,7 +51,10 @@ use crate::{
     service::{Access, Admission, Cache, ClusterView, Consistency},
 };
 
+pub(crate) use catalog::{FUNCTIONS_KEYSPACE, libraries_in};
+pub(crate) use connection_commands::{database_of_keyspace, keyspace_of_database};
 pub use server::{Listeners, serve};
+pub(crate) use stored::SCRIPTS_KEYSPACE;
 pub use table::documentation;
 
 /// What the server works on.

@@ -242,7 +242,7 @@ fn explain(server: &str, command: &str, text: &str) -> Trouble {
         }
         "NOPERM" => format!(
             "does not let this user run {command}; as an administrator, run ACL SETUSER NAME \
-             ~* +@read +@connection +@transaction, for --follow also &* +psubscribe +config"
+             ~* +@read +@connection +@transaction +info, for --follow also &* +psubscribe +config"
         ),
         "DENIED" => "is in protected mode; run the command on the source's machine, or give \
                      the source a password"

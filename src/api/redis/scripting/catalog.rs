@@ -35,9 +35,11 @@ use crate::{
     state::{MAX_VALUE_BYTES, Operation, Policy, Ttl},
 };
 
+/// The name of [`KEYSPACE`].
+pub(crate) const FUNCTIONS_KEYSPACE: &str = "redis-functions";
 /// Its cap grows with the roles that have libraries.
 pub(crate) const KEYSPACE: NodeKeyspace = NodeKeyspace {
-    name: "redis-functions",
+    name: FUNCTIONS_KEYSPACE,
     cap: 2 * MAX_VALUE_BYTES as u64,
     policy: Policy::NoEviction,
 };
@@ -72,6 +74,11 @@ pub(crate) struct Catalog {
     owners: Vec<String>,
     /// The value of each of these roles, and then the shared one.
     values: Vec<Arc<Value>>,
+}
+
+/// The name and the code of each library in a value of [`KEYSPACE`].
+pub(crate) fn libraries_in(value: &[u8]) -> impl Iterator<Item = (String, Bytes)> + use<> {
+    library::decode(value).into_iter().map(|library| (library.name.clone(), library.code.clone()))
 }
 
 fn key_of(role: &str) -> Bytes {

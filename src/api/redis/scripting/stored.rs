@@ -22,8 +22,10 @@ use crate::{
     state::{Fields, Operation, Policy, Ttl},
 };
 
+/// The name of [`KEYSPACE`].
+pub(crate) const SCRIPTS_KEYSPACE: &str = "redis-scripts";
 pub(crate) const KEYSPACE: NodeKeyspace =
-    NodeKeyspace { name: "redis-scripts", cap: 4 * 1024 * 1024, policy: Policy::AllKeys };
+    NodeKeyspace { name: SCRIPTS_KEYSPACE, cap: 4 * 1024 * 1024, policy: Policy::AllKeys };
 /// The most bytes of the scripts in the index. The keyspace then has no reason to evict.
 const MAX_BYTES: usize = 3 * 1024 * 1024;
 /// What a script counts besides its text. This also bounds the size of the index.
