@@ -2,6 +2,7 @@
 
 import json
 import threading
+import uuid
 
 import redis
 
@@ -120,12 +121,17 @@ def eval_in_time(client: redis.Redis, *arguments: object) -> object:
     raise TimedOut("the script has exceeded its time limit three times")
 
 
+def job() -> str:
+    """Like a job of Laravel. See docs/limits.md for strings that differ in only a few bytes."""
+    return json.dumps({"uuid": str(uuid.uuid4()), "data": "x" * 200, "id": uuid.uuid4().hex})
+
+
 def large(nodes: Nodes) -> None:
     """Scripts that move and delete thousands of items, although others use the same queue."""
     client = redis.Redis(host=nodes.address, port=nodes.port(0, 3), socket_timeout=10)
     client.flushdb()
     for start in range(0, JOBS, 500):
-        jobs = {json.dumps({"id": id, "data": "x" * 600}): id for id in range(start, start + 500)}
+        jobs = {job(): due for due in range(start, start + 500)}
         client.zadd("delayed", jobs)
     is_over, pushed = threading.Event(), []
 
