@@ -554,3 +554,12 @@ fn addresses_of_shards_must_be_in_ascending_order() {
         assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
     }
 }
+
+/// The second of these has the flag for a time, and the time that stands for none.
+#[test]
+fn a_transaction_without_a_start_has_one_encoding() {
+    let decode = |bytes: &'static [u8]| codec::decode_command(bytes.into());
+    assert!(decode(b"\x01\0\0\x1d\0\0\0\0\0\0").is_ok());
+    let decoded = decode(b"\x01\0\0\x1d\x01\0\0\0\0\0\0");
+    assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
+}

@@ -516,6 +516,9 @@ fn get_untouched(reader: &mut Reader) -> Result<(Untouched, Option<u64>), Decode
     let since = reader.varint()?;
     let mut time = |flag| (flags & flag != 0).then(|| reader.signed().map(UnixMillis)).transpose();
     let (from, until) = (time(HAS_FROM)?.unwrap_or_default(), time(HAS_UNTIL)?);
+    if flags & HAS_FROM != 0 && from == UnixMillis::default() {
+        return Err(reader.inconsistent("it announces a time from which it holds, and has none"));
+    }
     let keys = (0..reader.count(8)?).map(|_| reader.u64_le()).collect::<Result<_, _>>()?;
     Ok((Untouched { since, from, until, keys }, staged))
 }
