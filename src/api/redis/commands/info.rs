@@ -185,7 +185,7 @@ pub(crate) fn config(client: &mut Client, arguments: &Arguments) -> Result<Reply
             }
             Ok(Reply::OK)
         }
-        "resetstat" => Ok(Reply::OK),
+        "resetstat" => arity(2).map(|()| Reply::OK),
         _ => Err(other_subcommand(arguments)),
     }
 }

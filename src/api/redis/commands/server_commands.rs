@@ -83,7 +83,7 @@ fn commands(arguments: &Arguments) -> Result<Reply, Reply> {
             || names.iter().any(|name| name.eq_ignore_ascii_case(command.name.as_bytes()))
     };
     match subcommand(arguments).as_str() {
-        "count" => Ok(all().count().into()),
+        "count" => check_arity("command|count", 2, arguments).map(|()| all().count().into()),
         "getkeys" => {
             check_arity("command|getkeys", -4, arguments)?;
             let keys = table::keys_of(names)?;
@@ -198,7 +198,13 @@ fn elements_of(found: &Versioned) -> Option<Summary> {
 
 fn memory(arguments: &Arguments) -> Result<Plan, Reply> {
     match (subcommand(arguments).as_str(), &arguments[2..]) {
-        ("usage", [key] | [key, _, _]) => {
+        ("usage", [key, options @ ..]) => {
+            match options {
+                [] => {}
+                // The size is exact, however many samples are asked for.
+                [name, count] if name.eq_ignore_ascii_case(b"samples") => _ = integer(count)?,
+                _ => return Err(Reply::error(SYNTAX)),
+            }
             let fixed = key.len() + ENTRY_OVERHEAD_BYTES as usize;
             Plan::read(key, move |found, _| {
                 found.map_or(Reply::Null, |found| {
@@ -248,18 +254,27 @@ fn object(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::read(&arguments[2], move |found, _| found.map_or(Reply::Null, |found| reply(&found)))
 }
 
+/// The reply to a subcommand that has nothing to report, if it has one of these arities.
+fn nothing(arities: &[i8], arguments: &Arguments, reply: Reply) -> Result<Reply, Reply> {
+    let command = String::from_utf8_lossy(&arguments[0]).to_ascii_lowercase();
+    let name = format!("{command}|{}", subcommand(arguments));
+    let checked = arities.iter().map(|arity| check_arity(&name, *arity, arguments));
+    checked.reduce(Result::or).unwrap_or(Ok(())).map(|()| reply)
+}
+
 fn slowlog(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     match subcommand(arguments).as_str() {
-        "get" => Ok(Reply::Array(Vec::new())),
-        "len" => Ok(Reply::Integer(0)),
-        "reset" => Ok(Reply::OK),
+        "get" => nothing(&[2, 3], arguments, Reply::Array(Vec::new())),
+        "len" => nothing(&[2], arguments, Reply::Integer(0)),
+        "reset" => nothing(&[2], arguments, Reply::OK),
         _ => Err(other_subcommand(arguments)),
     }
 }
 
 fn latency(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     match subcommand(arguments).as_str() {
-        "latest" | "history" => Ok(Reply::Array(Vec::new())),
+        "latest" => nothing(&[2], arguments, Reply::Array(Vec::new())),
+        "history" => nothing(&[3], arguments, Reply::Array(Vec::new())),
         "histogram" => Ok(Reply::Map(Vec::new())),
         "reset" => Ok(Reply::Integer(0)),
         _ => Err(other_subcommand(arguments)),
@@ -268,7 +283,7 @@ fn latency(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
 
 fn module(_: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
     match subcommand(arguments).as_str() {
-        "list" => Ok(Reply::Array(Vec::new())),
+        "list" => nothing(&[2], arguments, Reply::Array(Vec::new())),
         _ => Err(other_subcommand(arguments)),
     }
 }

@@ -105,6 +105,30 @@ redis = {
     REDIS_VERSION = larder.version,
 }
 
+local FUNCTION_FLAGS = {
+    ['no-writes'] = true, ['allow-oom'] = true, ['allow-stale'] = true, ['no-cluster'] = true,
+    ['allow-cross-slot-keys'] = true,
+}
+local FUNCTION_ARGUMENTS = {function_name = true, callback = true, flags = true, description = true}
+
+-- Refuses a misspelt word, which could let a function write. Earlier releases have stored such
+-- libraries, so only loading checks this.
+local function check_words(one)
+    for name in next, one do
+        if not FUNCTION_ARGUMENTS[name] then
+            fail('unknown argument given to redis.register_function')
+        end
+    end
+    if one.flags ~= nil and type(one.flags) ~= 'table' then
+        fail('flags argument to redis.register_function must be a table representing function flags')
+    end
+    for _, flag in ipairs(one.flags or {}) do
+        if type(flag) ~= 'string' or not FUNCTION_FLAGS[string.lower(flag)] then
+            fail('unknown flag given')
+        end
+    end
+end
+
 -- Runs a library of functions, and then the one whose name is the last argument. Without a name, it
 -- returns what the library has registered.
 function redis.library(define)
@@ -135,8 +159,11 @@ function redis.library(define)
             fail('Function already exists in the library')
         end
         local only_reads = 0
-        for _, flag in ipairs(one.flags or {}) do
-            only_reads = flag == 'no-writes' and 1 or only_reads
+        if wanted == '' then
+            check_words(one)
+            for _, flag in ipairs(one.flags or {}) do
+                only_reads = string.lower(flag) == 'no-writes' and 1 or only_reads
+            end
         end
         functions[name] = one.callback
         insert(order, {name, one.description or '', only_reads})
