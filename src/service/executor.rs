@@ -33,6 +33,9 @@ use crate::{
 /// 4 MiB that gRPC clients accept by default.
 const MAX_BATCH_ANSWER_BYTES: usize = MAX_BATCH_BYTES - 64 * 1024;
 
+/// What an element takes in that answer besides its bytes.
+const ELEMENT_FRAME_BYTES: usize = 16;
+
 /// The most memory that the elements in the answer to one read take.
 const MAX_LOOK_BYTES: usize = 128 * 1024 * 1024;
 
@@ -350,8 +353,13 @@ impl Frontend {
         let apart = writes.reads.map(|_| writes.clone());
         let mixed = writes.are_of_several_levels().then(|| writes.clone());
         let takes = writes.operations.iter().any(is_take).then(|| writes.clone());
-        let Writes { session, operations, .. } = writes;
-        let operations = without(operations, &refused);
+        let Writes { session, operations, take_room, .. } = writes;
+        let mut operations = without(operations, &refused);
+        for operation in &mut operations {
+            if let TxnOperation::Write(Operation::Take { take, .. }) = operation {
+                take.most_bytes = take.most_bytes.min(take_room as u64);
+            }
+        }
         // A refused plain write fails as a whole. In a batch its error must take its own place.
         let in_place = overflow == Overflow::Refuse;
         let (operation, count) = as_command(operations, in_place);
@@ -413,7 +421,7 @@ impl Frontend {
             match rest.first().and_then(|one| one.with_room(MAX_TXN_ANSWER_BYTES)) {
                 Some(wider) => rest[0] = wider,
                 None => {
-                    let limit = MAX_TXN_ANSWER_BYTES as u64;
+                    let limit = MAX_TXN_ANSWER_BYTES.min(take_room) as u64;
                     results.push(Completed::failed(Rejection::AnswerTooLarge { limit }.into()));
                     rest = rest.split_off(1.min(rest.len()));
                 }
@@ -450,6 +458,9 @@ impl Frontend {
     /// other failure nothing more is executed, and the remaining requests say so. The answer still
     /// has the results up to there.
     ///
+    /// A client cannot get what a write has removed a second time. So the answer has room for all
+    /// that its writes return: a Take beyond that takes nothing, and reads give way.
+    ///
     /// # Errors
     /// If no group succeeded.
     pub async fn batch(
@@ -463,8 +474,12 @@ impl Frontend {
         let mut value_bytes = MAX_BATCH_ANSWER_BYTES;
         let mut point = None;
         let mut rejected = None;
-        let mut groups = groups(requests);
-        while let Some(group) = groups.pop_front() {
+        let are_reads: Vec<_> =
+            requests.iter().map(|one| matches!(one, Request::Read(_))).collect();
+        let (mut groups, mut used) = (groups(requests), 0);
+        let promised: usize = groups.iter().map(Group::previous_bytes).sum();
+        while let Some(mut group) = groups.pop_front() {
+            group.limit_takes(MAX_BATCH_ANSWER_BYTES.saturating_sub(used + promised));
             let count = group.results();
             let ctx = ctx.remaining(begun);
             let (overflow, work) = (Overflow::Refuse, &mut Work::new(pool));
@@ -473,6 +488,7 @@ impl Frontend {
                     if !done.results.is_empty() {
                         point = Some((done.revision, done.clock));
                     }
+                    used += done.results.iter().map(Completed::answer_bytes).sum::<usize>();
                     results.extend(done.results);
                     done.deferred.into_iter().rev().for_each(|group| groups.push_front(group));
                 }
@@ -494,6 +510,7 @@ impl Frontend {
                 }
             }
         }
+        refuse_reads_for_writes(&mut results, &are_reads, used);
         match (point, rejected) {
             (Some((revision, clock)), rejected) => {
                 if let Some(error) = rejected {
@@ -527,6 +544,11 @@ impl Completed {
             }
         }
         self.outcome.as_ref().map_or(0, of)
+    }
+
+    /// What the values and the elements in the outcome take in the answer to a batch.
+    fn answer_bytes(&self) -> usize {
+        self.outcome.as_ref().map_or(0, Outcome::value_bytes) + self.items() * ELEMENT_FRAME_BYTES
     }
 
     fn failed(error: Error) -> Self {
@@ -565,6 +587,22 @@ fn look_at(
         }?)
     })?;
     budget::keep().map(|()| Outcome::Picked(picked))
+}
+
+/// Refuses the last reads of a batch until its results of `bytes` fit into one answer, if a write
+/// has returned something.
+fn refuse_reads_for_writes(results: &mut [Completed], are_reads: &[bool], mut bytes: usize) {
+    let has_values =
+        |one: &Completed| one.outcome.as_ref().is_ok_and(|outcome| outcome.value_bytes() > 0);
+    if !results.iter().zip(are_reads).any(|(one, is_read)| !is_read && has_values(one)) {
+        return;
+    }
+    for (result, is_read) in results.iter_mut().zip(are_reads).rev() {
+        if *is_read && bytes > MAX_BATCH_ANSWER_BYTES && has_values(result) {
+            bytes -= result.answer_bytes();
+            *result = Completed::failed(too_many_values());
+        }
+    }
 }
 
 fn is_take(operation: &TxnOperation) -> bool {

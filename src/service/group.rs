@@ -52,6 +52,8 @@ pub(super) struct Writes {
     /// The most bytes of values that the writes return.
     answered: usize,
     searches: usize,
+    /// The most bytes that a Take may return.
+    pub(super) take_room: usize,
 }
 
 impl Group {
@@ -63,9 +65,15 @@ impl Group {
                 Self { keyspace, operations: Operations::Reads { consistency, reads } }
             }
             Request::Write(Write { keyspace, session, operation }) => {
-                let (operations, reads) = (Vec::new(), None);
-                let mut writes =
-                    Writes { session, operations, reads, bytes: 0, answered: 0, searches: 0 };
+                let mut writes = Writes {
+                    session,
+                    operations: Vec::new(),
+                    reads: None,
+                    bytes: 0,
+                    answered: 0,
+                    searches: 0,
+                    take_room: usize::MAX,
+                };
                 writes.push(operation);
                 Self { keyspace, operations: Operations::Writes(writes) }
             }
@@ -120,6 +128,25 @@ impl Group {
                 [TxnOperation::Write(Operation::Batch(operations))] => operations.len(),
                 operations => operations.len(),
             },
+        }
+    }
+
+    /// The most bytes of the values that its writes return besides those of Takes. Such a write
+    /// cannot be held to less.
+    pub(super) fn previous_bytes(&self) -> usize {
+        let Operations::Writes(writes) = &self.operations else { return 0 };
+        let bytes = |one: &TxnOperation| match one {
+            TxnOperation::Write(Operation::Take { .. }) => 0,
+            TxnOperation::Write(write) => write.answer_bytes(),
+            TxnOperation::Get(_) | TxnOperation::Look(..) => 0,
+        };
+        writes.operations.iter().map(bytes).sum()
+    }
+
+    /// Lets a Take that would return more than `room` bytes take nothing.
+    pub(super) fn limit_takes(&mut self, room: usize) {
+        if let Operations::Writes(writes) = &mut self.operations {
+            writes.take_room = room;
         }
     }
 

@@ -155,3 +155,38 @@ async fn reads_past_the_bytes_of_an_answer_are_refused_in_place() {
     assert!(matches!(&results[6], Res::Get(get) if !get.found), "a small one still fits");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn what_the_writes_of_a_batch_remove_fits_into_its_answer() {
+    const JOBS: usize = 250;
+    let server = Server::start().await;
+    let (mut client, r#type) = (server.cache_client(), pb::ElementsType::List.into());
+    let lists = ["a", "b", "c", "d"];
+    for key in lists {
+        let job = pb::Element { value: vec![1; 5000].into(), ..Default::default() };
+        let edit = Some(pb::edit_request::Edit::Add(pb::ElementList { elements: vec![job; JOBS] }));
+        let request = pb::EditRequest { key: key.into(), r#type, edit, ..Default::default() };
+        client.edit(request).await.unwrap();
+    }
+    let take = |key: &'static str| {
+        let count = JOBS as u64;
+        Op::Take(pb::TakeRequest { key: key.into(), r#type, count, ..Default::default() })
+    };
+    let has_all = |one: &Res| matches!(one, Res::Elements(taken) if taken.elements.len() == JOBS);
+    // The client refuses an answer above 4 MiB, as those of all languages do.
+    let results = send(&server, lists.map(take)).await;
+    assert!(results[..3].iter().all(has_all));
+    assert_eq!(error(&results[3]).reason, "ANSWER_TOO_LARGE");
+    assert!(has_all(&send(&server, [take("d")]).await[0]), "the last one has taken nothing");
+
+    let value = vec![1; MAX_VALUE_BYTES].into();
+    client.set(pb::SetRequest { key: "large".into(), value, ..Default::default() }).await.unwrap();
+    let delete =
+        pb::DeleteRequest { key: "large".into(), return_previous: true, ..Default::default() };
+    let results =
+        send(&server, [get("large"), get("large"), get("large"), Op::Delete(delete)]).await;
+    assert_eq!(error(&results[2]).code, Code::ResourceExhausted as i32);
+    assert!(matches!(&results[3], Res::Delete(deleted) if deleted.previous.is_some()));
+    drop(client);
+    server.stop().await;
+}
