@@ -9,6 +9,7 @@
 //! - A node ends its own leases before it votes for another candidate
 //!   ([`LeaderView::before_voting`]). So a lease that is found valid was valid before another node
 //!   could be elected.
+//! - A new leader confirms no read while the state may have keys that expired during the outage.
 //!
 //! # Not here
 //! How acknowledgements are counted (`acks`), the rounds that confirm a read (`reader`), what the
@@ -39,6 +40,9 @@ use crate::{
     planted::{self, Bug},
     state::has_quorum,
 };
+
+/// How often a read checks whether the new leader's first timestamp is applied.
+const CLOCK_POLL: Duration = Duration::from_millis(5);
 
 /// The leader and the members, as one node knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -198,12 +202,32 @@ impl LeaderView {
         if planted::has(Bug::LocalRead) && self.is_leader() {
             return Ok(self.reads.state.applied().saturating_sub(1));
         }
+        while self.lacks_timestamp() {
+            if Instant::now() + CLOCK_POLL >= deadline {
+                let why = "the new leader has not committed its first timestamp yet; try again";
+                return Err(Error::Unavailable(why.into()));
+            }
+            tokio::time::sleep(CLOCK_POLL).await;
+        }
         let now = Instant::now();
         let since = if lease { self.lease_begins(now) } else { Some(now) };
         match since.and_then(|since| self.reads.index_if_leading_since(since)) {
             Some(index) => Ok(index),
             None => self.local_rounds.index(deadline).await,
         }
+    }
+
+    /// Whether this node leads, and reads must wait for its first timestamp. The replicated clock
+    /// stands still without a leader. `clock_bootstrap` proposes the timestamp if the node has no
+    /// clock yet, and else the maintenance task, because something is due.
+    fn lacks_timestamp(&self) -> bool {
+        let (leads, term) = {
+            let metrics = self.reads.metrics.borrow_watched();
+            (metrics.state == ServerState::Leader, metrics.current_term)
+        };
+        let (clock, state) = (self.peers.clock(), &self.reads.state);
+        let is_due = || clock.estimate().is_some_and(|now| state.read().is_due(now));
+        leads && (!clock.is_settled() || state.stamped_term() < term && is_due())
     }
 
     /// The moment since when a leader must have led to hold its lease `now`.

@@ -12,7 +12,10 @@ use std::{
     io,
     sync::{
         Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
     time::Duration,
 };
@@ -60,6 +63,8 @@ pub struct SharedState {
     freeing: Freeing,
     /// The size of the entries that were applied since this node started.
     applied_bytes: Arc<AtomicU64>,
+    /// See [`Self::stamped_term`].
+    stamped_term: AtomicU64,
 }
 
 impl SharedState {
@@ -69,7 +74,21 @@ impl SharedState {
         let (machine, own_writes) = (RwLock::new(Machine::new()), OwnWrites::new());
         let (held_keys, applied_bytes) = (Arc::default(), Arc::default());
         let freeing = Freeing::new(Arc::clone(&applied_bytes));
-        Arc::new(Self { machine, applied, released, own_writes, held_keys, freeing, applied_bytes })
+        Arc::new(Self {
+            machine,
+            applied,
+            released,
+            own_writes,
+            held_keys,
+            freeing,
+            applied_bytes,
+            stamped_term: AtomicU64::new(0),
+        })
+    }
+
+    /// The term of the last entry with a timestamp that was applied since this node started.
+    pub(super) fn stamped_term(&self) -> u64 {
+        self.stamped_term.load(Acquire)
     }
 
     /// Frees data soon, so that clients do not notice it.
@@ -266,8 +285,12 @@ impl StateMachine {
         };
         self.shared.free(garbage);
         self.shared.release(released);
-        self.snapshots.peers.clock().applied(clock, stamped_in);
         self.shared.publish(&log_id);
+        // Reads that wait for these two must then find the entry's index.
+        self.snapshots.peers.clock().applied(clock, stamped_in);
+        if let Some(term) = stamped_in {
+            self.shared.stamped_term.store(term, Release);
+        }
         // Afterwards, because reads under a lease rely on the published index to have every write
         // that was acknowledged.
         self.shared.own_writes.applied(term, own_writes, &outcomes);

@@ -28,7 +28,7 @@ use tokio::{
 use crate::{
     expiry::{Judge, Pulse},
     fleet::{Fleet, Options as FleetOptions},
-    harness::{Cluster, Options, Rpc, converges},
+    harness::{Cluster, Options, Rpc, converges, eventually, only},
 };
 
 /// The most time that any expected event may take.
@@ -320,6 +320,31 @@ async fn wrong_wall_clocks_do_not_affect_ttls() {
     );
     assert!(crashes >= 2 && bent >= 20, "{crashes} crashes, {bent} changes");
     assert!(judge.known() >= BENT_KEYS * 9 / 10);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_expired_while_all_nodes_were_down_is_never_read() {
+    const TTL: Duration = Duration::from_secs(2);
+    let mut cluster = Cluster::start(&Options::default()).await;
+    let ttl_ms = Some(TTL.as_millis() as i64);
+    let login = pb::SetRequest { key: "login".into(), ttl_ms, ..Default::default() };
+    cluster.client(0).call(login).await.unwrap();
+    cluster.kill_all();
+    let killed = Instant::now();
+    eventually("the key to be long expired", PATIENCE, async || {
+        if killed.elapsed() > 3 * TTL { Ok(()) } else { Err("not yet".into()) }
+    })
+    .await;
+    // The new leader waits for the clock of this member, which never answers.
+    let _silent = std::net::TcpListener::bind(cluster.nodes[2].socket(1)).unwrap();
+    cluster.nodes[..2].iter_mut().for_each(|node| node.start());
+    let client = only(&cluster.nodes[0]);
+    let first = eventually("the first read", PATIENCE, async || {
+        let read = client.read("", "login", pb::ReadOptions::default(), SHORT).await;
+        read.map_err(|failure| failure.to_string())
+    })
+    .await;
+    assert!(!first.found, "{first:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
