@@ -12,6 +12,7 @@ use rand::{RngExt, distr::Alphanumeric};
 
 use super::{
     ConsistencyName, Failure, Printer,
+    bench_room::Room,
     output::complain,
     signals::{Signals, ended_by},
 };
@@ -38,8 +39,8 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Run a load test and report throughput and latencies.
 ///
-/// Each run has its own keys, and deletes them at its end. They begin with bench~. At the memory
-/// limit, a run evicts other keys.
+/// Each run has its own keys, and deletes them at its end. They begin with bench~. A run does
+/// not begin if they would evict other keys, unless --evict is given.
 ///
 /// The load follows the leader. To watch a failover, pass --timeline FILE and stop the leader
 /// during the run. With --protocol redis, the connections are spread over --endpoints instead.
@@ -75,6 +76,9 @@ pub struct Args {
     /// Bytes per value, 0 to 1048576.
     #[arg(long, default_value_t = 256, value_name = "BYTES")]
     pub value_size: usize,
+    /// Run even if the keys do not fit, and evict other keys.
+    #[arg(long)]
+    pub evict: bool,
     /// How to choose keys: all equally often, or a few much more often.
     #[arg(long, value_enum, default_value = "uniform")]
     pub distribution: DistributionArg,
@@ -314,12 +318,18 @@ pub async fn run(
             let client = client(&endpoints, keys.clone())?;
             let connected = connect(&args.larder(endpoints, keys, timeout)).await?;
             options.target = connected.target;
+            if !args.evict {
+                Room::of_keyspace(&client).await?.check(&options.workload)?;
+            }
             let deleting = delete(&client, &options.workload.prefix);
             measure(&connected.connections, &options, deleting).await?
         }
         ProtocolArg::Redis => {
             let connections = args.redis(&endpoints, keys.as_ref(), timeout).await?;
             options.target = format!("redis at {}", endpoints.join(" "));
+            if !args.evict {
+                Room::of_redis(&connections).await?.check(&options.workload)?;
+            }
             let deleting = delete_by_redis(&connections, &options.workload);
             measure(&connections, &options, deleting).await?
         }

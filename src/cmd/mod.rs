@@ -13,6 +13,7 @@ mod backup;
 mod backup_source;
 mod backup_target;
 pub mod bench;
+mod bench_room;
 mod bulk;
 mod check;
 mod checkpoint;

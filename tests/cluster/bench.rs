@@ -94,3 +94,27 @@ async fn redis_clients_are_measured_with_tls_and_a_token() {
     let refused = bench(0, "").await;
     assert!(!refused.status.success() && said(&refused).contains("Redis port"), "{refused:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_evicts_no_key_of_others_unless_it_is_told_to() {
+    let cluster = Cluster::start(&Options { nodes: 1, ..Options::default() }).await;
+    let run = async |kind: u16, arguments: &str| {
+        let mut command = larder();
+        command.args(arguments.split(' ')).args(["--endpoints", &cluster.nodes[0].socket(kind)]);
+        tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
+    };
+    for arguments in ["limits set --max-memory 1MiB", "set mine kept"] {
+        assert!(run(0, arguments).await.status.success(), "{arguments}");
+    }
+    let bench = "bench --workload get --clients 2 --value-size 1024 --warm-up 1ms --duration 500ms";
+    for (kind, protocol) in [(0, "grpc"), (3, "redis")] {
+        let refused = run(kind, &format!("{bench} --protocol {protocol} --keys 2000")).await;
+        assert_eq!(refused.status.code(), Some(3), "{}", said(&refused));
+        assert!(said(&refused).contains("use at most --keys 922"), "{}", said(&refused));
+        let fitting = run(kind, &format!("{bench} --protocol {protocol} --keys 922")).await;
+        assert!(fitting.status.success(), "{}", said(&fitting));
+    }
+    assert_eq!(run(0, "get mine").await.stdout, b"kept\n");
+    let forced = run(0, &format!("{bench} --keys 2000 --evict")).await;
+    assert!(!said(&forced).contains("nothing was written"), "{}", said(&forced));
+}
