@@ -671,6 +671,11 @@ async fn files_are_read_however_an_editor_has_saved_them() {
         assert_eq!(exit(&output), 0, "{text:x?}: {}", stderr(&output));
         assert_eq!(bed.ok(&["get", "caf\u{e9}"]), b"a b\n");
     }
+    assert_eq!(exit(&bed.feed(&["txn", "-"], b"then set a 1 # first\rthen set z 2\r")), 0);
+    assert_eq!(bed.ok(&["get", "z"]), b"2\n");
+    let latin = bed.feed(&["txn", "-"], b"then set a 1\nthen set z caf\xe9\n");
+    assert!(stderr(&latin).contains("line 2 has a character that is not UTF-8"), "{latin:?}");
+    assert_eq!((exit(&latin), bed.ok(&["get", "z"])), (1, b"2\n".to_vec()));
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("larder.toml");
     for text in save("name = \"caf\u{e9}\"\npeers = \"0=127.0.0.1:1\"\n") {
@@ -937,6 +942,11 @@ async fn healthcheck_turns_the_probes_answer_into_an_exit_code() {
         let said = "larder: the node is not healthy: leader: no leader is known\n";
         assert_eq!((exit(&ready), stderr(&ready).as_str()), (1, said));
     }
+    let broken = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&broken, "http_adr = 1").unwrap();
+    assert_eq!(exit(&run(&["--live", "--config", path(broken.path())])), 0, "it has the address");
+    let unknown = larder(&["healthcheck", "--config", path(broken.path())]).output().unwrap();
+    assert!(exit(&unknown) == 1 && stderr(&unknown).contains("address is unknown"), "{unknown:?}");
     let held = tokio::net::TcpSocket::new_v4().unwrap();
     held.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let nobody = run(&["--http-addr", &held.local_addr().unwrap().to_string()]);
@@ -1297,4 +1307,59 @@ async fn a_bench_report_is_one_line_of_json() {
     let report: Value = serde_json::from_str(&line).unwrap();
     assert!(report["operations"].as_u64().unwrap() > 0, "{line}");
     assert_eq!(bed.cluster.entries().keys(), 0, "its keys are gone");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dump_names_the_keyspaces_that_it_leaves_out() {
+    let bed = Bed::new(1).await;
+    for name in ["3", "empty", "named"] {
+        bed.ok(&["keyspace", "create", name]);
+    }
+    for name in ["default", "3", "named"] {
+        bed.ok(&["set", "key", "value", "--keyspace", name]);
+    }
+    for (arguments, part) in [
+        (&["dump"][..], "dump: the keyspace 3 with 1 key, the keyspace named with 1 key; use"),
+        (&["dump", "--redis", "--keyspace", "3"], "no SELECT; pipe them to redis-cli -n 3"),
+        (&["dump", "--redis", "--all"], "dump: the keyspace named with 1 key; Redis has only"),
+    ] {
+        let output = bed.run(arguments);
+        assert!(exit(&output) == 0 && stderr(&output).contains(part), "{output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_the_cluster_refuses_is_named_and_stops_no_other() {
+    use larder::{
+        backup::{Head, KeyspaceHead, Writer, key_parts},
+        state::{self, Found, LogPosition, Machine, Operation, Query, Stamp, Ttl, ValueType},
+    };
+    // Apply checks no limit, so this state has a value that no cluster takes.
+    let set = |(key, bytes): (&'static str, usize)| Operation::Set {
+        key: key.into(),
+        value: vec![0; bytes].into(),
+        value_type: ValueType::String,
+        condition: Default::default(),
+        ttl: Ttl::Never,
+        return_previous: false,
+    };
+    let sets = [("a", 1), ("large", state::MAX_VALUE_BYTES + 1), ("z", 1)].map(set);
+    let commands = [Operation::Open].into_iter().chain(sets).map(state::Command::new).collect();
+    let (mut machine, stamp) = (Machine::new(), Stamp::default());
+    machine.apply(LogPosition::default(), &stamp, commands);
+    let Found::Everything(all, _) = machine.read(&Query::Everything).found else { panic!() };
+    let (name, policy) = ("default".into(), "allkeys".into());
+    let keyspaces = vec![KeyspaceHead { name, policy, ..KeyspaceHead::default() }];
+    let mut backup = Vec::new();
+    let mut writer = Writer::begin(&mut backup, &Head { keyspaces, ..Head::default() }).unwrap();
+    key_parts(0, &all[0].1, 0).for_each(|part| writer.keys(&part).unwrap());
+    writer.finish().unwrap();
+
+    let bed = Bed::new(1).await;
+    let output = bed.feed(&["restore", "-", "--lower-revision", "--output", "json"], &backup);
+    assert_eq!(exit(&output), 3, "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["restored"], &report["skipped"][0]["key"]), (&json!(2), &json!("large")));
+    let again = bed.feed(&["restore", "-", "--lower-revision"], &backup);
+    assert!(stderr(&again).contains("skipped large of the keyspace default"), "{again:?}");
 }

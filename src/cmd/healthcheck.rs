@@ -59,8 +59,15 @@ pub(super) async fn run(
     }
     let limit = global.timeout;
     let (settings, wrong) = own::settings(args.config.as_deref());
-    if let Some(wrong) = wrong {
-        printer.note(&wrong);
+    match wrong {
+        // Another node may listen on the default port.
+        Some(wrong) if args.http_addr.is_none() => {
+            return Err(Failure::Unhealthy(format!(
+                "{wrong}; so the node's address is unknown: correct the file, or give --http-addr"
+            )));
+        }
+        Some(wrong) => printer.note(&wrong),
+        None => {}
     }
     let listening = args.http_addr.or(settings.http_addr);
     let address = own::address("http-addr", listening.as_deref(), 7402)?;

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     client::{Applied, BatchOutcome, Client, Operation},
-    text::Encoding,
+    text::decode,
 };
 
 /// More text than any valid transaction has.
@@ -69,8 +69,10 @@ pub(super) async fn run(client: &Client, printer: Printer, args: TxnArgs) -> Res
             "{name} is longer than {MAX_FILE_BYTES} bytes; split the transaction"
         )));
     }
-    let text = Encoding::of(&text).to_utf8(text).map_err(unreadable)?;
-    let txn = txn_file::parse(&text).map_err(|error| Failure::Input(format!("{name}: {error}")))?;
+    let text = decode(text).map_err(|error| Failure::Input(format!("{name}: {error}")))?;
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let txn = txn_file::parse(text.as_bytes());
+    let txn = txn.map_err(|error| Failure::Input(format!("{name}: {error}")))?;
     let branches = [txn.branch(false).to_vec(), txn.branch(true).to_vec()];
     let done = args.keyspace.of(client).txn(txn).await?;
     let operations = &branches[usize::from(done.succeeded)];
