@@ -427,7 +427,8 @@ impl Restore<'_> {
     fn advance(&mut self) {
         for one in self.bulk.take_refused() {
             let RefusedKey { keyspace, key, why } = &one;
-            self.progress.note(&format!("skipped {} of the keyspace {keyspace}: {why}", shown(key)));
+            self.progress
+                .note(&format!("skipped {} of the keyspace {keyspace}: {why}", shown(key)));
             self.refused.push(one);
         }
         while let Some((keys, end)) = self.ends.front()

@@ -9,7 +9,8 @@ from contents import FUNCTIONS, Contents, describe, differences, read
 from resp import ReplyError
 from servers import DATABASES, SPARE, Larder, Redis, Server
 
-#: Larder refuses a longer command, and says so.
+#: A command may have so many bytes, and a transaction about as many on a node of 512 MiB. RESTORE,
+#: MOVE and COPY with DB refuse a larger value.
 COMMAND_BYTES = 4 * 1024 * 1024
 #: The releases of Redis disagree on the encoding of a listpack element of this length, so Larder
 #: writes a payload that they all refuse.
@@ -43,6 +44,10 @@ def keys_of(expected: Contents) -> Contents:
     return {place: value for place, value in expected.items() if place != FUNCTIONS}
 
 
+def exceeds_command(value: dict) -> bool:
+    return sum(map(len, value.get("elements", []))) > COMMAND_BYTES
+
+
 def backup_and_restore(setting: Setting) -> list[str]:
     file = setting.home / "larder.backup"
     file.unlink(missing_ok=True)
@@ -66,7 +71,7 @@ def by_payloads(source: Server, target: Server, expected: Contents) -> list[str]
         reader.call("SELECT", database)
         writer.call("SELECT", database)
         payload, deadline = reader.call("DUMP", key), max(value["deadline"].ms, 0)
-        if isinstance(target, Larder) and len(payload) > COMMAND_BYTES:
+        if isinstance(target, Larder) and exceeds_command(value):
             continue
         (reply,) = writer.pipeline([["RESTORE", key, deadline, payload, "ABSTTL"]])
         if not isinstance(reply, ReplyError):
@@ -95,8 +100,13 @@ def copy_and_move(setting: Setting) -> list[str]:
     setting.target.write({0: setting.commands[0]})
     expected = contents(setting.target, [0])
     client, faults = setting.target.connect(), []
-    for place in keys_of(expected):
+    for place, value in keys_of(expected).items():
         key = place[1]
+        if exceeds_command(value):
+            # Whether it is refused or not, the key must be in exactly one database.
+            client.pipeline([["SELECT", 0], ["MOVE", key, SPARE], ["SELECT", SPARE]])
+            client.pipeline([["MOVE", key, 0]])
+            continue
         commands = [["SELECT", 0], ["COPY", key, "copy"], ["COPY", "copy", key, "DB", SPARE]]
         commands += [["DEL", key, "copy"], ["SELECT", SPARE], ["MOVE", key, 0]]
         if (replies := client.pipeline(commands)) != [b"OK", 1, 1, 2, b"OK", 1]:
