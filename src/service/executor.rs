@@ -33,7 +33,8 @@ use crate::{
 /// 4 MiB that gRPC clients accept by default.
 const MAX_BATCH_ANSWER_BYTES: usize = MAX_BATCH_BYTES - 64 * 1024;
 
-/// What an element takes in that answer besides its bytes.
+/// What a result, such as an error, and an element take in that answer besides their values.
+const RESULT_FRAME_BYTES: usize = 256;
 const ELEMENT_FRAME_BYTES: usize = 16;
 
 /// The most memory that the elements in the answer to one read take.
@@ -90,6 +91,8 @@ pub struct BatchDone {
     pub clock: UnixMillis,
     /// In the order of the requests.
     pub results: Vec<Completed>,
+    /// Whether each request is a read. A client can ask for its result again.
+    pub are_reads: Vec<bool>,
 }
 
 impl Frontend {
@@ -458,8 +461,8 @@ impl Frontend {
     /// other failure nothing more is executed, and the remaining requests say so. The answer still
     /// has the results up to there.
     ///
-    /// A client cannot get what a write has removed a second time. So the answer has room for all
-    /// that its writes return: a Take beyond that takes nothing, and reads give way.
+    /// A client cannot get what a write has removed a second time. So a Take for which the answer
+    /// has no room takes nothing.
     ///
     /// # Errors
     /// If no group succeeded.
@@ -476,10 +479,11 @@ impl Frontend {
         let mut rejected = None;
         let are_reads: Vec<_> =
             requests.iter().map(|one| matches!(one, Request::Read(_))).collect();
+        let room = MAX_BATCH_BYTES.saturating_sub(RESULT_FRAME_BYTES * requests.len());
         let (mut groups, mut used) = (groups(requests), 0);
         let promised: usize = groups.iter().map(Group::previous_bytes).sum();
         while let Some(mut group) = groups.pop_front() {
-            group.limit_takes(MAX_BATCH_ANSWER_BYTES.saturating_sub(used + promised));
+            group.limit_takes(room.saturating_sub(used + promised));
             let count = group.results();
             let ctx = ctx.remaining(begun);
             let (overflow, work) = (Overflow::Refuse, &mut Work::new(pool));
@@ -510,13 +514,12 @@ impl Frontend {
                 }
             }
         }
-        refuse_reads_for_writes(&mut results, &are_reads, used);
         match (point, rejected) {
             (Some((revision, clock)), rejected) => {
                 if let Some(error) = rejected {
                     self.count_refusal(&error);
                 }
-                Ok(BatchDone { revision, clock, results })
+                Ok(BatchDone { revision, clock, results, are_reads })
             }
             (None, Some(error)) => Err(error),
             (None, None) => Err(Error::Invalid("the batch is empty; add an operation".into())),
@@ -589,27 +592,12 @@ fn look_at(
     budget::keep().map(|()| Outcome::Picked(picked))
 }
 
-/// Refuses the last reads of a batch until its results of `bytes` fit into one answer, if a write
-/// has returned something.
-fn refuse_reads_for_writes(results: &mut [Completed], are_reads: &[bool], mut bytes: usize) {
-    let has_values =
-        |one: &Completed| one.outcome.as_ref().is_ok_and(|outcome| outcome.value_bytes() > 0);
-    if !results.iter().zip(are_reads).any(|(one, is_read)| !is_read && has_values(one)) {
-        return;
-    }
-    for (result, is_read) in results.iter_mut().zip(are_reads).rev() {
-        if *is_read && bytes > MAX_BATCH_ANSWER_BYTES && has_values(result) {
-            bytes -= result.answer_bytes();
-            *result = Completed::failed(too_many_values());
-        }
-    }
-}
-
 fn is_take(operation: &TxnOperation) -> bool {
     matches!(operation, TxnOperation::Write(Operation::Take { .. }))
 }
 
-fn too_many_values() -> Error {
+/// The error of a read for which the answer to its batch has no room.
+pub fn too_many_values() -> Error {
     Error::ResourceExhausted(format!(
         "the batch's answer would exceed {MAX_BATCH_ANSWER_BYTES} bytes of values; get this key in \
          another request"

@@ -102,7 +102,7 @@ pub use cluster_view::{
 };
 pub use collection::Collection;
 pub use deferred::DeferredCache;
-pub use executor::{BatchDone, Completed, GroupDone, Overflow};
+pub use executor::{BatchDone, Completed, GroupDone, Overflow, too_many_values};
 pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
 pub use group::Group;
 pub use guard::Guard;

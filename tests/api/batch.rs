@@ -183,10 +183,16 @@ async fn what_the_writes_of_a_batch_remove_fits_into_its_answer() {
     client.set(pb::SetRequest { key: "large".into(), value, ..Default::default() }).await.unwrap();
     let delete =
         pb::DeleteRequest { key: "large".into(), return_previous: true, ..Default::default() };
-    let results =
-        send(&server, [get("large"), get("large"), get("large"), Op::Delete(delete)]).await;
+    let reads = [get("large"), get("large"), get("large")];
+    let results = send(&server, reads.into_iter().chain([Op::Delete(delete)])).await;
     assert_eq!(error(&results[2]).code, Code::ResourceExhausted as i32);
     assert!(matches!(&results[3], Res::Delete(deleted) if deleted.previous.is_some()));
+
+    // The errors of the refused reads take room too.
+    let value = vec![1; 10_000].into();
+    client.set(pb::SetRequest { key: "small".into(), value, ..Default::default() }).await.unwrap();
+    let results = send(&server, vec![get("small"); 1000]).await;
+    assert!(matches!(&results[400], Res::Get(get) if get.found), "{:?}", results[400]);
     drop(client);
     server.stop().await;
 }

@@ -145,7 +145,7 @@ impl Api {
     }
 
     pub(super) fn batch_response(&self, done: BatchDone) -> pb::BatchResponse {
-        let results = done.results.into_iter().map(convert::batch_result).collect();
+        let results = convert::batch_results(done.results, &done.are_reads);
         pb::BatchResponse { header: self.header(done.revision, done.clock), results }
     }
 

@@ -1,5 +1,7 @@
 //! Batches. All operations are checked before any is executed.
 
+use prost::Message;
+
 use super::{
     consistency,
     elements::elements_response,
@@ -10,7 +12,9 @@ use crate::{
     api::grpc::errors,
     error::{Error, Result},
     proto::v1::{self as pb, batch_operation::Operation as Wire},
-    service::{Completed, KeyspaceName, Read, Request, ValuePart, Write, wrong_outcome},
+    service::{
+        Completed, KeyspaceName, Read, Request, ValuePart, Write, too_many_values, wrong_outcome,
+    },
     state::{
         MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation, Outcome, SessionId,
         TxnOperation,
@@ -171,8 +175,33 @@ pub(super) fn batch_operation(
     Ok((write.keyspace, TxnOperation::Write(write.operation)))
 }
 
+/// The results of a batch. gRPC clients accept 4 MiB by default, and with a larger answer they
+/// would lose what its writes have removed. So the last reads give way.
+pub(in crate::api::grpc) fn batch_results(
+    results: Vec<Completed>,
+    are_reads: &[bool],
+) -> Vec<pb::BatchResult> {
+    /// Leaves room for the header, and for the frame of a pipeline.
+    const MOST_BYTES: usize = MAX_BATCH_BYTES - 1024;
+    // Each has a tag and a length.
+    let size = |result: &pb::BatchResult| 5 + result.encoded_len();
+    let mut results: Vec<_> = results.into_iter().map(batch_result).collect();
+    let mut bytes: usize = results.iter().map(size).sum();
+    for (result, _) in results.iter_mut().zip(are_reads).rev().filter(|(_, is_read)| **is_read) {
+        if bytes <= MOST_BYTES {
+            break;
+        }
+        let error = errors::in_batch(&too_many_values());
+        let refused = pb::BatchResult { result: Some(pb::batch_result::Result::Error(error)) };
+        if let Some(saved) = size(result).checked_sub(size(&refused)) {
+            (*result, bytes) = (refused, bytes - saved);
+        }
+    }
+    results
+}
+
 /// The result of one operation of a batch.
-pub(in crate::api::grpc) fn batch_result(completed: Completed) -> pb::BatchResult {
+fn batch_result(completed: Completed) -> pb::BatchResult {
     let Completed { outcome, ttl_clock } = completed;
     let result = outcome.and_then(|outcome| operation_result(outcome, ttl_clock));
     let result =

@@ -27,7 +27,7 @@ use crate::{
     state::{MAX_TTL_MS, SessionId, validate_ttl},
 };
 
-pub(super) use batch::{Batch, batch_result};
+pub(super) use batch::{Batch, batch_results};
 pub(super) use elements::{elements, elements_response};
 pub(super) use keyspace::{create_keyspace, keyspace_info, open_session, set_keyspace};
 pub(super) use read::{
