@@ -41,7 +41,11 @@ impl Room {
     fn of_info(info: &str) -> Self {
         let fields = || info.lines().filter_map(|line| line.split_once(':'));
         let field = |name: &str| fields().find(|field| field.0 == name).map(|field| field.1);
-        let number = |name: &str| field(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        // In Larder, each database has its own memory.
+        let number = |name: &str| {
+            let text = field(&format!("keyspace_{name}")).or_else(|| field(name));
+            text.and_then(|text| text.parse().ok()).unwrap_or(0)
+        };
         if field("maxmemory_policy") == Some("noeviction") {
             return Self::default();
         }

@@ -103,7 +103,9 @@ async fn a_run_evicts_no_key_of_others_unless_it_is_told_to() {
         command.args(arguments.split(' ')).args(["--endpoints", &cluster.nodes[0].socket(kind)]);
         tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
     };
-    for arguments in ["limits set --max-memory 1MiB", "set mine kept"] {
+    for arguments in
+        ["limits set --max-memory 2MiB", "keyspace create other --max-memory 1MiB", "set mine kept"]
+    {
         assert!(run(0, arguments).await.status.success(), "{arguments}");
     }
     let bench = "bench --workload get --clients 2 --value-size 1024 --warm-up 1ms --duration 500ms";

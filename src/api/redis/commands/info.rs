@@ -62,7 +62,8 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     });
     let seconds = node.started.elapsed().as_secs();
     let loading = node.waits_for().is_some();
-    let policy = selected(client).map_or(Policy::default(), |keyspace| keyspace.policy);
+    let (policy, own_bytes, own_cap) = selected(client)
+        .map_or((Policy::default(), 0, 0), |one| (one.policy, one.bytes, one.effective_cap));
     let (channels, patterns) = node.channels.count();
     let databases = keyspaces.iter().filter(|keyspace| keyspace.keys > 0).filter_map(|keyspace| {
         let number = if keyspace.id == 0 { 0 } else { number(keyspace.name.as_bytes())? };
@@ -100,6 +101,9 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
                 ("used_memory_rss", &resident_bytes().unwrap_or(status.bytes)),
                 ("maxmemory", &status.cap_bytes),
                 ("maxmemory_policy", &policy_name(policy)),
+                // Those of the client's database, on whichever shard it is.
+                ("keyspace_used_memory", &own_bytes),
+                ("keyspace_maxmemory", &own_cap),
             ]),
         ),
         ("Persistence", lines([("loading", &u8::from(loading)), ("aof_enabled", &1)])),
