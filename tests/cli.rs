@@ -1198,9 +1198,15 @@ async fn a_stopped_load_continues_where_it_was() {
     let progress = directory.path().join("keys.jsonl.larder-progress");
     std::fs::write(&file, lines(100)).unwrap();
     let load = &["load", path(&file), "--batch", "10", "--in-flight", "1"][..];
-    // The cluster accepts three batches and refuses the fourth.
+    // The cluster tells its evictions, accepts three batches, and refuses the fourth.
     let refused = Fault::Refuse(Code::InvalidArgument, "INVALID", "NO");
-    bed.cluster.nodes[0].fail([Fault::None, Fault::None, Fault::None, refused.clone()]);
+    bed.cluster.nodes[0].fail([
+        Fault::None,
+        Fault::None,
+        Fault::None,
+        Fault::None,
+        refused.clone(),
+    ]);
     let output = bed.run(load);
     assert_eq!(exit(&output), 1);
     assert!(stderr(&output).contains("stopped after line 30"), "{}", stderr(&output));
@@ -1218,7 +1224,7 @@ async fn a_stopped_load_continues_where_it_was() {
     // Loading starts over if the file's content or the cluster has changed, if the saved position
     // is damaged, and with `--restart`.
     for how in ["file", "cluster", "restart", "damaged"] {
-        bed.cluster.nodes[0].fail([Fault::None, refused.clone()]);
+        bed.cluster.nodes[0].fail([Fault::None, Fault::None, refused.clone()]);
         assert_eq!(exit(&bed.run(load)), 1);
         assert!(progress.exists());
         let before = bed.cluster.cache.revision();
@@ -1250,6 +1256,7 @@ async fn a_stopped_load_continues_where_it_was() {
 async fn a_load_retries_unknown_and_temporarily_refused_writes() {
     let bed = Bed::new(3).await;
     bed.cluster.nodes[0].fail([
+        Fault::None,
         Fault::ApplyThenCut,
         Fault::Refuse(Code::Unknown, "OUTCOME_UNKNOWN", "UNKNOWN"),
         Fault::Refuse(Code::Unavailable, "UNAVAILABLE", "NO"),
@@ -1362,4 +1369,14 @@ async fn a_key_that_the_cluster_refuses_is_named_and_stops_no_other() {
     assert_eq!((&report["restored"], &report["skipped"][0]["key"]), (&json!(2), &json!("large")));
     let again = bed.feed(&["restore", "-", "--lower-revision"], &backup);
     assert!(stderr(&again).contains("skipped large of the keyspace default"), "{again:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_load_says_that_the_keyspace_has_evicted_keys() {
+    let bed = Bed::new(1).await;
+    bed.ok(&["keyspace", "create", "small", "--max-memory", "1MiB"]);
+    let line = |key| format!("{}\n", json!({ "key": key, "value": "x".repeat(300_000) }));
+    let input = ["a", "b", "c", "d", "e"].map(line).concat();
+    let output = bed.feed(&["load", "-", "--keyspace", "small"], input.as_bytes());
+    assert!(exit(&output) == 0 && stderr(&output).contains("has evicted 2 keys"), "{output:?}");
 }

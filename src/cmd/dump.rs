@@ -9,12 +9,13 @@ use std::{
 use bytes::Bytes;
 use clap::Args;
 use futures::TryStreamExt;
+use tonic::Code;
 
 use super::{
     Failure, InKeyspace, Printer,
     dump_redis::redis_commands,
     line,
-    output::{count, no_wildcard},
+    output::{count, no_wildcard, shown},
 };
 use crate::{
     api::redis::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE, database_of_keyspace, libraries_in},
@@ -132,6 +133,13 @@ impl Dump<'_> {
             }
         }
         self.note_left_out(others.iter(), "Redis has only numbered databases, so");
+        // Only an administrator may list sessions.
+        if client.sessions().await.is_err_and(|error| error.code() == Code::PermissionDenied) {
+            self.note(
+                "this dump has only what the token's role may read; use an administrator's token \
+                 for all databases and the function libraries",
+            );
+        }
         Ok(())
     }
 
@@ -140,10 +148,12 @@ impl Dump<'_> {
         while let Some(entry) = values.try_next().await? {
             let AnyValue::String(value) = entry.value else { continue };
             for (name, code) in libraries_in(&value) {
-                if *loaded.entry(name.clone()).or_insert_with(|| code.clone()) != code {
+                // Those of roles follow the shared ones, and hide them.
+                if loaded.insert(name.clone(), code.clone()).is_some_and(|other| other != code) {
                     self.note(&format!(
-                        "not in this dump: another role's library {name}, because Redis can hold \
-                         only one with that name; run FUNCTION DUMP as each role"
+                        "several libraries have the name {name}, and Redis can hold one; the dump \
+                         has that of {}. FUNCTION DUMP as each role returns the others",
+                        shown(&entry.key)
                     ));
                 }
             }

@@ -38,7 +38,7 @@ use super::{
     positive_duration,
 };
 use crate::{
-    api::redis::keyspace_of_database,
+    api::redis::{database_of_keyspace, keyspace_of_database},
     client::{Applied, Client},
     state::DEFAULT_KEYSPACE_NAME,
 };
@@ -174,15 +174,26 @@ async fn copy_all(
     let mut databases = std::mem::take(&mut left_out.databases);
     databases.entry(0).or_default();
     let present = client.keyspaces().await?.keyspaces;
+    if args.delete || args.verify {
+        // The source does not list a database that has become empty.
+        let with_keys = present.iter().filter(|keyspace| keyspace.keys > 0);
+        for database in with_keys.filter_map(|keyspace| database_of_keyspace(&keyspace.name)) {
+            databases.entry(database).or_default();
+        }
+    }
     let names = databases.keys().map(|database| keyspace_of_database(*database));
     let missing = names.filter(|name| present.iter().all(|keyspace| keyspace.name != *name));
-    let create: Vec<_> = missing.map(|name| format!("larder keyspace create {name}")).collect();
+    let create = missing.map(|name| format!("larder keyspace create {name} --max-memory SIZE"));
+    let create = create.collect::<Vec<_>>().join("; ");
     if !create.is_empty() {
-        return Err(Failure::NotFound(format!(
-            "nothing was copied, because each database needs its keyspace; choose their memory and \
-             eviction policy, and create them first: {}",
-            create.join("; ")
-        )));
+        let advice = format!(
+            "each database needs its keyspace, and a role that may write there; an administrator \
+             creates the missing ones: {create}"
+        );
+        if !args.dry_run {
+            return Err(Failure::NotFound(format!("nothing was copied: {advice}")));
+        }
+        printer.note(&advice);
     }
     left_out.lines().iter().for_each(|line| printer.note(line));
     let mut result = Ok(());
@@ -240,7 +251,11 @@ async fn copy(
         transfer.everything(None).await?;
         transfer.report
     };
-    let room = if args.dry_run { room(client, keyspace).await? } else { None };
+    let room = match if args.dry_run { room(client, keyspace).await } else { Ok(None) } {
+        // A dry run of all databases tells which sizes the missing keyspaces need.
+        Err(Failure::NotFound(_)) if args.all => None,
+        room => room?,
+    };
     if printer.is_json() {
         let mut result = report.json();
         result["database"] = source.address.database.into();

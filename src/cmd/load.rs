@@ -123,6 +123,7 @@ pub(super) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Re
     if args.keyspace.keyspace != DEFAULT_KEYSPACE_NAME {
         cluster_id = format!("{cluster_id}, keyspace {}", args.keyspace.keyspace);
     }
+    let evictions_before = evictions(client, &args.keyspace.keyspace).await;
     let (source, checkpoint) = open(&args.file, cluster_id)?;
     let mut start = Position::default();
     if let Some(checkpoint) = checkpoint.as_ref().filter(|_| !args.restart) {
@@ -168,12 +169,30 @@ pub(super) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Re
     }
     drop(load);
     result?;
+    let evictions = evictions(client, &args.keyspace.keyspace).await.zip(evictions_before);
+    let evicted = evictions.map_or(0, |(after, before)| after.saturating_sub(before));
     if printer.is_json() {
-        return printer
-            .json(&json!({ "lines": position.lines, "resumed_after_line": start.lines }));
+        return printer.json(&json!({
+            "lines": position.lines,
+            "resumed_after_line": start.lines,
+            "evicted": evicted,
+        }));
     }
     printer.note(&format!("loaded {}", count(position.lines - start.lines, "line")));
+    if evicted > 0 {
+        printer.note(&format!(
+            "the keyspace is full and has evicted {} meanwhile, perhaps loaded ones; to keep all, \
+             give it more memory and load again",
+            count(evicted, "key")
+        ));
+    }
     Ok(())
+}
+
+/// How many keys a keyspace has evicted so far. If that is unknown, the writes say why.
+async fn evictions(client: &Client, name: &str) -> Option<u64> {
+    let all = client.keyspaces().await.ok()?.keyspaces;
+    all.iter().find(|keyspace| keyspace.name == name).map(|keyspace| keyspace.evictions)
 }
 
 /// The input of a load.

@@ -2,6 +2,7 @@
 
 import json
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -159,7 +160,17 @@ def export_and_import(setting: Setting, redis: Redis) -> list[str]:
     setting.target.tool("import", "--all", "--verify", redis.url)
     functions = redis.connect().call("FUNCTION", "DUMP")
     setting.target.write({0: [["FUNCTION", "RESTORE", functions]]})
-    return faults + differences(expected, contents(setting.target))
+    faults += differences(expected, contents(setting.target))
+    redis.write({DATABASES[-1]: [["FLUSHDB"]]})
+    setting.target.tool("import", "--all", "--delete", redis.url)
+    if keys_of(contents(setting.target, DATABASES[-1:])):
+        faults.append("import --all --delete has left the keys of an empty database")
+    if redis.knows("HPTTL"):
+        redis.write({0: [["ACL", "SETUSER", "default", "-hpttl"]]})
+        with suppress(AssertionError):
+            setting.target.tool("import", redis.url)
+            faults.append("import succeeds although it may not read the TTLs of fields")
+    return faults
 
 
 def payloads_to(setting: Setting, redis: Redis) -> list[str]:

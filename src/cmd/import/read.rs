@@ -257,6 +257,9 @@ impl Link {
         for value in hashes {
             let count = match self.reply().await? {
                 Reply::Array(count) => count,
+                Reply::Error(text) if text.starts_with("NOPERM") => {
+                    return Err(self.refused("HPTTL", &text));
+                }
                 Reply::Error(text) => {
                     // The key may have another type by now.
                     self.has_field_ttls &= text.starts_with("WRONGTYPE");
