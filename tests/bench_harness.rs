@@ -648,7 +648,7 @@ async fn the_command_runs_and_writes_its_report() {
     let mut line: Vec<_> =
         "bench --workload mixed --get-ratio 0.3 --keys 50 --value-size 10 --distribution zipf \
         --rate 100 --clients 3 --connections 1 --warm-up 10ms --duration 500ms --seed 9 \
-        --consistency lease --report"
+        --consistency lease --evict --report"
             .split_whitespace()
             .map(str::to_owned)
             .collect();

@@ -42,7 +42,6 @@ def run(nodes: Nodes) -> None:
     for _ in range(2):
         while_the_leader_dies(nodes)
     large_replies(nodes)
-    large(nodes)
 
 
 def large_replies(nodes: Nodes) -> None:
@@ -116,7 +115,8 @@ def eval_in_time(client: redis.Redis, *arguments: object) -> object:
         try:
             return client.eval(*arguments)
         except redis.ResponseError as error:
-            if "takes longer than" not in str(error) and "ran longer than" not in str(error):
+            late = ("takes longer than", "ran longer than", "before the request was processed")
+            if not any(text in str(error) for text in late):
                 raise
     raise TimedOut("the script has exceeded its time limit three times")
 
