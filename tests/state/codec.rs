@@ -555,6 +555,24 @@ fn addresses_of_shards_must_be_in_ascending_order() {
     }
 }
 
+#[test]
+fn the_shards_of_a_table_must_be_in_ascending_order() {
+    let decode = |clusters: [u8; 2], unheard: [u8; 2]| {
+        // The version, shard 0 and its cluster, no installation, the next keyspace, the revision,
+        // and no addresses.
+        let mut bytes = [&[1, 0][..], &[7; 16], &[0, 1, 0, 0, 2]].concat();
+        clusters.iter().for_each(|shard| bytes.extend([&[*shard][..], &[7; 16]].concat()));
+        bytes.extend([2, unheard[0], unheard[1], 0]);
+        codec::decode_table(bytes.into())
+    };
+    assert!(decode([0, 1], [1, 2]).is_ok());
+    for wrong in [[1, 1], [2, 1]] {
+        for decoded in [decode(wrong, [1, 2]), decode([0, 1], wrong)] {
+            assert!(matches!(decoded, Err(DecodeError::Inconsistent { .. })), "{decoded:?}");
+        }
+    }
+}
+
 /// The second of these has the flag for a time, and the time that stands for none.
 #[test]
 fn a_transaction_without_a_start_has_one_encoding() {

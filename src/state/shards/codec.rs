@@ -72,11 +72,22 @@ fn put_all<T>(
     all.for_each(|one| put(out, one));
 }
 
-fn get_all<T, C: FromIterator<T>>(
+fn get_all<T>(reader: &mut Reader, mut get: impl FnMut(&mut Reader) -> Read<T>) -> Read<Vec<T>> {
+    (0..reader.count(1)?).map(|_| get(reader)).collect()
+}
+
+/// Reads one value for each of some shards. Their order is ascending, so a map has one encoding.
+fn get_by_shard<T>(
     reader: &mut Reader,
     mut get: impl FnMut(&mut Reader) -> Read<T>,
-) -> Read<C> {
-    (0..reader.count(1)?).map(|_| get(reader)).collect()
+) -> Read<BTreeMap<u32, T>> {
+    let mut last = None;
+    let all = get_all(reader, |reader| {
+        let shard = get_shard(reader)?;
+        require(reader, last.replace(shard) < Some(shard), "a shard is out of order")?;
+        Ok((shard, get(reader)?))
+    })?;
+    Ok(all.into_iter().collect())
 }
 
 fn put_numbers(out: &mut Writer, numbers: &[u64]) {
@@ -113,13 +124,11 @@ pub(in crate::state) fn put_addresses(out: &mut Writer, addresses: &BTreeMap<u32
 }
 
 pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32, Vec<String>>> {
-    let mut last = None;
-    get_all(reader, |reader| {
-        let (shard, all): (_, Vec<String>) = (get_shard(reader)?, get_all(reader, Reader::text)?);
-        require(reader, last.replace(shard) < Some(shard), "a shard is out of order")?;
+    get_by_shard(reader, |reader| {
+        let all = get_all(reader, Reader::text)?;
         let fit = all.len() <= MAX_SHARD_ADDRESSES
             && all.iter().all(|address| address.len() <= MAX_ADDRESS_BYTES);
-        require(reader, fit, "a shard has too many or too long addresses").map(|()| (shard, all))
+        require(reader, fit, "a shard has too many or too long addresses").map(|()| all)
     })
 }
 
@@ -170,8 +179,8 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
         addresses: get_addresses(reader)?,
         listed: BTreeMap::new(),
     };
-    table.rules.clusters = get_all(reader, |reader| Ok((get_shard(reader)?, reader.array()?)))?;
-    table.rules.unheard = get_all(reader, get_shard)?;
+    table.rules.clusters = get_by_shard(reader, Reader::array)?;
+    table.rules.unheard = get_by_shard(reader, |_| Ok(()))?.into_keys().collect();
     for _ in 0..reader.count(1)? {
         let (id, name) = (reader.varint_u32()?, get_name(reader)?);
         let last = table.listed.last_key_value().map_or(0, |(last, _)| *last);
