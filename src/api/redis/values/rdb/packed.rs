@@ -16,11 +16,11 @@ pub(super) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     let mut reader = Reader::new(packed, 0);
     let mut text = Vec::with_capacity(length.min(packed.len() * MOST));
     while let Some(first) = reader.byte() {
-        if text.len() >= length {
-            return None;
-        }
+        // More than the declared length would double the text's memory.
+        let room = length - text.len();
         if first < 32 {
-            text.extend_from_slice(reader.take(usize::from(first) + 1)?);
+            let literal = reader.take(usize::from(first) + 1)?;
+            text.extend_from_slice(Some(literal).filter(|literal| literal.len() <= room)?);
             continue;
         }
         let mut count = usize::from(first >> 5) + 2;
@@ -28,7 +28,7 @@ pub(super) fn decompress(packed: &[u8], length: usize) -> Option<Vec<u8>> {
             count += usize::from(reader.byte()?);
         }
         let back = (usize::from(first & 31) << 8 | usize::from(reader.byte()?)) + 1;
-        let from = text.len().checked_sub(back)?;
+        let from = text.len().checked_sub(back).filter(|_| count <= room)?;
         // The copy may overlap what it adds, so each part doubles what the next one can take.
         let end = text.len() + count;
         while text.len() < end {
@@ -229,5 +229,11 @@ mod tests {
         assert_eq!(decompress(&[2, b'a', b'b', b'c', 32, 3], 6), None, "before the beginning");
         assert_eq!(decompress(&[2, b'a', b'b', b'c', 32, 2], 7), None);
         assert_eq!(decompress(&[1, b'a', b'b', 96, 1], 7), Some(b"abababa".to_vec()));
+    }
+
+    #[test]
+    fn a_text_gets_no_more_memory_than_it_declares() {
+        let longer = [&[0, b'a'][..], &[0xe0, 0xff, 0].repeat(40)].concat();
+        assert_eq!(crate::fuzz::within(10_000, || decompress(&longer, 10_000)), None);
     }
 }
