@@ -199,6 +199,11 @@ impl Scan {
         file: SegmentFile,
     ) -> Result<(), StoreError> {
         let expected = *self.expected.get_or_insert(header.first);
+        // A truncation erases later segments first, so no crash leaves this.
+        if header.first < self.segments.back().map_or(expected, |last| last.first.max(expected)) {
+            let why = format!("it begins at entry {}, within an earlier segment", header.first);
+            return Err(StoreError::damaged(&file.path, why));
+        }
         let mut segment = Segment::new(header.first, sum, file);
         if header.first != expected {
             self.torn.get_or_insert("its segment is missing");

@@ -188,6 +188,17 @@ fn two_segments_with_the_same_number_are_refused() {
 }
 
 #[test]
+fn a_segment_that_begins_within_an_earlier_one_is_refused() {
+    let dir = written(records(0..150, 1, 300));
+    let (path, _) = segments(dir.path()).pop().unwrap();
+    let (header, _) = Header::decode(&fs::read(&path).unwrap()[..HEADER_BYTES]).unwrap();
+    let overlapping = Header { number: header.number + 1, first: 149, ..header };
+    fs::write(path.with_file_name("999"), overlapping.encode().0).unwrap();
+    let error = Log::open(options(&dir)).err().unwrap();
+    assert!(error.to_string().contains("within an earlier segment"), "{error}");
+}
+
+#[test]
 fn a_log_in_an_older_format_is_refused_with_advice() {
     let dir = written(records(0..3, 1, 10));
     let path = layout::format(dir.path());
