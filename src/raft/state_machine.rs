@@ -65,6 +65,8 @@ pub struct SharedState {
     applied_bytes: Arc<AtomicU64>,
     /// See [`Self::stamped_term`].
     stamped_term: AtomicU64,
+    /// Each [`SnapshotBuilder`] has a clone.
+    builders: Arc<()>,
 }
 
 impl SharedState {
@@ -83,7 +85,13 @@ impl SharedState {
             freeing,
             applied_bytes,
             stamped_term: AtomicU64::new(0),
+            builders: Arc::default(),
         })
+    }
+
+    /// Whether this node is writing a snapshot of its own state.
+    pub fn is_writing_snapshot(&self) -> bool {
+        Arc::strong_count(&self.builders) > 1
     }
 
     /// The term of the last entry with a timestamp that was applied since this node started.
@@ -504,6 +512,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             shared: Arc::clone(&self.shared),
             snapshots: self.snapshots.clone(),
             on_snapshot: self.on_snapshot.clone(),
+            _counted: Arc::clone(&self.shared.builders),
         }
     }
 
@@ -534,6 +543,7 @@ pub(crate) struct SnapshotBuilder {
     shared: Arc<SharedState>,
     snapshots: SnapshotDir,
     on_snapshot: OnSnapshot,
+    _counted: Arc<()>,
 }
 
 /// Whether a snapshot must go on without a rest. The log keeps what arrives meanwhile, and the

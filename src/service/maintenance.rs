@@ -96,10 +96,30 @@ fn snapshot_every(configured: u64, state: u64, log_max: u64) -> u64 {
 /// What a node remembers from one round of [`compact`] to the next.
 #[derive(Default)]
 struct Compaction {
-    /// The index of the snapshot whose successor is being written.
-    asked_at: Option<u64>,
+    asked: SnapshotRequest,
     no_room: bool,
     size: LateSize,
+}
+
+/// The last request for a snapshot: the index of the snapshot before it, and when there was last a
+/// sign of it.
+///
+/// A request may lead to nothing. openraft ignores it while it builds another snapshot, and that
+/// may be older than one which the leader has sent meanwhile.
+#[derive(Default)]
+struct SnapshotRequest(Option<(u64, Instant)>);
+
+impl SnapshotRequest {
+    /// How long openraft may take to begin a snapshot, and to report one.
+    const PATIENCE: Duration = Duration::from_secs(1);
+
+    /// Whether a successor of the snapshot at `newest` is still to be expected.
+    fn is_pending(&mut self, newest: u64, is_writing: bool) -> bool {
+        if let Some((_, seen)) = self.0.as_mut().filter(|_| is_writing) {
+            *seen = Instant::now();
+        }
+        self.0.is_some_and(|(before, seen)| before == newest && seen.elapsed() < Self::PATIENCE)
+    }
 }
 
 /// The size of the state, which shrinks only after [`SETTLING`].
@@ -115,7 +135,7 @@ impl LateSize {
 
 /// Writes a snapshot if the log has grown enough. Then purges the entries up to the *previous*
 /// snapshot, so that a follower that is slightly behind still finds the entries it needs.
-async fn compact(node: &Node, Compaction { asked_at, no_room, size: late }: &mut Compaction) {
+async fn compact(node: &Node, Compaction { asked, no_room, size: late }: &mut Compaction) {
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
@@ -126,13 +146,14 @@ async fn compact(node: &Node, Compaction { asked_at, no_room, size: late }: &mut
     };
     let log = node.log().clone();
     let since = snapshot.unwrap_or(0);
-    if *asked_at != Some(since) {
+    let is_pending = asked.is_pending(since, node.state().is_writing_snapshot());
+    if !is_pending {
         log.expect_snapshot(0);
     }
     let every = snapshot_every(node.options().snapshot_log_bytes, late.of(state), log.max_bytes());
     let due =
         log.bytes_since(since) >= every && applied.is_some_and(|applied| applied.index > since);
-    if !due || *asked_at == Some(since) {
+    if !due || is_pending {
         return;
     }
     // A snapshot that fills the disk would stop the node, and again at every start. The disk must
@@ -149,7 +170,7 @@ async fn compact(node: &Node, Compaction { asked_at, no_room, size: late }: &mut
         return;
     }
     *no_room = false;
-    *asked_at = Some(since);
+    *asked = SnapshotRequest(Some((since, Instant::now())));
     node.log().expect_snapshot(size);
     if node.trigger_snapshot().await.is_ok() && snapshot > purged {
         // A member that is receiving a snapshot needs the entries after it. If they are too many,
@@ -171,6 +192,18 @@ mod tests {
         assert_eq!([5, 900, 7].map(|bytes| late.of(bytes)), [5, 900, 900]);
         tokio::time::advance(SETTLING).await;
         assert_eq!(late.of(7), 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_leads_to_no_snapshot_is_made_again() {
+        let mut asked = SnapshotRequest(Some((484, Instant::now())));
+        for _ in 0..10 {
+            tokio::time::advance(SnapshotRequest::PATIENCE).await;
+            assert!(asked.is_pending(484, true), "an older snapshot is being written");
+        }
+        assert!(asked.is_pending(484, false) && !asked.is_pending(550, false));
+        tokio::time::advance(SnapshotRequest::PATIENCE).await;
+        assert!(!asked.is_pending(484, false));
     }
 
     #[test]
