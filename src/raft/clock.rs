@@ -280,6 +280,14 @@ pub struct ClockSample {
     pub wall: UnixMillis,
 }
 
+impl ClockSample {
+    /// The same clocks, so much later.
+    pub(super) fn after(self, elapsed: Duration) -> Self {
+        let later = |time: UnixMillis| millis(nanos(time) + elapsed.as_nanos().cast_signed());
+        Self { estimate: self.estimate.map(later), wall: later(self.wall) }
+    }
+}
+
 /// The time that a leader without an anchor begins with: the highest estimate of the members, but
 /// never below the `applied` clock.
 ///

@@ -77,20 +77,23 @@ async fn ask(node: &Arc<Node>) -> Option<UnixMillis> {
         .map(|(id, name)| async move { (id, hello(peers, &name).await) })
         .collect();
     let mut answered = BTreeSet::from([me]);
-    let mut samples = vec![peers.clock().sample()];
+    let mut samples = Vec::new();
     let majority = |answered: &BTreeSet<u64>| has_quorum(&configs, |id| answered.contains(id));
     while let Ok(Some((id, answer))) = timeout_at(deadline, asked.next()).await {
         match answer {
             Ok(answer) if answer.from.raft_id == id => {
                 answered.insert(id);
-                samples.push(answer.time);
+                samples.push((answer.time, Instant::now()));
             }
             Ok(_) | Err(_) => {}
         }
-        if majority(&answered) && samples.iter().any(|sample| sample.estimate.is_some()) {
+        if majority(&answered) && samples.iter().any(|(sample, _)| sample.estimate.is_some()) {
             break;
         }
     }
+    // The wait for a silent member counts, too.
+    let samples = samples.into_iter().map(|(sample, at)| sample.after(at.elapsed()));
+    let samples: Vec<_> = samples.chain([peers.clock().sample()]).collect();
     let applied = node.state().read().clock();
     let reading = majority(&answered).then(|| initial_clock(&samples, applied))?;
     tracing::info!(clock_ms = reading.0, ?samples, "the new leader set the replicated clock");

@@ -325,10 +325,13 @@ async fn wrong_wall_clocks_do_not_affect_ttls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_expired_while_all_nodes_were_down_is_never_read() {
     const TTL: Duration = Duration::from_secs(2);
+    const HOUR_MS: i64 = 3_600_000;
     let mut cluster = Cluster::start(&Options::default()).await;
     let ttl_ms = Some(TTL.as_millis() as i64);
     let login = pb::SetRequest { key: "login".into(), ttl_ms, ..Default::default() };
-    cluster.client(0).call(login).await.unwrap();
+    cluster.client(0).call(login.clone()).await.unwrap();
+    let lasting = pb::SetRequest { key: "lasting".into(), ttl_ms: Some(HOUR_MS), ..login };
+    cluster.client(0).call(lasting).await.unwrap();
     cluster.kill_all();
     let killed = Instant::now();
     eventually("the key to be long expired", PATIENCE, async || {
@@ -345,6 +348,11 @@ async fn a_key_that_expired_while_all_nodes_were_down_is_never_read() {
     })
     .await;
     assert!(!first.found, "{first:?}");
+    // The leader's wait for that member does not set the clock back.
+    let passed_ms = killed.elapsed().as_millis() as i64;
+    let lasting = client.read("", "lasting", pb::ReadOptions::default(), SHORT).await.unwrap();
+    let lost_ms = passed_ms - (HOUR_MS - lasting.ttl_ms.unwrap());
+    assert!(lost_ms < 300, "the clock has lost {lost_ms} ms");
 }
 
 #[tokio::test(flavor = "multi_thread")]
