@@ -34,9 +34,10 @@ use crate::{
     kubernetes::ObjectName,
     net::HostPort,
     observe::tracing::{LogFormat, parse_level},
-    service::Consistency,
+    service::{Consistency, DeclaredKeyspace},
 };
 
+mod keyspaces;
 mod machine;
 mod settings;
 mod shards;
@@ -93,6 +94,8 @@ pub struct ServeConfig {
     pub statefulset: Option<ObjectName>,
     /// Client addresses of all shards, by their numbers. Empty for one shard.
     pub shards: BTreeMap<u32, Vec<String>>,
+    /// The keyspaces that the leader of shard 0 creates.
+    pub keyspaces: Vec<DeclaredKeyspace>,
     /// The data directory.
     pub data_dir: PathBuf,
     /// What the last remaining member does. [`OnMajorityLost::Recover`] requires `ephemeral`.
@@ -241,6 +244,7 @@ impl ServeConfig {
             seeds,
             statefulset: object("statefulset", &settings.statefulset)?,
             shards: shards::addresses(&settings)?,
+            keyspaces: keyspaces::declared(&settings)?,
             data_dir: required(
                 "data_dir",
                 settings.data_dir.clone(),

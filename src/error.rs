@@ -312,6 +312,9 @@ pub enum Error {
         /// All changes after this revision are kept.
         oldest: u64,
     },
+    /// A watch asks for the changes after a position of another history.
+    #[error("the position belongs to {0}; watch again with the present entries first")]
+    ForeignPosition(&'static str),
     /// This node's disk failed or its data is damaged. The node stops.
     #[error("storage: {0}")]
     Storage(String),
@@ -349,6 +352,7 @@ impl Error {
             | Self::PermissionDenied(_)
             | Self::Unimplemented(_)
             | Self::PageExpired { .. }
+            | Self::ForeignPosition(_)
             | Self::Compacted { .. }
             | Self::Storage(_) => false,
         }
@@ -370,6 +374,7 @@ impl Error {
             | Self::ResourceExhausted(_)
             | Self::Rejected(_)
             | Self::PageExpired { .. }
+            | Self::ForeignPosition(_)
             | Self::Compacted { .. }
             | Self::Shutdown => Some(false),
         }
@@ -389,7 +394,7 @@ impl Error {
             Self::ResourceExhausted(_) => "RESOURCE_EXHAUSTED",
             Self::Rejected(rejection) => rejection.reason(),
             Self::PageExpired { .. } => "PAGE_EXPIRED",
-            Self::Compacted { .. } => "COMPACTED",
+            Self::Compacted { .. } | Self::ForeignPosition(_) => "COMPACTED",
             Self::Storage(_) => "STORAGE",
             Self::Shutdown => "SHUTDOWN",
         }

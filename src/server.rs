@@ -388,6 +388,7 @@ impl Server {
             resolver,
             tls: security.to_peers.clone(),
             message_bytes: 2 * buffer(&config, api::grpc::Limits::default().answer_bytes),
+            history: history.clone(),
         };
         let shards = Shards::new(options, host.clone(), cache.clone());
         serving.spawn(shards.clone().run());

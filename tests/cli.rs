@@ -1327,6 +1327,10 @@ async fn a_dump_names_the_keyspaces_that_it_leaves_out() {
     }
     for (arguments, part) in [
         (&["dump"][..], "dump: the keyspace 3 with 1 key, the keyspace named with 1 key; use"),
+        (
+            &["dump", "--output", "json"],
+            r#"{"warning":{"message":"not in this dump: the keyspace 3"#,
+        ),
         (&["dump", "--redis", "--keyspace", "3"], "no SELECT; pipe them to redis-cli -n 3"),
         (&["dump", "--redis", "--all"], "dump: the keyspace named with 1 key; Redis has only"),
     ] {

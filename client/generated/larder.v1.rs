@@ -941,7 +941,8 @@ pub struct BatchError {
     /// The gRPC code that the unary call would have returned.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// The ErrorInfo reason that the unary call would have returned.
+    /// The ErrorInfo reason that the unary call would have returned. A write was not applied, unless
+    /// it is OUTCOME_UNKNOWN or STORAGE.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     /// A description that says what to do.
@@ -1403,6 +1404,10 @@ pub struct WatchRequest {
     /// While the keys do not change, send the position this often: 10 to 60,000 ms. 0: every second.
     #[prost(int64, tag = "6")]
     pub report_ms: i64,
+    /// Report sets, sorted sets, lists, streams, and hashes above 1 MiB, without their elements.
+    /// Otherwise they are not among the present entries, and each of their changes is DELETED.
+    #[prost(bool, tag = "7")]
+    pub collections: bool,
 }
 impl ::prost::Name for WatchRequest {
     const NAME: &'static str = "WatchRequest";
@@ -1444,7 +1449,7 @@ impl ::prost::Name for WatchRange {
         "/larder.v1.WatchRange".into()
     }
 }
-/// A place in the order of all changes. It means the same on every node.
+/// A place in the order of all changes. It means the same on every node. Keep all its fields.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchPosition {
     /// A revision of the state.
@@ -1453,6 +1458,12 @@ pub struct WatchPosition {
     /// After this many changes of the revision, if a transaction made several; 0: after all of them.
     #[prost(uint32, tag = "2")]
     pub changes: u32,
+    /// Hashes that name the cluster and the watched keyspaces, below 2^53. A watch fails with
+    /// COMPACTED in another cluster, and if its keyspace was dropped and created again. 0: no check.
+    #[prost(uint64, tag = "3")]
+    pub cluster: u64,
+    #[prost(uint64, tag = "4")]
+    pub keyspaces: u64,
 }
 impl ::prost::Name for WatchPosition {
     const NAME: &'static str = "WatchPosition";
@@ -1504,6 +1515,10 @@ pub struct WatchedChange {
     /// quick changes of such a hash, only the last one may be sent.
     #[prost(bool, tag = "6")]
     pub previous_omitted: bool,
+    /// The key is a collection now, so `entry` has no value. Only with `collections`, which also sets
+    /// `previous_omitted` if the key was one before.
+    #[prost(bool, tag = "7")]
+    pub is_collection: bool,
 }
 impl ::prost::Name for WatchedChange {
     const NAME: &'static str = "WatchedChange";
@@ -1657,6 +1672,8 @@ pub enum ChangeReason {
     Expired = 5,
     /// It made room for others.
     Evicted = 6,
+    /// A write created a collection, or changed its elements. Only with `collections`.
+    Elements = 7,
 }
 impl ChangeReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1672,6 +1689,7 @@ impl ChangeReason {
             Self::Deleted => "CHANGE_REASON_DELETED",
             Self::Expired => "CHANGE_REASON_EXPIRED",
             Self::Evicted => "CHANGE_REASON_EVICTED",
+            Self::Elements => "CHANGE_REASON_ELEMENTS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1684,6 +1702,7 @@ impl ChangeReason {
             "CHANGE_REASON_DELETED" => Some(Self::Deleted),
             "CHANGE_REASON_EXPIRED" => Some(Self::Expired),
             "CHANGE_REASON_EVICTED" => Some(Self::Evicted),
+            "CHANGE_REASON_ELEMENTS" => Some(Self::Elements),
             _ => None,
         }
     }
@@ -2509,6 +2528,42 @@ impl ::prost::Name for RecoverResponse {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanRecoveryRequest {}
+impl ::prost::Name for PlanRecoveryRequest {
+    const NAME: &'static str = "PlanRecoveryRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.PlanRecoveryRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.PlanRecoveryRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanRecoveryResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// The number of keys that the new cluster would serve.
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    /// The names of the keyspaces that would begin empty.
+    #[prost(string, repeated, tag = "3")]
+    pub empty_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The shards that do not answer. Keyspaces that came from them may begin empty, too.
+    #[prost(uint32, repeated, tag = "4")]
+    pub silent_shards: ::prost::alloc::vec::Vec<u32>,
+}
+impl ::prost::Name for PlanRecoveryResponse {
+    const NAME: &'static str = "PlanRecoveryResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.PlanRecoveryResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.PlanRecoveryResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishUpgradeRequest {}
 impl ::prost::Name for FinishUpgradeRequest {
     const NAME: &'static str = "FinishUpgradeRequest";
@@ -3120,6 +3175,32 @@ pub mod cluster_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("larder.v1.Cluster", "Recover"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Says what Recover would keep, and changes nothing. The other shards may know of a keyspace that
+        /// has come to this one, of which the called node has no data.
+        pub async fn plan_recovery(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRecoveryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanRecoveryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/larder.v1.Cluster/PlanRecovery",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("larder.v1.Cluster", "PlanRecovery"));
             self.inner.unary(req, path, codec).await
         }
         /// Finishes an upgrade: the cluster then uses all features of its release, and cannot go back to
@@ -4243,7 +4324,9 @@ pub mod locks_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Takes a lock, or waits for it. Clients get the lock in the order of their calls.
+        /// Takes a lock, or waits for it. Clients get the lock in the order of their calls. An error
+        /// with `applied` NO means that the call has not got the lock. A place in the queue that it has
+        /// taken may stay until its TTL ends.
         pub async fn lock(
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,

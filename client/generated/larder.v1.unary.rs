@@ -82,6 +82,10 @@ impl crate::proto::Unary for RecoverRequest {
     type Answer = RecoverResponse;
     const PATH: &'static str = "/larder.v1.Cluster/Recover";
 }
+impl crate::proto::Unary for PlanRecoveryRequest {
+    type Answer = PlanRecoveryResponse;
+    const PATH: &'static str = "/larder.v1.Cluster/PlanRecovery";
+}
 impl crate::proto::Unary for FinishUpgradeRequest {
     type Answer = FinishUpgradeResponse;
     const PATH: &'static str = "/larder.v1.Cluster/FinishUpgrade";

@@ -85,6 +85,18 @@ pub struct Recovered {
     pub last_log_index: u64,
 }
 
+/// What a recovery would keep.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecoveryPlan {
+    /// The number of keys that the new cluster would serve.
+    pub keys: u64,
+    /// The keyspaces that would begin empty: they have come to the node's shard, but their data
+    /// have not reached the node.
+    pub empty_keyspaces: Vec<String>,
+    /// The shards that do not answer. Keyspaces that came from them may begin empty, too.
+    pub silent_shards: Vec<u32>,
+}
+
 /// The status of one endpoint, or why it is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointStatus {
@@ -107,6 +119,16 @@ impl Client {
     /// If the node cannot be reached or does not answer in time.
     pub async fn status(&self, endpoint: &Endpoint) -> Result<NodeStatus, ClientError> {
         Ok(self.ask_one(endpoint, Kind::Read, pb::StatusRequest {}).await?.into())
+    }
+
+    /// Asks the node at one endpoint what [`Client::recover`] would keep. Nothing changes.
+    ///
+    /// # Errors
+    /// If the node refuses or cannot be reached.
+    pub async fn plan_recovery(&self, endpoint: &Endpoint) -> Result<RecoveryPlan, ClientError> {
+        let pb::PlanRecoveryResponse { keys, empty_keyspaces, silent_shards, .. } =
+            self.ask_one(endpoint, Kind::Read, pb::PlanRecoveryRequest {}).await?;
+        Ok(RecoveryPlan { keys, empty_keyspaces, silent_shards })
     }
 
     /// Turns the node at one endpoint into a new cluster with a single member, keeping all its

@@ -88,7 +88,7 @@ use std::{sync::Arc, time::Duration};
 
 pub use any::{AnyEntry, AnyValue};
 pub use backup::Backup;
-pub use cluster::{EndpointStatus, Members, NodeStatus, Recovered};
+pub use cluster::{EndpointStatus, Members, NodeStatus, Recovered, RecoveryPlan};
 pub use elements::{Edit, Element, ElementsResult, ElementsType, Look, Part, TakeOptions};
 pub use endpoint::Endpoint;
 pub use error::{Applied, ClientError, LeaderHint, Refusal, never_taken};
@@ -108,7 +108,7 @@ pub use types::{
     Header, IncrementOptions, IncrementResult, Operation, ScanOptions, SetOptions, SetResult,
     TouchResult, Ttl, TtlChange, Versioned,
 };
-pub use watch::{Change, Reason, Watch, WatchOptions};
+pub use watch::{Change, Origin, Reason, Watch, WatchOptions};
 
 pub use keys::ClientKeys;
 pub use node::{Member, NodeRef, RaftStatus, Role};

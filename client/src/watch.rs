@@ -4,6 +4,7 @@ use std::{
     collections::VecDeque,
     fmt,
     pin::Pin,
+    str::FromStr,
     task::{Context, Poll},
     time::Duration,
 };
@@ -14,10 +15,10 @@ use futures_util::{
     stream::{BoxStream, try_unfold},
 };
 use tokio::time::{sleep, timeout};
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use super::{
-    Client, ClientError, Entry,
+    Applied, Client, ClientError, Entry, Refusal,
     error::{Failure, classify, is_passing},
     ops::stub,
     pool::Prefer,
@@ -42,12 +43,42 @@ pub struct WatchOptions {
     pub end: Bytes,
     /// Only changes after this position; `None` for those from now on.
     pub after: Option<Position>,
+    /// The [`Change::origin`] that came with `after`. Without it, a position of another cluster
+    /// goes unnoticed.
+    pub origin: Origin,
     /// Begin with all present entries. Excludes `after`.
     pub present: bool,
     /// Report also what each key had before.
     pub previous: bool,
     /// Omit the values.
     pub keys_only: bool,
+    /// Report sets, sorted sets, lists, streams, and hashes above 1 MiB, without their elements.
+    /// Otherwise each of their changes is [`Reason::Deleted`].
+    pub collections: bool,
+}
+
+/// Names the cluster and the keyspace to which a position belongs. The default names none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Origin {
+    cluster: u64,
+    keyspaces: u64,
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}-{:x}", self.cluster, self.keyspaces)
+    }
+}
+
+impl FromStr for Origin {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let number = |digits| u64::from_str_radix(digits, 16).ok();
+        let both = text.split_once('-').and_then(|(one, other)| number(one).zip(number(other)));
+        let (cluster, keyspaces) = both.ok_or("write an origin as a watch has reported it")?;
+        Ok(Self { cluster, keyspaces })
+    }
 }
 
 /// Why a watch reports a key.
@@ -98,6 +129,11 @@ pub struct Change {
     pub previous: Option<Entry>,
     /// Watch from here to get the changes that follow. `None` while the present entries come.
     pub position: Option<Position>,
+    /// Keep this with the position: see [`WatchOptions::origin`].
+    pub origin: Origin,
+    /// Whether the key is a collection, whose entry has no value: see
+    /// [`WatchOptions::collections`].
+    pub is_collection: bool,
 }
 
 /// A stream of changes in order, each of them once.
@@ -124,9 +160,9 @@ impl Client {
     /// write.
     ///
     /// The stream survives the loss of nodes and never ends by itself. It ends with an error if
-    /// the cluster no longer keeps the changes that follow ([`ClientError::is_compacted`]), or if
-    /// its node fails while it sends the present entries. Watch again with
-    /// [`WatchOptions::present`] then.
+    /// the cluster no longer keeps the changes that follow or another cluster has replaced it
+    /// ([`ClientError::is_compacted`]), or if its node fails while it sends the present entries.
+    /// Watch again with [`WatchOptions::present`] then.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -147,7 +183,9 @@ pub(super) struct Progress {
     /// How often the node reports its position; zero for its default.
     report_every: Duration,
     /// Of the last response. `None` while the present entries come.
-    position: Option<Position>,
+    position: Option<pb::WatchPosition>,
+    /// Of the first response. Nodes of release 0.3 do not check the origin of a position.
+    cluster_id: Option<String>,
     stream: Option<Streaming<pb::WatchResponse>>,
     /// Received, but not returned yet.
     changes: VecDeque<Change>,
@@ -159,9 +197,12 @@ impl Progress {
         options: WatchOptions,
         report_every: Duration,
     ) -> Result<Self, ClientError> {
+        let Origin { cluster, keyspaces } = options.origin;
+        let position = |after: Position| pb::WatchPosition { cluster, keyspaces, ..after.into() };
         let mut progress = Self {
             client: client.clone(),
-            position: options.after,
+            position: options.after.map(position),
+            cluster_id: None,
             options,
             report_every,
             stream: None,
@@ -211,22 +252,23 @@ impl Progress {
 
     /// All changes up to this revision were received.
     pub(super) fn complete_revision(&self) -> u64 {
-        self.position.map_or(0, |position| match position.changes {
+        self.position.map(Position::from).map_or(0, |position| match position.changes {
             u32::MAX => position.revision,
             _ => position.revision.saturating_sub(1),
         })
     }
 
     async fn connect(&mut self) -> Result<(), ClientError> {
-        let WatchOptions { prefix, start, end, present, previous, keys_only, .. } =
+        let WatchOptions { prefix, start, end, present, previous, keys_only, collections, .. } =
             self.options.clone();
         let keyspace = self.client.keyspace.to_string();
         let request = pb::WatchRequest {
             ranges: vec![pb::WatchRange { keyspace, prefix, start, end, ..Default::default() }],
-            after: self.position.map(pb::WatchPosition::from),
+            after: self.position,
             present: present && self.position.is_none(),
             previous,
             keys_only,
+            collections,
             report_ms: self.report_every.as_millis() as i64,
         };
         let send = |channel| {
@@ -251,11 +293,21 @@ impl Progress {
                 });
             }
         };
-        let revision = response.header.map_or(0, |header| header.revision);
+        let pb::ResponseHeader { revision, cluster_id, .. } = response.header.unwrap_or_default();
+        if *self.cluster_id.get_or_insert_with(|| cluster_id.clone()) != cluster_id {
+            return Err(other_cluster());
+        }
         self.changes.extend(response.changes.into_iter().map(|change| change_of(change, revision)));
-        self.position = response.position.map(Position::from).or(self.position);
+        self.position = response.position.or(self.position);
         Ok(())
     }
+}
+
+fn other_cluster() -> ClientError {
+    let message = "another cluster answers now; watch again with the present entries first".into();
+    let (code, reason, applied) = (Code::OutOfRange, "COMPACTED".into(), Applied::No);
+    let refusal = Refusal { code, reason, applied, message, leader: None, retry_after: None };
+    ClientError::Refused(Box::new(refusal))
 }
 
 fn change_of(change: pb::WatchedChange, revision: u64) -> Change {
@@ -265,8 +317,9 @@ fn change_of(change: pb::WatchedChange, revision: u64) -> Change {
         ChangeReason::Deleted => Reason::Deleted,
         ChangeReason::Expired => Reason::Expired,
         ChangeReason::Evicted => Reason::Evicted,
-        ChangeReason::Set | ChangeReason::Unspecified => Reason::Set,
+        ChangeReason::Set | ChangeReason::Elements | ChangeReason::Unspecified => Reason::Set,
     };
+    let pb::WatchPosition { cluster, keyspaces, .. } = change.position.unwrap_or_default();
     let position = change.position.map(Position::from);
     let revision = position.map_or(revision, |position| position.revision);
     let entry = entry_of(change.entry.unwrap_or_default(), revision);
@@ -276,12 +329,14 @@ fn change_of(change: pb::WatchedChange, revision: u64) -> Change {
         entry: reason.leaves_value().then_some(entry),
         previous: change.previous.map(|previous| entry_of(previous, revision)),
         position,
+        origin: Origin { cluster, keyspaces },
+        is_collection: change.is_collection,
     }
 }
 
 /// The server uses these conversions, too. On the wire, 0 means all changes of a revision.
 impl From<pb::WatchPosition> for Position {
-    fn from(pb::WatchPosition { revision, changes }: pb::WatchPosition) -> Self {
+    fn from(pb::WatchPosition { revision, changes, .. }: pb::WatchPosition) -> Self {
         if changes == 0 { Self::after(revision) } else { Self { revision, changes } }
     }
 }
@@ -290,6 +345,6 @@ impl From<Position> for pb::WatchPosition {
     fn from(position: Position) -> Self {
         let Position { revision, changes } = position;
         let changes = if position == Position::after(revision) { 0 } else { changes };
-        Self { revision, changes }
+        Self { revision, changes, ..Self::default() }
     }
 }

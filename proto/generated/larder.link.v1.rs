@@ -15,7 +15,7 @@ pub struct Call {
     pub timeout_ms: u64,
     #[prost(
         oneof = "call::Request",
-        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub request: ::core::option::Option<call::Request>,
 }
@@ -62,6 +62,10 @@ pub mod call {
         /// The answer is a ReadAnswer whose strings and small hashes have no values.
         #[prost(message, tag = "17")]
         Heads(super::Read),
+        /// The last changes of a keyspace that has left the shard. The answer is a ChangesAnswer, which
+        /// has no position if the node does not have them.
+        #[prost(message, tag = "18")]
+        LastChanges(super::ReadChanges),
     }
 }
 impl ::prost::Name for Call {
@@ -365,7 +369,8 @@ impl ::prost::Name for AskReport {
 /// What a shard says about itself.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Report {
-    /// Its table; empty before it has one, and if no majority confirms that it is current.
+    /// Its table. Empty before it has one, if no majority confirms that it is current, and while the
+    /// node does not know the replicated clock.
     #[prost(bytes = "bytes", tag = "1")]
     pub table: ::prost::bytes::Bytes,
     /// The node's estimate of the replicated clock.

@@ -56,6 +56,10 @@ pub struct DumpArgs {
     /// has no effect.
     #[arg(long, requires = "redis", conflicts_with = "limit")]
     pub all: bool,
+    /// With --all: also the function libraries of this role. Redis has no owners, so every client
+    /// can call them there. May be repeated.
+    #[arg(long, value_name = "ROLE", requires = "all")]
+    pub libraries_of: Vec<String>,
     /// The keyspace to read.
     #[command(flatten)]
     pub keyspace: InKeyspace,
@@ -69,16 +73,21 @@ pub(super) async fn run(client: &Client, printer: Printer, args: DumpArgs) -> Re
         return dump.everything(client).await;
     }
     let name = &args.keyspace.keyspace;
-    dump.keys(&args.keyspace.of(client), "").await?;
+    dump.keys(&args.keyspace.of(client), None).await?;
     if args.redis && database_of_keyspace(name).is_some_and(|database| database > 0) {
-        dump.note(&format!(
+        dump.warn(&format!(
             "the commands have no SELECT; pipe them to redis-cli -n {name} --pipe, or add --all"
         ));
     }
     if args.prefix.is_empty() && args.limit == 0 {
         let advice = if args.redis { "add --all, or" } else { "use larder backup, or" };
-        let all = client.keyspaces().await.map(|all| all.keyspaces).unwrap_or_default();
-        dump.note_left_out(all.iter().filter(|other| other.name != *name), advice);
+        match client.keyspaces().await {
+            Ok(all) => {
+                let others = all.keyspaces.iter().filter(|other| other.name != *name);
+                dump.note_left_out(others, &all.unanswered, advice);
+            }
+            Err(error) => dump.warn(&format!("cannot list the other keyspaces: {error}")),
+        }
     }
     Ok(())
 }
@@ -98,17 +107,32 @@ impl Dump<'_> {
         }
     }
 
-    fn note_left_out<'a>(&self, others: impl Iterator<Item = &'a Keyspace>, advice: &str) {
+    /// The same for what the dump lacks.
+    fn warn(&self, message: &str) {
+        if !io::stdout().is_terminal() {
+            self.printer.warn(message);
+        }
+    }
+
+    fn note_left_out<'a>(
+        &self,
+        others: impl Iterator<Item = &'a Keyspace>,
+        unanswered: &[String],
+        advice: &str,
+    ) {
+        let is_silent = |other: &Keyspace| unanswered.contains(&format!("shard {}", other.shard));
         // Clients load their scripts again.
-        let others = others.filter(|other| other.keys > 0 && other.name != SCRIPTS_KEYSPACE);
+        let others = others.filter(|other| other.name != SCRIPTS_KEYSPACE);
+        let others = others.filter(|other| other.keys > 0 || is_silent(other));
         let describe = |other: &Keyspace| match other.name.as_str() {
             FUNCTIONS_KEYSPACE => "the function libraries".to_owned(),
+            name if is_silent(other) => format!("the keyspace {name}"),
             name => format!("the keyspace {name} with {}", count(other.keys, "key")),
         };
         let others: Vec<_> = others.map(describe).collect();
         if !others.is_empty() {
             let others = others.join(", ");
-            self.note(&format!("not in this dump: {others}; {advice} dump each with --keyspace"));
+            self.warn(&format!("not in this dump: {others}; {advice} dump each with --keyspace"));
         }
     }
 
@@ -120,22 +144,20 @@ impl Dump<'_> {
 
     /// Writes all that Redis can hold.
     async fn everything(&mut self, client: &Client) -> Result<(), Failure> {
-        let mut others = Vec::new();
-        for keyspace in client.keyspaces().await?.keyspaces {
+        let (all, mut others) = (client.keyspaces().await?, Vec::new());
+        for keyspace in all.keyspaces {
             let client = client.keyspace(&keyspace.name);
             match database_of_keyspace(&keyspace.name) {
-                Some(database) if database == 0 || keyspace.keys > 0 => {
-                    self.command(&[b"SELECT", database.to_string().as_bytes()])?;
-                    self.keys(&client, &format!("database {database}: ")).await?;
-                }
+                // Its number of keys may be old, or unknown.
+                Some(database) => self.keys(&client, Some(database)).await?,
                 None if keyspace.name == FUNCTIONS_KEYSPACE => self.libraries(&client).await?,
-                _ => others.push(keyspace),
+                None => others.push(keyspace),
             }
         }
-        self.note_left_out(others.iter(), "Redis has only numbered databases, so");
+        self.note_left_out(others.iter(), &all.unanswered, "Redis has only numbered databases, so");
         // Only an administrator may list sessions.
         if client.sessions().await.is_err_and(|error| error.code() == Code::PermissionDenied) {
-            self.note(
+            self.warn(
                 "this dump has only what the token's role may read; use an administrator's token \
                  for all databases and the function libraries",
             );
@@ -147,12 +169,17 @@ impl Dump<'_> {
         let (mut values, mut loaded) = (client.scan_any(ScanOptions::default()), BTreeMap::new());
         while let Some(entry) = values.try_next().await? {
             let AnyValue::String(value) = entry.value else { continue };
-            for (name, code) in libraries_in(&value) {
-                // Those of roles follow the shared ones, and hide them.
-                if loaded.insert(name.clone(), code.clone()).is_some_and(|other| other != code) {
-                    self.note(&format!(
-                        "several libraries have the name {name}, and Redis can hold one; the dump \
-                         has that of {}. FUNCTION DUMP as each role returns the others",
+            for (name, owner, code) in libraries_in(&value) {
+                if let Some(role) = owner.filter(|role| !self.args.libraries_of.contains(role)) {
+                    self.warn(&format!(
+                        "not in this dump: the library {name} of the role {role}, because Redis \
+                         would let every client run it; add --libraries-of {role} if you trust it"
+                    ));
+                // The shared ones come first.
+                } else if *loaded.entry(name.clone()).or_insert(code.clone()) != code {
+                    self.warn(&format!(
+                        "not in this dump: the library {name} of {}, because another one has its \
+                         name; FUNCTION DUMP as that role returns it",
                         shown(&entry.key)
                     ));
                 }
@@ -165,8 +192,9 @@ impl Dump<'_> {
         self.out.flush().map_err(Failure::stdout)
     }
 
-    /// Writes the keys of the client's keyspace. Its notes begin with `label`.
-    async fn keys(&mut self, client: &Client, label: &str) -> Result<(), Failure> {
+    /// Writes the keys of the client's keyspace, after the SELECT of a database if one is given.
+    async fn keys(&mut self, client: &Client, database: Option<u32>) -> Result<(), Failure> {
+        let label = database.map(|number| format!("database {number}: ")).unwrap_or_default();
         let DumpArgs { prefix, keys_only, limit, redis, .. } = self.args;
         let mut entries = client.scan_any(ScanOptions {
             prefix: Bytes::copy_from_slice(prefix.as_encoded_bytes()),
@@ -178,11 +206,15 @@ impl Dump<'_> {
         let (mut found, mut revision) = (0_u64, None);
         while let Some(entry) = entries.try_next().await? {
             if revision.is_some_and(|revision| revision != entry.revision) {
-                self.note(&format!(
+                self.warn(&format!(
                     "{label}the connection broke after {}; the rest is as of revision {}",
                     count(found, "key"),
                     entry.revision
                 ));
+            }
+            // Redis may not have the number of an empty database.
+            if let Some(number) = database.filter(|_| revision.is_none()) {
+                self.command(&[b"SELECT", number.to_string().as_bytes()])?;
             }
             revision = Some(entry.revision);
             let written = if *redis {

@@ -83,6 +83,14 @@ impl Printer {
         }
     }
 
+    /// Prints to standard error what an operator would miss later. In JSON mode it is an object.
+    pub fn warn(self, message: &str) {
+        match self.is_json() {
+            true => complain(&json!({ "warning": { "message": message } }).to_string()),
+            false => complain(message),
+        }
+    }
+
     /// Prints an error to standard error.
     pub fn error(self, failure: &Failure) {
         if self.is_json() {

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::{Failure, Global, Printer, output::count};
-use crate::client::{Client, Endpoint, NodeStatus, Options};
+use crate::client::{Client, Endpoint, NodeStatus, Options, RecoveryPlan};
 
 /// The shortest timeout. The node first checks that no majority is alive, and then writes all its
 /// data.
@@ -21,7 +21,8 @@ bring them back instead: a recovery loses all acknowledged writes that this node
 The node keeps its data and becomes the only member of a new cluster with a new id. The former
 members can never rejoin with their old data. The node refuses if the cluster has a leader or a
 majority still answers. Without --confirm, the command changes nothing: it shows the node's data
-and the id to confirm. With several shards, it recovers only the shard of this node.
+and the id to confirm. With several shards, it recovers only the shard of this node, and names the
+keyspaces that will begin empty.
 
 Examples:
   larder recover --endpoints 10.0.0.2:7400
@@ -54,16 +55,21 @@ pub(super) async fn run(
     let before = client.status(endpoint).await?;
     printer.note(&describe(endpoint, &before));
     let present = &before.shard_cluster_id;
+    let plan = plan(&client, endpoint, &before, printer).await;
     let Some(confirmed) = args.confirm else {
         return Err(not_confirmed(endpoint, present));
     };
     let recovered = client.recover(endpoint, &confirmed).await?;
+    let RecoveryPlan { keys, empty_keyspaces, silent_shards } =
+        plan.unwrap_or(RecoveryPlan { keys: recovered.keys, ..RecoveryPlan::default() });
     if printer.is_json() {
         return printer.json(&json!({
             "former_cluster_id": present,
             "cluster_id": recovered.cluster_id,
             "revision": recovered.revision,
-            "keys": recovered.keys,
+            "keys": keys,
+            "empty_keyspaces": empty_keyspaces,
+            "silent_shards": silent_shards,
             "last_log_index": recovered.last_log_index,
         }));
     }
@@ -73,10 +79,39 @@ pub(super) async fn run(
          restarting, see larder --endpoints {endpoint} status",
         before.header.node.name,
         recovered.cluster_id,
-        count(recovered.keys, "key"),
+        count(keys, "key"),
         recovered.revision
     ));
     Ok(())
+}
+
+/// Warns of the keyspaces that a recovery leaves empty. `None` with one shard, and if the node
+/// cannot tell: that must not prevent a recovery.
+async fn plan(
+    client: &Client,
+    endpoint: &Endpoint,
+    status: &NodeStatus,
+    printer: Printer,
+) -> Option<RecoveryPlan> {
+    if status.shards <= 1 {
+        return None;
+    }
+    let plan = client.plan_recovery(endpoint).await.inspect_err(|error| {
+        printer.warn(&format!("the node cannot tell which keyspaces will begin empty: {error}"));
+    });
+    let plan = plan.ok()?;
+    for name in &plan.empty_keyspaces {
+        printer.warn(&format!(
+            "the keyspace {name} will begin EMPTY: it has come to this shard, but its data have \
+             not reached this node; recover from another survivor, or restore a backup afterwards"
+        ));
+    }
+    for shard in &plan.silent_shards {
+        printer.warn(&format!(
+            "shard {shard} does not answer, so a keyspace that came from it may begin empty"
+        ));
+    }
+    Some(plan)
 }
 
 fn describe(endpoint: &Endpoint, status: &NodeStatus) -> String {

@@ -11,15 +11,16 @@ use super::{
     flags::{InKeyspace, ttl_ms},
     output::{escaped, no_wildcard, put_bytes, put_value, value_text},
 };
-use crate::client::{Change, Client, Entry, Position, WatchOptions};
+use crate::client::{Change, Client, Entry, Origin, Position, Reason, WatchOptions};
 
 /// Print the changes of keys as they happen.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Prints one line per change, in order: why, the key, and the value if there is one, with tabs between
 them. A hash is printed as {name: value, ...}. The reasons are set, touched (only the time to live
-changed), deleted, expired and evicted. The command goes on until Ctrl-C, also when nodes fail: no
-change is missed or repeated.
+changed), deleted, expired and evicted. A set, a list or another collection has no value, and its
+reason is changed instead of set. The command goes on until Ctrl-C, also when nodes fail: no change
+is missed or repeated.
 
 Examples:
   larder watch user:
@@ -35,8 +36,9 @@ pub struct WatchArgs {
     #[arg(long, conflicts_with = "after")]
     pub present: bool,
     /// Begin after this revision, or after a position that --output json printed, instead of now.
-    #[arg(long, value_name = "POSITION")]
-    pub after: Option<Position>,
+    /// Its resume_token also notices another cluster.
+    #[arg(long, value_name = "POSITION", value_parser = resume_token)]
+    pub after: Option<(Position, Origin)>,
     /// End after this many changes; 0 means never.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub limit: u64,
@@ -48,6 +50,14 @@ pub struct WatchArgs {
     pub keyspace: InKeyspace,
 }
 
+/// Reads `POSITION[@ORIGIN]`.
+fn resume_token(text: &str) -> Result<(Position, Origin), String> {
+    match text.split_once('@') {
+        Some((position, origin)) => Ok((position.parse()?, origin.parse()?)),
+        None => Ok((text.parse()?, Origin::default())),
+    }
+}
+
 /// Runs `watch`.
 pub(super) async fn run(client: &Client, printer: Printer, args: WatchArgs) -> Result<(), Failure> {
     // Such a key may exist, but then the message does no harm.
@@ -57,7 +67,9 @@ pub(super) async fn run(client: &Client, printer: Printer, args: WatchArgs) -> R
     let options = WatchOptions {
         prefix: args.prefix.into_vec().into(),
         present: args.present,
-        after: args.after,
+        after: args.after.map(|(position, _)| position),
+        origin: args.after.map(|(_, origin)| origin).unwrap_or_default(),
+        collections: true,
         previous: args.previous,
         ..WatchOptions::default()
     };
@@ -74,9 +86,16 @@ pub(super) async fn run(client: &Client, printer: Printer, args: WatchArgs) -> R
     Ok(())
 }
 
+fn reason(change: &Change) -> &'static str {
+    match change.reason {
+        Reason::Set if change.is_collection => "changed",
+        other => other.as_str(),
+    }
+}
+
 fn line(change: &Change) -> String {
-    let (reason, key) = (change.reason.as_str(), escaped(&change.key));
-    match &change.entry {
+    let (reason, key) = (reason(change), escaped(&change.key));
+    match change.entry.as_ref().filter(|_| !change.is_collection) {
         Some(entry) => {
             format!("{reason}\t{key}\t{}", value_text(&entry.value, entry.hash.as_ref()))
         }
@@ -86,10 +105,14 @@ fn line(change: &Change) -> String {
 
 fn json(change: &Change) -> String {
     let mut object = Map::new();
-    object.insert("reason".into(), change.reason.as_str().into());
+    object.insert("reason".into(), reason(change).into());
     put_bytes(&mut object, "key", &change.key);
     if let Some(entry) = &change.entry {
         put_entry(&mut object, entry);
+    }
+    if change.is_collection {
+        object.remove("value");
+        object.insert("collection".into(), true.into());
     }
     if let Some(previous) = &change.previous {
         let mut before = Map::new();
@@ -98,6 +121,7 @@ fn json(change: &Change) -> String {
     }
     if let Some(position) = change.position {
         object.insert("position".into(), position.to_string().into());
+        object.insert("resume_token".into(), format!("{position}@{}", change.origin).into());
     }
     Value::from(object).to_string()
 }

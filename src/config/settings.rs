@@ -72,6 +72,10 @@ pub struct Settings {
     /// Name several nodes of each shard, or a DNS name for all of them [default: one shard].
     #[arg(long, value_name = "LIST")]
     pub shards: Option<String>,
+    /// Keyspaces to create, and to keep at their caps and policies: `name:cap:policy[:shard]`,
+    /// separated by commas, such as jobs:16Mi:noeviction. Removing one deletes nothing.
+    #[arg(long, value_name = "LIST")]
+    pub keyspaces: Option<String>,
     /// The most voters: odd, 1 to 9. Other members hold the data and serve reads.
     #[arg(long, value_name = "N", default_value = "5")]
     pub max_voters: u8,

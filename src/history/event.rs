@@ -169,6 +169,11 @@ pub enum Kind {
         /// Its name.
         keyspace: String,
     },
+    /// A keyspace begins empty, because its shard has lost its data.
+    KeyspaceLost {
+        /// Its name.
+        keyspace: String,
+    },
     /// The machine's wall clock was changed.
     ClockStepped {
         /// The change in milliseconds; negative: back.
@@ -308,6 +313,9 @@ impl Kind {
             }
             Self::EvictionStarted { keyspace } => {
                 format!("keyspace {keyspace} is at its cap and begins to evict keys")
+            }
+            Self::KeyspaceLost { keyspace } => {
+                format!("keyspace {keyspace} begins empty, because its shard has lost its data")
             }
             Self::ClockStepped { by_ms } => {
                 let way = if *by_ms < 0 { "back" } else { "forward" };
@@ -496,6 +504,7 @@ mod tests {
             },
             Kind::EventsLost { count: 12 },
             Kind::HistoryDamaged { error: "a page has the wrong checksum".into() },
+            Kind::KeyspaceLost { keyspace: "jobs".into() },
         ]
     }
 

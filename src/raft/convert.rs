@@ -337,6 +337,7 @@ pub(super) fn error_to_pb(error: &Error) -> pb::ForwardError {
         Error::NotLeader { .. }
         | Error::Rejected(_)
         | Error::PageExpired { .. }
+        | Error::ForeignPosition(_)
         | Error::Compacted { .. }
         | Error::Shutdown => error.to_string(),
     };

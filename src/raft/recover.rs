@@ -31,13 +31,28 @@ pub struct Recovered {
     pub cluster: ClusterId,
     /// The revision of the state, unchanged.
     pub revision: u64,
-    /// The number of keys, unchanged.
+    /// The number of keys, without the copies of keyspaces that were moving here.
     pub keys: u64,
     /// The index at which the new cluster's log begins.
     pub last_log_index: u64,
 }
 
 impl Node {
+    /// Looks at the state that a recovery would begin with. Nothing changes.
+    ///
+    /// # Errors
+    /// `Unavailable` if the log cannot be applied, for example because it changes meanwhile.
+    pub async fn after_whole_log<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Machine) -> T + Send + 'static,
+    ) -> Result<T> {
+        let (machine, log) = (self.state().read().clone(), self.log().clone());
+        let applied = move || apply_log(machine, &log, u64::MAX).map(|machine| look(&machine));
+        let done = tokio::task::spawn_blocking(applied).await;
+        let done = done.unwrap_or_else(|panic| Err(io::Error::other(panic)));
+        done.map_err(|why| Error::Unavailable(format!("the log cannot be applied: {why}")))
+    }
+
     /// Stops Raft for good, and writes this node's data as a snapshot into `into`. The snapshot
     /// belongs to a member `fresh`, the only one of the new `cluster`. The log is closed
     /// afterwards. Nothing of the old member has changed.
@@ -102,7 +117,7 @@ fn write(
     Ok(Recovered {
         cluster,
         revision: machine.revision(),
-        keys: machine.keys(),
+        keys: machine.own_keys(),
         last_log_index: machine.last_applied().map_or(0, |last| last.index),
     })
 }

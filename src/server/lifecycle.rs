@@ -30,7 +30,8 @@ use crate::{
     observe::{Metrics, SnapshotKind},
     raft::{self, Hooks, Node, PeerHost, Peers, PendingRequest, SnapshotEvent, SnapshotEventKind},
     service::{
-        DeferredCache, RecoveryRequest, ReplicatedCache, Shards, event_recorder, maintenance,
+        DeferredCache, Frontend, RecoveryRequest, ReplicatedCache, Routed, Shards, event_recorder,
+        keep_declared, maintenance,
     },
     store::{self, Binding, IdentityFile, Log, OpenedDir, Snapshots},
 };
@@ -144,6 +145,10 @@ impl Lifecycle {
             Reconciler::new(node.clone(), self.replicas.clone(), reconciling, requested).run(),
         );
         background.spawn(cluster::record_owner::keep(node.clone(), self.replicas.clone()));
+        if self.shards.number() == 0 && !self.config.keyspaces.is_empty() {
+            let frontend = Frontend::new(Routed::new(self.shards.clone()), self.metrics.clone(), 0);
+            background.spawn(keep_declared(node.clone(), frontend, self.config.keyspaces.clone()));
+        }
         background.spawn(maintenance::compact_log(node.clone()));
         background.spawn(maintenance::advance_clock(node.clone()));
         background.spawn(raft::keep_clock(self.peers.clone(), self.config.data_dir.clone()));

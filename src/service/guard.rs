@@ -80,6 +80,9 @@ impl Guard {
                     Touched::Data(extent, right) => {
                         self.check(ctx, command.keyspace, [extent], right)
                     }
+                    Touched::Across { from: (from, right), to: (keyspace, to) } => self
+                        .check(ctx, command.keyspace, [Extent::key(from)], right)
+                        .and_then(|()| self.check(ctx, keyspace, [Extent::key(to)], Right::Write)),
                     Touched::Nothing => self.access.check(ctx.role),
                     Touched::SharedRoom if self.access.writes(ctx.role) => Ok(()),
                     Touched::SharedRoom => {

@@ -42,6 +42,7 @@ mod checked_draft;
 mod claims;
 mod cluster_view;
 mod collection;
+mod declared;
 mod deferred;
 mod draft;
 mod early_eviction;
@@ -101,6 +102,7 @@ pub use cluster_view::{
     ReadCounts, ReadinessCheck, Recovered, Role, RunChanges, Status,
 };
 pub use collection::Collection;
+pub use declared::{DeclaredKeyspace, keep_declared};
 pub use deferred::DeferredCache;
 pub use executor::{BatchDone, Completed, GroupDone, Overflow, too_many_values};
 pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
@@ -119,8 +121,8 @@ pub use scan_views::{MAX_VIEWS, ReadPoint};
 #[cfg(any(test, fuzzing))]
 pub(crate) use shards::fuzz;
 pub use shards::{
-    Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, Repeat, Routed, RunRedis, ShardOptions,
-    ShardStatus, Shards, consistency_of, freshness,
+    Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, RecoveryPlan, Repeat, Routed, RunRedis,
+    ShardOptions, ShardStatus, Shards, consistency_of, freshness,
 };
 pub use staging::stage;
 pub use watch::{Changes, RunningWatch, Watch, WatchRange};

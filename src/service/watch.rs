@@ -193,6 +193,19 @@ impl RunningWatch {
     /// # Errors
     /// [`Error::Compacted`] if changes were missed, and as [`Frontend::read`].
     pub async fn next(&mut self) -> Result<Changes> {
+        let found = self.next_of_owner().await;
+        let (Err(Error::Compacted { .. }), Some(shards)) = (&found, self.cache.shards()) else {
+            return found;
+        };
+        // The keyspace may have moved before this watch had its last changes.
+        let last = shards.last_changes((&self.ranges, self.keys_only), self.position);
+        let Some(last) = Box::pin(last).await else { return found };
+        (self.position, self.reported) = (last.position, Some(Instant::now()));
+        Ok(last)
+    }
+
+    /// The same, from the shard that has the keyspaces now.
+    async fn next_of_owner(&mut self) -> Result<Changes> {
         loop {
             self.polling.begin().await;
             let query =

@@ -49,6 +49,11 @@ impl<'a> Context<'a> {
     pub(super) fn change(self) -> Result<Change<'a>, Rejection> {
         self.machine.change(self.keyspace, self.answer_limit, self.hash)
     }
+
+    /// Begins one of several changes, of any keyspace.
+    pub(super) fn change_of(&mut self, keyspace: u32) -> Result<Change<'_>, Rejection> {
+        self.machine.change(keyspace, self.answer_limit, self.hash)
+    }
 }
 
 pub(super) struct Change<'a> {

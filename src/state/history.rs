@@ -22,7 +22,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Extent, MAX_HISTORY_BYTES, Position, ValueType, Versioned,
+    Elements, Extent, MAX_HISTORY_BYTES, Position, Summary, ValueType, Versioned,
     garbage::Dismantle,
     keyspace::{Keyspace, versioned},
     map::Record,
@@ -121,7 +121,19 @@ impl KeyChange {
         self.before.as_ref().map_or(0, bytes) + self.after.as_ref().map_or(0, bytes)
     }
 
-    fn counted(&self) -> u64 {
+    /// The same change of a large hash, for a watch that gets no fields. To a watch, a hash that is
+    /// too large for one value is like a set.
+    pub(super) fn without_fields(self, fields: &Elements) -> Self {
+        let summary = Summary { value_type: ValueType::Set, ..fields.summary() };
+        let after = self.after.map(|after| {
+            let (buffer, version) = (&mut Summary::buffer(), after.version());
+            let value = summary.encode(buffer);
+            Record::new(after.key(), value, ValueType::Set, version, after.deadline(), 0)
+        });
+        Self { after, ..self }
+    }
+
+    pub(super) fn counted(&self) -> u64 {
         self.counted.into()
     }
 
@@ -202,7 +214,7 @@ impl History {
         self.len
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &KeyChange> {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &KeyChange> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
@@ -331,8 +343,7 @@ impl History {
 
     /// The revision of a keyspace's last change, if that is still here.
     pub(super) fn last_change_of(&self, keyspace: u32) -> Option<u64> {
-        let mut backwards = self.chunks.iter().rev().flat_map(|chunk| chunk.iter().rev());
-        backwards.find(|change| change.keyspace == keyspace).map(|change| change.at.revision)
+        self.iter().rfind(|change| change.keyspace == keyspace).map(|change| change.at.revision)
     }
 
     /// The changes after a position; `None` if some of them are no longer here.
@@ -352,7 +363,7 @@ impl History {
         if !std::iter::once(self.floor).chain(positions()).is_sorted_by(|a, b| a < b) {
             return Some("the positions of the kept changes do not ascend");
         }
-        if positions().last().unwrap_or(self.floor).revision > revision {
+        if positions().next_back().unwrap_or(self.floor).revision > revision {
             return Some("a change was kept from a later revision");
         }
         if self.iter().map(KeyChange::counted).sum::<u64>() != self.bytes {

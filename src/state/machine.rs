@@ -1,31 +1,26 @@
 //! The replicated state machine: its content, its position in the log, and queries.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
 use super::{
-    Answer, Applied, BootRecord, CLAIMS_PART, ClaimKind, Command, DEFAULT_KEYSPACE_NAME, Elements,
-    Found, Frozen, Garbage, HISTORY_PART, KeyspaceInfo, LOST_REVISIONS, LimitsInfo, LogPosition,
+    Answer, Applied, BootRecord, CLAIMS_PART, ClaimKind, Command, DEFAULT_KEYSPACE_NAME, Found,
+    Frozen, Garbage, HISTORY_PART, KeyspaceInfo, LOST_REVISIONS, LimitsInfo, LogPosition,
     MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Operation,
     Policy, Position, Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueType, View,
+    changes::Departure,
     claims::{AllClaims, Claims},
     codec::encode_membership,
     hash::{EntryHash, EntryKind},
     highest_level,
-    history::{History, KeyChange, WatchedRange},
+    history::History,
     keyspace::{Keyspace, MAX_ORDER, Standing, versioned},
     sessions::Sessions,
     staged::Staged,
 };
 use crate::{error::Rejection, time::UnixMillis};
-
-/// How many changes a query passes over at most, while it holds the lock.
-const MAX_LOOKED: usize = 2048;
-/// The most changes in an answer, and the size from which it takes no further ones, in bytes.
-const MAX_CHANGES: usize = 256;
-const CHANGES_BYTES: usize = 64 * 1024;
 
 /// The replicated state. Nodes that applied the same entries hold the same state and write
 /// identical snapshots.
@@ -73,6 +68,8 @@ pub struct Machine {
     pub(super) boots: BTreeMap<String, BootRecord>,
     /// Derived: bytes released by removed keyspaces since [`Self::take_released`].
     pub(super) released: u64,
+    /// Not replicated: the last changes of keyspaces that have moved away, the oldest first.
+    pub(super) departures: VecDeque<Arc<Departure>>,
     /// Derived: what is gone but not freed, besides that of the keyspaces.
     pub(super) garbage: Garbage,
 }
@@ -107,6 +104,7 @@ impl Machine {
             retired: BTreeSet::new(),
             boots: BTreeMap::new(),
             released: 0,
+            departures: VecDeque::new(),
             garbage: Garbage::default(),
         }
     }
@@ -134,6 +132,7 @@ impl Machine {
         }
         // Staged operations take their room from the history.
         self.history.trim(self.history_limit().saturating_sub(self.staged.bytes()));
+        self.trim_departures();
         self.state_hash = hash.finish();
         applied
     }
@@ -311,59 +310,6 @@ impl Machine {
         };
         let found = keyspace.live(name, self.clock);
         Found::Claim { claim, value: found.map(|record| keyspace.whole(record)) }
-    }
-
-    /// Some of the changes in these ranges after a position, in order.
-    fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
-        let arrival = |range: &WatchedRange| self.visible(range.keyspace).map(|one| one.arrival);
-        if ranges.iter().any(|range| arrival(range).is_none()) {
-            return Found::NoKeyspace;
-        }
-        // After a freeze, the revisions of the target count.
-        let freeze = |range: &WatchedRange| self.shard_table()?.placement(range.keyspace)?.frozen;
-        let now = ranges.iter().filter_map(freeze).map(|(number, _)| number).min();
-        let now = Position::after(now.unwrap_or(self.revision));
-        let (mut changes, mut position) = (Vec::new(), after.unwrap_or(now));
-        let arrivals = || ranges.iter().filter_map(arrival).filter(|arrival| arrival.at > 0);
-        if let Some(late) = arrivals().find(|arrival| position < Position::after(arrival.since)) {
-            return Found::Compacted { oldest: late.at };
-        }
-        if let Some(first) = arrivals().map(|arrival| arrival.at).min()
-            && arrivals().count() == ranges.len()
-        {
-            position = position.max(Position::after(first));
-        }
-        let mut hashes = BTreeMap::new();
-        let Some(since) = self.history.since(position) else {
-            return Found::Compacted { oldest: self.history.floor().revision };
-        };
-        let mut bytes = 0;
-        for (looked, change) in since.take_while(|change| change.at <= now).enumerate() {
-            if looked == MAX_LOOKED || bytes >= CHANGES_BYTES {
-                return Found::Changes { changes, hashes, position, more: true };
-            }
-            position = change.at;
-            if ranges.iter().any(|range| change.is_in(range)) {
-                bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES;
-                if let Some(fields) = self.present_fields(change) {
-                    bytes += fields.summary().counted as usize;
-                    hashes.insert(changes.len(), fields);
-                }
-                changes.push(change.clone());
-            }
-        }
-        Found::Changes { changes, hashes, position: position.max(now), more: false }
-    }
-
-    /// The fields of a large hash, if this change of it is the latest.
-    fn present_fields(&self, change: &KeyChange) -> Option<Elements> {
-        let after = change.after.as_ref()?;
-        if after.value_type() != ValueType::LargeHash {
-            return None;
-        }
-        let keyspace = self.visible(change.keyspace)?;
-        let present = keyspace.get(after.key()).filter(|present| present.is(after))?;
-        keyspace.elements(present).cloned()
     }
 
     /// The length of a key's value; 0 if there is none.

@@ -22,13 +22,14 @@
 //! `limits`, `sizes`, `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
 //! `staged` (large transactions), `eviction` (expiry and eviction), `keyspace`, `ghost` and `map`
 //! (keys and their eviction order), `sessions` (exactly-once writes), `claims` (locks), `history`
-//! (changes for watches), `view`, `draft`, `victims`, `shards`, `codec`, `snapshot`.
+//! and `changes` (for watches), `view`, `draft`, `victims`, `shards`, `codec`, `snapshot`.
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf
 //! (`api`).
 
 mod apply;
+mod changes;
 mod claims;
 pub mod codec;
 mod collections;
@@ -81,10 +82,10 @@ pub use machine::Machine;
 pub use membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operation::Operation;
 pub use operations::{
-    Compare, HashEdit, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation,
-    Untouched, bytes_of_fields, hash_of_key,
+    Compare, HashEdit, Relocated, Relocation, TableChange, Test, TouchCondition, Ttl, TtlChange,
+    Txn, TxnOperation, Untouched, bytes_of_fields, hash_of_key,
 };
-pub use shards::{CopyBatch, CopyRun, Departing, Placement, ShardStep, ShardTable};
+pub use shards::{CopyBatch, CopyRun, Departing, Outlook, Placement, ShardStep, ShardTable};
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};
 pub use stream::{EntryId, Mark, Pending, Removed, compare_marks, fields_of_entry};
 pub use touches::{Extent, Right, Touched};

@@ -284,6 +284,17 @@ operations! { $
         /// The new bytes.
         part: Bytes,
     };
+    /// Give a key of another keyspace the value and the time to live of a key of this one.
+    Alone, level 4, number 35: Relocate {
+        /// The source.
+        from: Bytes,
+        /// The id of the target's keyspace.
+        keyspace: u32,
+        /// The target.
+        to: Bytes,
+        /// What happens to both.
+        how: state::Relocation,
+    };
     /// Get the right to fill a key with a value that is loaded elsewhere. Only one client has it at
     /// a time, and it ends with the next write to the key.
     Alone, level 1, number 20: ClaimFill {

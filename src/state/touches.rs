@@ -88,6 +88,13 @@ fn after(prefix: &[u8]) -> Option<Vec<u8>> {
 pub enum Touched<'a> {
     /// Data of the command's keyspace.
     Data(Extent<'a>, Right),
+    /// A key of the command's keyspace, and one that it writes in the keyspace with this id.
+    Across {
+        /// The first key, with the right that it needs.
+        from: (&'a [u8], Right),
+        /// The other keyspace, and its key.
+        to: (u32, &'a [u8]),
+    },
     /// Only what belongs to the caller.
     Nothing,
     /// Room in a table that all clients share, for later writes. Needs a right to write anything.

@@ -1,6 +1,9 @@
 //! What Redis clients of different roles share, and what they cannot do to each other.
 
-use larder::{service::Cache, state::FEATURE_LEVEL};
+use larder::{
+    service::Cache,
+    state::{Command, FEATURE_LEVEL, Operation},
+};
 
 use crate::{
     redis::Client,
@@ -221,4 +224,22 @@ async fn no_role_pushes_out_the_scripts_of_a_smaller_one_through_any_number_of_n
     login(&last, "cart").await.ask(&format!("EVALSHA {sha1} 0"), ":1").await;
     last.stop().await;
     first.stop().await;
+}
+
+#[tokio::test]
+async fn move_and_copy_need_the_permissions_of_both_keys() {
+    let cache = MachineCache::at_level(FEATURE_LEVEL);
+    let (name, policy) = ("1".to_owned(), Default::default());
+    let create = Command::new(Operation::CreateKeyspace { name, cap: 0, policy });
+    cache.write(create, Default::default()).await.unwrap();
+    let server = with_roles(Server::start_with(cache, Default::default()).await);
+    set_roles(&server, &role("mover", "write = ['default/w', '1/w']\nread = ['default/r', '1']"));
+    login(&server, "data").await.ask("MSET w 1 r 1 hidden 1", "+OK").await;
+    let mut client = login(&server, "mover").await;
+    for command in ["MOVE r 1", "COPY w r DB 1", "COPY hidden w DB 1"] {
+        assert!(client.reply(command).await.starts_with("-NOPERM"), "{command}");
+    }
+    client.ask("COPY r w2 DB 1", ":1").await;
+    client.ask("MOVE w 1", ":1").await;
+    server.stop().await;
 }

@@ -64,7 +64,7 @@ pub fn role(name: &str, rights: &str) -> String {
 }
 
 /// The methods that need the token of an administrator.
-const ADMIN: [&str; 16] = [
+const ADMIN: [&str; 17] = [
     "Keyspaces/CreateKeyspace",
     "Keyspaces/SetKeyspace",
     "Keyspaces/DropKeyspace",
@@ -75,6 +75,7 @@ const ADMIN: [&str; 16] = [
     "Cluster/FinishUpgrade",
     "Cluster/Leave",
     "Cluster/Recover",
+    "Cluster/PlanRecovery",
     "Cluster/Events",
     "Cluster/Backup",
     "Cluster/RaiseRevision",

@@ -161,7 +161,7 @@ async fn watches_that_cannot_be_served_get_a_typed_error() {
     set(&server, "k", "v", None).await;
     let invalid = (Code::InvalidArgument, "INVALID".to_owned(), "NO".to_owned());
     let range = pb::WatchRange::default;
-    let after = |revision| Some(pb::WatchPosition { revision, changes: 0 });
+    let after = |revision| Some(pb::WatchPosition { revision, ..Default::default() });
     for request in [
         pb::WatchRequest::default(),
         pb::WatchRequest { ranges: vec![range(); 65], ..Default::default() },
@@ -188,5 +188,36 @@ async fn watches_that_cannot_be_served_get_a_typed_error() {
     set(&server, "k", "v", None).await;
     let missed = pb::WatchRequest { after: after(1), ..keys("") };
     assert_eq!(refusal(&server, missed).await, (Code::OutOfRange, "COMPACTED".into(), "NO".into()));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_watch_that_asks_for_collections_does_not_report_them_as_deleted() {
+    let server = Server::start().await;
+    let mut redis = crate::redis::Client::new(&server).await;
+    redis.ask("SADD q:set a", ":1").await;
+    let asking = pb::WatchRequest { collections: true, present: true, ..keys("q:") };
+    let (mut asking, first) = begin(&server, asking).await;
+    let (mut plain, _) = begin(&server, keys("q:")).await;
+    for command in ["RPUSH q:list a", "PEXPIRE q:list 99000", "DEL q:list"] {
+        redis.ask(command, ":1").await;
+    }
+    let told = |change: &pb::WatchedChange| {
+        let exists = change.entry.as_ref().unwrap().version > 0;
+        (change.reason(), exists, change.is_collection, change.previous_omitted)
+    };
+    let changes = [first.changes, next(&mut asking, 3).await].concat();
+    assert_eq!(
+        changes.iter().map(told).collect::<Vec<_>>(),
+        [
+            (ChangeReason::Present, true, true, false),
+            (ChangeReason::Elements, true, true, false),
+            (ChangeReason::Touched, true, true, true),
+            (ChangeReason::Deleted, false, false, true),
+        ]
+    );
+    assert!(changes.iter().all(|change| change.entry.as_ref().unwrap().value.is_empty()));
+    let as_before = next(&mut plain, 3).await.iter().map(told).collect::<Vec<_>>();
+    assert_eq!(as_before, [(ChangeReason::Deleted, false, false, false); 3]);
     server.stop().await;
 }

@@ -99,3 +99,24 @@ async fn a_watch_misses_nothing_while_leaders_are_killed() {
 async fn a_watch_misses_nothing_through_fifty_leaders() {
     watch_through(50).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_ends_when_another_cluster_has_its_address() {
+    let mut cluster = Cluster::start(&Options { nodes: 1, ..Options::default() }).await;
+    let mut changes = client(&cluster, 0).watch(WatchOptions::default()).await.unwrap();
+    cluster.client(0).set("old", "value").await.unwrap();
+    let last = changes.try_next().await.unwrap().unwrap();
+    cluster.kill_all();
+    cluster.nodes[0].wipe();
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let resumed = WatchOptions { after: last.position, origin: last.origin, ..Default::default() };
+    // Before and after the new revision has overtaken the old one.
+    for _ in 0..3 {
+        let refused = client(&cluster, 0).watch(resumed.clone()).await.unwrap_err();
+        assert!(refused.is_compacted(), "{refused}");
+        cluster.client(0).set("new", "value").await.unwrap();
+    }
+    let end = timeout(PATIENCE, changes.try_next()).await.unwrap().unwrap_err();
+    assert!(end.is_compacted() && end.to_string().contains("another cluster"), "{end}");
+}

@@ -162,7 +162,7 @@ async fn changes(clients: &mut Clients) -> Vec<String> {
     let end = clients.known("end").await.unwrap();
     let request = pb::WatchRequest {
         ranges: vec![pb::WatchRange::default()],
-        after: Some(pb::WatchPosition { revision, changes: 0 }),
+        after: Some(pb::WatchPosition { revision, ..Default::default() }),
         previous: true,
         report_ms: 10,
         ..Default::default()

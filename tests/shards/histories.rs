@@ -1,5 +1,5 @@
 //! Random histories: keyspaces move back and forth while nodes of both shards are killed, paused
-//! and cut off. `clients` judges what the clients see.
+//! and cut off. `clients` and `promises` judge what the clients see.
 //!
 //! Each run prints its seed. `SHARDS_SEED` repeats its choices, but not their timing.
 
@@ -26,6 +26,7 @@ use crate::{
         network::{Network, Way},
         signal, within,
     },
+    promises::Promises,
     support::*,
 };
 
@@ -41,7 +42,7 @@ const ARGS: [&str; 8] = [
     "1Mi",
 ];
 /// The keyspaces. Each begins on the shard with its index.
-const NAMES: [&str; 2] = ["first", "second"];
+const NAMES: [&str; 2] = ["1", "2"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -189,6 +190,7 @@ async fn run(length: Duration) {
     }
     let ballast = dump(&rig.all.at(0), NAMES[0]).await;
     let clients = Clients::start(&rig.all, &NAMES, &all_kinds(), seed).await;
+    let promises = Promises::start(&rig.all, seed);
     let movers = Movers::start(&rig.all, &NAMES, seed);
     clients.more("before the faults").await;
 
@@ -227,6 +229,8 @@ async fn run(length: Duration) {
         })
         .await;
     }
+    let summary = promises.finish(&rig.all).await;
+    println!("{}", summary.unwrap_or_else(|wrong| panic!("seed {seed}:\n{wrong}")));
     let mut kept = dump(&rig.all.at(1), NAMES[0]).await;
     kept.retain(|entry| entry.key.starts_with(b"key-"));
     assert_same(&kept, &ballast);

@@ -109,4 +109,21 @@ async fn a_role_has_its_rights_and_no_others_on_every_shard() {
             assert_eq!(with_tls.get("cart:1").await.unwrap().found.unwrap().value, "values");
         }
     }
+
+    // Redis has no owners of libraries, so a dump has those of a role only on request.
+    let mut redis = Redis::connect(&all, 0).await;
+    for (token, name) in [(&*data, "shared"), (CART, "own")] {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+        redis.is(&format!("AUTH {token}"), "OK").await;
+        redis.send_words(&["FUNCTION", "LOAD", &code]).await;
+        redis.gets(name).await;
+    }
+    for (more, has_own) in [(&[][..], false), (&["--libraries-of", "cart"], true)] {
+        let dump = [&["--keys-dir", keys_dir, "dump", "--redis", "--all"], more].concat();
+        let output = cli(all.node(0), &dump).await;
+        let (commands, warned) = (text(&output.stdout), text(&output.stderr));
+        assert!(commands.contains("name=shared"), "{warned}");
+        assert_eq!(commands.contains("name=own"), has_own);
+        assert_eq!(warned.contains("the library own of the role cart"), !has_own, "{warned}");
+    }
 }

@@ -1,9 +1,11 @@
 //! Shards that stop, lose all volumes, or are recovered from one node.
 
+use std::collections::BTreeSet;
+
 use larder::proto::v1 as pb;
 
 use crate::{
-    harness::{Installation, PATIENCE, converges, eventually, within},
+    harness::{Installation, PATIENCE, converges, eventually, larder, within},
     resp::Redis,
     support::*,
 };
@@ -100,7 +102,56 @@ async fn loses_all_volumes(lost: u32) {
         });
         assert_eq!(found.await, None);
     }
+    let lost_names = if lost == 0 { &["default", name][..] } else { &[name] };
+    assert_losses_are_told(&all, lost, lost_names).await;
     assert_whole(&all, &id, lost, &versions).await;
+}
+
+/// Checks that the events and the log of a shard name exactly these keyspaces as lost.
+async fn assert_losses_are_told(all: &Installation, shard: u32, names: &[&str]) {
+    converges("the events of the losses", PATIENCE, async || {
+        let events = text(&cli(all.node(shard), &["events"]).await.stdout);
+        let told = events.lines().filter_map(|line| line.split_once(" begins empty"));
+        let told: BTreeSet<_> = told.filter_map(|(line, _)| line.rsplit(' ').next()).collect();
+        ensure(told.iter().eq(names), &events)
+    })
+    .await;
+    assert!(all.node(shard).output().contains("a keyspace begins empty"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_names_a_keyspace_whose_move_the_survivor_has_missed() {
+    let mut all = Installation::start(&[1, 3]).await;
+    for (name, shard, keys) in [("came", 0, 20), ("kept", 1, 3)] {
+        all.create(name, shard).await;
+        fill(&all.at(0), name, keys).await;
+    }
+    all.shards[1].converged().await;
+    let own_id = all.at(1).status().await.unwrap().shard_cluster_id;
+    let survivor = (all.shards[1].leader().await + 1) % 3;
+    all.shards[1].nodes[survivor].kill();
+    all.move_to("came", 1).await;
+    all.shards[1].kill_all();
+    all.shards[1].nodes[survivor].start();
+    converges("the survivor to miss the others", PATIENCE, async || {
+        let (_, body) = all.node(1).http("/readyz").await?;
+        ensure(body.contains("does not answer"), body)
+    })
+    .await;
+
+    let asked =
+        larder().args(["--endpoints", &all.node(1).endpoint(), "recover"]).output().unwrap();
+    let warned = text(&asked.stderr);
+    assert!(warned.contains("keyspace came will begin EMPTY"), "{warned}");
+    assert!(!warned.contains("keyspace kept"), "{warned}");
+    let done = cli(all.node(1), &["recover", "--confirm", &own_id, "--output", "json"]).await;
+    let done: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
+    assert!(done["keys"] == 3 && done["empty_keyspaces"] == serde_json::json!(["came"]), "{done}");
+    converges("the keyspace to be served", PATIENCE, async || {
+        Ok(value(&all.at(1), "kept", "key-00000").await?)
+    })
+    .await;
+    assert_losses_are_told(&all, 1, &["came"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -272,4 +323,19 @@ async fn operators_see_what_is_outdated_while_a_shard_is_down() {
     let (_, page) = node.http("/status.json").await.unwrap();
     let silent = &serde_json::from_str::<serde_json::Value>(&page).unwrap()["shards"][1];
     assert!(silent["answers"] == false && silent["leader"].is_null(), "{silent}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dump_leaves_out_no_database_of_a_silent_shard_silently() {
+    let mut all = two_shards().await;
+    all.at(0).call(set("1", "key", "value")).await.unwrap();
+    // The restarted node has never heard how many keys the database has.
+    all.shards.iter_mut().for_each(|shard| shard.kill_all());
+    all.shards[0].start_all();
+    all.shards[0].wait_ready().await;
+    let warned = text(&cli(all.node(0), &["dump"]).await.stderr);
+    assert!(warned.contains("not in this dump: the keyspace 1;"), "{warned}");
+    let arguments = ["--timeout", "1s", "dump", "--redis", "--all"];
+    let dumped = larder().args(["--endpoints", &all.node(0).endpoint()]).args(arguments).output();
+    assert!(dumped.as_ref().is_ok_and(|output| output.status.code() == Some(1)), "{dumped:?}");
 }

@@ -15,6 +15,7 @@ mod harness;
 
 mod backup;
 mod clients;
+mod databases;
 mod growth;
 mod grpc;
 mod histories;
@@ -25,6 +26,7 @@ mod misuse;
 mod moves;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod promises;
 mod redis;
 mod redis_moves;
 mod resp;

@@ -248,3 +248,31 @@ async fn several_keyspaces_move_at_once_in_both_directions() {
         assert_same(&dump(&all.at(0), name).await, before);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_offset_below_the_round_trip_shortens_no_ttl() {
+    use crate::harness::{machine::Machine, network::Way};
+    const AHEAD_MS: i64 = 60;
+    let mut all = Installation::prepare(&[1, 1], &[]).with_network(0);
+    let machine = Machine::below(&mut all.shards[1].nodes[0]);
+    all.start_all().await;
+    all.create("here", 0).await;
+    all.create("there", 1).await;
+    // The replicated clock follows by 1 %.
+    machine.set_clock(3600);
+    let clock = async |shard, name| {
+        all.at(shard).call(set(name, "clock", "")).await.unwrap().header.unwrap().clock_ms
+    };
+    converges("the clocks to drift", PATIENCE, async || {
+        let ahead_ms = clock(1, "there").await - clock(0, "here").await;
+        ensure(ahead_ms >= AHEAD_MS, ahead_ms)
+    })
+    .await;
+    all.set_wires(Way::Slow);
+    let (sent, ttl_ms) = (tokio::time::Instant::now(), Some(HOUR_MS));
+    all.at(0).call(pb::SetRequest { ttl_ms, ..set("here", "key", "") }).await.unwrap();
+    all.move_to("here", 1).await;
+    let used_ms = HOUR_MS - all.at(1).call(get("here", "key")).await.unwrap().ttl_ms.unwrap();
+    let passed_ms = sent.elapsed().as_millis() as i64;
+    assert!(used_ms <= passed_ms + passed_ms / 100 + 3, "{used_ms} ms used in {passed_ms} ms");
+}

@@ -61,6 +61,24 @@ impl Redis {
         client
     }
 
+    /// Connects to a socket, and selects a database. `None` if the node does not serve.
+    pub async fn try_at(socket: &str, database: &str) -> Option<Self> {
+        let stream = TcpStream::connect(socket).await.ok()?;
+        stream.set_nodelay(true).ok()?;
+        let mut client = Self(BufReader::new(stream));
+        (client.try_ask(&format!("SELECT {database}")).await? == "OK").then_some(client)
+    }
+
+    /// Sends each line as a command. Returns the last reply; `None` if the connection breaks.
+    pub async fn try_ask(&mut self, lines: &str) -> Option<String> {
+        let request: String = lines.lines().map(|l| encode(&shlex::split(l).unwrap())).collect();
+        self.0.write_all(request.as_bytes()).await.ok()?;
+        for _ in lines.lines().skip(1) {
+            self.read().await?;
+        }
+        Some(self.read().await?.to_string())
+    }
+
     /// Sends each line as a command, all at once. Quotes work as in a shell.
     pub async fn send(&mut self, lines: &str) {
         let request: String = lines.lines().map(|l| encode(&shlex::split(l).unwrap())).collect();

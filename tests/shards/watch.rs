@@ -1,4 +1,4 @@
-//! Watches through other shards and across moves. A watch may end, but it never has a gap.
+//! Watches through other shards and across moves. A watch that keeps up goes on, without a gap.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
 use crate::{
-    harness::{Failure, PATIENCE, Rpc},
+    harness::{Failure, Installation, PATIENCE, Rpc, only},
     support::*,
 };
 
@@ -167,14 +167,11 @@ async fn a_watch_has_no_gap_across_a_move() {
         tokio::join!(moving, writing);
 
         for shard in 0..2 {
-            match watch(&all.at(shard), pb::WatchRequest { after, ..request(&["1"]) }).await {
-                Ok(resumed) => watches.push(resumed),
-                Err(refused) => assert_eq!(refused.reason, "COMPACTED", "{refused}"),
-            }
+            let resumed = pb::WatchRequest { after, ..request(&["1"]) };
+            watches.push(watch(&all.at(shard), resumed).await.unwrap());
         }
         for start in watches {
-            let goes_on = counts(start, first, sum).await;
-            println!("a watch across the move to shard {target} goes on: {goes_on}");
+            assert!(counts(start, first, sum).await, "a watch ends with the move to {target}");
         }
         // A watch that begins after the move has no reason to end.
         for shard in 0..2 {
@@ -196,4 +193,54 @@ async fn a_quiet_watch_on_another_shard_reports_in_time() {
     let report = timeout(PATIENCE, next(&mut changes)).await.unwrap().unwrap();
     let revision = |response: &pb::WatchResponse| response.position.unwrap().revision;
     assert!(report.changes.is_empty() && revision(&report) > revision(&first), "{report:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prompt_watches_on_all_shards_survive_moves_under_load() {
+    const WRITERS: u64 = 8;
+    let all = Installation::start(&[1, 3, 1]).await;
+    all.create("1", 0).await;
+    let (mut watches, has_moved) = (tokio::task::JoinSet::new(), std::cell::Cell::new(false));
+    let (ended, end) = tokio::sync::watch::channel(u64::MAX);
+    for node in all.nodes() {
+        let (mut changes, _) = watch(&only(node), request(&["1"])).await.unwrap();
+        let (end, mut sum) = (end.clone(), 0);
+        watches.spawn(async move {
+            while sum < *end.borrow() {
+                for change in next(&mut changes).await.unwrap().changes {
+                    sum += 1;
+                    assert_eq!(text(&change.entry.unwrap().value), sum.to_string());
+                }
+            }
+        });
+    }
+    let moving = async {
+        for target in [1, 2, 0, 2, 1, 0] {
+            all.move_to("1", target).await;
+        }
+        has_moved.set(true);
+    };
+    let writing = (0..WRITERS).map(async |number| {
+        let (client, mut sum) = (all.anywhere(number as usize), 0);
+        while !has_moved.get() {
+            sum = client.call(increment("1", "n", None)).await.unwrap().value;
+        }
+        sum as u64
+    });
+    let ((), sums) = tokio::join!(moving, futures::future::join_all(writing));
+    ended.send(sums.into_iter().max().unwrap()).unwrap();
+    timeout(PATIENCE, watches.join_all()).await.unwrap_or_else(|_| panic!("changes are missing"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_position_is_refused_after_its_keyspace_was_dropped_and_created_again() {
+    let all = two_shards().await;
+    let after = watch(&all.at(0), request(&["1"])).await.unwrap().1.position;
+    all.at(1).call(pb::DropKeyspaceRequest { name: "1".into() }).await.unwrap();
+    all.create("1", 1).await;
+    for shard in 0..2 {
+        let resumed = watch(&all.at(shard), pb::WatchRequest { after, ..request(&["1"]) }).await;
+        let refused = resumed.unwrap_err();
+        assert!(refused.reason == "COMPACTED" && refused.text.contains("dropped"), "{refused}");
+    }
 }

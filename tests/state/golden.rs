@@ -11,9 +11,9 @@ use larder::{
     state::{
         Applied, Command, Compare, Condition, Edit, Elements, End, EntryId, Fields, HashEdit,
         LoggedAnswer, Look, Machine, Mark, Membership, Operation, Outcome, Picked, Policy,
-        Relation, Score, ScoreRule, SessionId, Span, Stamp, Summary, Take, Test, TouchCondition,
-        Ttl, TtlChange, Txn, TxnOperation, Untouched, ValueType, Versioned, Wanted, WriteNumber,
-        codec,
+        Relation, Relocation, Score, ScoreRule, SessionId, Span, Stamp, Summary, Take, Test,
+        TouchCondition, Ttl, TtlChange, Txn, TxnOperation, Untouched, ValueType, Versioned, Wanted,
+        WriteNumber, codec,
     },
     time::UnixMillis,
 };
@@ -331,6 +331,7 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
 
 /// Operations on sets, sorted sets and lists.
 fn on_elements() -> Vec<(&'static str, Operation)> {
+    let how = Relocation::Overwrite;
     let (key, other) = (Bytes::from_static(b"key"), Bytes::from_static(b"other"));
     let (low, high) = (Score::new(-1.5).unwrap(), Score::MAX);
     let edit = |value_type, edit| Operation::Edit { key: key.clone(), value_type, edit };
@@ -435,6 +436,10 @@ fn on_elements() -> Vec<(&'static str, Operation)> {
         (
             "command-overwrite",
             Operation::Overwrite { key: key.clone(), at: 300, part: other.clone() },
+        ),
+        (
+            "command-relocate",
+            Operation::Relocate { from: key.clone(), keyspace: 7, to: other.clone(), how },
         ),
         ("command-elements-set", set(ValueType::Set)),
         ("command-elements-set-scores", set(ValueType::SortedSet)),

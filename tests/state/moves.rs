@@ -4,8 +4,8 @@ use bytes::Bytes;
 use larder::{
     error::Rejection,
     state::{
-        Command, CopyRun, Edit, End, Found, Machine, Operation, Outcome, Policy, Query, Range,
-        Score, ScoreRule, ShardStep, ValueType, Versioned, codec,
+        Command, CopyRun, Edit, End, Found, Machine, Operation, Outcome, Policy, Position, Query,
+        Range, Score, ScoreRule, ShardStep, ValueType, Versioned, WatchedRange, codec,
     },
 };
 use proptest::prelude::*;
@@ -292,4 +292,61 @@ fn version_1_of_a_move_is_written_and_read() {
         .enumerate()
         .map(|(at, bytes)| (format!("record-{at:02}"), bytes));
     assert_golden(named.collect(), include_str!("golden/move-v1.txt"));
+}
+
+#[test]
+fn the_source_keeps_the_last_changes_for_a_while() {
+    let mut shards = Shards::new();
+    let ranges = [WatchedRange { keyspace: KEYSPACE, ..WatchedRange::default() }];
+    let follow = |machine: &Machine, mut after: Position| {
+        let mut keys = Vec::new();
+        while let Some(answer) = machine.last_changes(&ranges, after) {
+            let Found::Changes { changes, position, .. } = answer.found else { panic!() };
+            keys.extend(changes.iter().map(|one| String::from_utf8_lossy(one.key()).into_owned()));
+            after = position;
+        }
+        (keys, after)
+    };
+    let begin = Position::after(shards.machines[0].revision());
+    let keys: Vec<_> = (0..1000).map(|n| n.to_string()).collect();
+    keys.iter().for_each(|key| drop(shards.write(0, set(key, "value"))));
+    assert_eq!(follow(&shards.machines[0], begin), (Vec::new(), begin), "it has not left");
+    shards.freeze();
+    shards.copy(usize::MAX);
+    let frozen = follow(&shards.machines[0], begin);
+    shards.decide();
+    assert_eq!(frozen.0, keys);
+    assert_eq!(follow(&shards.machines[0], begin), frozen);
+    let at_target = |after| {
+        shards.machines[1].read(&Query::Changes { ranges: ranges.clone().into(), after }).found
+    };
+    assert!(matches!(at_target(Some(begin)), Found::Compacted { .. }));
+    assert!(matches!(at_target(Some(frozen.1)), Found::Changes { .. }));
+    shards.now += 60_000;
+    shards.apply(0, Command::new(set("later", "")));
+    assert_eq!(follow(&shards.machines[0], begin).0, [""; 0]);
+}
+
+#[test]
+fn a_survivor_foresees_whether_it_has_a_keyspace_that_came() {
+    let mut shards = Shards::new();
+    let mut survivors = vec![shards.machines[1].clone()];
+    shards.write(0, set("first", ""));
+    shards.copy(usize::MAX);
+    survivors.push(shards.machines[1].clone());
+    shards.write(0, set("second", ""));
+    shards.freeze();
+    shards.copy(usize::MAX);
+    survivors.push(shards.machines[1].clone());
+    let source = shards.machines[0].clone();
+    shards.decide();
+    survivors.push(shards.machines[1].clone());
+    let outlook = |survivor: &Machine, other: usize| {
+        let outlook = survivor.outlook(&[shards.machines[other].told().unwrap()]);
+        (outlook.keys, outlook.empty.concat())
+    };
+    let (empty, whole) = ((0, "moving".to_owned()), (2, String::new()));
+    let found: Vec<_> = survivors.iter().map(|survivor| outlook(survivor, 0)).collect();
+    assert_eq!(found, [empty.clone(), empty, whole.clone(), whole]);
+    assert_eq!(outlook(&source, 1), (0, String::new()), "it has left");
 }

@@ -8,7 +8,7 @@ use super::context::Api;
 use crate::{
     error::{NodeRef, Result},
     proto::v1 as pb,
-    service::{Ctx, Member, Role, Status},
+    service::{Ctx, Member, RecoveryPlan, Role, Status},
     state::Operation,
     time::UnixMillis,
 };
@@ -102,6 +102,20 @@ impl Api {
     ) -> Result<pb::LeaveResponse> {
         self.cluster.leave(ctx).await?;
         Ok(pb::LeaveResponse { header: self.current_header() })
+    }
+
+    pub(super) async fn plan_recovery(
+        self: Arc<Self>,
+        _: pb::PlanRecoveryRequest,
+        _: Ctx,
+    ) -> Result<pb::PlanRecoveryResponse> {
+        let RecoveryPlan { outlook, silent } = self.installation()?.plan_recovery().await?;
+        Ok(pb::PlanRecoveryResponse {
+            header: self.current_header(),
+            keys: outlook.keys,
+            empty_keyspaces: outlook.empty,
+            silent_shards: silent,
+        })
     }
 
     pub(super) async fn recover(

@@ -30,7 +30,7 @@ pub(super) fn code(error: &Error) -> Code {
         Error::ResourceExhausted(_) => Code::ResourceExhausted,
         Error::Rejected(rejection) => code_of_rejection(rejection),
         Error::PageExpired { .. } => Code::Aborted,
-        Error::Compacted { .. } => Code::OutOfRange,
+        Error::Compacted { .. } | Error::ForeignPosition(_) => Code::OutOfRange,
         Error::Storage(_) => Code::Internal,
     }
 }
@@ -94,6 +94,7 @@ fn leader(error: &Error, cluster: &dyn ClusterView) -> Option<NodeRef> {
         | Error::ResourceExhausted(_)
         | Error::Rejected(_)
         | Error::PageExpired { .. }
+        | Error::ForeignPosition(_)
         | Error::Compacted { .. }
         | Error::Storage(_) => None,
     }

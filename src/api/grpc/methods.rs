@@ -148,6 +148,7 @@ methods! {
         Leave: Admins, None, Other, audited(Api::leave, |_| String::new());
         Recover: Admins, None, Other,
             audited(Api::recover, |request| format!("cluster {}", request.cluster_id));
+        PlanRecovery: Admins, None, Other, unary(Api::plan_recovery);
     }
     Shards {
         ListShards: Clients, None, Other, unary(Api::list_shards);

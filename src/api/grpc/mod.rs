@@ -49,6 +49,7 @@ mod shards;
 mod streams;
 mod unary;
 mod watch;
+mod watch_origin;
 
 use std::{sync::Arc, time::Duration};
 

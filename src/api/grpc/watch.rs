@@ -13,6 +13,7 @@ use super::{
     convert::{self, validate_bound},
     paced::Caller,
     streams::{AnswerStream, Answers},
+    watch_origin::Origin,
 };
 use crate::{
     error::{Error, Result},
@@ -60,7 +61,8 @@ async fn start_here(
 ) -> Result<AnswerStream<pb::WatchResponse>> {
     let api = &caller.api;
     let permit = api.admission.watch(request.ranges.len(), ctx)?;
-    let pb::WatchRequest { ranges, after, present, previous, keys_only, report_ms } = request;
+    let pb::WatchRequest { ranges, after, present, previous, keys_only, report_ms, collections } =
+        request;
     let report_ms = convert::time("report_ms", report_ms)?;
     if present && (ranges.len() != 1 || after.is_some()) {
         return Err(Error::Invalid(
@@ -70,24 +72,32 @@ async fn start_here(
     }
     let ranges = ranges.into_iter().map(range).collect::<Result<Vec<_>>>()?;
     let name = |range: &WatchRange| range.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME).into();
-    let names = ranges.iter().map(name).collect();
+    let names: Vec<_> = ranges.iter().map(name).collect();
     let scan = match &ranges[..] {
         [range] if present => Some(scan(caller, range, keys_only, first).await?),
         _ => None,
     };
-    let after = match &scan {
+    let position = match &scan {
         Some((scan, _)) => Some(Position::after(scan.point().revision)),
         None => after.map(Position::from),
     };
-    let watch =
-        api.frontend.watch(Watch { ranges, after, report_ms, keys_only: false }, ctx).await?;
+    let watch = Watch { ranges, after: position, report_ms, keys_only: false };
+    let watch = api.frontend.watch(watch, ctx).await;
+    // Another cluster may also lack the keyspace, or the revision.
+    let origin = Origin::of_cluster(&api.cluster_id());
+    origin.check(after)?;
+    let watch = watch?;
+    let origin = origin.with_keyspaces(&names, watch.ranges());
+    origin.check(after)?;
     Ok(caller.stream(WatchAnswers {
         caller: caller.clone(),
         scan,
         watch,
         names,
+        origin,
         previous,
         keys_only,
+        collections,
         _permit: permit,
     }))
 }
@@ -114,8 +124,10 @@ struct WatchAnswers {
     watch: RunningWatch,
     /// The name of each range's keyspace.
     names: Vec<String>,
+    origin: Origin,
     previous: bool,
     keys_only: bool,
+    collections: bool,
     _permit: Permit,
 }
 
@@ -139,7 +151,8 @@ impl WatchAnswers {
         self.caller.permits.keep(self.caller.reserve(MAX_CHUNK_BYTES).await);
         let (chunk, point) = (scan.next_chunk()?, scan.point());
         let clock = self.caller.api.frontend.ttl_clock(point.clock);
-        let entries = chunk.entries.into_iter().filter(|entry| !entry.value_type.has_elements());
+        let is_reported = |entry: &ScanEntry| self.collections || !entry.value_type.has_elements();
+        let entries = chunk.entries.into_iter().filter(is_reported);
         let changes = entries.map(|entry| self.present(entry, clock)).collect();
         let is_last = chunk.end == ChunkEnd::Exhausted;
         if !is_last {
@@ -148,7 +161,7 @@ impl WatchAnswers {
         Ok(pb::WatchResponse {
             header: self.caller.api.header(point.revision, point.clock),
             changes,
-            position: is_last.then(|| Position::after(point.revision).into()),
+            position: is_last.then(|| self.origin.position(Position::after(point.revision))),
         })
     }
 
@@ -187,7 +200,7 @@ impl WatchAnswers {
                 .enumerate()
                 .filter_map(|(place, change)| self.change(change, hashes.get(&place), ttl_clock))
                 .collect(),
-            position: Some(position.into()),
+            position: Some(self.origin.position(position)),
         }
     }
 
@@ -197,6 +210,7 @@ impl WatchAnswers {
             reason: ChangeReason::Present.into(),
             keyspace: self.names.first().cloned().unwrap_or_default(),
             entry: Some(self.entry(key, Versioned { value, value_type, version, deadline }, clock)),
+            is_collection: value_type.has_elements(),
             ..Default::default()
         }
     }
@@ -213,11 +227,14 @@ impl WatchAnswers {
         if fields.is_none() && after.as_ref().is_some_and(is_large) {
             return None;
         }
-        // A watch has no sets, sorted sets and lists: such a key is none for it.
-        let is_known = |value: &Versioned| !value.value_type.has_elements();
-        let after = after.map(|after| after.whole(fields)).filter(is_known);
+        // For a client that has not asked for collections, such a key is none.
+        let is_collection = |value: &Versioned| value.value_type.has_elements();
+        let after = after.map(|after| after.whole(fields));
+        let after = after.filter(|after| self.collections || !is_collection(after));
+        let has_elements = after.as_ref().is_some_and(is_collection);
         let reason = match change.cause() {
             Cause::Set | Cause::Touched if after.is_none() => ChangeReason::Deleted,
+            Cause::Set if has_elements => ChangeReason::Elements,
             Cause::Set => ChangeReason::Set,
             Cause::Touched => ChangeReason::Touched,
             Cause::Deleted | Cause::Cleared => ChangeReason::Deleted,
@@ -228,8 +245,9 @@ impl WatchAnswers {
         let mut names = names.filter(|(range, _)| range.keyspace == change.keyspace());
         let key = Bytes::copy_from_slice(change.key());
         let before = change.before().filter(|_| self.previous);
-        let previous_omitted = before.as_ref().is_some_and(is_large);
-        let before = before.filter(is_known);
+        let is_omitted = |old: &Versioned| is_large(old) || self.collections && is_collection(old);
+        let previous_omitted = before.as_ref().is_some_and(is_omitted);
+        let before = before.filter(|before| !is_collection(before));
         Some(pb::WatchedChange {
             reason: reason.into(),
             keyspace: names.next().map(|(_, name)| name.clone()).unwrap_or_default(),
@@ -238,15 +256,17 @@ impl WatchAnswers {
                 Some(after) => self.entry(key, after, clock),
                 None => pb::Entry { key, ..Default::default() },
             }),
-            position: Some(change.position().into()),
+            position: Some(self.origin.position(change.position())),
             previous_omitted,
+            is_collection: has_elements,
         })
     }
 
     fn entry(&self, key: Bytes, found: Versioned, clock: UnixMillis) -> pb::Entry {
         let Versioned { value, value_type, version, deadline } = found;
         let value = if self.keys_only { Bytes::new() } else { value };
-        let (value, hash) = convert::value_or_hash(value, value_type).unwrap_or_default();
+        let shown = (!value_type.has_elements()).then(|| convert::value_or_hash(value, value_type));
+        let (value, hash) = shown.map(|shown| shown.unwrap_or_default()).unwrap_or_default();
         let ttl_ms = convert::ttl_ms(deadline, clock);
         pb::Entry { key, value, version, ttl_ms, hash, ..Default::default() }
     }

@@ -31,10 +31,25 @@ impl From<Error> for Reply {
             Error::Invalid(_)
             | Error::Unimplemented(_)
             | Error::PageExpired { .. }
+            | Error::ForeignPosition(_)
             | Error::Compacted { .. } => "ERR",
         };
         Self::Error(format!("{code} {error}"))
     }
+}
+
+/// The error of a command that has failed after one of its writes was applied.
+pub(super) fn after_a_step(error: &Reply) -> Reply {
+    let text = match error {
+        Reply::Error(text) => text.into(),
+        Reply::Encoded(line) => String::from_utf8_lossy(line),
+        _ => "".into(),
+    };
+    let why = text.trim_end().split_once(' ').map_or("", |(_code, why)| why);
+    Reply::Error(format!(
+        "OUTCOMEUNKNOWN a part of the command was applied; read the keys before you repeat it; the \
+         next part failed: {why}"
+    ))
 }
 
 fn rejected(rejection: &Rejection) -> Reply {

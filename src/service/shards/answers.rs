@@ -22,8 +22,8 @@ use crate::{
     observe::Metrics,
     proto::link::{self as pb, Call, Reply, call::Request},
     service::{
-        Admission, ClusterView, Ctx, Frontend, GroupDone, Overflow, Published, Ran, ResponsePermit,
-        Work, offload,
+        Admission, Changes, ClusterView, Ctx, Frontend, GroupDone, Overflow, Published, Ran,
+        ResponsePermit, Work, offload,
     },
     state::{
         KeyChange, Outcome,
@@ -213,13 +213,12 @@ impl Answering {
             Request::Changes(read) => {
                 let changes = self.stopping.run_until_cancelled(frontend.changes_for(&read, ctx));
                 let changes = changes.await.ok_or(Error::Shutdown)??;
-                let bytes =
-                    |change: &KeyChange| change.after().map_or(0, |after| after.value.len());
-                let bytes =
-                    if read.keys_only { 0 } else { changes.changes.iter().map(bytes).sum() };
-                let permit = self.reserve(bytes, asker).await;
-                return Ok((changes_answer(&changes, read.keys_only), permit));
+                return Ok(self.changes(&changes, read.keys_only, asker).await);
             }
+            Request::LastChanges(read) => match shards.last_changes_for(&read, ctx).await? {
+                Some(changes) => return Ok(self.changes(&changes, read.keys_only, asker).await),
+                None => Bytes::new(),
+            },
             Request::Report(pb::AskReport { with_reads }) => self.report(with_reads, ctx).await?,
             Request::Sessions(asked) => shards.answer_sessions(asked.used, ctx).await?,
             Request::RunOnLeader(commands) => {
@@ -259,6 +258,13 @@ impl Answering {
         };
         let permit = self.reserve(answer.len(), asker).await;
         Ok((answer, permit))
+    }
+
+    async fn changes(&self, changes: &Changes, keys_only: bool, asker: &Asker) -> Answered {
+        let bytes = |change: &KeyChange| change.after().map_or(0, |after| after.value.len());
+        let bytes = if keys_only { 0 } else { changes.changes.iter().map(bytes).sum() };
+        let permit = self.reserve(bytes, asker).await;
+        (changes_answer(changes, keys_only), permit)
     }
 
     async fn report(&self, with_reads: bool, ctx: Ctx) -> Result<Bytes> {

@@ -166,7 +166,13 @@ impl Shards {
 
     /// Takes a step on this shard.
     pub(super) async fn step(&self, step: ShardStep, ctx: Ctx) -> Result<()> {
-        accepted(self.local.write(Command::new(Operation::Step(step)), ctx).await?).map(drop)
+        let lost = if let ShardStep::Learn(told) = &step { self.lost_by(told) } else { Vec::new() };
+        let done = self.local.write(Command::new(Operation::Step(step)), ctx).await;
+        let done = done.and_then(accepted).map(drop);
+        if done.as_ref().err().is_none_or(|error| error.applied().is_none()) {
+            self.record_losses(lost);
+        }
+        done
     }
 
     /// Makes this node's table know all that another shard knew at the call. Callers share their

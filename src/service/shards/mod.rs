@@ -13,6 +13,7 @@
 //! | `arrivals`, `answers` | which calls a node has room for; what it does with one |
 //! | `reports`, `status` | what shards say about themselves, and how operators see it |
 //! | `keeper` | lets the table of this shard follow its settings and the other shards |
+//! | `losses` | keyspaces that begin empty after a loss of data |
 //! | `mover` | takes a keyspace to another shard |
 //! | `sessions` | sessions of shard 0 on the other shards |
 //! | `commands` | what administrators ask of several shards |
@@ -32,6 +33,7 @@ pub(crate) mod fuzz;
 mod keeper;
 mod link;
 mod links;
+mod losses;
 mod messages;
 mod mover;
 mod reads;
@@ -54,6 +56,7 @@ use tokio::time::Instant;
 
 pub use answers::Answering;
 pub use link::{LINK_PATH, Repeat};
+pub use losses::RecoveryPlan;
 pub use messages::RunRedis;
 pub(super) use reads::ReadAnywhere;
 pub use routed::Routed;
@@ -64,6 +67,7 @@ use self::{arrivals::Room, links::Links, reports::Heard};
 use super::{DeferredCache, ResponseBudget};
 use crate::{
     error::{Error, Result},
+    history::History,
     net::{DialTls, Resolver},
     raft::{Node, PeerHost, Relay},
     state::{MAX_SHARDS, ShardTable},
@@ -81,6 +85,8 @@ pub struct ShardOptions {
     pub tls: Option<DialTls>,
     /// The most bytes of large messages from other shards that are in use, in each direction.
     pub message_bytes: usize,
+    /// The events of this node.
+    pub history: History,
 }
 
 /// All shards, as one node sees them.
@@ -104,6 +110,7 @@ pub struct Shards {
     /// Published messages for the nodes of other shards.
     relay: Relay,
     run_redis: OnceLock<RunRedis>,
+    history: History,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -113,7 +120,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Shards {
     /// The shards beside `local`, the cache of the node behind `host`.
     pub fn new(options: ShardOptions, host: Arc<PeerHost>, local: Arc<DeferredCache>) -> Arc<Self> {
-        let ShardOptions { number, addresses, resolver, tls, message_bytes } = options;
+        let ShardOptions { number, addresses, resolver, tls, message_bytes, history } = options;
         Arc::new(Self {
             number,
             are_several: AtomicBool::new(addresses.len() > 1),
@@ -127,6 +134,7 @@ impl Shards {
             obstacles: Mutex::default(),
             relay: Relay::default(),
             run_redis: OnceLock::new(),
+            history,
         })
     }
 

@@ -14,7 +14,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::{Semaphore, mpsc},
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -83,6 +83,8 @@ struct Copying<'a> {
     revision: u64,
     /// How many bytes the state had released when the copy was frozen that the target has.
     released: u64,
+    /// The highest offset that deadlines have got.
+    latest_ms: i64,
 }
 
 impl Shards {
@@ -148,11 +150,14 @@ impl Shards {
     /// Copies a keyspace and freezes it.
     async fn copy(&self, node: &Node, keyspace: u32, target: u32, pace: &mut Pace) -> Result<()> {
         self.call(target, &Request::LearnFrom(self.number), Repeat::Safe, STEP).await?;
-        let run = Some(CopyRun::new(rand::random(), self.clock_ahead_ms(target, STEP).await?));
+        let run = Some(CopyRun::new(rand::random(), 0));
         let released = *node.state().released().borrow();
-        let mut copy = Copying { shards: self, node, keyspace, target, run, revision: 0, released };
+        let (revision, latest_ms) = (0, i64::MIN);
+        let mut copy =
+            Copying { shards: self, node, keyspace, target, run, revision, released, latest_ms };
         let (begun, mut before) = (Instant::now(), usize::MAX);
         loop {
+            copy.compare_clocks().await?;
             let bytes = copy.round(pace).await?;
             if pace.freezes_after(bytes, before) {
                 break;
@@ -162,15 +167,19 @@ impl Shards {
             }
             before = bytes;
         }
+        let late = copy.compare_clocks().await?;
         let frozen_at = Instant::now();
         self.step(ShardStep::Freeze { keyspace, target, target_revision: copy.revision }, STEP)
             .await?;
+        // A key that has just expired here must not come back there.
+        let expired_there = Instant::now() + late;
         let Some((_, Some(number))) = self.destination(keyspace) else {
             return Err(Rejection::OutOfStep.into());
         };
         // Without the rest, the target decides that the keyspace stays.
         let completed =
             copy.round(&mut Pace { rest: 0.0, batch_bytes: BATCH_BYTES.1, ..*pace }).await;
+        sleep_until(expired_there).await;
         self.decide(keyspace, number, target).await?;
         let (took, frozen) = (begun.elapsed(), frozen_at.elapsed());
         completed?;
@@ -200,6 +209,16 @@ impl Shards {
 }
 
 impl Copying<'_> {
+    /// Finds the offset for the deadlines of the next round, because the clocks drift during a long
+    /// copy. It errs on the late side. Returns how much later than here a key may expire there.
+    async fn compare_clocks(&mut self) -> Result<Duration> {
+        let (least, most) = self.shards.clock_ahead_ms(self.target, STEP).await?.into_inner();
+        self.run.iter_mut().for_each(|run| run.set_later_ms(most));
+        self.latest_ms = self.latest_ms.max(most);
+        let late_ms = u64::try_from(self.latest_ms.saturating_sub(least)).unwrap_or(0);
+        Ok(Duration::from_millis(late_ms).min(STEP.timeout))
+    }
+
     /// Brings the target's copy to the present state. Returns how many bytes that took.
     async fn round(&mut self, pace: &mut Pace) -> Result<usize> {
         let released = *self.node.state().released().borrow();

@@ -3,10 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
 
 use super::{
-    Repeat, Shards, consistency_of, freshness, unreadable,
+    Repeat, Shards, consistency_of, freshness,
+    keeper::STEP,
+    unreadable,
     wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
 };
 use crate::{
@@ -266,26 +269,83 @@ impl Shards {
                     .into(),
             ));
         }
-        let range = |range: &WatchedRange| {
-            let WatchedRange { keyspace, prefix, start, end } = range.clone();
-            pb::Range { keyspace, prefix, start, end }
-        };
         let wait = after.map_or(Duration::ZERO, |(_, wait)| wait);
-        let request = Request::Changes(pb::ReadChanges {
-            ranges: ranges.iter().map(range).collect(),
-            after: after.map(|(at, _)| pb::Position { revision: at.revision, changes: at.changes }),
-            wait_ms: wait.as_millis() as u64,
-            keys_only,
-        });
+        let read = read_changes(ranges, keys_only, after.map(|(position, _)| position));
+        let request =
+            Request::Changes(pb::ReadChanges { wait_ms: wait.as_millis() as u64, ..read });
         let ctx = Ctx { timeout: ctx.timeout + wait, ..ctx };
-        let Some(answer) = self.pass_on(shard, &request, Repeat::Safe, ctx).await? else {
-            return Ok(None);
-        };
-        let pb::ChangesAnswer { revision, clock_ms, changes, position } = decode(answer)?;
-        let position = position_of(position.unwrap_or_default());
-        let (changes, clock) = (decode_changes(changes).map_err(unreadable)?, UnixMillis(clock_ms));
-        Ok(Some(Changes { changes, hashes: Default::default(), position, revision, clock }))
+        match self.pass_on(shard, &request, Repeat::Safe, ctx).await? {
+            Some(answer) => changes_in(answer)?.map(Some).ok_or_else(wrong_answer),
+            None => Ok(None),
+        }
     }
+
+    /// The changes after a position that a keyspace had on an earlier shard; `None` if no shard has
+    /// kept them.
+    pub(in crate::service) async fn last_changes(
+        &self,
+        (ranges, keys_only): (&[WatchedRange], bool),
+        after: Position,
+    ) -> Option<Changes> {
+        if let Some(changes) = self.own_last_changes(ranges, after) {
+            return Some(changes);
+        }
+        let request = &Request::LastChanges(read_changes(ranges, keys_only, Some(after)));
+        let ask = |shard| self.call(shard, request, Repeat::Safe, STEP);
+        let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if let Ok(Some(changes)) = answer.and_then(changes_in) {
+                return Some(changes);
+            }
+        }
+        None
+    }
+
+    /// The same for another node, which may know of a freeze that this one has not applied yet.
+    pub(super) async fn last_changes_for(
+        &self,
+        read: &pb::ReadChanges,
+        ctx: Ctx,
+    ) -> Result<Option<Changes>> {
+        let after = position_of(read.after.unwrap_or_default());
+        let own = || self.own_last_changes(&ranges_of(read), after);
+        match own() {
+            None => self.catch_up(ctx).await.map(|()| own()),
+            found => Ok(found),
+        }
+    }
+
+    fn own_last_changes(&self, ranges: &[WatchedRange], after: Position) -> Option<Changes> {
+        let answer = self.host.node()?.state().read().last_changes(ranges, after)?;
+        let Answer { revision, clock, found } = answer;
+        let Found::Changes { changes, hashes, position, .. } = found else { return None };
+        Some(Changes { changes, hashes, position, revision, clock })
+    }
+}
+
+fn read_changes(ranges: &[WatchedRange], keys_only: bool, at: Option<Position>) -> pb::ReadChanges {
+    let range = |range: &WatchedRange| {
+        let WatchedRange { keyspace, prefix, start, end } = range.clone();
+        pb::Range { keyspace, prefix, start, end }
+    };
+    let after = at.map(|at| pb::Position { revision: at.revision, changes: at.changes });
+    pb::ReadChanges { ranges: ranges.iter().map(range).collect(), after, wait_ms: 0, keys_only }
+}
+
+fn ranges_of(read: &pb::ReadChanges) -> Arc<[WatchedRange]> {
+    let range = |range: &pb::Range| {
+        let pb::Range { keyspace, prefix, start, end } = range.clone();
+        WatchedRange { keyspace, prefix, start, end }
+    };
+    read.ranges.iter().map(range).collect()
+}
+
+/// The changes in an answer; `None` if it has no position.
+fn changes_in(answer: Bytes) -> Result<Option<Changes>> {
+    let pb::ChangesAnswer { revision, clock_ms, changes, position } = decode(answer)?;
+    let Some(position) = position.map(position_of) else { return Ok(None) };
+    let (changes, clock) = (decode_changes(changes).map_err(unreadable)?, UnixMillis(clock_ms));
+    Ok(Some(Changes { changes, hashes: Default::default(), position, revision, clock }))
 }
 
 fn position_of(position: pb::Position) -> Position {
@@ -295,11 +355,7 @@ fn position_of(position: pb::Position) -> Position {
 impl Frontend {
     /// The changes that another node asks for.
     pub(super) async fn changes_for(&self, read: &pb::ReadChanges, ctx: Ctx) -> Result<Changes> {
-        let range = |range: &pb::Range| {
-            let pb::Range { keyspace, prefix, start, end } = range.clone();
-            WatchedRange { keyspace, prefix, start, end }
-        };
-        let ranges: Arc<[_]> = read.ranges.iter().map(range).collect();
+        let ranges = ranges_of(read);
         match read.after.map(position_of) {
             Some(after) => {
                 let wait = Duration::from_millis(read.wait_ms).min(ctx.timeout);

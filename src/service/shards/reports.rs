@@ -1,10 +1,9 @@
 //! What shards say about themselves, and what a node makes of it.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::Instant;
 
 use super::{Repeat, Shards, lock, unreadable, wire::decode};
 use crate::{
@@ -49,6 +48,8 @@ impl Shards {
         };
         let members = node.members().into_iter().map(member).collect();
         let (problem, obstacles) = (self.problem(), lock(&self.obstacles).clone());
+        // Without a running clock, the estimate is the time of the last entry.
+        let is_confirmed = is_confirmed && node.peers().clock().is_settled();
         let (cluster, now_ms) = (node.peers().cluster(), node.clock_estimate().0);
         let date_ahead_ms = self.local.date_ahead_ms();
         let machine = node.state().read();
@@ -134,6 +135,16 @@ impl Shards {
     /// # Errors
     /// `Unavailable` unless a majority of the shard confirms the table.
     pub(super) async fn ask(&self, shard: u32, with_reads: bool, ctx: Ctx) -> Result<ShardTable> {
+        Ok(self.ask_for_report(shard, with_reads, ctx).await?.0)
+    }
+
+    /// The same with the whole report. Another question may have replaced the noted one by now.
+    async fn ask_for_report(
+        &self,
+        shard: u32,
+        with_reads: bool,
+        ctx: Ctx,
+    ) -> Result<(ShardTable, Report)> {
         let request = Request::Report(pb::AskReport { with_reads });
         let answer = self.call_any(shard, &request, Repeat::Safe, ctx).await;
         // It is kept for long, so it must not share the memory of the stream.
@@ -162,7 +173,7 @@ impl Shards {
         }
         let table = decode_table(table.clone()).map_err(unreadable)?;
         heard.table = Some(table.clone());
-        Ok(table)
+        Ok((table, heard.report.clone()))
     }
 
     /// Asks all other shards for their reports. Returns the hits and misses of their keyspaces, if
@@ -170,8 +181,8 @@ impl Shards {
     pub async fn ask_all(&self, with_reads: bool, ctx: Ctx) -> ReadCounts {
         let ctx = Ctx::within(ctx.timeout.min(REPORT_TIMEOUT));
         let ask = |shard| async move {
-            let asked = self.ask(shard, with_reads, ctx).await;
-            (shard, asked.ok().and_then(|_| self.last_report(shard)))
+            let asked = self.ask_for_report(shard, with_reads, ctx).await;
+            (shard, asked.ok().map(|(_, report)| report))
         };
         let mut all = ReadCounts::default();
         for (shard, report) in join_all(self.others().into_iter().map(ask)).await {
@@ -195,29 +206,34 @@ impl Shards {
         all.into_iter().chain(own)
     }
 
-    pub(super) fn last_report(&self, shard: u32) -> Option<Report> {
-        lock(&self.heard).get(&shard).map(|heard| heard.report.clone())
-    }
-
     /// A report of any shard that is as of now.
     pub(super) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         if shard == self.number {
             self.catch_up(ctx).await?;
             return self.report(true);
         }
-        self.ask(shard, false, ctx).await?;
-        Ok(self.last_report(shard).unwrap_or_default())
+        Ok(self.ask_for_report(shard, false, ctx).await?.1)
     }
 
-    /// How far the clock of another shard is ahead, in milliseconds: 0 unless a report proves that
-    /// the two differ, and else as much as it may be. So no key expires early after a move.
-    pub(super) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<i64> {
-        /// The estimates of two nodes differ by so much.
-        const BLUR_MS: i64 = 50;
-        let (before, begun) = (self.node()?.clock_estimate().0, Instant::now());
-        let most = self.fresh_report(shard, ctx).await?.now_ms - before;
-        let least = most - begun.elapsed().as_millis() as i64;
-        Ok(if least > BLUR_MS || most < -BLUR_MS { most } else { 0 })
+    /// How far the clock of another shard is ahead, in milliseconds. A slow call widens the range.
+    pub(super) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<RangeInclusive<i64>> {
+        /// A wider range is worth another call, because keys would expire so much later.
+        const NARROW_MS: i64 = 20;
+        const CALLS: usize = 3;
+        let (node, mut least, mut most) = (self.node()?, i64::MIN, i64::MAX);
+        if !node.peers().clock().is_settled() {
+            return Err(Error::Unavailable("the new leader has not set its clock yet".into()));
+        }
+        for _ in 0..CALLS {
+            let before = node.clock_estimate().0;
+            let theirs = self.fresh_report(shard, ctx).await?.now_ms;
+            (least, most) =
+                (least.max(theirs - node.clock_estimate().0), most.min(theirs - before));
+            if most - least <= NARROW_MS {
+                break;
+            }
+        }
+        Ok(least..=most)
     }
 
     /// How far the date is ahead of the clock of a keyspace's shard; `None` if that is this one.

@@ -56,7 +56,10 @@ pub(super) fn reply(id: u64, result: Result<Bytes>) -> Reply {
         | Error::PermissionDenied(text)
         | Error::Unimplemented(text)
         | Error::ResourceExhausted(text) => failure.text = text,
-        Error::NotLeader { .. } | Error::Storage(_) | Error::Shutdown => {
+        Error::NotLeader { .. }
+        | Error::ForeignPosition(_)
+        | Error::Storage(_)
+        | Error::Shutdown => {
             failure.text = error.to_string();
         }
     }

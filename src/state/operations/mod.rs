@@ -10,6 +10,7 @@ mod cluster;
 mod elements;
 mod hash;
 mod keyspaces;
+mod relocate;
 mod sessions;
 mod shards;
 mod transfer;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 
 pub use self::{
     hash::HashEdit,
+    relocate::{Relocated, Relocation},
     txn::{
         Compare, Test, Txn, TxnOperation, Untouched, bytes_of_fields, decode_txn_operation,
         encode_txn_operation, hash_of_key,

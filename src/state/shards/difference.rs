@@ -79,8 +79,7 @@ pub struct CopyRun {
     id: u64,
     /// The number of batches so far.
     batches: u64,
-    /// How far the target's clock is ahead. It must stay the same, because a key that has not
-    /// changed is not sent again.
+    /// How far the target's clock is ahead.
     later_ms: i64,
     /// What the target has after these batches.
     sent: Option<Departing>,
@@ -100,6 +99,12 @@ impl CopyRun {
     /// A run with a random id, to a shard whose clock is `later_ms` ahead.
     pub fn new(id: u64, later_ms: i64) -> Self {
         Self { id, batches: 0, later_ms, sent: None }
+    }
+
+    /// Sets how far the target's clock is ahead now. The keys that were sent keep their deadlines,
+    /// which follow the target's clock since.
+    pub fn set_later_ms(&mut self, later_ms: i64) {
+        self.later_ms = later_ms;
     }
 
     /// What only this run keeps in memory, to be freed.

@@ -10,6 +10,7 @@
 //! | `steps` | the commands that change the table, and what they do to the keyspaces |
 //! | `copy` | the batches in which a keyspace travels, and how the target stores them |
 //! | `difference` | how the source makes them |
+//! | `outlook` | what a cluster that has lost data will have |
 //! | `codec` | the bytes of all that |
 //!
 //! # Invariants
@@ -21,12 +22,14 @@
 pub(super) mod codec;
 mod copy;
 mod difference;
+mod outlook;
 mod rules;
 mod steps;
 mod table;
 
 pub use copy::CopyBatch;
 pub use difference::{CopyRun, Departing};
+pub use outlook::Outlook;
 pub use steps::ShardStep;
 pub use table::{Placement, ShardTable};
 

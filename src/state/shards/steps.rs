@@ -108,7 +108,7 @@ impl From<rules::Refusal> for Rejection {
 
 impl ShardTable {
     /// Waits for all other shards, as this cluster.
-    fn begin_again(&mut self, cluster: [u8; 16]) {
+    pub(super) fn begin_again(&mut self, cluster: [u8; 16]) {
         let others = self.addresses.keys().copied().filter(|other| *other != self.shard());
         self.rules = self.rules.clone().recover(cluster, others.collect());
     }
@@ -126,7 +126,11 @@ impl ShardTable {
     }
 
     /// Takes over what another shard knows. Returns what happens to the records of keyspaces.
-    fn learn(&mut self, told: &Self, revision: &mut u64) -> Result<Vec<(u32, Records)>, Rejection> {
+    pub(super) fn learn(
+        &mut self,
+        told: &Self,
+        revision: &mut u64,
+    ) -> Result<Vec<(u32, Records)>, Rejection> {
         let (from, me) = (told.rules.me, self.rules.me);
         let hears = self.unheard().contains(&from.shard);
         let is_foreign = self.installation.zip(told.installation).is_some_and(|(a, b)| a != b);
@@ -310,6 +314,7 @@ impl Machine {
     fn settle(&mut self, table: &mut ShardTable, id: u32, records: Records) {
         let (has, at) = (table.has(id), self.revision);
         if records == Records::Drop {
+            self.keep_departure(id);
             self.discard_keyspace(id);
         }
         let Some(listed) = table.listed.get_mut(&id).filter(|_| records != Records::Keep) else {

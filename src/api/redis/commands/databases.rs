@@ -1,11 +1,15 @@
 //! Commands that take a key to another database, which is a keyspace of its own.
 //!
-//! Each step is atomic: one reads the value, and another writes it to the other database. MOVE then
-//! deletes the key, if it is still the same. Otherwise the copy goes, and MOVE begins again. So no
-//! change is lost, and for a moment both databases have the key.
+//! Within a shard, such a command is one entry of the log. Between shards, and until an upgrade is
+//! finished, it has steps, each of which is atomic: one reads the value, and another writes it to
+//! the other database. MOVE then deletes the key, if it is still the same. Otherwise the copy goes,
+//! and MOVE begins again. So no change is lost, and for a moment both databases have the key.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
+use tokio::time::Instant;
 
 use super::{
     arguments::{Arguments, number},
@@ -19,12 +23,13 @@ use super::{
     keys::{SAME_KEY, copy, copy_options},
     rdb,
     reply::Reply,
+    tracking::WrittenKey,
 };
 use crate::{
     error::Error,
     proto::link::{Words, redis_command::Work as Wanted},
-    service::{CheckedDraft, KeyspaceName, RoleId, Work},
-    state::{Operation, TouchCondition, TtlChange, validate_key},
+    service::{CheckedDraft, Consistency, KeyspaceName, RoleId, Work, Write, wrong_outcome},
+    state::{Operation, Outcome, Relocated, Relocation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
 };
 
@@ -43,6 +48,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// How often MOVE begins again while others change the key.
 const MOST_ATTEMPTS: usize = 100;
+/// The feature level of [`Operation::Relocate`].
+const RELOCATE_LEVEL: u32 = 4;
 
 /// A value on its way, as DUMP returns it, and the date when its key expires.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -72,6 +79,10 @@ fn copy_to<'a>(
         if target.1 == client.keyspace && from == to {
             return Err(Reply::error(SAME_KEY));
         }
+        let how = if replaces { Relocation::Overwrite } else { Relocation::Copy };
+        if let Some(is_done) = relocate(client, from, (&target, to), how).await? {
+            return Ok(is_done.into());
+        }
         let mut steps = Steps::of(client);
         let Some(found) = steps.take_copy(from).await? else { return Ok(Reply::Integer(0)) };
         Ok(steps.write_copy(&target, to, found, replaces).await?.into())
@@ -90,6 +101,9 @@ fn move_key<'a>(
         if target.1 == source.1 {
             return Err(Reply::error(SAME_KEY));
         }
+        if let Some(is_done) = relocate(client, key, (&target, key), Relocation::Move).await? {
+            return Ok(is_done.into());
+        }
         let mut steps = Steps::of(client);
         for _ in 0..MOST_ATTEMPTS {
             let Some(found) = steps.take_copy(key).await? else { return Ok(Reply::Integer(0)) };
@@ -99,12 +113,58 @@ fn move_key<'a>(
             if steps.delete_if_same(&source, key, found.clone()).await? {
                 return Ok(Reply::Integer(1));
             }
-            steps.delete_if_same(&target, key, found).await?;
+            if !steps.delete_if_same(&target, key, found).await? {
+                return Err(Reply::error("ERR others have changed the key in both databases"));
+            }
         }
         let why = "others keep changing the key; try again";
         Err(Error::ResourceExhausted(why.into()).into())
     }
     .boxed()
+}
+
+/// Moves or copies a key in one entry of the log. Returns whether the target has got the value;
+/// `None` if it takes several steps.
+async fn relocate(
+    client: &mut Client,
+    from: &Bytes,
+    ((database, target), to): (&(u32, KeyspaceName), &Bytes),
+    how: Relocation,
+) -> Result<Option<bool>, Reply> {
+    let (node, ctx, begun) = (Arc::clone(&client.node), client.ctx(), Instant::now());
+    let frontend = &node.frontend;
+    while frontend.feature_level() >= RELOCATE_LEVEL {
+        let keyspace = frontend.keyspace(target, ctx.remaining(begun)).await?;
+        let operation = Operation::Relocate { from: from.clone(), keyspace, to: to.clone(), how };
+        let write = Write { keyspace: client.keyspace.clone(), session: None, operation };
+        let applied = match frontend.write(write, ctx.remaining(begun)).await {
+            // Another shard has the source, and is not upgraded yet. The steps find a wrong key.
+            Err(Error::Unimplemented(_) | Error::Invalid(_)) => break,
+            written => written?.1,
+        };
+        match (Relocated::of(&applied.outcome), applied.outcome) {
+            (Some(Relocated::Done), _) => {
+                let written = |key: &Bytes| vec![WrittenKey { key: key.clone(), version: None }];
+                client.wrote(applied.revision);
+                node.metrics.traffic.wrote(1, begun.elapsed());
+                node.tracking.wrote(client.peer.id, *database, written(to), applied.revision);
+                if how == Relocation::Move {
+                    client.notify_written(written(from), applied.revision);
+                }
+                return Ok(Some(true));
+            }
+            (Some(Relocated::Skipped), _) => return Ok(Some(false)),
+            (Some(Relocated::Elsewhere), _) => break,
+            // A read waits for the end of the freeze.
+            (Some(Relocated::Frozen), _) => {
+                let (keys, ctx) = (std::slice::from_ref(to), ctx.remaining(begun));
+                frontend.heads(target, keys, Consistency::Linearizable, ctx).await?;
+            }
+            (None, Outcome::Rejected(rejection)) => return Err(Error::from(rejection).into()),
+            (None, _) => return Err(wrong_outcome(None).into()),
+        }
+    }
+    Ok(None)
 }
 
 /// What a key has now.

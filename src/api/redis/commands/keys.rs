@@ -309,8 +309,9 @@ fn flushall<'a>(
         }
         for name in all {
             client.flush(name.try_into()?).await?;
+            // The next database may fail.
+            client.node.tracking.changed_all();
         }
-        client.node.tracking.changed_all();
         Ok(Reply::OK)
     }
     .boxed()

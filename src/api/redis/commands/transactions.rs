@@ -24,6 +24,7 @@ use super::{
     scripts, table,
 };
 use crate::{
+    error::Error,
     service::{CheckedDraft, Completed, ValuePart, budget, offload},
     state::{
         Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
@@ -318,13 +319,21 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
     let transaction = (writes || !watched.is_empty())
         .then_some(Transaction { compares: watched, independent: true });
     let answer: Answer = Box::new(|outcomes| {
+        // A failure of the cluster is one of the whole transaction. Clients do not look for it in
+        // the array.
+        let mut failure = None;
+        let mut outcomes = outcomes.inspect(|one| {
+            let error = one.outcome.as_ref().err().filter(|error| is_of_cluster(error));
+            failure = failure.take().or_else(|| error.cloned());
+        });
         let replies = answers.into_iter().map(|(count, answer)| {
-            let mut own = (&mut *outcomes).take(count);
+            let mut own = (&mut outcomes).take(count);
             let reply = answer(&mut own).unwrap_or_else(|error| error);
             own.for_each(drop);
             reply
         });
-        Ok(Reply::Array(replies.collect()))
+        let replies = replies.collect();
+        failure.map_or(Ok(Reply::Array(replies)), |error| Err(error.into()))
     });
     Plan::Operations(Operations {
         list,
@@ -332,6 +341,16 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
         part: part.unwrap_or(ValuePart::Whole),
         answer,
     })
+}
+
+/// Whether an error has nothing to do with its command. Those within a transaction of the log are
+/// rejections that stay.
+fn is_of_cluster(error: &Error) -> bool {
+    match error {
+        Error::Rejected(rejection) => rejection.passes(),
+        Error::Invalid(_) | Error::PermissionDenied(_) | Error::Unimplemented(_) => false,
+        _ => true,
+    }
 }
 
 /// Plans steps as one change, if the watched keys are still the same.

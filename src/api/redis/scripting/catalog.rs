@@ -76,9 +76,10 @@ pub(crate) struct Catalog {
     values: Vec<Arc<Value>>,
 }
 
-/// The name and the code of each library in a value of [`KEYSPACE`].
-pub(crate) fn libraries_in(value: &[u8]) -> impl Iterator<Item = (String, Bytes)> + use<> {
-    library::decode(value).into_iter().map(|library| (library.name.clone(), library.code.clone()))
+/// The name, the owner and the code of each library in a value of [`KEYSPACE`].
+pub(crate) fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)> {
+    let all = library::decode(value).into_iter();
+    all.map(|library| (library.name.clone(), library.owner.clone(), library.code.clone())).collect()
 }
 
 fn key_of(role: &str) -> Bytes {

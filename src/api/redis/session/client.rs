@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{
@@ -12,6 +13,7 @@ use super::{
     channels::Subscriber,
     clients::{Peer, Profile},
     command::{Command, Run},
+    errors,
     node::Node,
     queue::Transactions,
     reply::{Reply, Version},
@@ -64,6 +66,8 @@ pub(crate) struct Client {
     pub(crate) reads_locally: bool,
     /// The revision of its last write.
     written: u64,
+    /// Whether it has written anything since [`Self::run_steps`] began.
+    has_written: bool,
     /// The keys that its changes have written, if it stands in for a client whose node wants them.
     pub(crate) written_keys: Option<Vec<Bytes>>,
     /// How long a command may take.
@@ -117,6 +121,7 @@ impl Client {
             keyspace: KeyspaceName::default(),
             reads_locally: false,
             written: 0,
+            has_written: false,
             written_keys: None,
             timeout: TIMEOUT,
             is_leaving: false,
@@ -241,6 +246,21 @@ impl Client {
 
     pub(crate) fn wrote(&mut self, revision: u64) {
         self.written = self.written.max(revision);
+        self.has_written |= revision > 0;
+    }
+
+    /// Runs a command that may write several times. Once a write is applied, no error may say that
+    /// the command had no effect.
+    pub(crate) async fn run_steps(
+        &mut self,
+        run: impl for<'a> FnOnce(&'a mut Self, &'a Arguments) -> BoxFuture<'a, Result<Reply, Reply>>,
+        arguments: &Arguments,
+    ) -> Reply {
+        self.has_written = false;
+        match run(self, arguments).await {
+            Err(error) if self.has_written => errors::after_a_step(&error),
+            done => done.unwrap_or_else(|error| error),
+        }
     }
 
     /// The connection ends after the reply to this command.
@@ -341,6 +361,7 @@ impl Client {
             keyspace: _,
             reads_locally: _,
             written: _,
+            has_written: _,
             written_keys: _,
             timeout: _,
             is_leaving: _,

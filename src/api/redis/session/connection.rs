@@ -585,8 +585,8 @@ impl Handler<'_> {
             }
             Ok(Run::Node(run)) => {
                 self.begin().await?;
-                let reply = run(&mut self.client, arguments).await;
-                self.answer(reply.unwrap_or_else(|error| error)).await?;
+                let reply = self.client.run_steps(run, arguments).await;
+                self.answer(reply).await?;
                 return Ok(None);
             }
             // It has been resolved.

@@ -1,0 +1,80 @@
+//! The setting `keyspaces`: those that the cluster creates, and keeps at their caps and policies.
+
+use super::{ByteSize, Settings};
+use crate::{
+    error::{Error, Result},
+    service::DeclaredKeyspace,
+    state::{DEFAULT_KEYSPACE_NAME, MAX_SHARDS, Policy, validate_keyspace_name},
+};
+
+const POLICIES: [Policy; 4] =
+    [Policy::NoEviction, Policy::AllKeys, Policy::Volatile, Policy::VolatileTtl];
+
+/// # Errors
+/// `Invalid` if an item has another form, or a name comes twice.
+pub(super) fn declared(settings: &Settings) -> Result<Vec<DeclaredKeyspace>> {
+    let list = settings.keyspaces.as_deref().unwrap_or_default();
+    let mut all = Vec::<DeclaredKeyspace>::new();
+    for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        let invalid = |why: String| Error::Invalid(format!("keyspaces has {item:?}: {why}"));
+        let one = parse(item).map_err(invalid)?;
+        if all.iter().any(|other| other.name == one.name) {
+            return Err(invalid("the name is there twice; remove one".into()));
+        }
+        all.push(one);
+    }
+    Ok(all)
+}
+
+fn parse(item: &str) -> Result<DeclaredKeyspace, String> {
+    let (name, cap, policy, shard) = match item.split(':').collect::<Vec<_>>()[..] {
+        [name, cap, policy] => (name, cap, policy, "0"),
+        [name, cap, policy, shard] => (name, cap, policy, shard),
+        _ => return Err("give name:cap:policy, such as jobs:16Mi:noeviction".into()),
+    };
+    validate_keyspace_name(name).map_err(|error| error.to_string())?;
+    let ByteSize(cap) = cap.parse::<ByteSize>().map_err(|error| error.to_string())?;
+    let policy = POLICIES.into_iter().find(|one| one.as_str() == policy).ok_or_else(|| {
+        format!("give one of the policies {}", POLICIES.map(Policy::as_str).join(", "))
+    })?;
+    let shard = shard.parse().ok().filter(|shard| *shard < MAX_SHARDS);
+    let shard = shard.ok_or_else(|| format!("give a shard from 0 to {}", MAX_SHARDS - 1))?;
+    if name == DEFAULT_KEYSPACE_NAME && (cap, shard) != (0, 0) {
+        return Err("it has the memory that the others leave on shard 0; give 0 as its cap".into());
+    }
+    Ok(DeclaredKeyspace { name: name.to_owned(), cap, policy, shard })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(list: &str) -> Result<Vec<DeclaredKeyspace>> {
+        declared(&Settings { keyspaces: Some(list.into()), ..Settings::default() })
+    }
+
+    #[test]
+    fn a_keyspace_has_a_cap_a_policy_and_perhaps_a_shard() {
+        let all = read("jobs:16Mi:noeviction, 1:1000:volatile-ttl:2,default:0:volatile,").unwrap();
+        let all: Vec<_> = all.iter().map(|it| (&*it.name, it.cap, it.policy, it.shard)).collect();
+        let jobs = ("jobs", 16 << 20, Policy::NoEviction, 0);
+        let others = [("1", 1000, Policy::VolatileTtl, 2), ("default", 0, Policy::Volatile, 0)];
+        assert_eq!(all, [jobs, others[0], others[1]]);
+    }
+
+    #[test]
+    fn mistakes_say_what_to_do() {
+        for (list, said) in [
+            ("jobs", "give name:cap:policy"),
+            ("Jobs:1Mi:allkeys", "not a valid keyspace name"),
+            ("jobs:much:allkeys", "much"),
+            ("jobs:1Mi:lru", "noeviction, allkeys"),
+            ("jobs:1Mi:allkeys:99", "give a shard from 0"),
+            ("default:1Mi:allkeys", "give 0 as its cap"),
+            ("a:1Mi:allkeys,a:2Mi:allkeys", "there twice"),
+        ] {
+            let error = read(list).unwrap_err().to_string();
+            assert!(error.contains(said), "{list}: {error}");
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Answers the reads of watches from the history of changes.
+//!
+//! The history stays behind when a keyspace moves, and a watch is always a moment late. So each
+//! node of the source keeps the last changes for a while, as a [`Departure`]. That is no replicated
+//! state: a node that restarts from a snapshot has none.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{
+    Answer, Elements, Found, MAX_VALUE_BYTES, Machine, Position, ValueType,
+    garbage::Dismantle,
+    history::{KeyChange, WatchedRange},
+};
+use crate::time::UnixMillis;
+
+/// How many changes a query passes over at most, while it holds the lock.
+const MAX_LOOKED: usize = 2048;
+/// The most changes in an answer, and the size from which it takes no further ones, in bytes.
+const MAX_CHANGES: usize = 256;
+const CHANGES_BYTES: usize = 64 * 1024;
+/// How long a departure is kept. A client may have to connect again meanwhile.
+const DEPARTURE_MS: i64 = 30_000;
+/// The most changes of a departure. Clients wait while they are collected.
+const DEPARTURE_CHANGES: usize = 16 * 1024;
+/// A hash that counts more does not fit into one value, so no watch shows its fields.
+const SHOWN_HASH_BYTES: u64 = 4 * MAX_VALUE_BYTES as u64;
+
+/// The last changes of a keyspace that has moved to another shard.
+#[derive(Debug)]
+pub(super) struct Departure {
+    keyspace: u32,
+    /// It has all changes after this position, up to the freeze at `end`.
+    floor: Position,
+    end: Position,
+    changes: Vec<KeyChange>,
+    /// The fields of large hashes, by the positions of their last changes.
+    hashes: BTreeMap<Position, Elements>,
+    bytes: u64,
+    until: UnixMillis,
+}
+
+impl Dismantle for Arc<Departure> {
+    fn dismantle(self: Box<Self>, rest: &mut dyn FnMut()) {
+        for change in Arc::into_inner(*self).into_iter().flat_map(|last| last.changes) {
+            drop(change);
+            rest();
+        }
+    }
+}
+
+/// The first of these changes that are in the ranges. They follow `position`, and none after `end`
+/// counts.
+fn page<'a>(
+    all: impl Iterator<Item = &'a KeyChange>,
+    (mut position, end): (Position, Position),
+    ranges: &[WatchedRange],
+    fields_of: impl Fn(&KeyChange) -> Option<Elements>,
+) -> Found {
+    let (mut changes, mut hashes, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
+    for (looked, change) in all.take_while(|change| change.at <= end).enumerate() {
+        if looked == MAX_LOOKED || bytes >= CHANGES_BYTES {
+            return Found::Changes { changes, hashes, position, more: true };
+        }
+        position = change.at;
+        if ranges.iter().any(|range| change.is_in(range)) {
+            bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES;
+            if let Some(fields) = fields_of(change) {
+                bytes += fields.summary().counted as usize;
+                hashes.insert(changes.len(), fields);
+            }
+            changes.push(change.clone());
+        }
+    }
+    Found::Changes { changes, hashes, position: position.max(end), more: false }
+}
+
+impl Machine {
+    /// Some of the changes in these ranges after a position, in order.
+    pub(super) fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
+        let arrival = |range: &WatchedRange| self.visible(range.keyspace).map(|one| one.arrival);
+        if ranges.iter().any(|range| arrival(range).is_none()) {
+            return Found::NoKeyspace;
+        }
+        // After a freeze, the revisions of the target count.
+        let now = ranges.iter().filter_map(|range| self.freeze_of(range.keyspace)).min();
+        let now = Position::after(now.unwrap_or(self.revision));
+        let mut position = after.unwrap_or(now);
+        let arrivals = || ranges.iter().filter_map(arrival).filter(|arrival| arrival.at > 0);
+        if let Some(late) = arrivals().find(|arrival| position < Position::after(arrival.since)) {
+            return Found::Compacted { oldest: late.at };
+        }
+        if let Some(first) = arrivals().map(|arrival| arrival.at).min()
+            && arrivals().count() == ranges.len()
+        {
+            position = position.max(Position::after(first));
+        }
+        match self.history.since(position) {
+            Some(since) => page(since, (position, now), ranges, |one| self.present_fields(one)),
+            None => Found::Compacted { oldest: self.history.floor().revision },
+        }
+    }
+
+    /// The same for a keyspace that has left this shard, or is frozen here. `None` if this node has
+    /// nothing that follows the position.
+    pub fn last_changes(&self, ranges: &[WatchedRange], after: Position) -> Option<Answer> {
+        let id = ranges.first()?.keyspace;
+        if ranges.iter().any(|range| range.keyspace != id) {
+            return None;
+        }
+        let follows =
+            |one: &&Arc<Departure>| one.keyspace == id && (one.floor..one.end).contains(&after);
+        let found = match self.departures.iter().find(follows) {
+            Some(departure) => {
+                let Departure { changes, hashes, end, .. } = &**departure;
+                let since = changes[changes.partition_point(|one| one.at <= after)..].iter();
+                page(since, (after, *end), ranges, |one| hashes.get(&one.at).cloned())
+            }
+            None => self.freeze_of(id).map(|_| self.changes(ranges, Some(after)))?,
+        };
+        match found {
+            Found::Changes { position, .. } if position > after => {
+                Some(Answer { revision: position.revision, clock: self.clock, found })
+            }
+            _ => None,
+        }
+    }
+
+    /// The revision at which a keyspace of this shard was frozen.
+    fn freeze_of(&self, keyspace: u32) -> Option<u64> {
+        self.shard_table()?.placement(keyspace)?.frozen.map(|(number, _)| number)
+    }
+
+    /// The fields of a large hash, if this change of it is the latest.
+    fn present_fields(&self, change: &KeyChange) -> Option<Elements> {
+        let after = change.after.as_ref()?;
+        if after.value_type() != ValueType::LargeHash {
+            return None;
+        }
+        let keyspace = self.visible(change.keyspace)?;
+        let present = keyspace.get(after.key()).filter(|present| present.is(after))?;
+        keyspace.elements(present).cloned()
+    }
+
+    /// Keeps the last changes of a keyspace that is about to be discarded, if it is frozen.
+    pub(super) fn keep_departure(&mut self, id: u32) {
+        let Some((freeze, keyspace)) = self.freeze_of(id).zip(self.visible(id)) else { return };
+        let (arrival, floor) = (keyspace.arrival, self.history.floor());
+        let has_all = arrival.at > 0 && floor <= Position::after(arrival.at);
+        let mut departure = Departure {
+            keyspace: id,
+            floor: if has_all { Position::after(arrival.since) } else { floor },
+            end: Position::after(freeze),
+            changes: Vec::new(),
+            hashes: BTreeMap::new(),
+            bytes: 0,
+            until: UnixMillis(self.clock.0.saturating_add(DEPARTURE_MS)),
+        };
+        for change in self.history.iter().rev().filter(|change| change.keyspace == id) {
+            let (mut change, mut fields) = (change.clone(), self.present_fields(change));
+            if let Some(large) = fields.take_if(|all| all.summary().counted > SHOWN_HASH_BYTES) {
+                change = change.without_fields(&large);
+            }
+            let of_fields = fields.as_ref().map_or(0, |fields| fields.summary().counted);
+            let bytes = departure.bytes + change.counted() + change.payload() as u64 + of_fields;
+            if bytes > self.departures_limit() || departure.changes.len() == DEPARTURE_CHANGES {
+                departure.floor = change.at;
+                break;
+            }
+            departure.bytes = bytes;
+            departure.hashes.extend(fields.map(|fields| (change.at, fields)));
+            departure.changes.push(change);
+        }
+        departure.changes.reverse();
+        self.departures.push_back(Arc::new(departure));
+    }
+
+    /// Forgets the departures whose time is over, and the oldest ones above the limit.
+    pub(super) fn trim_departures(&mut self) {
+        while let Some(oldest) = self.departures.front()
+            && (oldest.until <= self.clock
+                || self.departures.iter().map(|one| one.bytes).sum::<u64>()
+                    > self.departures_limit())
+            && let Some(oldest) = self.departures.pop_front()
+        {
+            self.garbage.add(0, oldest);
+        }
+    }
+
+    /// The most bytes of all departures. The keyspace and its history have just had that memory.
+    fn departures_limit(&self) -> u64 {
+        self.history_limit()
+    }
+}

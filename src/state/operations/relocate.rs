@@ -1,0 +1,132 @@
+//! Relocate: moves or copies a key to another keyspace of the same shard, at one revision.
+
+use super::{Alone, AloneFacts, TableChange};
+use crate::{
+    error::{Rejection, Result},
+    state::{
+        Command, Operation, Outcome, Picked, Right, Touched,
+        apply::{Context, Shared, counted},
+        codec::{
+            DecodeError,
+            wire::{Reader, Writer},
+        },
+        limits::validate_key,
+        operation::row,
+    },
+    time::UnixMillis,
+};
+
+/// What happens to the two keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Relocation {
+    /// The source is deleted. Nothing happens if the target exists.
+    Move,
+    /// The source stays. Nothing happens if the target exists.
+    Copy,
+    /// The source stays, and replaces the target.
+    Overwrite,
+}
+
+/// The outcome of an [`Operation::Relocate`]. Only `Done` has changed a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Relocated {
+    /// The source is missing, or the target exists.
+    Skipped,
+    /// The target has the value.
+    Done,
+    /// This shard does not have the target's keyspace.
+    Elsewhere,
+    /// It has the keyspace, but does not serve it at the moment.
+    Frozen,
+}
+
+impl Relocated {
+    /// `None` for the outcome of another operation.
+    pub fn of(outcome: &Outcome) -> Option<Self> {
+        let Outcome::Picked(picked) = outcome else { return None };
+        let all = [Self::Skipped, Self::Done, Self::Elsewhere, Self::Frozen];
+        all.into_iter().find(|one| picked.first() == Some(*one as i64))
+    }
+}
+
+impl<'a> Alone<'a> for row::Relocate<'a> {
+    const COST: usize = super::COPY_COST;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        let right = if *self.how == Relocation::Move { Right::Write } else { Right::Read };
+        AloneFacts {
+            touches: Touched::Across { from: (self.from, right), to: (*self.keyspace, self.to) },
+            table_change: TableChange::None,
+            payload_bytes: self.from.len() + self.to.len(),
+        }
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        validate_key(self.from)?;
+        validate_key(self.to)
+    }
+
+    /// How (0 move, 1 copy, 2 overwrite), the target's keyspace, from, to.
+    fn put(&self, out: &mut Writer) {
+        out.u8(*self.how as u8);
+        out.varint((*self.keyspace).into());
+        out.bytes(self.from);
+        out.bytes(self.to);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        let how = match reader.u8()? {
+            0 => Relocation::Move,
+            1 => Relocation::Copy,
+            2 => Relocation::Overwrite,
+            other => return Err(reader.unknown("relocation", other.into())),
+        };
+        let keyspace = reader.varint_u32()?;
+        Ok(Operation::Relocate { how, keyspace, from: reader.bytes()?, to: reader.bytes()? })
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        Ok(Outcome::Picked(Picked::number(relocate(self, context)? as usize)))
+    }
+}
+
+fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocated, Rejection> {
+    let row::Relocate { from, keyspace: &target, to, how: &how, .. } = *row;
+    // A rejection would send the request to the shard of the target.
+    match context.machine.check_place(target) {
+        Ok(()) if context.machine.visible(target).is_some() => {}
+        Err(Rejection::Frozen | Rejection::Unheard) => return Ok(Relocated::Frozen),
+        _ => return Ok(Relocated::Elsewhere),
+    }
+    let source = context.keyspace;
+    let mut change = context.change_of(source)?;
+    let Some(record) = change.current(from) else { return Ok(Relocated::Skipped) };
+    let elements = change.keyspace.elements(&record).cloned();
+
+    let mut change = context.change_of(target)?;
+    let replaced = change.current(to);
+    if replaced.is_some() && how != Relocation::Overwrite {
+        return Ok(Relocated::Skipped);
+    }
+    let deadline = record.deadline().map(UnixMillis);
+    match elements {
+        Some(elements) => {
+            let needed = counted(&record) + to.len() as u64 - from.len() as u64;
+            let before = replaced.as_ref().map_or(0, counted);
+            change.make_room_to_grow(needed.saturating_sub(before), before, replaced.as_ref())?;
+            change.write_elements(to, elements, deadline);
+        }
+        None => {
+            change.put(to, record.value(), record.value_type(), deadline, replaced.as_ref())?;
+        }
+    }
+
+    if how == Relocation::Move {
+        let mut change = context.change_of(source)?;
+        // Within one keyspace, the new key may have evicted it.
+        let exists = change.keyspace.get(from).is_some();
+        change.shared = Shared::Taken;
+        change.delete(from, exists);
+    }
+    Ok(Relocated::Done)
+}
