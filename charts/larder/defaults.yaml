@@ -3,6 +3,7 @@ mode: statefulset
 replicas: 3
 shards: 1
 shardReplicas: {}
+keyspaces: {}
 maxVoters: 5
 image:
   repository: larder

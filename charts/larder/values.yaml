@@ -18,6 +18,12 @@ shards: 1
 # all shards.
 shardReplicas: {}
 
+# Keyspaces by name, each with `maxMemory`, and optionally `policy` (default `noeviction`) and the
+# `shard` on which it begins: `{"payments": {"maxMemory": "32Mi"}}`. `default` has only a policy.
+# The cluster creates them, and keeps these settings. Removing one here deletes nothing. A change
+# restarts the pods one by one.
+keyspaces: {}
+
 # Maximum number of voting nodes: 1, 3, 5, 7 or 9. The largest odd number of nodes up to this votes;
 # the others serve reads.
 maxVoters: 5

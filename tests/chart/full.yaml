@@ -14,6 +14,9 @@ config:
   election_timeout_min_ms: 1000
   election_timeout_max_ms: 2000
 upgradeHold: 7days
+keyspaces:
+  default: {policy: volatile}
+  payments: {maxMemory: 32Mi}
 keys:
   existingSecret: larder-keys
 tls:

@@ -53,6 +53,7 @@ BASES = {
     "domain": {"clusterDomain": "example.internal"},
     "backup": {"backup": {"schedule": "0 3 * * *"}},
     "shards": {"shards": 3, "shardReplicas": {"1": 5, "2": 1}},
+    "keyspaces": {"shards": 2, "keyspaces": {"1": {"maxMemory": "8Mi", "shard": 1}}},
     "init": {
         "mode": "daemonset",
         "daemonset": {"seedNodes": ["n1", "n2", "n3"], "initDir": {"enabled": True}},
@@ -715,6 +716,10 @@ REFUSED = [
     ({"shards": 0}, "shards: Must be greater than or equal to 1", "set a number from 1 to 32"),
     ({"shards": 33}, "shards: Must be less than or equal to 32", "set a number from 1 to 32"),
     ({**SEEDS, "shards": 2}, "mode daemonset runs only one shard", None),
+    ({"keyspaces": {"jobs": {"policy": "allkeys"}}}, "set keyspaces.jobs.maxMemory", None),
+    ({"keyspaces": {"jobs": {"maxMemory": "1Mi", "shard": 1}}}, "or raise shards", None),
+    ({"keyspaces": {"jobs": {"maxMemory": "1Mi", "policy": "lru"}}}, "noeviction", None),
+    ({"keyspaces": {"default": {"maxMemory": "1Mi"}}}, "set only its policy", None),
     ({"shards": 2, "shardReplicas": {"2": 5}}, "or set shardReplicas.2=null", None),
     ({"shards": 2, "shardReplicas": {"one": 5}}, "shardReplicas: Does not match pattern", None),
     ({"shards": 2, "shardReplicas": {"1": 0}}, "shardReplicas.1: Must be greater", None),
@@ -961,6 +966,8 @@ def a_null_means_the_default():
     metrics = {"metrics": {name: {"enabled": True} for name in defaults()["metrics"]}}
     full = read(HERE / "full.yaml")
     memory = {("resources", "limits", "memory")[:length] for length in (1, 2, 3)}
+    # These have no default.
+    memory |= {("keyspaces", "payments", "maxMemory")}
     kept, count = MEANT | memory, 0
     for base, names in (
         (metrics, set(paths(defaults())) - kept - set(paths(metrics))),

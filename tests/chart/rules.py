@@ -537,6 +537,12 @@ def environment_contract(render):
             wanted["LARDER_DISK_LIMIT"] = str(limit)
     if values["redis"]["cluster"]:
         wanted["LARDER_REDIS_CLUSTER_ADDR"] = "6380"
+    keyspaces = [
+        f"{name}:{it.get('maxMemory', 0)}:{it.get('policy', 'noeviction')}:{it.get('shard', 0)}"
+        for name, it in sorted(values["keyspaces"].items())
+    ]
+    if keyspaces and not render.shard:
+        wanted["LARDER_KEYSPACES"] = ",".join(keyspaces)
     if hold := str(values["upgradeHold"]):
         wanted["LARDER_UPGRADE_HOLD"] = hold
     extra = {e["name"] for e in values["extraEnv"]}

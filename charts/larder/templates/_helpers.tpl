@@ -81,6 +81,17 @@
 {{- join "," $items -}}
 {{- end -}}
 
+{{/* The value of LARDER_KEYSPACES. Only the nodes of shard 0 read it. */}}
+{{- define "larder.keyspaces" -}}
+{{- $items := list -}}
+{{- range $name, $it := ternary dict .Values.keyspaces (gt (int .Shard) 0) -}}
+{{- if not (kindIs "invalid" $it) -}}
+{{- $items = append $items (printf "%s:%s:%s:%d" $name ($it.maxMemory | default "0") ($it.policy | default "noeviction") (int $it.shard)) -}}
+{{- end -}}
+{{- end -}}
+{{- join "," $items -}}
+{{- end -}}
+
 {{/* The pods' name for the port of Redis Cluster. A Service leaves out pods that lack the name of
      its target port, so the client Service sends these clients to shard 0 only. */}}
 {{- define "larder.clusterPort" -}}

@@ -34,6 +34,10 @@
 - name: LARDER_UPGRADE_HOLD
   value: {{ . | quote }}
 {{- end }}
+{{- with include "larder.keyspaces" . }}
+- name: LARDER_KEYSPACES
+  value: {{ . | quote }}
+{{- end }}
 {{- if .Values.redis.cluster }}
 - name: LARDER_REDIS_CLUSTER_ADDR
   value: "6380"

@@ -19,6 +19,18 @@
 {{- if and (eq $values.mode "daemonset") (or (gt $shards 1) $values.shardReplicas) -}}
 {{- fail "shards or shardReplicas is set, but mode daemonset runs only one shard: remove them, or set mode to statefulset" -}}
 {{- end -}}
+{{- range $name, $it := $values.keyspaces -}}
+{{- if kindIs "invalid" $it -}}
+{{- else if eq $name "default" -}}
+{{- if or $it.maxMemory $it.shard -}}
+{{- fail "keyspaces.default has the memory that the others leave on shard 0: set only its policy" -}}
+{{- end -}}
+{{- else if not $it.maxMemory -}}
+{{- fail (printf "the keyspace %s needs its part of the memory: set keyspaces.%s.maxMemory, such as 32Mi" $name $name) -}}
+{{- else if ge (int $it.shard) $shards -}}
+{{- fail (printf "keyspaces.%s.shard is %d, but the last shard is %d: lower it, or raise shards" $name (int $it.shard) (sub $shards 1)) -}}
+{{- end -}}
+{{- end -}}
 {{- $longest := include "larder.shardName" (last .Shards) -}}
 {{- if gt (len $longest) 52 -}}
 {{- fail (printf "the name %q of the last shard has %d letters, but a StatefulSet allows at most 52: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
