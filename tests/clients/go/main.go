@@ -22,13 +22,6 @@ import (
 	"tickets/larder/v1"
 )
 
-// gRPC repeats a failed call, at another node if necessary. After UNKNOWN, the first attempt may
-// have been applied, so each write below is one that can be repeated.
-const retries = `{"methodConfig": [{"name": [{}], "retryPolicy": {
-	"maxAttempts": 5, "initialBackoff": "0.1s", "maxBackoff": "2s", "backoffMultiplier": 3,
-	"retryableStatusCodes": ["UNAVAILABLE", "UNKNOWN"]
-}}]}`
-
 var absent = &larder.Condition{Condition: &larder.Condition_IfAbsent{IfAbsent: true}}
 
 func must[T any](answer T, err error) T {
@@ -43,8 +36,11 @@ func set(key, value []byte) *larder.BatchOperation {
 	return &larder.BatchOperation{Operation: &larder.BatchOperation_Set{Set: request}}
 }
 
-// connect returns a connection to the first of the nodes that answers.
-func connect(endpoints string) *grpc.ClientConn {
+// connect returns a connection to the first of the nodes that answers, with the service config in
+// the file.
+func connect(configFile string) *grpc.ClientConn {
+	endpoints := cmp.Or(os.Getenv("LARDER_ENDPOINTS"),
+		"127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420")
 	var state resolver.State
 	for address := range strings.SplitSeq(endpoints, ",") {
 		node := resolver.Endpoint{Addresses: []resolver.Address{{Addr: address}}}
@@ -53,7 +49,7 @@ func connect(endpoints string) *grpc.ClientConn {
 	nodes := manual.NewBuilderWithScheme("nodes")
 	nodes.InitialState(state)
 	return must(grpc.NewClient("nodes:///larder", grpc.WithResolvers(nodes),
-		grpc.WithDefaultServiceConfig(retries),
+		grpc.WithDefaultServiceConfig(string(must(os.ReadFile(configFile)))),
 		grpc.WithTransportCredentials(insecure.NewCredentials())))
 }
 
@@ -121,8 +117,9 @@ func sell(ctx context.Context, cache larder.CacheClient, tickets []string) {
 }
 
 func main() {
-	connection := connect(cmp.Or(os.Getenv("LARDER_ENDPOINTS"),
-		"127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420"))
+	// gRPC repeats a failed call, at another node if necessary. The first attempt may have been
+	// applied, so each write below is in a session, or changes nothing the second time.
+	connection := connect("../retry-all.json")
 	defer connection.Close()
 	cache, locks := larder.NewCacheClient(connection), larder.NewLocksClient(connection)
 	ctx := context.Background()

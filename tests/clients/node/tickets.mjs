@@ -1,5 +1,6 @@
 // Sells the tickets of a concert, also while nodes of the cluster fail.
 
+import { readFileSync } from "node:fs";
 import { ChannelCredentials, status } from "@grpc/grpc-js";
 import { GrpcTransport } from "@protobuf-ts/grpc-transport";
 import { CacheClient } from "./larder/v1/cache.client.js";
@@ -12,20 +13,13 @@ const ENDPOINTS =
 const TICKETS = Array.from({ length: 5000 }, (_, number) =>
   `concert/ticket/${String(number).padStart(4, "0")}`);
 
-// gRPC repeats a failed call, at another node if necessary. After UNKNOWN, the first attempt may
-// have been applied, so each write below is one that can be repeated.
-const retryPolicy = {
-  maxAttempts: 5,
-  initialBackoff: "0.1s",
-  maxBackoff: "2s",
-  backoffMultiplier: 3,
-  retryableStatusCodes: ["UNAVAILABLE", "UNKNOWN"],
-};
+// gRPC repeats a failed call, at another node if necessary. The first attempt may have been
+// applied, so each write below is in a session, or changes nothing the second time.
 const transport = new GrpcTransport({
   host: `ipv4:${ENDPOINTS}`,
   channelCredentials: ChannelCredentials.createInsecure(),
   clientOptions: {
-    "grpc.service_config": JSON.stringify({ methodConfig: [{ name: [{}], retryPolicy }] }),
+    "grpc.service_config": readFileSync("../retry-all.json", "utf8"),
     // A name for all nodes, because a list of addresses is not a valid authority.
     "grpc.default_authority": "larder",
   },
@@ -79,7 +73,7 @@ async function sell(tickets) {
         // If the condition fails, an earlier stream has sold the ticket.
         if (result.oneofKind === "set" || result.error.reason === "CONDITION_FAILED") {
           unsold.delete(id);
-        } else if (!retryPolicy.retryableStatusCodes.includes(status[result.error.code])) {
+        } else if (![status.UNAVAILABLE, status.UNKNOWN].includes(result.error.code)) {
           throw new Error(result.error.message);
         }
       }

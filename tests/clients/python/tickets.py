@@ -1,10 +1,10 @@
 """Sells the tickets of a concert, also while nodes of the cluster fail."""
 
-import json
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from pathlib import Path
 
 import grpc
 from larder.v1 import cache_pb2 as pb, cache_pb2_grpc, lock_pb2, lock_pb2_grpc
@@ -13,17 +13,10 @@ ENDPOINTS = os.environ.get("LARDER_ENDPOINTS", "127.0.0.1:7400,127.0.0.1:7410,12
 TICKETS = [b"concert/ticket/%04d" % number for number in range(5000)]
 CLOSED = b"concert/closed"
 
-# gRPC repeats a failed call, at another node if necessary. After UNKNOWN, the first attempt may
-# have been applied, so each write below is one that can be repeated.
-RETRIES = {
-    "maxAttempts": 5,
-    "initialBackoff": "0.1s",
-    "maxBackoff": "2s",
-    "backoffMultiplier": 3,
-    "retryableStatusCodes": ["UNAVAILABLE", "UNKNOWN"],
-}
-CONFIG = json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": RETRIES}]})
-REPEATABLE = [grpc.StatusCode[name].value[0] for name in RETRIES["retryableStatusCodes"]]
+# gRPC repeats a failed call, at another node if necessary. The first attempt may have been applied,
+# so each write below is in a session, or changes nothing the second time.
+CONFIG = Path("../retry-all.json").read_text()
+REPEATABLE = [grpc.StatusCode.UNAVAILABLE.value[0], grpc.StatusCode.UNKNOWN.value[0]]
 
 
 def sold(cache: cache_pb2_grpc.CacheStub, revision: int) -> list[bytes]:

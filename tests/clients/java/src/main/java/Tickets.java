@@ -1,13 +1,9 @@
 import com.google.protobuf.ByteString;
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
-import io.grpc.NameResolverRegistry;
 import io.grpc.Status;
 import io.grpc.StatusException;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -21,15 +17,7 @@ public class Tickets {
             IntStream.range(0, 5000).mapToObj("concert/ticket/%04d"::formatted).toList();
     static final ByteString CLOSED = bytes("concert/closed");
     static final Condition ABSENT = Condition.newBuilder().setIfAbsent(true).build();
-
-    // gRPC repeats a failed call, at another node if necessary. After UNKNOWN, the first attempt
-    // may have been applied, so each write below is one that can be repeated.
     static final List<String> REPEATABLE = List.of("UNAVAILABLE", "UNKNOWN");
-    static final Map<String, ?> RETRIES = Map.of(
-            "maxAttempts", 5.0, "initialBackoff", "0.1s", "maxBackoff", "2s",
-            "backoffMultiplier", 3.0, "retryableStatusCodes", REPEATABLE);
-    static final Map<String, ?> CONFIG = Map.of(
-            "methodConfig", List.of(Map.of("name", List.of(Map.of()), "retryPolicy", RETRIES)));
 
     static ByteString bytes(String text) {
         return ByteString.copyFromUtf8(text);
@@ -170,12 +158,9 @@ public class Tickets {
     }
 
     public static void main(String[] arguments) throws Exception {
-        NameResolverRegistry.getDefaultRegistry().register(new Nodes());
-        var endpoints = System.getenv().getOrDefault(
-                "LARDER_ENDPOINTS", "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420");
-        var credentials = InsecureChannelCredentials.create();
-        var channel = Grpc.newChannelBuilder("nodes:///" + endpoints, credentials)
-                .defaultServiceConfig(CONFIG).build();
+        // gRPC repeats a failed call, at another node if necessary. The first attempt may have been
+        // applied, so each write above is in a session, or changes nothing the second time.
+        var channel = Nodes.connect("../retry-all.json");
         var background = Executors.newCachedThreadPool();
         try {
             run(channel, background);
