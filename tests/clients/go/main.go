@@ -1,7 +1,9 @@
-// Sells the tickets of a concert, also while nodes of the cluster fail.
+// Sells the tickets of a concert, also while nodes of the cluster fail. With the argument
+// `counters`, increments counters, and never twice. README.md lists the commands.
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"fmt"
@@ -10,7 +12,9 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -116,7 +120,7 @@ func sell(ctx context.Context, cache larder.CacheClient, tickets []string) {
 	}
 }
 
-func main() {
+func concert() {
 	// gRPC repeats a failed call, at another node if necessary. The first attempt may have been
 	// applied, so each write below is in a session, or changes nothing the second time.
 	connection := connect("../retry-all.json")
@@ -187,4 +191,96 @@ func main() {
 		log.Fatalf("the watch saw %d sales of %d tickets", len(found), len(tickets))
 	}
 	fmt.Printf("sold %d tickets; the watch saw each of them once\n", len(tickets))
+}
+
+const (
+	maxCalls = 3
+	// A deadline covers all attempts that gRPC makes for one call.
+	oneAttempt  = time.Second
+	allAttempts = 10 * time.Second
+)
+
+var transient = []codes.Code{codes.Unavailable, codes.Unknown, codes.DeadlineExceeded}
+
+// within calls a method with a deadline.
+func within[Request, Reply any](
+	timeout time.Duration,
+	method func(context.Context, Request, ...grpc.CallOption) (Reply, error),
+	request Request,
+) (Reply, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return method(ctx, request)
+}
+
+func notApplied(err error) bool {
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			return info.Domain == "larder" && info.Metadata["applied"] == "NO"
+		}
+	}
+	return false
+}
+
+// increment has no session, so it repeats the write only if Larder says that it was not applied.
+func increment(cache larder.CacheClient, key string) (outcome string, calls int) {
+	request := &larder.IncrementRequest{Key: []byte(key), Delta: 1}
+	for calls = 1; ; calls++ {
+		switch _, err := within(oneAttempt, cache.Increment, request); {
+		case err == nil:
+			return "applied", calls
+		case !notApplied(err):
+			return "unknown", calls
+		case calls == maxCalls || !slices.Contains(transient, status.Code(err)):
+			return "not-applied", calls
+		}
+	}
+}
+
+// incrementOnce lets gRPC repeat the write. If gRPC gives up, the same request can be sent again.
+func incrementOnce(
+	cache larder.CacheClient, key string, session *larder.Session,
+) (outcome string, calls int) {
+	request := &larder.IncrementRequest{Key: []byte(key), Delta: 1, Session: session}
+	for calls = 1; ; calls++ {
+		switch _, err := within(allAttempts, cache.Increment, request); {
+		case err == nil:
+			return "applied", calls
+		case calls == maxCalls || !slices.Contains(transient, status.Code(err)):
+			// The error describes only the last attempt. An earlier one may have been applied.
+			return "unknown", calls
+		}
+	}
+}
+
+func counters() {
+	cache := larder.NewCacheClient(connect("../retry-reads.json"))
+	retrying := larder.NewCacheClient(connect("../retry-all.json"))
+	session := must(within(allAttempts, retrying.OpenSession, &larder.OpenSessionRequest{})).Session
+	var writes uint64
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		switch command, key, _ := strings.Cut(input.Text(), " "); command {
+		case "get":
+			reply := must(within(allAttempts, cache.Get, &larder.GetRequest{Key: []byte(key)}))
+			fmt.Println(key, cmp.Or(string(reply.Value), "0"))
+		case "incr":
+			outcome, calls := increment(cache, key)
+			fmt.Println(key, outcome, calls)
+		case "incr-once":
+			writes++
+			once := &larder.Session{Session: session, Sequence: writes, FirstUnacknowledged: writes}
+			outcome, calls := incrementOnce(retrying, key, once)
+			fmt.Println(key, outcome, calls)
+		default:
+			log.Fatalf("cannot read %q; use `get KEY`, `incr KEY` or `incr-once KEY`", input.Text())
+		}
+	}
+}
+
+func main() {
+	if slices.Equal(os.Args[1:], []string{"counters"}) {
+		counters()
+	} else {
+		concert()
+	}
 }
