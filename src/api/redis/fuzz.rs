@@ -194,7 +194,7 @@ fn run_value(input: &[u8]) -> bool {
     let limit = match input.first() {
         Some(&STRING) => 2 * bytes,
         // Each entry may repeat the names of fields.
-        Some(kind) if STREAMS.contains(kind) => 256 * bytes + bytes.saturating_mul(bytes),
+        Some(kind) if STREAMS.contains(kind) => bytes.saturating_mul(256 + bytes),
         _ => 256 * bytes,
     };
     let value = match within(limit.min(4 * MAX_VALUE_MEMORY), || rdb::decode(&payload)) {
