@@ -69,7 +69,9 @@ fn take(source: &Source, client: usize, count: usize) -> Vec<Operation> {
 
 fn key(operation: &Operation) -> Bytes {
     match operation {
-        Operation::Set { key, .. } | Operation::Get { key } => key.clone(),
+        Operation::Set { key, .. } | Operation::Get { key } | Operation::Other(_, key, _) => {
+            key.clone()
+        }
     }
 }
 
@@ -264,11 +266,45 @@ async fn unanswered_operations_are_counted_as_timeouts() {
     let options = Options { timeout: Duration::ZERO, ..base };
     let report = run(&[gate], &options, &mut |_| {}).await.unwrap();
     assert_eq!(report.errors, BTreeMap::from([("timeout", 4)]));
+    assert!(report.latency_ms.count == 4 && report.latency_ms.p50 >= 999.0, "{report}");
+}
+
+/// Refuses writes at once for a while, and has no keys.
+#[derive(Clone)]
+struct Refusing(tokio::time::Instant);
+
+impl Target for Refusing {
+    async fn set(&mut self, _: Bytes, _: Bytes) -> Result<(), ErrorKind> {
+        if tokio::time::Instant::now() < self.0 { Err(Code::Unavailable.into()) } else { Ok(()) }
+    }
+
+    async fn get(&mut self, _: Bytes) -> Result<(), ErrorKind> {
+        Err(ErrorKind::MISS)
+    }
+
+    async fn batch(&mut self, _: Vec<Operation>) -> Result<(), ErrorKind> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn quick_refusals_count_with_the_age_of_the_outage_and_misses_are_no_errors() {
+    let open = |kind| Options {
+        warm_up: Duration::ZERO,
+        duration: Duration::from_secs(1),
+        ..options(workload(kind), Pacing::Open { rate: 200.0, max_in_flight: 100 })
+    };
+    let target = [Refusing(tokio::time::Instant::now() + Duration::from_secs(3600))];
+    let report = run(&target, &open(WorkloadKind::Set), &mut |_| {}).await.unwrap();
+    assert!(report.latency_ms.p99 >= 500.0 && report.operations == 0, "{report}");
+    let report = run(&target, &open(WorkloadKind::Get), &mut |_| {}).await.unwrap();
+    assert!(report.errors.is_empty() && report.misses >= report.operations.max(1), "{report}");
 }
 
 fn larder(endpoints: Vec<String>) -> LarderOptions {
     LarderOptions {
         endpoints,
+        keyspace: String::new(),
         connections: 2,
         spread: false,
         consistency: ReadConsistency::Linearizable,
@@ -319,8 +355,7 @@ async fn gets_find_the_loaded_keys_with_the_requested_consistency() {
         assert!(report.errors.is_empty(), "{:?}", report.errors);
         assert_eq!(cluster.entries().keys(), 1000);
         assert_eq!(cluster.calls("write Batch"), 16, "1,000 keys by 64");
-        let reads = cluster.calls(&format!("read {expected:?} "));
-        assert!(reads > 0 && reads == cluster.calls("read "));
+        assert_gets_are(&cluster, expected);
     }
 }
 
@@ -663,8 +698,7 @@ async fn the_command_runs_and_writes_its_report() {
     assert_eq!(json["conditions"]["pacing"]["rate"], 100.0);
     assert_eq!(json["conditions"]["workload"]["distribution"], "zipf(0.99)");
     assert!(json["operations"].as_u64().unwrap() > 0);
-    let reads = cluster.calls("read Lease ");
-    assert!(reads > 0 && reads == cluster.calls("read "));
+    assert_gets_are(&cluster, Consistency::Lease);
     let picture = std::fs::read_to_string(picture).unwrap();
     assert!(picture.starts_with("<svg") && picture.trim_end().ends_with("</svg>"), "{picture}");
     // Flags for each mode, and the name in the report.
@@ -720,4 +754,12 @@ async fn a_node_answers_over_http() {
     tokio::spawn(async move { axum::serve(listener, router).await });
     assert_eq!(http::get(address, "/readyz").await.unwrap(), (200, "ready".to_owned()));
     assert_eq!(http::get(address, "/other").await.unwrap().0, 404);
+}
+
+/// Checks that there were Gets, and all with this consistency.
+fn assert_gets_are(cluster: &Cluster, expected: Consistency) {
+    for level in [Consistency::Linearizable, Consistency::Lease, Consistency::LOCAL] {
+        let gets = cluster.calls(&format!("read {level:?} Get"));
+        assert_eq!(gets > 0, level == expected, "{gets} with {level:?}");
+    }
 }

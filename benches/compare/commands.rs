@@ -159,6 +159,7 @@ impl CommandTarget {
                     connection.send(&[b"GET", key]);
                     1
                 }
+                Operation::Other(..) => return Err(ErrorKind::BAD_ANSWER),
             };
         }
         if self.waits {

@@ -185,7 +185,9 @@ impl Target for EtcdTarget {
     async fn batch(&mut self, mut operations: Vec<Operation>) -> Result<(), ErrorKind> {
         // etcd rejects a transaction that writes a key twice, so the second write is left out.
         let key = |operation: &Operation| match operation {
-            Operation::Set { key, .. } | Operation::Get { key } => key.clone(),
+            Operation::Set { key, .. } | Operation::Get { key } | Operation::Other(_, key, _) => {
+                key.clone()
+            }
         };
         operations.sort_by_key(key);
         operations.dedup_by_key(|operation| key(operation));
@@ -197,6 +199,7 @@ impl Target for EtcdTarget {
                 range: Some(RangeRequest { key, limit: 0, serializable: false }),
                 put: None,
             },
+            Operation::Other(..) => unreachable!("no row with etcd has such a workload"),
         });
         let request = TxnRequest { success: success.collect() };
         let response: TxnResponse = self.connection.unary(&self.txn, &request).await?;

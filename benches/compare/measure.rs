@@ -130,6 +130,7 @@ impl Connections {
             _ => {
                 let options = LarderOptions {
                     endpoints: vec![address],
+                    keyspace: String::new(),
                     connections: count,
                     // To this node. Each slice first checks whether it leads.
                     spread: true,
@@ -280,7 +281,8 @@ async fn slice(
         round,
         ops_per_s: report.throughput_ops_per_s,
         p50_ms: report.latency_ms.p50,
-        errors: report.error_count(),
+        // All keys that it reads were written.
+        errors: report.error_count() + report.misses,
         cpu: Cpu {
             nodes_us: each(nodes),
             leader_us: each(leader),

@@ -536,7 +536,7 @@ impl ::prost::Name for LookRequest {
 /// `number` is 1 if the first key exists, else 0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveRequest {
-    /// 1 to 4,096 bytes.
+    /// 1 to 4,096 bytes. In Python the name is a keyword: `MoveRequest(**{"from": key})`.
     #[prost(bytes = "bytes", tag = "1")]
     pub from: ::prost::bytes::Bytes,
     /// 1 to 4,096 bytes.
@@ -1111,7 +1111,8 @@ impl ::prost::Name for OpenSessionRequest {
 pub struct OpenSessionResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// The session's id, a random number.
+    /// The session's id, a random number of 64 bits. In JavaScript, keep it as a string or a BigInt
+    /// (`longs: String`): a Number rounds it, and writes then get SESSION_EXPIRED.
     #[prost(uint64, tag = "2")]
     pub session: u64,
 }
@@ -2287,6 +2288,8 @@ pub struct StatusResponse {
     /// The id of this shard's own cluster. With one shard, the header has the same.
     #[prost(string, tag = "27")]
     pub shard_cluster_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "28")]
+    pub usage: ::core::option::Option<Usage>,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -2296,6 +2299,35 @@ impl ::prost::Name for StatusResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.v1.StatusResponse".into()
+    }
+}
+/// What a node has used since its start.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Usage {
+    #[prost(uint64, tag = "1")]
+    pub cpu_us: u64,
+    /// How many CPUs it may use.
+    #[prost(uint32, tag = "2")]
+    pub cpus: u32,
+    /// The syncs of its log, and their total time.
+    #[prost(uint64, tag = "3")]
+    pub syncs: u64,
+    #[prost(uint64, tag = "4")]
+    pub sync_us: u64,
+    /// The entries that it has proposed as the leader, and the commands in them.
+    #[prost(uint64, tag = "5")]
+    pub entries: u64,
+    #[prost(uint64, tag = "6")]
+    pub commands: u64,
+}
+impl ::prost::Name for Usage {
+    const NAME: &'static str = "Usage";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.Usage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.Usage".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -61,6 +61,25 @@ pub struct NodeStatus {
     pub shards: u32,
     /// The id of the shard's own cluster. With one shard, the header has the same.
     pub shard_cluster_id: String,
+    /// What the node has used; `None` before release 0.4.
+    pub usage: Option<Usage>,
+}
+
+/// What a node has used since its start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Its CPU time.
+    pub cpu_time: Duration,
+    /// How many CPUs it may use.
+    pub cpus: u32,
+    /// The syncs of its log.
+    pub syncs: u64,
+    /// Their total time.
+    pub sync_time: Duration,
+    /// The entries that it has proposed as the leader.
+    pub entries: u64,
+    /// The commands in them.
+    pub commands: u64,
 }
 
 /// The members of the cluster.
@@ -415,6 +434,14 @@ impl From<pb::StatusResponse> for NodeStatus {
             boot_counter: answer.boot_counter,
             disk_bytes: answer.disk_bytes,
             disk_hung_ms: answer.disk_hung_ms,
+            usage: answer.usage.map(|usage| Usage {
+                cpu_time: Duration::from_micros(usage.cpu_us),
+                cpus: usage.cpus,
+                syncs: usage.syncs,
+                sync_time: Duration::from_micros(usage.sync_us),
+                entries: usage.entries,
+                commands: usage.commands,
+            }),
         }
     }
 }

@@ -75,6 +75,9 @@ impl FromStr for Endpoint {
             None => given,
             Some(("http", rest)) => rest,
             Some(("https", _)) => return Err(wrong("with keys, host:port uses TLS")),
+            Some(("redis" | "rediss", _)) => {
+                return Err(wrong("only larder bench URL and larder import URL take a Redis URL"));
+            }
             Some(_) => return Err(wrong("only http:// URLs are supported")),
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);

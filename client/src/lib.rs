@@ -88,7 +88,7 @@ use std::{sync::Arc, time::Duration};
 
 pub use any::{AnyEntry, AnyValue};
 pub use backup::Backup;
-pub use cluster::{EndpointStatus, Members, NodeStatus, Recovered, RecoveryPlan};
+pub use cluster::{EndpointStatus, Members, NodeStatus, Recovered, RecoveryPlan, Usage};
 pub use elements::{Edit, Element, ElementsResult, ElementsType, Look, Part, TakeOptions};
 pub use endpoint::Endpoint;
 pub use error::{Applied, ClientError, LeaderHint, Refusal, never_taken};

@@ -7,16 +7,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::{
-    ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Pipe, Target,
+    ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Other, Pipe, Target,
     leader::{self, Guide, Scout},
+    workload::{CACHE_TTL_MS, WINDOW_MS},
 };
 use crate::{
     client::{ClientKeys, Endpoint},
     error::{Error, Result},
     proto::v1::{
-        BatchOperation, BatchRequest, BatchResponse, Consistency, GetRequest, GetResponse,
-        PipelineRequest, PipelineResponse, ReadOptions, SetRequest, SetResponse, batch_operation,
-        batch_result, pipeline_request, pipeline_response,
+        self as pb, BatchOperation, BatchRequest, BatchResponse, Consistency, GetRequest,
+        PipelineRequest, PipelineResponse, ReadOptions, SetRequest,
+        batch_operation::Operation as Wire, batch_result, pipeline_request, pipeline_response,
     },
 };
 
@@ -48,9 +49,11 @@ impl ReadConsistency {
 pub struct LarderOptions {
     /// `host:port` or `http://host:port` of one or more nodes.
     pub endpoints: Vec<String>,
+    /// The keyspace; empty for "default".
+    pub keyspace: String,
     /// How many connections to open, at least 1.
     pub connections: usize,
-    /// Spread the connections over all endpoints instead of using the leader.
+    /// Spread the connections over all endpoints instead of using the keyspace's leader.
     pub spread: bool,
     /// How fresh reads must be.
     pub consistency: ReadConsistency,
@@ -67,19 +70,74 @@ pub struct Connected {
     pub connections: Vec<LarderTarget>,
     /// Their description for the report.
     pub target: String,
+    /// The nodes that take part: those of the keyspace's shard, and those with a connection.
+    pub nodes: Vec<Endpoint>,
 }
 
 /// One sender on one connection.
 #[derive(Debug, Clone)]
 pub struct LarderTarget {
     connection: GrpcConnection,
-    read: ReadOptions,
-    set: GrpcMethod,
-    get: GrpcMethod,
-    batch: GrpcMethod,
-    pipeline: GrpcMethod,
+    messages: Messages,
+    methods: Arc<Methods>,
     /// Keeps the connection on the leader; `None` if it stays on its node.
     guide: Option<Arc<Guide>>,
+}
+
+#[derive(Debug)]
+struct Methods {
+    set: GrpcMethod,
+    get: GrpcMethod,
+    increment: GrpcMethod,
+    edit: GrpcMethod,
+    take: GrpcMethod,
+    batch: GrpcMethod,
+    pipeline: GrpcMethod,
+}
+
+/// Makes the requests of operations.
+#[derive(Debug, Clone)]
+struct Messages {
+    keyspace: Arc<str>,
+    read: ReadOptions,
+}
+
+impl Messages {
+    /// A read has no options, as in a batch.
+    fn of(&self, operation: Operation) -> Wire {
+        let (keyspace, r#type) = (self.keyspace.to_string(), pb::ElementsType::List.into());
+        match operation {
+            Operation::Set { key, value } => {
+                Wire::Set(SetRequest { keyspace, key, value, ..Default::default() })
+            }
+            Operation::Get { key } => Wire::Get(GetRequest { keyspace, key, ..Default::default() }),
+            Operation::Other(Other::Fill, key, value) => {
+                let ttl_ms = Some(CACHE_TTL_MS);
+                Wire::Set(SetRequest { keyspace, key, value, ttl_ms, ..Default::default() })
+            }
+            Operation::Other(other @ (Other::Increment | Other::Limit), key, _) => {
+                let ttl_ms = (other == Other::Limit).then_some(WINDOW_MS);
+                let by_one = pb::IncrementRequest { delta: 1, ..Default::default() };
+                Wire::Increment(pb::IncrementRequest { keyspace, key, ttl_ms, ..by_one })
+            }
+            Operation::Other(Other::Push, key, value) => {
+                let elements = vec![pb::Element { value, ..Default::default() }];
+                let edit = Some(pb::edit_request::Edit::Add(pb::ElementList { elements }));
+                Wire::Edit(pb::EditRequest { keyspace, key, r#type, edit, session: None })
+            }
+            Operation::Other(Other::Pop, key, _) => {
+                Wire::Take(pb::TakeRequest { keyspace, key, r#type, ..Default::default() })
+            }
+        }
+    }
+
+    fn with_options(&self, read: GetRequest) -> GetRequest {
+        GetRequest { read: Some(self.read), ..read }
+    }
+}
+
+fn found(is_found: bool) -> Result<(), ErrorKind> {
+    if is_found { Ok(()) } else { Err(ErrorKind::MISS) }
 }
 
 /// Opens the connections. Unless `spread` is set, they go to the leader and follow it.
@@ -93,11 +151,24 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     }
     let parsed = options.endpoints.iter().map(|address| address.parse().map_err(leader::error));
     let endpoints: Vec<Endpoint> = parsed.collect::<Result<_>>()?;
-    let (places, scout) = if options.spread {
-        (endpoints, None)
+    let scout = Scout::new(endpoints.clone(), options.keys.clone(), &options.keyspace);
+    let (places, scout, nodes) = if options.spread {
+        // The nodes need not know each other.
+        let members = match scout.await {
+            Err(error @ Error::Invalid(_)) => return Err(error),
+            scout => scout.map(|scout| scout.members().to_vec()).unwrap_or_default(),
+        };
+        // A member may have another name than that in the endpoints.
+        let others = endpoints
+            .iter()
+            .filter(|_| members.is_empty() || members.iter().any(|it| endpoints.contains(it)));
+        let others = others.filter(|endpoint| !members.contains(endpoint));
+        let nodes = members.iter().chain(others).cloned().collect();
+        (endpoints, None, nodes)
     } else {
-        let mut scout = Scout::new(endpoints, options.keys.clone()).await?;
-        (vec![scout.first_leader().await?], Some(scout))
+        let mut scout = scout.await?;
+        let nodes = scout.members().to_vec();
+        (vec![scout.first_leader().await?], Some(scout), nodes)
     };
     let mut connections = Vec::with_capacity(options.connections);
     for place in places.iter().cycle().take(options.connections) {
@@ -107,13 +178,21 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         );
     }
     let guide = scout.map(|scout| Arc::new(scout.guide(connections.clone())));
-    let connections = connections.into_iter().map(|connection| LarderTarget {
-        connection,
-        read: options.consistency.options(),
+    let (keyspace, read) = (options.keyspace.as_str().into(), options.consistency.options());
+    let messages = Messages { keyspace, read };
+    let methods = Arc::new(Methods {
         set: GrpcMethod::new("/larder.v1.Cache/Set"),
         get: GrpcMethod::new("/larder.v1.Cache/Get"),
+        increment: GrpcMethod::new("/larder.v1.Cache/Increment"),
+        edit: GrpcMethod::new("/larder.v1.Cache/Edit"),
+        take: GrpcMethod::new("/larder.v1.Cache/Take"),
         batch: GrpcMethod::new("/larder.v1.Cache/Batch"),
         pipeline: GrpcMethod::new("/larder.v1.Cache/Pipeline"),
+    });
+    let connections = connections.into_iter().map(|connection| LarderTarget {
+        connection,
+        messages: messages.clone(),
+        methods: Arc::clone(&methods),
         guide: guide.clone(),
     });
     let which = if options.spread { "spread over" } else { "following the leader from" };
@@ -123,8 +202,11 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         ReadConsistency::Lease => "lease",
         ReadConsistency::Local => "local",
     };
-    let target = format!("larder, {which} {}, {reads} reads", places.join(" "));
-    Ok(Connected { connections: connections.collect(), target })
+    let mut target = format!("larder, {which} {}, {reads} reads", places.join(" "));
+    if !options.keyspace.is_empty() {
+        target += &format!(", keyspace {}", options.keyspace);
+    }
+    Ok(Connected { connections: connections.collect(), target, nodes })
 }
 
 impl LarderTarget {
@@ -135,62 +217,72 @@ impl LarderTarget {
         }
         answer
     }
+
+    /// Sends an operation as a call of its own.
+    async fn unary(&mut self, operation: Operation) -> Result<(), ErrorKind> {
+        let Self { connection, messages, methods, .. } = self;
+        let answer = match messages.of(operation) {
+            Wire::Get(get) => {
+                let get = messages.with_options(get);
+                connection.unary(&methods.get, &get).await.map(|it: pb::GetResponse| it.found)
+            }
+            Wire::Set(set) => {
+                connection.unary(&methods.set, &set).await.map(|_: pb::SetResponse| true)
+            }
+            Wire::Increment(add) => {
+                let answer = connection.unary(&methods.increment, &add).await;
+                answer.map(|_: pb::IncrementResponse| true)
+            }
+            Wire::Edit(edit) => {
+                connection.unary(&methods.edit, &edit).await.map(|_: pb::ElementsResponse| true)
+            }
+            Wire::Take(take) => {
+                let answer = connection.unary(&methods.take, &take).await;
+                answer.map(|it: pb::ElementsResponse| !it.elements.is_empty())
+            }
+            _ => Err(tonic::Code::Unimplemented.into()),
+        };
+        found(self.noted(answer)?)
+    }
 }
 
 impl Target for LarderTarget {
     async fn set(&mut self, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
-        let request = SetRequest { key, value, ..SetRequest::default() };
-        let answer = self.connection.unary::<_, SetResponse>(&self.set, &request).await;
-        self.noted(answer).map(drop)
+        self.unary(Operation::Set { key, value }).await
     }
 
     async fn get(&mut self, key: Bytes) -> Result<(), ErrorKind> {
-        let request = GetRequest { key, read: Some(self.read), ..GetRequest::default() };
-        let answer = self.connection.unary::<_, GetResponse>(&self.get, &request).await;
-        if self.noted(answer)?.found { Ok(()) } else { Err(ErrorKind::MISS) }
+        self.unary(Operation::Get { key }).await
+    }
+
+    async fn other(&mut self, other: Other, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
+        self.unary(Operation::Other(other, key, value)).await
     }
 
     async fn batch(&mut self, operations: Vec<Operation>) -> Result<(), ErrorKind> {
         let asked = operations.len();
-        let operations = operations
-            .into_iter()
-            .map(|operation| BatchOperation {
-                operation: Some(match operation {
-                    Operation::Set { key, value } => batch_operation::Operation::Set(SetRequest {
-                        key,
-                        value,
-                        ..SetRequest::default()
-                    }),
-                    Operation::Get { key } => {
-                        batch_operation::Operation::Get(GetRequest { key, ..GetRequest::default() })
-                    }
-                }),
-            })
-            .collect();
-        let request = BatchRequest { operations, read: Some(self.read), session: None };
-        let answer = self.connection.unary(&self.batch, &request).await;
+        let one = |operation| BatchOperation { operation: Some(self.messages.of(operation)) };
+        let operations = operations.into_iter().map(one).collect();
+        let request = BatchRequest { operations, read: Some(self.messages.read), session: None };
+        let answer = self.connection.unary(&self.methods.batch, &request).await;
         let BatchResponse { results, .. } = self.noted(answer)?;
         if results.len() != asked {
             return Err(ErrorKind::BAD_ANSWER);
         }
-        for result in results {
-            match result.result {
-                Some(batch_result::Result::Get(get)) if !get.found => return Err(ErrorKind::MISS),
-                Some(batch_result::Result::Error(error)) => {
-                    return Err(tonic::Code::from(error.code).into());
-                }
-                Some(_) => {}
-                None => return Err(ErrorKind::BAD_ANSWER),
-            }
-        }
-        Ok(())
+        let result = |result: pb::BatchResult| match result.result {
+            Some(batch_result::Result::Get(get)) => found(get.found),
+            Some(batch_result::Result::Error(error)) => Err(tonic::Code::from(error.code).into()),
+            Some(_) => Ok(()),
+            None => Err(ErrorKind::BAD_ANSWER),
+        };
+        results.into_iter().map(result).fold(Ok(()), ErrorKind::worse)
     }
 
     async fn pipe(&mut self) -> Result<Box<dyn Pipe>, ErrorKind> {
-        let stream = self.connection.stream(&self.pipeline).await;
+        let stream = self.connection.stream(&self.methods.pipeline).await;
         Ok(Box::new(LarderPipe {
             stream: self.noted(stream)?,
-            read: self.read,
+            messages: self.messages.clone(),
             received: Vec::new(),
         }))
     }
@@ -198,7 +290,7 @@ impl Target for LarderTarget {
 
 struct LarderPipe {
     stream: GrpcStream,
-    read: ReadOptions,
+    messages: Messages,
     received: Vec<PipelineResponse>,
 }
 
@@ -209,20 +301,17 @@ impl Pipe for LarderPipe {
     }
 
     fn send(&mut self, operations: Vec<(u64, Operation)>) -> Result<(), ErrorKind> {
+        use pipeline_request::Operation as Piped;
         let request = |(id, operation)| PipelineRequest {
             id,
-            operation: Some(match operation {
-                Operation::Set { key, value } => pipeline_request::Operation::Set(SetRequest {
-                    key,
-                    value,
-                    ..SetRequest::default()
-                }),
-                Operation::Get { key } => pipeline_request::Operation::Get(GetRequest {
-                    key,
-                    read: Some(self.read),
-                    ..GetRequest::default()
-                }),
-            }),
+            operation: match self.messages.of(operation) {
+                Wire::Get(get) => Some(Piped::Get(self.messages.with_options(get))),
+                Wire::Set(set) => Some(Piped::Set(set)),
+                Wire::Increment(add) => Some(Piped::Increment(add)),
+                Wire::Edit(edit) => Some(Piped::Edit(edit)),
+                Wire::Take(take) => Some(Piped::Take(take)),
+                _ => None,
+            },
         };
         let requests: Vec<_> = operations.into_iter().map(request).collect();
         self.stream.send(&requests)
@@ -235,7 +324,7 @@ impl Pipe for LarderPipe {
         self.stream.receive(&mut self.received).await?;
         into.extend(self.received.drain(..).map(|answer| {
             let result = match answer.result {
-                Some(pipeline_response::Result::Get(get)) if !get.found => Err(ErrorKind::MISS),
+                Some(pipeline_response::Result::Get(get)) => found(get.found),
                 Some(pipeline_response::Result::Error(error)) => {
                     Err(tonic::Code::from(error.code).into())
                 }

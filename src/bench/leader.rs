@@ -1,4 +1,4 @@
-//! Finds the leader and keeps connections on it.
+//! Finds the leader of a keyspace's shard, and keeps connections on it.
 //!
 //! All nodes are asked at once, because a dead node may not answer for a long time. A term has at
 //! most one leader, so only the leader of a later term is a change.
@@ -36,8 +36,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Scout {
     client: Client,
     given: Vec<Endpoint>,
-    /// The given endpoints and those of the members.
-    nodes: Vec<Endpoint>,
+    shard: u32,
+    /// The addresses that the shard's members advertise. A client may not reach them.
+    members: Vec<Endpoint>,
     /// The term of the last known leader.
     term: Option<u64>,
     /// Notified when a call fails.
@@ -48,16 +49,36 @@ impl Scout {
     /// Learns the members from the endpoints.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a wrong endpoint; [`Error::Unavailable`] if none answers.
-    pub(super) async fn new(given: Vec<Endpoint>, keys: Option<ClientKeys>) -> Result<Self> {
+    /// [`Error::Invalid`] for a wrong endpoint or keyspace; [`Error::Unavailable`] if none answers.
+    pub(super) async fn new(
+        given: Vec<Endpoint>,
+        keys: Option<ClientKeys>,
+        keyspace: &str,
+    ) -> Result<Self> {
         // Report an unreachable cluster at once to the person at the terminal.
         let options =
             Options { keys, timeout: ANSWER_TIMEOUT, wait_for_ready: false, ..Options::default() };
         let client = Client::new(given.clone(), options).map_err(error)?;
-        let mut scout =
-            Self { client, nodes: given.clone(), given, term: None, trouble: Arc::default() };
+        let mut shard = 0;
+        if !keyspace.is_empty() {
+            let all = client.with_timeout(FIRST_LEADER).keyspaces().await.map_err(error)?.keyspaces;
+            let missing = || {
+                Error::Invalid(format!(
+                    "there is no keyspace {keyspace:?} that this client may use; see `larder \
+                     keyspace list`"
+                ))
+            };
+            shard = all.iter().find(|one| one.name == keyspace).ok_or_else(missing)?.shard;
+        }
+        let (members, trouble) = (Vec::new(), Arc::default());
+        let mut scout = Self { client, given, shard, members, term: None, trouble };
         scout.learn().await.map_err(error)?;
         Ok(scout)
+    }
+
+    /// The members of the shard.
+    pub(super) fn members(&self) -> &[Endpoint] {
+        &self.members
     }
 
     /// Waits for the first leader.
@@ -78,10 +99,12 @@ impl Scout {
 
     /// Waits for a leader with a later term than the last known one.
     async fn next_leader(&self) -> (Endpoint, u64) {
-        let watches = self.nodes.iter().map(|node| {
+        let members = self.members.iter().filter(|member| !self.given.contains(member));
+        let watches = self.given.iter().chain(members).map(|node| {
             Box::pin(async move {
                 loop {
                     if let Ok(status) = self.client.status(node).await
+                        && status.shard == self.shard
                         && status.raft.role == Role::Leader
                         && Some(status.raft.term) > self.term
                     {
@@ -100,16 +123,16 @@ impl Scout {
 
     /// Updates the endpoints from the member list.
     async fn learn(&mut self) -> std::result::Result<(), ClientError> {
-        let members = self.client.members().await?.members;
-        self.nodes.clone_from(&self.given);
-        for member in members {
-            // A member that has not reported yet has no address.
-            if let Ok(endpoint) = member.client_address.parse()
-                && !self.nodes.contains(&endpoint)
-            {
-                self.nodes.push(endpoint);
+        let members = match self.client.shards().await {
+            Ok(all) => {
+                let own = all.shards.into_iter().filter(|shard| shard.number == self.shard);
+                own.flat_map(|shard| shard.members).collect()
             }
-        }
+            // A release without shards, or a shard without a leader.
+            Err(_) => self.client.members().await?.members,
+        };
+        // A member that has not reported yet has no address.
+        self.members = members.iter().filter_map(|it| it.client_address.parse().ok()).collect();
         Ok(())
     }
 

@@ -16,10 +16,11 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    ErrorKind, Mode, Operation, Options, Pacing, Pipe, Progress, Report, Source, Stream, Target,
-    Workload,
+    ErrorKind, Mode, Operation, Options, Other, Pacing, Pipe, Progress, Report, Source, Stream,
+    Target, Workload,
     stats::{Class, Counts, Gap, Gaps, Shard},
     timeline::{Point, Timeline},
 };
@@ -76,6 +77,20 @@ pub async fn drive<T: Target>(
     options: &Options,
     on_progress: &mut (dyn FnMut(&Progress) + Send),
 ) -> Result<Report> {
+    let report = drive_until(connections, options, on_progress, &CancellationToken::new()).await?;
+    Ok(report.expect("only a stop ends a run before it has measured"))
+}
+
+/// As [`drive`], but ends early at `until`. `None` if that was during the warm-up.
+///
+/// # Errors
+/// As for [`drive`].
+pub async fn drive_until<T: Target>(
+    connections: &[T],
+    options: &Options,
+    on_progress: &mut (dyn FnMut(&Progress) + Send),
+    until: &CancellationToken,
+) -> Result<Option<Report>> {
     options.validate()?;
     need_connection(connections)?;
     let source = Source::new(options.workload.clone())?;
@@ -97,18 +112,20 @@ pub async fn drive<T: Target>(
             Load::Open { room, max_in_flight }
         }
     };
-    let mut collected = collect(&shards, &gaps, options, on_progress).await;
+    let collected = collect(&shards, &gaps, options, on_progress, until).await;
     drop(stop);
     let each = u64::from(options.workload.mode.in_flight());
-    let missing = load.drain(options.timeout + Duration::from_secs(1)).await as u64 * each;
+    let patience = options.timeout + Duration::from_secs(1);
+    let missing = load.drain(patience).await as u64 * each;
+    let Some(mut collected) = collected else { return Ok(None) };
     // Latencies include operations in flight at the end. Otherwise a stall that lasts to the end
     // would be missing.
     let operations = collected.counts.operations;
     for shard in shards.iter() {
         shard.collect(&mut collected.counts);
     }
-    collected.counts.failed(ErrorKind::TIMEOUT, missing);
-    Ok(Report::new(options, connections.len(), operations, collected))
+    collected.counts.failed(ErrorKind::TIMEOUT, patience, missing);
+    Ok(Some(Report::new(options, connections.len(), operations, collected)))
 }
 
 fn need_connection<T>(connections: &[T]) -> Result<()> {
@@ -221,9 +238,10 @@ impl<T: Target> Sender<T> {
     /// Keeps `depth` operations in flight on one stream. Reopens the stream if it breaks.
     async fn pipe_all(mut self, depth: usize, shard: &Shard, stop: &StopSeen) {
         while !stop.is_set() {
+            let begun = Instant::now();
             match self.target.pipe().await {
                 Ok(mut pipe) => self.pipe_until_broken(&mut *pipe, depth, shard, stop).await,
-                Err(kind) => shard.record(Class::Set, Duration::ZERO, 1, Err(kind)),
+                Err(kind) => shard.record(Class::Set, begun.elapsed(), 1, Err(kind)),
             }
             if !stop.is_set() {
                 sleep(ERROR_PAUSE).await;
@@ -258,7 +276,7 @@ impl<T: Target> Sender<T> {
             // A closed stream must still be read to its end, which has the reason.
             open &= operations.is_empty() || pipe.send(operations).is_ok();
             let mut done = pipe.answers(&mut answers).await;
-            let all_failed = answers.iter().all(|(_, result)| result.is_err());
+            let all_failed = answers.iter().all(|(_, result)| has_failed(*result));
             for (id, result) in answers.drain(..) {
                 // Usually the first one.
                 let found = in_flight.binary_search_by_key(&id, |(id, ..)| *id).ok();
@@ -268,7 +286,9 @@ impl<T: Target> Sender<T> {
                 }
             }
             if let Err(kind) = done {
-                shard.record(Class::Set, Duration::ZERO, in_flight.len() as u64, Err(kind));
+                for (_, class, since) in in_flight {
+                    shard.record(class, since.elapsed(), 1, Err(kind));
+                }
                 return;
             }
             if all_failed {
@@ -296,15 +316,31 @@ impl Request {
     /// Sends the request and records its outcome with the latency since `from`. Returns whether it
     /// succeeded.
     async fn send<T: Target>(self, target: &mut T, from: Instant, shard: &Shard) -> bool {
-        let (class, operations) = (self.class(), self.operations());
+        let (mut class, operations) = (self.class(), self.operations());
         let result = match self {
             Self::One(Operation::Set { key, value }) => target.set(key, value).await,
             Self::One(Operation::Get { key }) => target.get(key).await,
+            Self::One(Operation::Other(Other::Fill, key, value)) => {
+                match target.get(key.clone()).await {
+                    Err(ErrorKind::MISS) => {
+                        target.other(Other::Fill, key, value).await.and(Err(ErrorKind::MISS))
+                    }
+                    read => {
+                        class = Class::Get;
+                        read
+                    }
+                }
+            }
+            Self::One(Operation::Other(other, key, value)) => target.other(other, key, value).await,
             Self::Batch(operations) => target.batch(operations).await,
         };
         shard.record(class, from.elapsed(), operations, result);
-        result.is_ok()
+        !has_failed(result)
     }
+}
+
+fn has_failed(result: Result<(), ErrorKind>) -> bool {
+    result.is_err_and(|kind| kind != ErrorKind::MISS)
 }
 
 /// The running clients.
@@ -412,13 +448,15 @@ pub(super) struct Collected {
     pub(super) timeline: Vec<Point>,
 }
 
-/// Sums up the shards each second until the end. Discards the results of the warm-up.
+/// Sums up the shards each second until the end. Discards the results of the warm-up, so a run
+/// that ends within it has none.
 async fn collect(
     shards: &[Shard],
     gaps: &Gaps,
     options: &Options,
     on_progress: &mut (dyn FnMut(&Progress) + Send),
-) -> Collected {
+    until: &CancellationToken,
+) -> Option<Collected> {
     let start = Instant::now();
     let warm = start + options.warm_up;
     let end = warm + options.duration;
@@ -429,7 +467,11 @@ async fn collect(
     loop {
         let warming_up = last < warm;
         let boundary = if warming_up { warm } else { end };
-        sleep_until(boundary.min(last + TICK)).await;
+        let tick = sleep_until(boundary.min(last + TICK));
+        let is_stopped = until.run_until_cancelled(tick).await.is_none();
+        if is_stopped && warming_up {
+            return None;
+        }
         let mut window = Counts::default();
         for shard in shards {
             shard.collect(&mut window);
@@ -450,15 +492,11 @@ async fn collect(
         } else {
             timeline.push(point);
             total.absorb(&mut window);
-            if now >= end {
+            if now >= end || is_stopped {
                 let longest_gap = gaps.longest(measured_from);
                 let measured = now - measured_from;
-                return Collected {
-                    counts: total,
-                    measured,
-                    longest_gap,
-                    timeline: timeline.points,
-                };
+                let timeline = timeline.points;
+                return Some(Collected { counts: total, measured, longest_gap, timeline });
             }
         }
     }

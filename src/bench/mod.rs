@@ -9,7 +9,8 @@
 //! [`RedisTarget`] sends the same operations in the Redis protocol. [`run`]
 //! preloads the keys to read, starts the clients, and discards the results of the warm-up. It
 //! reports [`Progress`] each second, waits for the operations in flight, and returns a [`Report`],
-//! which can also draw a chart.
+//! which can also draw a chart. [`Servers`] adds what the servers have used, and [`Search`] finds
+//! the highest rate for a latency.
 //!
 //! # Two loops
 //! * **closed** ([`Pacing::Closed`]): each client waits for an answer before it sends the next
@@ -24,17 +25,20 @@
 //! * The operations of client *c* depend only on the workload, the seed and *c* ([`Stream`]).
 //! * Each operation allocates only its request. Keys and values are slices of two prepared buffers,
 //!   because on a small machine the harness takes CPU from the server that it measures.
-//! * Each operation is counted once: as a success, or as one error.
+//! * Each operation is counted once: as a success, or as one error. Both count in the latencies.
 //!
 //! Not here: starting servers (`benches/compare`), retries (a failed operation counts as an error),
 //! and the flags (`cmd`).
 
 mod grpc;
+mod info;
 mod larder;
 mod leader;
 mod load;
 mod redis;
 mod report;
+mod search;
+mod servers;
 mod stats;
 pub mod svg;
 mod target;
@@ -43,13 +47,16 @@ mod workload;
 
 pub use self::{
     grpc::{GrpcConnection, GrpcMethod, GrpcStream},
+    info::Info,
     larder::{Connected, LarderOptions, LarderTarget, ReadConsistency, connect},
-    load::{drive, load, run},
-    redis::RedisTarget,
+    load::{drive, drive_until, load, run},
+    redis::{RedisLogin, RedisTarget},
     report::{Latency, Progress, Report},
+    search::{Search, Step},
+    servers::{Bottleneck, NodeLoad, Probe, Reading, Servers},
     target::{ErrorKind, Pipe, Target},
     timeline::Point,
-    workload::{Distribution, Mode, Operation, Source, Stream, Workload, WorkloadKind},
+    workload::{Distribution, Mode, Operation, Other, Source, Stream, Workload, WorkloadKind},
 };
 pub use crate::net::redis_request;
 

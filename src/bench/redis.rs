@@ -10,7 +10,10 @@ use bytes::Bytes;
 use tokio::{sync::Mutex, time::timeout};
 use tonic::Code;
 
-use super::{ErrorKind, Operation, Pipe, Target, leader};
+use super::{
+    ErrorKind, Info, Operation, Other, Pipe, Target, leader,
+    workload::{CACHE_TTL_MS, WINDOW_MS},
+};
 use crate::{
     client::{ClientKeys, Endpoint},
     error::{Error, Result},
@@ -29,8 +32,19 @@ pub struct RedisTarget {
 
 struct Server {
     connector: Connector,
-    token: Option<String>,
+    login: RedisLogin,
     timeout: Duration,
+}
+
+/// What a new connection sends first.
+#[derive(Clone, Default)]
+pub struct RedisLogin {
+    /// Only with a password.
+    pub user: Option<String>,
+    /// The password, or a token of Larder.
+    pub password: Option<String>,
+    /// The database to select.
+    pub database: u32,
 }
 
 impl RedisTarget {
@@ -38,11 +52,24 @@ impl RedisTarget {
     /// Connecting takes at most `timeout`, and so does each request.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the address or the keys cannot be used; [`Error::Unavailable`] if no
-    /// server answers there in the Redis protocol, or it refuses the token.
+    /// As [`Self::open_as`].
     pub async fn open(address: &str, keys: Option<&ClientKeys>, timeout: Duration) -> Result<Self> {
+        Self::open_as(address, keys, RedisLogin::default(), timeout).await
+    }
+
+    /// The same with a login, whose password counts before the token.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the address or the keys cannot be used, and as [`Self::open_by`].
+    pub async fn open_as(
+        address: &str,
+        keys: Option<&ClientKeys>,
+        mut login: RedisLogin,
+        timeout: Duration,
+    ) -> Result<Self> {
         let endpoint: Endpoint = address.parse().map_err(leader::error)?;
         let token = keys.map(ClientKeys::token).transpose().map_err(leader::error)?.flatten();
+        login.password = login.password.or(token);
         let alone = keys.filter(|keys| keys.stay_here());
         if alone.is_some() && !endpoint.is_local() {
             let why = "a token alone is only for nodes on this machine; give a directory of keys";
@@ -51,20 +78,60 @@ impl RedisTarget {
         let connect = async |tls: Option<&ClientKeys>| {
             let tls = tls.map(ClientKeys::to_node).transpose().map_err(leader::error)?;
             let connector = Connector::system(&endpoint.to_string()).with_tls(tls);
-            let server = Arc::new(Server { connector, token: token.clone(), timeout });
-            let target = Self { server, connection: Arc::default() };
-            target.ask(&[b"PING"]).await.map(|_| target).map_err(|kind| {
-                Error::Unavailable(format!(
-                    "{endpoint} does not answer a Redis client ({kind}); give the nodes' Redis \
-                     port, which is 6379 by default"
-                ))
-            })
+            Self::open_by(connector, address, login.clone(), timeout).await
         };
         match (connect(keys.filter(|keys| !keys.stay_here())).await, alone) {
             // A Redis server might wait for the end of a line, so TLS comes second.
-            (Err(_), Some(keys)) => connect(Some(keys)).await,
+            (Err(first), Some(keys)) => connect(Some(keys)).await.map_err(|second| match second {
+                Error::Unavailable(_) => first,
+                refusal => refusal,
+            }),
             (connected, _) => connected,
         }
+    }
+
+    /// Connects to the server at `address` in another way.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if no server answers there in the Redis protocol; [`Error::Invalid`]
+    /// if it refuses the login.
+    pub async fn open_by(
+        connector: Connector,
+        address: &str,
+        login: RedisLogin,
+        limit: Duration,
+    ) -> Result<Self> {
+        let server = Arc::new(Server { connector, login, timeout: limit });
+        let greeted = timeout(limit, server.greet(true)).await;
+        match greeted.unwrap_or(Err((ErrorKind::TIMEOUT, None))) {
+            Ok(connection) => Ok(Self { server, connection: Arc::new(Some(connection).into()) }),
+            Err((kind, Some(reply))) if kind == Code::Unauthenticated.into() => {
+                Err(Error::Invalid(format!(
+                    "{address} refuses the credentials ({reply}); check the token, or the password \
+                     in the URL"
+                )))
+            }
+            Err((_, Some(reply))) => Err(Error::Invalid(format!("{address} replies: {reply}"))),
+            Err((kind, None)) => Err(Error::Unavailable(format!(
+                "{address} does not answer a Redis client ({kind}); give the nodes' Redis port, \
+                 which is 6379 by default"
+            ))),
+        }
+    }
+
+    /// Another sender to the same server. It opens a connection of its own when it is used.
+    #[must_use]
+    pub fn beside(&self) -> Self {
+        Self { server: Arc::clone(&self.server), connection: Arc::default() }
+    }
+
+    /// Sends INFO.
+    ///
+    /// # Errors
+    /// The kind of error for the report.
+    pub async fn info(&self) -> Result<Info, ErrorKind> {
+        let text = self.ask(&[b"INFO"]).await?;
+        Ok(Info::parse(&String::from_utf8_lossy(&text), self.server.login.database))
     }
 
     /// Sends one request and returns the text of its reply.
@@ -73,7 +140,7 @@ impl RedisTarget {
     /// The kind of error for the report.
     pub async fn ask(&self, words: &[&[u8]]) -> Result<Bytes, ErrorKind> {
         let asked = self.with_connection(async |connection| {
-            connection.0.send(words);
+            connection.wire.send(words);
             connection.text().await
         });
         asked.await?
@@ -85,7 +152,7 @@ impl RedisTarget {
             operations.iter().for_each(|operation| connection.send(operation));
             let mut all = Ok(());
             for _ in operations {
-                all = all.and(connection.reply().await?);
+                all = ErrorKind::worse(all, connection.outcome().await?);
             }
             Ok(all)
         });
@@ -114,13 +181,28 @@ impl RedisTarget {
 
 impl Server {
     async fn connect(&self) -> Result<Connection, ErrorKind> {
-        let stream = self.connector.open().await.map_err(|_| Code::Unavailable)?;
-        let mut connection = Connection(RedisConnection::new(stream));
-        if let Some(token) = &self.token {
-            connection.0.send(&[b"AUTH", token.as_bytes()]);
-            connection.reply().await??;
+        self.greet(false).await.map_err(|(kind, _)| kind)
+    }
+
+    /// Opens a connection and logs in. An error has the server's reply, if there was one.
+    async fn greet(&self, pings: bool) -> Result<Connection, (ErrorKind, Option<String>)> {
+        let stream = self.connector.open().await.map_err(|_| (Code::Unavailable.into(), None))?;
+        let mut wire = RedisConnection::new(stream);
+        let RedisLogin { user, password, database } = &self.login;
+        let (database, user) = (database.to_string(), user.as_deref());
+        let auth = password.as_deref().map(|password| [Some("AUTH"), user, Some(password)]);
+        let select = (database != "0").then_some([Some("SELECT"), Some(&*database), None]);
+        for words in [auth, select, pings.then_some([Some("PING"), None, None])].iter().flatten() {
+            wire.send(&words.iter().flatten().map(|word| word.as_bytes()).collect::<Vec<_>>());
+            let check = |reply: RedisReply<'_>| match reply {
+                RedisReply::Error(text) => {
+                    Err((kind(text), Some(String::from_utf8_lossy(text).into_owned())))
+                }
+                _ => Ok(()),
+            };
+            wire.reply(check).await.map_err(|error| (broken(&error), None))??;
         }
-        Ok(connection)
+        Ok(Connection { wire, awaited: VecDeque::new(), so_far: Ok(()) })
     }
 }
 
@@ -131,6 +213,10 @@ impl Target for RedisTarget {
 
     async fn get(&mut self, key: Bytes) -> Result<(), ErrorKind> {
         self.exchange(&[Operation::Get { key }]).await
+    }
+
+    async fn other(&mut self, other: Other, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
+        self.exchange(&[Operation::Other(other, key, value)]).await
     }
 
     /// Pipelined: sends all requests without waiting in between.
@@ -173,7 +259,7 @@ impl Pipe for RedisPipe {
         &mut self,
         into: &mut Vec<(u64, Result<(), ErrorKind>)>,
     ) -> Result<(), ErrorKind> {
-        let first = timeout(self.limit, self.connection.reply()).await;
+        let first = timeout(self.limit, self.connection.outcome()).await;
         let mut next = Some(first.unwrap_or(Err(ErrorKind::TIMEOUT))?);
         while let Some(result) = next {
             let id = self.waiting.pop_front().ok_or(ErrorKind::BAD_ANSWER)?;
@@ -187,31 +273,87 @@ impl Pipe for RedisPipe {
 /// The outcome of an operation on a connection that still works.
 type Outcome<T> = Result<T, ErrorKind>;
 
-struct Connection(RedisConnection);
+struct Connection {
+    wire: RedisConnection,
+    /// For each operation without an outcome, how many of its replies are to come.
+    awaited: VecDeque<usize>,
+    /// The outcome of the first of them by its replies so far.
+    so_far: Outcome<()>,
+}
+
+/// A reply without its text, and the number of replies that follow as its elements.
+fn scan(reply: RedisReply<'_>) -> Result<(Outcome<()>, usize), ErrorKind> {
+    match reply {
+        RedisReply::Array(elements) => Ok((Ok(()), elements)),
+        other => Ok((text(other)?.map(drop), 0)),
+    }
+}
 
 impl Connection {
     fn send(&mut self, operation: &Operation) {
+        let mut replies = 0;
+        let mut send = |words: &[&[u8]]| {
+            replies += 1;
+            self.wire.send(words);
+        };
         match operation {
-            Operation::Set { key, value } => self.0.send(&[b"SET", key, value]),
-            Operation::Get { key } => self.0.send(&[b"GET", key]),
+            Operation::Set { key, value } => send(&[b"SET", key, value]),
+            Operation::Get { key } => send(&[b"GET", key]),
+            Operation::Other(Other::Fill, key, value) => {
+                send(&[b"SET", key, value, b"PX", CACHE_TTL_MS.to_string().as_bytes()]);
+            }
+            Operation::Other(Other::Increment, key, _) => send(&[b"INCR", key]),
+            Operation::Other(Other::Limit, key, _) => {
+                send(&[b"MULTI"]);
+                send(&[b"INCR", key]);
+                send(&[b"PEXPIRE", key, WINDOW_MS.to_string().as_bytes(), b"NX"]);
+                send(&[b"EXEC"]);
+            }
+            Operation::Other(Other::Push, key, value) => send(&[b"RPUSH", key, value]),
+            Operation::Other(Other::Pop, key, _) => send(&[b"LPOP", key]),
+        }
+        self.awaited.push_back(replies);
+    }
+
+    /// Counts a reply. Returns the outcome of an operation if it was its last one.
+    fn count(
+        &mut self,
+        (one, more): (Outcome<()>, usize),
+    ) -> Result<Option<Outcome<()>>, ErrorKind> {
+        let left = self.awaited.front_mut().ok_or(ErrorKind::BAD_ANSWER)?;
+        (*left, self.so_far) = (*left + more - 1, ErrorKind::worse(self.so_far, one));
+        if *left > 0 {
+            return Ok(None);
+        }
+        self.awaited.pop_front();
+        Ok(Some(std::mem::replace(&mut self.so_far, Ok(()))))
+    }
+
+    /// Waits for the outcome of the next operation. The outer error means that the connection is
+    /// broken.
+    async fn outcome(&mut self) -> Result<Outcome<()>, ErrorKind> {
+        loop {
+            let reply = self.wire.reply(scan).await.map_err(|error| broken(&error))??;
+            if let Some(outcome) = self.count(reply)? {
+                return Ok(outcome);
+            }
         }
     }
 
-    /// Waits for the next reply. The outer error means that the connection is broken.
-    async fn reply(&mut self) -> Result<Outcome<()>, ErrorKind> {
-        self.0.reply(|reply| Ok(text(reply)?.map(drop))).await.map_err(|error| broken(&error))?
-    }
-
-    /// The next reply, if it has arrived.
+    /// The same, if all its replies have arrived.
     fn arrived(&mut self) -> Result<Option<Outcome<()>>, ErrorKind> {
-        let arrived = self.0.arrived(|reply| Ok(text(reply)?.map(drop)));
-        arrived.map_err(|error| broken(&error))?.transpose()
+        while let Some(reply) = self.wire.arrived(scan).map_err(|error| broken(&error))? {
+            if let Some(outcome) = self.count(reply?)? {
+                return Ok(Some(outcome));
+            }
+        }
+        Ok(None)
     }
 
     /// Waits for the next reply, and returns its text.
     async fn text(&mut self) -> Result<Outcome<Bytes>, ErrorKind> {
         let copied = |reply: RedisReply<'_>| Ok(text(reply)?.map(Bytes::copy_from_slice));
-        self.0.reply(copied).await.map_err(|error| broken(&error))?
+        self.wire.reply(copied).await.map_err(|error| broken(&error))?
     }
 }
 
@@ -225,7 +367,7 @@ fn broken(error: &io::Error) -> ErrorKind {
 /// The text of a reply, or the kind of its error.
 ///
 /// # Errors
-/// [`ErrorKind::BAD_ANSWER`] if a GET, a SET or a DEL cannot have this reply.
+/// [`ErrorKind::BAD_ANSWER`] for an array, or a text that is too long.
 fn text(reply: RedisReply<'_>) -> Result<Outcome<&[u8]>, ErrorKind> {
     match reply {
         RedisReply::Text(text) => Ok(Ok(text)),
@@ -239,7 +381,7 @@ fn text(reply: RedisReply<'_>) -> Result<Outcome<&[u8]>, ErrorKind> {
 fn kind(error: &[u8]) -> ErrorKind {
     let code = match error.split(|byte| *byte == b' ').next().unwrap_or_default() {
         b"OUTCOMEUNKNOWN" => Code::Unknown,
-        b"MASTERDOWN" | b"LOADING" => Code::Unavailable,
+        b"MASTERDOWN" | b"CLUSTERDOWN" | b"LOADING" => Code::Unavailable,
         b"TRYAGAIN" | b"OOM" => Code::ResourceExhausted,
         b"NOPERM" => Code::PermissionDenied,
         b"NOAUTH" | b"WRONGPASS" => Code::Unauthenticated,

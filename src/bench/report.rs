@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::{Mode, Options, load::Collected, stats::Class, timeline::Point};
+use super::{Mode, Options, Search, Servers, load::Collected, stats::Class, timeline::Point};
 use crate::table::{Style, Table};
 
 /// The results since the previous progress report.
@@ -82,11 +82,14 @@ pub struct Report {
     pub operations: u64,
     /// The measured time in seconds.
     pub measured_s: f64,
-    /// Latencies of all operations. In a batch, each has the latency of the whole batch.
+    /// The requests among them that found a key missing, or a list empty.
+    pub misses: u64,
+    /// Latencies of all operations, also of those that failed. In a batch, each has the latency
+    /// of the whole batch.
     pub latency_ms: Latency,
-    /// Latencies by kind: `set`, `get`, `batch`.
+    /// Latencies by kind, such as `set`, `get`, `batch` and `failed`.
     pub latency_ms_by_request: BTreeMap<&'static str, Latency>,
-    /// Failed operations by kind of error. The latencies do not include them.
+    /// Failed operations by kind of error.
     pub errors: BTreeMap<&'static str, u64>,
     /// The longest time without an answer for any client, in milliseconds.
     pub longest_gap_ms: f64,
@@ -101,6 +104,12 @@ pub struct Report {
     pub connections: usize,
     /// The settings of the run.
     pub conditions: Options,
+    /// The servers' side, if their counters were read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub servers: Option<Servers>,
+    /// The search of which this run was the best step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub search: Option<Search>,
 }
 
 impl Report {
@@ -118,6 +127,7 @@ impl Report {
             name: options.workload.name(),
             throughput_ops_per_s: operations as f64 / measured.as_secs_f64(),
             operations,
+            misses: counts.misses,
             measured_s: measured.as_secs_f64(),
             latency_ms: Latency::of(&latencies),
             latency_ms_by_request: Class::ALL
@@ -131,6 +141,8 @@ impl Report {
             latencies,
             connections,
             conditions: options.clone(),
+            servers: None,
+            search: None,
         }
     }
 
@@ -192,13 +204,14 @@ impl fmt::Display for Report {
             "longest gap between two answers: {:.0} ms, after {:.1} s",
             self.longest_gap_ms, self.longest_gap_at_s
         )?;
-        if self.errors.is_empty() {
-            return write!(f, "no errors");
+        if self.misses > 0 {
+            write!(f, "{} misses, ", self.misses)?;
         }
-        write!(f, "errors:")?;
+        f.write_str(if self.errors.is_empty() { "no errors" } else { "errors:" })?;
         for (kind, count) in &self.errors {
             write!(f, " {kind} {count}")?;
         }
-        Ok(())
+        self.servers.iter().try_for_each(|servers| write!(f, "\n\n{servers}"))?;
+        self.search.iter().try_for_each(|search| write!(f, "\n\n{search}"))
     }
 }

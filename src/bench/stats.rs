@@ -15,7 +15,7 @@ use std::{
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
-use super::{ErrorKind, Operation};
+use super::{ErrorKind, Operation, Other};
 
 /// Three significant digits: an error of at most one thousandth.
 const SIGNIFICANT_DIGITS: u8 = 3;
@@ -29,15 +29,29 @@ pub(super) enum Class {
     Set,
     Get,
     Batch,
+    /// A read that missed, and the write after it.
+    Fill,
+    Increment,
+    Push,
+    Pop,
+    /// Any request that failed.
+    Failed,
 }
 
 impl Class {
-    pub(super) const ALL: [Self; 3] = [Self::Set, Self::Get, Self::Batch];
+    pub(super) const ALL: [Self; 8] = {
+        use Class::*;
+        [Set, Get, Batch, Fill, Increment, Push, Pop, Failed]
+    };
 
     pub(super) fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Set { .. } => Self::Set,
             Operation::Get { .. } => Self::Get,
+            Operation::Other(Other::Fill, ..) => Self::Fill,
+            Operation::Other(Other::Increment | Other::Limit, ..) => Self::Increment,
+            Operation::Other(Other::Push, ..) => Self::Push,
+            Operation::Other(Other::Pop, ..) => Self::Pop,
         }
     }
 
@@ -46,6 +60,11 @@ impl Class {
             Self::Set => "set",
             Self::Get => "get",
             Self::Batch => "batch",
+            Self::Fill => "miss and fill",
+            Self::Increment => "increment",
+            Self::Push => "push",
+            Self::Pop => "pop",
+            Self::Failed => "failed",
         }
     }
 }
@@ -58,9 +77,11 @@ pub(super) fn histogram() -> Histogram<u64> {
 /// Counters for a period of time.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    latencies: [Option<Histogram<u64>>; 3],
+    latencies: [Option<Histogram<u64>>; Class::ALL.len()],
     /// Successful operations. A batch counts as many.
     pub(super) operations: u64,
+    /// The requests among them that found a key missing.
+    pub(super) misses: u64,
     pub(super) errors: BTreeMap<ErrorKind, u64>,
 }
 
@@ -68,6 +89,10 @@ impl Counts {
     /// Counts a successful request.
     pub(super) fn done(&mut self, class: Class, latency: Duration, operations: u64) {
         self.operations += operations;
+        self.took(class, latency, operations);
+    }
+
+    fn took(&mut self, class: Class, latency: Duration, operations: u64) {
         let micros = latency.min(MAX_LATENCY).as_micros() as u64;
         self.latencies[class as usize]
             .get_or_insert_with(histogram)
@@ -77,17 +102,19 @@ impl Counts {
     }
 
     /// Counts failed operations.
-    pub(super) fn failed(&mut self, kind: ErrorKind, operations: u64) {
+    pub(super) fn failed(&mut self, kind: ErrorKind, latency: Duration, operations: u64) {
         if operations > 0 {
             *self.errors.entry(kind).or_default() += operations;
+            self.took(Class::Failed, latency, operations);
         }
     }
 
     /// Moves everything out of `other`, which keeps its memory.
     pub(super) fn absorb(&mut self, other: &mut Self) {
         self.operations += std::mem::take(&mut other.operations);
+        self.misses += std::mem::take(&mut other.misses);
         for (kind, count) in std::mem::take(&mut other.errors) {
-            self.failed(kind, count);
+            *self.errors.entry(kind).or_default() += count;
         }
         for (mine, theirs) in self.latencies.iter_mut().zip(&mut other.latencies) {
             if let Some(theirs) = theirs
@@ -163,6 +190,12 @@ impl Gaps {
         }
     }
 
+    /// For how long no client has got an answer.
+    fn silence(&self) -> Duration {
+        let last = Duration::from_micros(self.last.load(Ordering::Relaxed));
+        self.start.elapsed().saturating_sub(last)
+    }
+
     /// The longest gap between `from` and now. Call `forget` at `from`.
     pub(super) fn longest(&self, from: Instant) -> Gap {
         // Include the time since the last answer.
@@ -200,13 +233,15 @@ impl Shard {
         operations: u64,
         result: Result<(), ErrorKind>,
     ) {
-        if result.is_ok() {
-            self.gaps.answered();
-        }
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
-            Ok(()) => counts.done(class, latency, operations),
-            Err(kind) => counts.failed(kind, operations),
+            Ok(()) | Err(ErrorKind::MISS) => {
+                self.gaps.answered();
+                counts.misses += u64::from(result.is_err());
+                counts.done(class, latency, operations);
+            }
+            // Quick refusals during an outage must not improve the percentiles.
+            Err(kind) => counts.failed(kind, latency.max(self.gaps.silence()), operations),
         }
     }
 

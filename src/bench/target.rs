@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tonic::Code;
 
-use super::Operation;
+use super::{Operation, Other};
 
 /// A key-value service. Each value is one sender on a connection, and a clone is another sender on
 /// the same connection.
@@ -21,17 +21,30 @@ pub trait Target: Clone + Send + 'static {
         value: Bytes,
     ) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
-    /// Reads a key. The harness reads only keys that it wrote, so a missing key is
-    /// [`ErrorKind::MISS`].
+    /// Reads a key. A missing key is [`ErrorKind::MISS`].
     ///
     /// # Errors
     /// The kind of error for the report.
     fn get(&mut self, key: Bytes) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
+    /// Runs an [`Operation::Other`]. By default, this is not supported.
+    ///
+    /// # Errors
+    /// The kind of error for the report.
+    fn other(
+        &mut self,
+        _: Other,
+        _key: Bytes,
+        _value: Bytes,
+    ) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        async { Err(Code::Unimplemented.into()) }
+    }
+
     /// Runs several operations in one request. A system without batches sends them concurrently.
     ///
     /// # Errors
-    /// The error of one failed operation. The others may have succeeded.
+    /// The error of one failed operation. The others may have succeeded. It is a miss only if none
+    /// has failed: see [`ErrorKind::worse`].
     fn batch(
         &mut self,
         operations: Vec<Operation>,
@@ -80,10 +93,18 @@ impl ErrorKind {
     pub const OVERLOAD: Self = Self("overload");
     /// Not answered in time.
     pub const TIMEOUT: Self = Self("timeout");
-    /// A key that had been written was not found.
+    /// A read found no key, or a list was empty. The report counts that as a success.
     pub const MISS: Self = Self("miss");
     /// An answer that does not match the request.
     pub const BAD_ANSWER: Self = Self("bad_answer");
+
+    /// The result of two operations that count as one request.
+    ///
+    /// # Errors
+    /// The first real error, or else a miss.
+    pub fn worse(one: Result<(), Self>, other: Result<(), Self>) -> Result<(), Self> {
+        if one == Err(Self::MISS) { other.and(one) } else { one.and(other) }
+    }
 }
 
 impl fmt::Display for ErrorKind {

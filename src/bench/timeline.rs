@@ -22,7 +22,7 @@ pub struct Point {
     pub seconds: f64,
     /// Operations per second.
     pub ops_per_s: f64,
-    /// The median latency; `None` if no operation succeeded. For several seconds: the highest
+    /// The median latency; `None` if no operation has ended. For several seconds: the highest
     /// median.
     pub p50_ms: Option<f64>,
     /// The 99th percentile of the latency, in the same way.
@@ -223,7 +223,7 @@ impl Report {
             );
             chart.text(LEFT - 8.0, y(ms) + 4.0, "end", "soft", &ms.to_string());
         }
-        // A second without successful operations has no latency and interrupts the lines.
+        // A second in which no operation has ended interrupts the lines.
         for part in self.timeline.split(|point| point.p50_ms.is_none()) {
             let steps = |value: fn(&Point) -> Option<f64>| {
                 let corners = part.iter().filter_map(move |point| {

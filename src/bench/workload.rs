@@ -31,6 +31,10 @@ const MAX_PREFIX_BYTES: usize = 10;
 /// new allocations.
 const VALUE_SLACK: usize = 4096;
 
+/// The TTL of an entry of the cache, and the window of the rate limiter.
+pub(super) const CACHE_TTL_MS: i64 = 60_000;
+pub(super) const WINDOW_MS: i64 = 1000;
+
 /// The kinds of workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -41,6 +45,38 @@ pub enum WorkloadKind {
     Get,
     /// Both, in random order.
     Mixed,
+    /// YCSB's workload A: half reads, half writes.
+    YcsbA,
+    /// YCSB's workload B: 95 % reads.
+    YcsbB,
+    /// YCSB's workload C: reads only.
+    YcsbC,
+    /// Reads, of which each miss is followed by a write with a TTL.
+    Cache,
+    /// Increments.
+    Counter,
+    /// Increments of keys that expire a second after their first one.
+    RateLimit,
+    /// Each client pushes a job to a list, and then pops one from it.
+    Queue,
+}
+
+impl WorkloadKind {
+    /// The name in reports.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Set => "set",
+            Self::Get => "get",
+            Self::Mixed => "mixed",
+            Self::YcsbA => "ycsb-a",
+            Self::YcsbB => "ycsb-b",
+            Self::YcsbC => "ycsb-c",
+            Self::Cache => "cache",
+            Self::Counter => "counter",
+            Self::RateLimit => "rate-limit",
+            Self::Queue => "queue",
+        }
+    }
 }
 
 /// How keys are chosen.
@@ -91,7 +127,7 @@ pub enum Mode {
 
 impl Mode {
     /// The most operations that a closed-loop client has in flight.
-    pub(super) fn in_flight(self) -> u32 {
+    pub fn in_flight(self) -> u32 {
         match self {
             Self::Unary => 1,
             Self::Pipeline { depth } => depth,
@@ -162,6 +198,10 @@ impl Workload {
         }
         match self.mode {
             Mode::Unary => Ok(()),
+            _ if self.kind == WorkloadKind::Cache => Err(Error::Invalid(
+                "the workload cache waits for each read before it writes; use the mode unary"
+                    .into(),
+            )),
             Mode::Pipeline { depth } => {
                 if (1..=MAX_BATCH).contains(&depth) {
                     return Ok(());
@@ -191,20 +231,24 @@ impl Workload {
 
     /// Whether the workload needs preloaded keys.
     pub fn reads(&self) -> bool {
+        self.share_of_gets().is_some()
+    }
+
+    /// The share of the operations that read a preloaded key; `None` if there are no such keys.
+    fn share_of_gets(&self) -> Option<f64> {
+        use WorkloadKind::*;
         match self.kind {
-            WorkloadKind::Set => false,
-            WorkloadKind::Get | WorkloadKind::Mixed => true,
+            Get | YcsbC => Some(1.0),
+            Mixed => Some(self.get_ratio),
+            YcsbA => Some(0.5),
+            YcsbB => Some(0.95),
+            Set | Cache | Counter | RateLimit | Queue => None,
         }
     }
 
-    /// The name in reports: `set`, `get` or `mixed`, with `-batch-N` or `-pipeline-N` in those
-    /// modes.
+    /// The name in reports, such as `set`, with `-batch-N` or `-pipeline-N` in those modes.
     pub fn name(&self) -> String {
-        let kind = match self.kind {
-            WorkloadKind::Set => "set",
-            WorkloadKind::Get => "get",
-            WorkloadKind::Mixed => "mixed",
-        };
+        let kind = self.kind.name();
         match self.mode {
             Mode::Unary => kind.to_owned(),
             Mode::Pipeline { depth } => format!("{kind}-pipeline-{depth}"),
@@ -228,6 +272,24 @@ pub enum Operation {
         /// 16 bytes.
         key: Bytes,
     },
+    /// One of the operations that only Larder and the Redis protocol have: the key, and a value
+    /// that not all of them use.
+    Other(Other, Bytes, Bytes),
+}
+
+/// See [`Operation::Other`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Other {
+    /// Writes a key with a TTL. A client sends it only after a read has missed the key.
+    Fill,
+    /// Adds 1 to a counter.
+    Increment,
+    /// The same, and gives a new counter a TTL.
+    Limit,
+    /// Adds the value to the end of a list.
+    Push,
+    /// Takes the first element of a list.
+    Pop,
 }
 
 /// A workload with prepared keys and values. Creates the clients' streams.
@@ -282,12 +344,9 @@ impl Source {
                 Zipf::new(keys as f64, theta).expect("validated: keys and theta are in range"),
             ),
         };
-        let get_ratio = match self.workload.kind {
-            WorkloadKind::Set => 0.0,
-            WorkloadKind::Get => 1.0,
-            WorkloadKind::Mixed => self.workload.get_ratio,
-        };
-        Stream { source: self.clone(), rng: SmallRng::seed_from_u64(seed), sampler, get_ratio }
+        let (get_ratio, rng) = (self.workload.share_of_gets(), SmallRng::seed_from_u64(seed));
+        let get_ratio = get_ratio.unwrap_or(0.0);
+        Stream { source: self.clone(), rng, sampler, get_ratio, pushed_to: None }
     }
 
     fn key(&self, index: u64) -> Bytes {
@@ -309,11 +368,16 @@ pub struct Stream {
     rng: SmallRng,
     sampler: Sampler,
     get_ratio: f64,
+    /// The list from which it pops next.
+    pushed_to: Option<Bytes>,
 }
 
 impl Stream {
     /// The next operation. Allocates nothing.
     pub fn next_operation(&mut self) -> Operation {
+        if let Some(list) = self.pushed_to.take() {
+            return Operation::Other(Other::Pop, list, Bytes::new());
+        }
         let get = self.get_ratio > 0.0 && self.rng.random_bool(self.get_ratio);
         let index = match &self.sampler {
             Sampler::Uniform(uniform) => uniform.sample(&mut self.rng),
@@ -326,10 +390,18 @@ impl Stream {
             return Operation::Get { key };
         }
         let offset = self.rng.random_range(0..VALUE_SLACK);
-        Operation::Set {
-            key,
-            value: self.source.values.slice(offset..offset + self.source.workload.value_bytes),
-        }
+        let value = self.source.values.slice(offset..offset + self.source.workload.value_bytes);
+        let other = match self.source.workload.kind {
+            WorkloadKind::Cache => Other::Fill,
+            WorkloadKind::Counter => Other::Increment,
+            WorkloadKind::RateLimit => Other::Limit,
+            WorkloadKind::Queue => {
+                self.pushed_to = Some(key.clone());
+                Other::Push
+            }
+            _ => return Operation::Set { key, value },
+        };
+        Operation::Other(other, key, value)
     }
 
     /// The operations of the next batch.

@@ -1,29 +1,31 @@
 //! `larder bench`: the flags of the load harness.
 //!
-//! Not here: what a run does (`bench`), and how an error becomes an exit code (`process`).
+//! Not here: what a run does (`run`, and the harness `bench`), and how an error becomes an exit
+//! code (`process`).
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+mod room;
+mod run;
+
+use std::{path::PathBuf, time::Duration};
 
 use clap::ValueEnum;
 use rand::{RngExt, distr::Alphanumeric};
 
-use super::{
-    ConsistencyName, Failure, Printer,
-    bench_room::Room,
-    output::complain,
-    signals::{Signals, ended_by},
-};
+pub use self::run::run;
+use super::{ConsistencyName, Failure, import::SourceAddress};
 use crate::{
+    api::redis::database_of_keyspace,
     bench::{
-        Distribution, LarderOptions, Mode, Options, Pacing, Progress, ReadConsistency, RedisTarget,
-        Report, Target, Workload, WorkloadKind, connect, run as run_load,
+        Distribution, LarderOptions, Mode, Options, Pacing, ReadConsistency, RedisLogin,
+        RedisTarget, Workload, WorkloadKind,
     },
-    client::{Client, ClientKeys, Endpoint, Options as ClientOptions},
+    client::{ClientKeys, Endpoint},
     error::{Error, Result},
+    state::DEFAULT_KEYSPACE_NAME,
 };
+
+/// The variable with the URL of a Redis server.
+pub(super) const URL_VARIABLE: &str = "LARDER_BENCH_URL";
 
 /// Clients per connection by default.
 const CLIENTS_PER_CONNECTION: usize = 8;
@@ -31,13 +33,7 @@ const CLIENTS_PER_CONNECTION: usize = 8;
 /// How the keys of each run begin. A random part follows.
 const PREFIX: &str = "bench~";
 
-/// Keys in one request to delete them.
-const DELETED_TOGETHER: usize = 512;
-
-/// The time limit for deleting the keys.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Run a load test and report throughput and latencies.
+/// Run a load test and report throughput, latencies and the bottleneck.
 ///
 /// Each run has its own keys, and deletes them at its end. They begin with bench~. A run does
 /// not begin if they would evict other keys, unless --evict is given.
@@ -48,40 +44,50 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Without --rate, each client waits for an answer before it sends the next operation (closed
 /// loop). This measures throughput. With --rate, operations are due at a steady rate, and latency
 /// counts from the time when an operation was due (open loop). This measures latency at that load,
-/// including stalls.
+/// including stalls. --max-p99 searches for the highest such rate.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
   larder bench                                               Sets by 64 clients, for throughput
   larder bench --workload get --clients 256 --duration 30s   linearizable Gets
   larder bench --workload mixed --rate 2000                  latency at 2,000 operations a second
+  larder bench --workload ycsb-b --max-p99 10ms              the highest rate with that latency
+  larder bench --workload queue --keyspace jobs              in another keyspace, on any shard
   larder bench --mode pipeline --depth 128                   Sets on 64 streams, 128 in flight each
   larder bench --mode batch --batch 100                      Sets, 100 in each request
   larder bench --duration 30s --timeline failover.svg        a chart of throughput and latency
-  larder bench --protocol redis --endpoints 127.0.0.1:6379   Sets by 64 Redis clients")]
+  larder bench redis://127.0.0.1:6379                        Sets by 64 Redis clients")]
 pub struct Args {
+    /// Use the Redis protocol with this server, instead of --protocol and --endpoints:
+    /// `redis://USER:PASSWORD@HOST:6379/0`, or rediss:// for TLS.
+    #[arg(env = URL_VARIABLE, hide_env_values = true, value_name = "URL")]
+    pub url: Option<SourceAddress>,
+    /// The keyspace. With the Redis protocol, the number of a database [default: default].
+    #[arg(long, value_name = "NAME")]
+    pub keyspace: Option<String>,
     /// The protocol. With redis, --endpoints names the Redis ports of the nodes, or a Redis server.
     /// A batch is a pipeline then: the client sends --batch commands at once.
     #[arg(long, value_enum, default_value = "grpc")]
     pub protocol: ProtocolArg,
-    /// The operations: set, get (of preloaded keys), or mixed.
+    /// The operations.
     #[arg(long, value_enum, default_value = "set")]
     pub workload: WorkloadArg,
     /// The share of gets in the mixed workload, 0 to 1.
     #[arg(long, default_value_t = 0.9, value_name = "SHARE")]
     pub get_ratio: f64,
-    /// Number of keys, 1 to 16777216.
-    #[arg(long, default_value_t = 10_000, value_name = "N")]
-    pub keys: u64,
-    /// Bytes per value, 0 to 1048576.
-    #[arg(long, default_value_t = 256, value_name = "BYTES")]
-    pub value_size: usize,
+    /// Number of keys, 1 to 16777216 [default: 10000, and 1 for a queue].
+    #[arg(long, value_name = "N")]
+    pub keys: Option<u64>,
+    /// Bytes per value, 0 to 1048576 [default: 256, and 1000 for YCSB].
+    #[arg(long, value_name = "BYTES")]
+    pub value_size: Option<usize>,
     /// Run even if the keys do not fit, and evict other keys.
     #[arg(long)]
     pub evict: bool,
-    /// How to choose keys: all equally often, or a few much more often.
-    #[arg(long, value_enum, default_value = "uniform")]
-    pub distribution: DistributionArg,
+    /// How to choose keys: all equally often, or a few much more often [default: zipf for YCSB and
+    /// the cache, else uniform].
+    #[arg(long, value_enum)]
+    pub distribution: Option<DistributionArg>,
     /// The exponent of zipf. With a higher one, fewer keys get most of the load.
     #[arg(long, default_value_t = 0.99, value_name = "THETA")]
     pub theta: f64,
@@ -105,11 +111,15 @@ pub struct Args {
     #[arg(long, value_name = "N")]
     pub connections: Option<usize>,
     /// Open loop: the number of requests due per second.
-    #[arg(long, value_name = "PER_SECOND")]
+    #[arg(long, value_name = "PER_SECOND", group = "open_loop")]
     pub rate: Option<f64>,
+    /// Search for the highest rate whose 99th percentile stays below this time, for example 10ms.
+    /// Each of some eight steps takes --warm-up and --duration.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, group = "open_loop")]
+    pub max_p99: Option<Duration>,
     /// Open loop: the most requests in flight. Beyond it, requests are not sent and count as
     /// "overload".
-    #[arg(long, default_value_t = 4096, value_name = "N", requires = "rate")]
+    #[arg(long, default_value_t = 4096, value_name = "N", requires = "open_loop")]
     pub max_in_flight: usize,
     /// Warm-up time before measuring, for example 2s.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
@@ -133,6 +143,9 @@ pub struct Args {
     /// Also write a chart of throughput and latency per second to this SVG file.
     #[arg(long, value_name = "FILE")]
     pub timeline: Option<PathBuf>,
+    /// With --max-p99: also write a chart of latency over throughput to this SVG file.
+    #[arg(long, value_name = "FILE", requires = "max_p99")]
+    pub chart: Option<PathBuf>,
 }
 
 /// How to talk to the nodes.
@@ -153,6 +166,20 @@ pub enum WorkloadArg {
     Get,
     /// Both, in random order.
     Mixed,
+    /// YCSB A: half reads, half writes.
+    YcsbA,
+    /// YCSB B: 95 % reads.
+    YcsbB,
+    /// YCSB C: reads only.
+    YcsbC,
+    /// Reads. After each miss, a write with a TTL of 60 s.
+    Cache,
+    /// Increments.
+    Counter,
+    /// Increments of keys that expire after a second.
+    RateLimit,
+    /// Each client pushes a job to a list, and pops one.
+    Queue,
 }
 
 /// See [`Mode`].
@@ -208,22 +235,37 @@ impl Args {
     /// # Errors
     /// If a flag belongs to another mode.
     pub fn options(&self, target: String, timeout: Duration) -> Result<Options> {
+        use WorkloadKind::*;
+        let kind = match self.workload {
+            WorkloadArg::Set => Set,
+            WorkloadArg::Get => Get,
+            WorkloadArg::Mixed => Mixed,
+            WorkloadArg::YcsbA => YcsbA,
+            WorkloadArg::YcsbB => YcsbB,
+            WorkloadArg::YcsbC => YcsbC,
+            WorkloadArg::Cache => Cache,
+            WorkloadArg::Counter => Counter,
+            WorkloadArg::RateLimit => RateLimit,
+            WorkloadArg::Queue => Queue,
+        };
+        let is_ycsb = matches!(kind, YcsbA | YcsbB | YcsbC);
+        if self.max_p99.is_some() && self.mode == Some(ModeArg::Pipeline) {
+            let why = "a pipeline supports only the closed loop; leave --max-p99 out";
+            return Err(Error::Invalid(why.into()));
+        }
         Ok(Options {
             target,
             workload: Workload {
-                kind: match self.workload {
-                    WorkloadArg::Set => WorkloadKind::Set,
-                    WorkloadArg::Get => WorkloadKind::Get,
-                    WorkloadArg::Mixed => WorkloadKind::Mixed,
-                },
+                kind,
                 get_ratio: self.get_ratio,
-                keys: self.keys,
+                keys: self.keys.unwrap_or(if kind == Queue { 1 } else { 10_000 }),
                 prefix: own_prefix(),
                 distribution: match self.distribution {
-                    DistributionArg::Uniform => Distribution::Uniform,
-                    DistributionArg::Zipf => Distribution::Zipf { theta: self.theta },
+                    Some(DistributionArg::Uniform) => Distribution::Uniform,
+                    None if !is_ycsb && kind != Cache => Distribution::Uniform,
+                    Some(DistributionArg::Zipf) | None => Distribution::Zipf { theta: self.theta },
                 },
-                value_bytes: self.value_size,
+                value_bytes: self.value_size.unwrap_or(if is_ycsb { 1000 } else { 256 }),
                 mode: self.mode()?,
                 seed: self.seed,
             },
@@ -238,6 +280,14 @@ impl Args {
         })
     }
 
+    fn protocol(&self) -> ProtocolArg {
+        if self.url.is_some() { ProtocolArg::Redis } else { self.protocol }
+    }
+
+    fn keyspace(&self) -> &str {
+        self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE_NAME)
+    }
+
     fn larder(
         &self,
         endpoints: Vec<String>,
@@ -246,6 +296,11 @@ impl Args {
     ) -> LarderOptions {
         LarderOptions {
             endpoints,
+            keyspace: self
+                .keyspace
+                .clone()
+                .filter(|name| name != DEFAULT_KEYSPACE_NAME)
+                .unwrap_or_default(),
             connections: self
                 .connections
                 .unwrap_or_else(|| self.clients.div_ceil(CLIENTS_PER_CONNECTION)),
@@ -260,32 +315,63 @@ impl Args {
         }
     }
 
-    /// Opens the connections of Redis clients.
+    /// Opens the connections of Redis clients. Also returns a further one to each server.
     async fn redis(
         &self,
         endpoints: &[String],
         keys: Option<&ClientKeys>,
         timeout: Duration,
-    ) -> Result<Vec<RedisTarget>> {
+    ) -> Result<(Vec<RedisTarget>, Vec<(Endpoint, RedisTarget)>), Failure> {
+        let wrong = |why: &str| Failure::from(Error::Invalid(why.into()));
         let count = self.connections.unwrap_or(self.clients);
         if count < self.clients && self.mode == Some(ModeArg::Pipeline) {
-            return Err(Error::Invalid(
-                "a Redis pipeline needs a connection for each client; leave --connections out"
-                    .into(),
-            ));
+            let why =
+                "a Redis pipeline needs a connection for each client; leave --connections out";
+            return Err(wrong(why));
         }
         if self.consistency != ConsistencyName::Linearizable {
-            return Err(Error::Invalid(
+            return Err(wrong(
                 "--consistency has no effect on Redis clients; start the nodes with \
-                 --redis-consistency"
-                    .into(),
+                 --redis-consistency",
             ));
         }
-        let mut connections = Vec::with_capacity(count);
-        for endpoint in endpoints.iter().cycle().take(count) {
-            connections.push(RedisTarget::open(endpoint, keys, timeout).await?);
+        let url = self.url.as_ref().map(SourceAddress::parse_alone).transpose()?;
+        let database = match (&self.keyspace, &url) {
+            (None, url) => url.as_ref().map_or(0, |url| url.database),
+            (Some(name), _) if name == "0" => 0,
+            (Some(name), _) => database_of_keyspace(name).ok_or_else(|| {
+                wrong(
+                    "Redis clients reach only keyspaces whose names are numbers; give one of these",
+                )
+            })?,
+        };
+        let (user, password) =
+            url.as_ref().map(|url| (url.user.clone(), url.password.clone())).unwrap_or_default();
+        let login = RedisLogin { user, password, database };
+        let addresses = url.as_ref().map_or(endpoints.to_vec(), |url| vec![url.server.to_string()]);
+        let mut servers = Vec::new();
+        for address in &addresses {
+            let server = match &url {
+                // Only a node has a certificate of these keys. No other server may get the token.
+                Some(url) if !url.tls || keys.is_none_or(ClientKeys::stay_here) => {
+                    RedisTarget::open_by(url.connector(None)?, address, login.clone(), timeout)
+                        .await?
+                }
+                _ => RedisTarget::open_as(address, keys, login.clone(), timeout).await?,
+            };
+            servers.push((address.parse()?, server));
         }
-        Ok(connections)
+        let mut connections = Vec::with_capacity(count);
+        for (endpoint, server) in servers.iter().cycle().take(count) {
+            let (connection, number) = (server.beside(), connections.len() + 1);
+            connection.ask(&[b"PING"]).await.map_err(|kind| {
+                Error::Unavailable(format!(
+                    "{endpoint} refuses connection {number} ({kind}); use fewer --connections"
+                ))
+            })?;
+            connections.push(connection);
+        }
+        Ok((connections, servers))
     }
 }
 
@@ -293,137 +379,4 @@ impl Args {
 fn own_prefix() -> String {
     let random = rand::rng().sample_iter(Alphanumeric).take(4).map(char::from);
     PREFIX.chars().chain(random).collect()
-}
-
-/// Runs the load test.
-///
-/// Progress goes to standard error and the table to standard output. With JSON, standard output
-/// has the report as JSON, and the table goes to standard error.
-///
-/// # Errors
-/// If a flag is out of range, no node is reachable, no operation succeeded, or the report cannot be
-/// written.
-pub async fn run(
-    args: &Args,
-    endpoints: Vec<String>,
-    keys: Option<ClientKeys>,
-    timeout: Duration,
-    printer: Printer,
-) -> Result<(), Failure> {
-    // Report a wrong flag before connecting.
-    let mut options = args.options(String::new(), timeout)?;
-    options.validate()?;
-    let report = match args.protocol {
-        ProtocolArg::Grpc => {
-            let client = client(&endpoints, keys.clone())?;
-            let connected = connect(&args.larder(endpoints, keys, timeout)).await?;
-            options.target = connected.target;
-            if !args.evict {
-                Room::of_keyspace(&client).await?.check(&options.workload)?;
-            }
-            let deleting = delete(&client, &options.workload.prefix);
-            measure(&connected.connections, &options, deleting).await?
-        }
-        ProtocolArg::Redis => {
-            let connections = args.redis(&endpoints, keys.as_ref(), timeout).await?;
-            options.target = format!("redis at {}", endpoints.join(" "));
-            if !args.evict {
-                Room::of_redis(&connections).await?.check(&options.workload)?;
-            }
-            let deleting = delete_by_redis(&connections, &options.workload);
-            measure(&connections, &options, deleting).await?
-        }
-    };
-    let text = to_json(&report)?;
-    if let Some(path) = &args.report {
-        write(path, &format!("{text}\n"))?;
-    }
-    if let Some(path) = &args.timeline {
-        write(path, &report.timeline_svg())?;
-    }
-    if printer.is_json() {
-        complain(&report.to_string());
-        printer.bytes(text.as_bytes())?;
-    } else {
-        printer.bytes(report.to_string().as_bytes())?;
-    }
-    if report.operations == 0 {
-        return Err(Failure::Node(Error::Unavailable(
-            "no operation succeeded; see the errors above, and check the cluster with `larder \
-             status`"
-                .into(),
-        )));
-    }
-    Ok(())
-}
-
-/// Runs the load, and then deletes its keys, also after a signal. A second signal ends that, too.
-async fn measure<T: Target>(
-    connections: &[T],
-    options: &Options,
-    deleting: impl Future<Output = Result<(), String>>,
-) -> Result<Report, Failure> {
-    let mut signals = Signals::ending()?;
-    let on_progress = &mut |progress: &Progress| complain(&progress.to_string());
-    let report = tokio::select! {
-        report = run_load(connections, options, on_progress) => report.map_err(Failure::from),
-        signal = signals.next() => Err(ended_by(signal.as_raw())),
-    };
-    let deleted = tokio::select! {
-        deleted = deleting => deleted,
-        _ = signals.next() => Err("interrupted".into()),
-    };
-    if let Err(why) = deleted {
-        let prefix = &options.workload.prefix;
-        complain(&format!(
-            "some keys are left ({why}); delete them by larder delete-prefix {prefix}"
-        ));
-    }
-    report
-}
-
-fn client(endpoints: &[String], keys: Option<ClientKeys>) -> Result<Client, Failure> {
-    let endpoints = Endpoint::list(&endpoints.join(","))?;
-    let options = ClientOptions {
-        keys,
-        timeout: DELETE_TIMEOUT,
-        wait_for_ready: false,
-        ..ClientOptions::default()
-    };
-    Ok(Client::new(endpoints, options)?)
-}
-
-/// Deletes the keys of a run. A request that had timed out may still write one meanwhile.
-async fn delete(client: &Client, prefix: &str) -> Result<(), String> {
-    loop {
-        match client.delete_prefix(prefix.to_owned()).await {
-            Ok(done) if done.deleted == 0 => return Ok(()),
-            Ok(_) => {}
-            Err(error) => return Err(error.to_string()),
-        }
-    }
-}
-
-/// The same by the Redis protocol, which cannot delete a prefix.
-async fn delete_by_redis(connections: &[RedisTarget], workload: &Workload) -> Result<(), String> {
-    let Some(connection) = connections.first() else { return Ok(()) };
-    let numbers: Vec<_> = (0..workload.keys).collect();
-    for numbers in numbers.chunks(DELETED_TOGETHER) {
-        let keys: Vec<_> = numbers.iter().map(|number| workload.key(*number)).collect();
-        let words = std::iter::once(&b"DEL"[..]).chain(keys.iter().map(String::as_bytes));
-        let words: Vec<_> = words.collect();
-        connection.ask(&words).await.map_err(|kind| kind.to_string())?;
-    }
-    Ok(())
-}
-
-fn write(path: &Path, text: &str) -> Result<()> {
-    std::fs::write(path, text)
-        .map_err(|error| Error::Invalid(format!("cannot write {}: {error}", path.display())))
-}
-
-/// The report as one line of JSON.
-fn to_json(report: &Report) -> Result<String> {
-    serde_json::to_string(report)
-        .map_err(|error| Error::Invalid(format!("the report cannot be written as JSON: {error}")))
 }

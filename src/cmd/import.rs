@@ -44,7 +44,7 @@ use crate::{
 };
 
 pub use address::SourceAddress;
-pub(super) use address::without_password;
+pub(super) use address::{VARIABLE, without_password};
 
 /// Copy keys from Redis, Valkey or Dragonfly.
 #[derive(Debug, Clone, Args)]

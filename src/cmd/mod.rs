@@ -13,7 +13,6 @@ mod backup;
 mod backup_source;
 mod backup_target;
 pub mod bench;
-mod bench_room;
 mod bulk;
 mod check;
 mod checkpoint;
@@ -273,7 +272,7 @@ pub enum Command {
     InitDir(InitDirArgs),
     /// Turn a node that survived the loss of a majority into a new cluster.
     Recover(RecoverArgs),
-    /// Run a load test and report throughput and latencies.
+    /// Run a load test and report throughput, latencies and the bottleneck.
     Bench(Box<bench::Args>),
     /// Print the completions for a shell.
     Completions(CompletionsArgs),

@@ -59,8 +59,12 @@ pub fn main() -> ExitCode {
         // Without the thread, a line may block. Starting the log tries again and says why.
         drop(tracing::start_thread());
     }
-    if let Ok(Cli { command: Command::Import(args), .. }) = &cli {
-        args.source.hide();
+    match cli.as_ref().map(|cli| &cli.command) {
+        Ok(Command::Import(args)) => args.source.hide(super::import::VARIABLE),
+        Ok(Command::Bench(args)) => {
+            args.url.iter().for_each(|url| url.hide(super::bench::URL_VARIABLE))
+        }
+        _ => {}
     }
     let variables = env::vars_os().filter(|(_, value)| !value.is_empty());
     let variables = variables.filter_map(|(name, _)| name.into_string().ok());

@@ -259,6 +259,8 @@ pub struct LogSync {
     pub bytes: Counter,
     /// `larder_log_sync_seconds`
     pub seconds: Histogram,
+    /// The sum of these durations, in microseconds.
+    pub micros: Counter,
     /// The number of slow syncs since [`Self::take_slow`], and the longest one in milliseconds.
     slow: [AtomicU64; 2],
 }
@@ -273,6 +275,7 @@ impl LogSync {
         self.records.inc_by(records);
         self.bytes.inc_by(bytes);
         self.seconds.observe(took.as_secs_f64());
+        self.micros.inc_by(took.as_micros() as u64);
         if took >= SLOW_SYNC {
             let [count, longest_ms] = &self.slow;
             longest_ms.fetch_max(took.as_millis() as u64, Ordering::Relaxed);
@@ -677,6 +680,7 @@ fn log_sync(registry: &mut Registry) -> LogSync {
         ),
         bytes: counter(registry, "log_sync_bytes", "Bytes made durable by syncs"),
         seconds,
+        micros: Counter::default(),
         slow: Default::default(),
     }
 }

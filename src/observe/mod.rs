@@ -23,6 +23,7 @@ mod reads;
 mod shards;
 pub mod tracing;
 mod traffic;
+mod usage;
 
 pub use exposition::Exposition;
 pub use keyspaces::{KeyspaceSample, KeyspaceSamples};
@@ -37,3 +38,4 @@ pub use metrics::{
 pub use reads::{ReadCount, Reads};
 pub use shards::{MoveSample, ShardSamples, ShardsSample};
 pub use traffic::{Latencies, Traffic};
+pub use usage::{cpu_time, cpus};

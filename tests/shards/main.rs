@@ -13,7 +13,9 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod advice;
 mod backup;
+mod bench;
 mod clients;
 mod databases;
 mod growth;

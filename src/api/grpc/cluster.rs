@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::context::Api;
 use crate::{
     error::{NodeRef, Result},
+    observe::{cpu_time, cpus},
     proto::v1 as pb,
     service::{Ctx, Member, RecoveryPlan, Role, Status},
     state::Operation,
@@ -34,7 +35,16 @@ impl Api {
             status.state_hash = 0;
         }
         let shards = self.cluster.installation().map_or(1, |shards| shards.numbers().len() as u32);
-        Ok(status_response(self.status_header(&status), status, (self.cluster.shard(), shards)))
+        let usage = Some(pb::Usage {
+            cpu_us: cpu_time().as_micros() as u64,
+            cpus: cpus(),
+            syncs: self.metrics.log_sync.total.get(),
+            sync_us: self.metrics.log_sync.micros.get(),
+            entries: self.metrics.proposed_entries.get(),
+            commands: self.metrics.proposed_commands.get(),
+        });
+        let (header, place) = (self.status_header(&status), (self.cluster.shard(), shards));
+        Ok(pb::StatusResponse { usage, ..status_response(header, status, place) })
     }
 
     pub(super) async fn members(
@@ -187,6 +197,7 @@ fn status_response(
         shard,
         shards,
         shard_cluster_id: status.shard_cluster_id,
+        usage: None,
     }
 }
 

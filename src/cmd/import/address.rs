@@ -1,14 +1,17 @@
 //! The address of the source, with its password, which no message and no list of processes shows.
 
-use std::{convert::Infallible, env, fmt, os::unix::process::CommandExt, process, str::FromStr};
+use std::{
+    convert::Infallible, env, fmt, os::unix::process::CommandExt, path::Path, process, str::FromStr,
+};
 
 use crate::{
     cmd::{Failure, environment::IMPORT_PASSWORD, output::complain},
-    net::HostPort,
+    keys::to_foreign,
+    net::{Connector, DialTls, HostPort},
 };
 
 /// The variable with the whole address.
-pub(super) const VARIABLE: &str = "LARDER_IMPORT_SOURCE";
+pub(in crate::cmd) const VARIABLE: &str = "LARDER_IMPORT_SOURCE";
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -39,13 +42,26 @@ impl fmt::Debug for SourceAddress {
 
 /// A parsed address.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Address {
-    pub(super) server: HostPort,
-    pub(super) tls: bool,
+pub(in crate::cmd) struct Address {
+    pub(in crate::cmd) server: HostPort,
+    pub(in crate::cmd) tls: bool,
     /// Only with a password.
-    pub(super) user: Option<String>,
-    pub(super) password: Option<String>,
-    pub(super) database: u32,
+    pub(in crate::cmd) user: Option<String>,
+    pub(in crate::cmd) password: Option<String>,
+    pub(in crate::cmd) database: u32,
+}
+
+impl Address {
+    /// Reaches the server. If it speaks TLS, an authority in `authorities` must have signed its
+    /// certificate. Without that file, the authorities of this machine count.
+    pub(in crate::cmd) fn connector(
+        &self,
+        authorities: Option<&Path>,
+    ) -> Result<Connector, Failure> {
+        let tls = self.tls.then(|| to_foreign(authorities, &self.server.host));
+        let tls = tls.transpose()?.map(|tls| DialTls::new(move || Ok(tls.clone())));
+        Ok(Connector::system(&self.server.to_string()).with_tls(tls))
+    }
 }
 
 impl fmt::Debug for Address {
@@ -62,9 +78,14 @@ impl SourceAddress {
             .map_err(|why| Failure::Usage(format!("the address of the source is wrong: {why}")))
     }
 
+    /// Parses the address of another server than the source of an import.
+    pub(in crate::cmd) fn parse_alone(&self) -> Result<Address, Failure> {
+        parse(&self.0, None).map_err(|why| Failure::Usage(format!("the URL is wrong: {why}")))
+    }
+
     /// Takes an address with a password out of the arguments, which anyone on the machine can list.
     /// This program starts once more, with the address in a variable. The process id stays.
-    pub(in crate::cmd) fn hide(&self) {
+    pub(in crate::cmd) fn hide(&self, variable: &str) {
         let mut arguments = env::args_os();
         let name = arguments.next();
         let (typed, others): (Vec<_>, Vec<_>) =
@@ -73,7 +94,7 @@ impl SourceAddress {
             (has_password(&self.0), typed.is_empty(), name, env::current_exe())
         {
             let mut again = process::Command::new(program);
-            let error = again.arg0(name).args(others).env(VARIABLE, &self.0).exec();
+            let error = again.arg0(name).args(others).env(variable, &self.0).exec();
             complain(&format!(
                 "the list of processes shows the password, because the program cannot start once \
                  more: {error}; change the password afterwards"

@@ -9,8 +9,7 @@ use super::address::Address;
 use crate::{
     client::ClientError,
     cmd::Failure,
-    keys::to_foreign,
-    net::{Connector, DialTls, RedisConnection, RedisReply},
+    net::{Connector, RedisConnection, RedisReply},
     state::MAX_VALUE_BYTES,
 };
 
@@ -57,13 +56,9 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// A server whose certificate an authority in `authorities` has signed, if it speaks TLS.
-    /// Without that file, the authorities of this machine count.
+    /// `authorities` are as for [`Address::connector`].
     pub(super) fn new(address: Address, authorities: Option<PathBuf>) -> Result<Self, Failure> {
-        let host = address.server.host.clone();
-        let tls = address.tls.then(|| to_foreign(authorities.as_deref(), &host));
-        let tls = tls.transpose()?.map(|tls| DialTls::new(move || Ok(tls.clone())));
-        let connector = Connector::system(&address.server.to_string()).with_tls(tls);
+        let connector = address.connector(authorities.as_deref())?;
         Ok(Self { address, connector })
     }
 

@@ -17,7 +17,7 @@ use super::{
     topology::Port,
 };
 use crate::{
-    observe::{ReadCount, resident_bytes},
+    observe::{ReadCount, cpus, resident_bytes},
     state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, MAX_VALUE_BYTES, Policy},
 };
 
@@ -106,7 +106,17 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
                 ("keyspace_maxmemory", &own_cap),
             ]),
         ),
-        ("Persistence", lines([("loading", &u8::from(loading)), ("aof_enabled", &1)])),
+        (
+            "Persistence",
+            lines([
+                ("loading", &u8::from(loading)),
+                ("aof_enabled", &1),
+                ("log_syncs", &node.metrics.log_sync.total.get()),
+                ("log_sync_usec", &node.metrics.log_sync.micros.get()),
+                ("proposed_entries", &node.metrics.proposed_entries.get()),
+                ("proposed_commands", &node.metrics.proposed_commands.get()),
+            ]),
+        ),
         (
             "Stats",
             lines([
@@ -152,7 +162,11 @@ fn processor_time() -> Option<Lines> {
     // The name of the process ends with the last parenthesis. Linux counts in 1/100 s.
     let fields: Vec<_> = status.rsplit_once(')')?.1.split_whitespace().collect();
     let seconds = |field: usize| Some(fields.get(field)?.parse::<f64>().ok()? / 100.0);
-    Some(lines([("used_cpu_sys", &seconds(12)?), ("used_cpu_user", &seconds(11)?)]))
+    Some(lines([
+        ("used_cpu_sys", &seconds(12)?),
+        ("used_cpu_user", &seconds(11)?),
+        ("available_cpus", &cpus()),
+    ]))
 }
 
 /// CONFIG.

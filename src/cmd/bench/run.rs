@@ -1,0 +1,253 @@
+//! A run of `larder bench`: its connections, its report, and the deletion of its keys.
+
+use std::{
+    fs::File,
+    io::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{Args, ProtocolArg, room::Room};
+use crate::{
+    bench::{
+        Options, Pacing, Probe, Progress, Reading, RedisTarget, Report, Search, Servers, Target,
+        Workload, connect, drive_until, load,
+    },
+    client::{Applied, Client, ClientKeys, Endpoint, Options as ClientOptions},
+    cmd::{
+        Failure, Printer,
+        output::complain,
+        signals::{Signals, ended_by},
+    },
+    error::Error,
+};
+
+/// Keys in one request to delete them.
+const DELETED_TOGETHER: usize = 512;
+/// The time limit for deleting the keys.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for the counters of a node. A dead one must not hold up the report.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs the load test.
+///
+/// Progress goes to standard error and the table to standard output. With JSON, standard output
+/// has the report as JSON, and the table goes to standard error.
+///
+/// # Errors
+/// If a flag is out of range, no node is reachable, no operation succeeded, or a file cannot be
+/// written. After a signal, it prints the report so far first.
+pub async fn run(
+    args: &Args,
+    endpoints: Vec<String>,
+    keys: Option<ClientKeys>,
+    timeout: Duration,
+    printer: Printer,
+) -> Result<(), Failure> {
+    // Report a wrong flag or path before connecting.
+    let mut options = args.options(String::new(), timeout)?;
+    options.validate()?;
+    let files = [&args.report, &args.timeline, &args.chart].map(|path| path.as_deref().map(open));
+    let [json_file, timeline_file, chart_file] = files.map(Option::transpose);
+    let (json_file, timeline_file, chart_file) = (json_file?, timeline_file?, chart_file?);
+    let (report, signal) = match args.protocol() {
+        ProtocolArg::Grpc => {
+            let keyspace = args.keyspace().to_owned();
+            let client = client(&endpoints, keys.clone())?.keyspace(&keyspace);
+            let connected = connect(&args.larder(endpoints, keys, timeout)).await?;
+            options.target = connected.target;
+            if !args.evict {
+                Room::of_keyspace(&client, &keyspace).await?.check(&options)?;
+            }
+            let deleting = delete(&client, &options.workload.prefix);
+            let (client, nodes) = (client.with_timeout(PROBE_TIMEOUT), connected.nodes);
+            let probe = Probe::Larder { client, keyspace, nodes };
+            Run::new(args, &connected.connections, &options, probe).until_deleted(deleting).await?
+        }
+        ProtocolArg::Redis => {
+            let (connections, servers) = args.redis(&endpoints, keys.as_ref(), timeout).await?;
+            let names: Vec<_> = servers.iter().map(|(endpoint, _)| endpoint.to_string()).collect();
+            options.target = format!("redis at {}", names.join(" "));
+            if !args.evict {
+                Room::of_redis(&connections).await?.check(&options)?;
+            }
+            let deleting = delete_by_redis(&connections, &options.workload);
+            let run = Run::new(args, &connections, &options, Probe::Redis(servers));
+            run.until_deleted(deleting).await?
+        }
+    };
+    let json = serde_json::to_string(&report).map_err(|error| {
+        Error::Invalid(format!("the report cannot be written as JSON: {error}"))
+    })?;
+    // A full disk must not cost the report, nor a closed pipe the files.
+    let printed = if printer.is_json() {
+        complain(&report.to_string());
+        printer.bytes(json.as_bytes())
+    } else {
+        printer.bytes(report.to_string().as_bytes())
+    };
+    write(json_file, || format!("{json}\n"))?;
+    write(timeline_file, || report.timeline_svg())?;
+    let about = format!("{} on {}", report.name, options.target);
+    write(chart_file, || report.search.iter().map(|search| search.svg(&about)).collect())?;
+    printed?;
+    match (signal, &report.search) {
+        (Some(signal), _) => Err(ended_by(signal)),
+        _ if report.operations == 0 => Err(Failure::Node(Error::Unavailable(
+            "no operation succeeded; see the errors above, and check the cluster with `larder \
+             status`"
+                .into(),
+        ))),
+        (None, Some(search)) if search.rate.is_none() => {
+            let message = format!("{search}; allow more with --max-p99");
+            Err(Failure::Unmet { message, applied: Applied::No })
+        }
+        (None, _) => Ok(()),
+    }
+}
+
+/// A load on open connections.
+struct Run<'a, T> {
+    connections: &'a [T],
+    options: &'a Options,
+    max_p99: Option<Duration>,
+    max_in_flight: usize,
+    probe: Probe,
+    /// Ends the load early.
+    stop: CancellationToken,
+}
+
+impl<'a, T: Target> Run<'a, T> {
+    fn new(args: &Args, connections: &'a [T], options: &'a Options, probe: Probe) -> Self {
+        let (max_p99, max_in_flight) = (args.max_p99, args.max_in_flight);
+        Self { connections, options, max_p99, max_in_flight, probe, stop: CancellationToken::new() }
+    }
+
+    /// Runs the load, and then deletes its keys. A signal ends the load, and is returned with the
+    /// report so far. Each further one ends the next part.
+    async fn until_deleted(
+        self,
+        deleting: impl Future<Output = Result<(), String>>,
+    ) -> Result<(Report, Option<i32>), Failure> {
+        let (mut signals, mut signal) = (Signals::ending()?, None);
+        let interrupt = async {
+            signal = Some(signals.next().await.as_raw());
+            self.stop.cancel();
+            signals.next().await
+        };
+        let report = tokio::select! {
+            report = self.measure() => report,
+            _ = interrupt => Ok(None),
+        };
+        let deleted = tokio::select! {
+            deleted = deleting => deleted,
+            _ = signals.next() => Err("interrupted".into()),
+        };
+        if let Err(why) = deleted {
+            let prefix = &self.options.workload.prefix;
+            complain(&format!(
+                "some keys are left ({why}); delete them in their keyspace by larder delete-prefix \
+                 {prefix}"
+            ));
+        }
+        report?.map(|report| (report, signal)).ok_or_else(|| ended_by(signal.unwrap_or(0)))
+    }
+
+    /// `None` if the run was stopped before it has measured anything.
+    async fn measure(&self) -> Result<Option<Report>, Failure> {
+        let (empty, workload) = (self.probe.read().await, &self.options.workload);
+        if workload.reads()
+            && let Some(loaded) =
+                self.stop.run_until_cancelled(load(self.connections, workload)).await
+        {
+            loaded?;
+        }
+        let Some(mut report) = self.step(self.options.pacing, &empty).await? else {
+            return Ok(None);
+        };
+        let Some(limit) = self.max_p99 else { return Ok(Some(report)) };
+        let mut search = Search::new(limit, &report);
+        while let Some(rate) = search.next_rate().filter(|_| report.operations > 0) {
+            let pacing = Pacing::Open { rate, max_in_flight: self.max_in_flight };
+            let next = self.step(pacing, &empty).await?;
+            let Some(next) = next.filter(|_| !self.stop.is_cancelled()) else { break };
+            let step = search.add(rate, &next);
+            complain(&step.to_string());
+            if step.passed {
+                report = next;
+            }
+        }
+        Ok(Some(Report { search: Some(search), ..report }))
+    }
+
+    /// Runs the load once, between two readings of the servers' counters.
+    async fn step(&self, pacing: Pacing, empty: &Reading) -> Result<Option<Report>, Failure> {
+        let options = Options { pacing, ..self.options.clone() };
+        let on_progress = &mut |progress: &Progress| complain(&progress.to_string());
+        let driving = drive_until(self.connections, &options, on_progress, &self.stop);
+        let warm = self.stop.run_until_cancelled(async {
+            sleep(options.warm_up).await;
+            self.probe.read().await
+        });
+        let (report, before) = tokio::join!(driving, warm);
+        let Some(report) = report? else { return Ok(None) };
+        let after = self.probe.read().await;
+        let servers = before.map(|before| Servers::between([empty, &before, &after], &report));
+        Ok(Some(Report { servers, ..report }))
+    }
+}
+
+fn client(endpoints: &[String], keys: Option<ClientKeys>) -> Result<Client, Failure> {
+    let endpoints = Endpoint::list(&endpoints.join(","))?;
+    let options = ClientOptions {
+        keys,
+        timeout: DELETE_TIMEOUT,
+        wait_for_ready: false,
+        ..ClientOptions::default()
+    };
+    Ok(Client::new(endpoints, options)?)
+}
+
+/// Deletes the keys of a run. A request that had timed out may still write one meanwhile.
+async fn delete(client: &Client, prefix: &str) -> Result<(), String> {
+    loop {
+        match client.delete_prefix(prefix.to_owned()).await {
+            Ok(done) if done.deleted == 0 => return Ok(()),
+            Ok(_) => {}
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+}
+
+/// The same by the Redis protocol, which cannot delete a prefix.
+async fn delete_by_redis(connections: &[RedisTarget], workload: &Workload) -> Result<(), String> {
+    let Some(connection) = connections.first() else { return Ok(()) };
+    let numbers: Vec<_> = (0..workload.keys).collect();
+    for numbers in numbers.chunks(DELETED_TOGETHER) {
+        let keys: Vec<_> = numbers.iter().map(|number| workload.key(*number)).collect();
+        let words = std::iter::once(&b"DEL"[..]).chain(keys.iter().map(String::as_bytes));
+        let words: Vec<_> = words.collect();
+        connection.ask(&words).await.map_err(|kind| kind.to_string())?;
+    }
+    Ok(())
+}
+
+/// Opens a file for a result. It keeps its content until the run has a new one.
+fn open(path: &Path) -> Result<(PathBuf, File), Error> {
+    let file = File::options().write(true).create(true).truncate(false).open(path);
+    file.map(|file| (path.to_owned(), file)).map_err(|error| cannot_write(path, &error))
+}
+
+fn write(file: Option<(PathBuf, File)>, text: impl FnOnce() -> String) -> Result<(), Error> {
+    let Some((path, mut file)) = file else { return Ok(()) };
+    // A pipe or a terminal has no length.
+    let _ = file.set_len(0);
+    file.write_all(text().as_bytes()).map_err(|error| cannot_write(&path, &error))
+}
+
+fn cannot_write(path: &Path, error: &std::io::Error) -> Error {
+    Error::Invalid(format!("cannot write {}: {error}", path.display()))
+}
