@@ -72,7 +72,8 @@ pub enum Rejection {
     /// The caps of the keyspaces add up to more than the total cap allows, or a keyspace has none.
     #[error(
         "under a total cap, each keyspace except \"default\" needs a cap, and these caps may add \
-         up to at most 15/16 of the total: {available} bytes are available"
+         up to at most 15/16 of the total: {available} bytes are available; give a cap that fits \
+         (--max-memory, or cap_bytes in the API), or more memory to the nodes"
     )]
     CapsTooLarge {
         /// The bytes available for the new cap, or for all existing caps under a new total cap.

@@ -270,9 +270,13 @@ fn announce(args: &DevArgs, nodes: &Nodes, dir: &Path, keys_dir: Option<&Path>) 
     };
     let shards = match args.shards {
         1 => String::new(),
-        _ => ["keyspace create sessions", "keyspace move sessions --shard 1", "shards"]
-            .map(|command| format!("\n  {larder} {flags}{command}"))
-            .concat(),
+        _ => [
+            "keyspace create sessions --max-memory 64MiB",
+            "keyspace move sessions --shard 1",
+            "shards",
+        ]
+        .map(|command| format!("\n  {larder} {flags}{command}"))
+        .concat(),
     };
     say(&format!(
         "{}\n\nThe data is in {} ({kept}). Ctrl-C stops the cluster.\n\nTry, in another \

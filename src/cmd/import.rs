@@ -274,7 +274,8 @@ async fn room(client: &Client, name: &str) -> Result<Option<u64>, Failure> {
     let keyspaces = client.keyspaces().await?.keyspaces;
     let Some(keyspace) = keyspaces.into_iter().find(|keyspace| keyspace.name == name) else {
         return Err(Failure::NotFound(format!(
-            "there is no keyspace {name}; create it first: larder keyspace create {name}"
+            "there is no keyspace {name}; create it first: larder keyspace create {name} \
+             --max-memory SIZE"
         )));
     };
     let cap = Some(keyspace.effective_cap_bytes).filter(|cap| *cap > 0);

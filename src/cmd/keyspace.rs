@@ -32,9 +32,10 @@ pub struct KeyspaceArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PolicyName {
     /// The least used keys.
-    #[value(name = "allkeys")]
+    #[value(name = "allkeys", aliases = ["allkeys-lru", "allkeys-lfu"])]
     AllKeys,
     /// The least used keys that have a TTL.
+    #[value(aliases = ["volatile-lru", "volatile-lfu"])]
     Volatile,
     /// The keys that expire soonest.
     VolatileTtl,
@@ -64,9 +65,8 @@ entry counts as the bytes of its key and value plus 96. If there is a total cap 
 get), the keyspace needs its own cap.
 
 Examples:
-  larder keyspace create sessions
   larder keyspace create sessions --max-memory 64MiB --policy volatile-ttl
-  larder keyspace create sessions --shard 1")]
+  larder keyspace create sessions --max-memory 64MiB --shard 1")]
     Create {
         /// Its name.
         name: String,
@@ -320,8 +320,14 @@ pub(super) async fn limits(
             }
             // The cap is set, so a failure of this question is none of the command.
             let several = client.has_several_shards().await.unwrap_or(false);
+            let applies = client.limits().await.map_or(0, |limits| limits.effective_cap_bytes);
             printer.note(&match max_memory.0 {
                 0 => "the cap is removed; only the budget applies".into(),
+                set if (1..set).contains(&applies) => format!(
+                    "the cap is set to {max_memory}, but only {} MiB apply: the smallest node has \
+                     no more memory for entries",
+                    applies >> 20
+                ),
                 _ if several => format!("the cap is now {max_memory} for each shard"),
                 _ => format!("the cap is now {max_memory}"),
             });

@@ -248,7 +248,7 @@ fn check_room(
         0 => format!(
             "shard {shard} has a cap on its memory, so the keyspace {name} needs one, too; it has \
              {bytes} bytes, and {available} are available there; set one with `larder keyspace \
-             set {name} --cap`"
+             set {name} --max-memory SIZE`"
         ),
         _ if cap > available => format!(
             "shard {shard} has no room for the keyspace {name}: its cap is {cap} bytes, and \

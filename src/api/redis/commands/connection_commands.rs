@@ -164,7 +164,7 @@ pub(super) async fn database_of(
         false => out_of_range(),
         true => Reply::Error(format!(
             "ERR DB index is out of range: this database does not exist yet; an administrator can \
-             create it with `larder keyspace create {name}`"
+             create it with `larder keyspace create {name} --max-memory SIZE`"
         )),
     })
 }

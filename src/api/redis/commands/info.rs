@@ -192,7 +192,8 @@ pub(crate) fn config(client: &mut Client, arguments: &Arguments) -> Result<Reply
                 let option = String::from_utf8_lossy(&pair[0]).to_ascii_lowercase();
                 if pair.len() < 2 || !is_without_effect(&option) {
                     let instead = match option.as_str() {
-                        "maxmemory" | "maxmemory-policy" => "; use `larder limits set`",
+                        "maxmemory" => "; use `larder limits set --max-memory SIZE`",
+                        "maxmemory-policy" => "; use `larder keyspace set NAME --policy POLICY`",
                         _ => "",
                     };
                     return Err(Reply::Error(format!(
