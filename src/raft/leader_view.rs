@@ -43,6 +43,8 @@ use crate::{
 
 /// How often a read checks whether the new leader's first timestamp is applied.
 const CLOCK_POLL: Duration = Duration::from_millis(5);
+/// A node is cut off after so many times [`LeaderView::patience`]: 4.2 s by default.
+const CUT_OFF_PATIENCES: u32 = 3;
 
 /// The leader and the members, as one node knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -141,21 +143,28 @@ impl LeaderView {
     /// The leader, if it gave a sign of life lately. On the leader itself, a majority must have
     /// answered in that time.
     pub fn live_leader(&self) -> Option<NodeRef> {
-        let leader = self.leader()?;
-        let recently = self.patience();
+        self.leader().filter(|_| self.was_led_within(self.patience()))
+    }
+
+    /// Whether this node has had no live leader for longer than elections take.
+    pub fn is_cut_off(&self) -> bool {
+        !self.was_led_within(CUT_OFF_PATIENCES * self.patience())
+    }
+
+    fn was_led_within(&self, recently: Duration) -> bool {
         // A new leader counts as live before its first answers, because it heard from the previous
         // leader recently.
         if self.silent_for().is_some_and(|silent| silent <= recently) {
-            return Some(leader);
+            return true;
         }
         let metrics = self.reads.metrics.borrow_watched();
-        let acks = metrics.heartbeat.as_ref()?;
+        let Some(acks) = metrics.heartbeat.as_ref() else { return false };
         let me = self.peers.local_node().raft_id;
         let answers = |id: &u64| {
             *id == me || acks.get(id).cloned().flatten().is_some_and(|at| at.elapsed() <= recently)
         };
         let configs = metrics.membership_config.membership().get_joint_config();
-        has_quorum(configs, answers).then_some(leader)
+        has_quorum(configs, answers)
     }
 
     /// The leader and the members at this moment.

@@ -115,6 +115,11 @@ pub trait ClusterView: Send + Sync + 'static {
         self.leader().filter(|leader| leader.id != self.node().id)
     }
 
+    /// Whether this node has had no live leader for longer than elections take.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
     /// The leader, or why there is none. A node still names the last one while it looks for a new
     /// one.
     fn present_leader(&self) -> std::result::Result<Option<NodeRef>, String> {

@@ -182,6 +182,10 @@ impl ClusterView for NodeView {
         self.host.node()?.leader_elsewhere()
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.host.node().is_some_and(|node| node.leader_view().is_cut_off())
+    }
+
     fn checks(&self) -> Vec<ReadinessCheck> {
         let node = self.host.node();
         let stopping = self.stopping.load(Ordering::Acquire);

@@ -122,7 +122,16 @@ impl ReplicatedCache {
         })
     }
 
+    /// A node that is cut off sends no write, so that its client learns that none was applied.
+    fn check_quorum(&self) -> Result<()> {
+        match self.node.leader_view().is_cut_off() {
+            true => Err(Error::NotLeader { leader: None }),
+            false => Ok(()),
+        }
+    }
+
     pub(super) async fn write_once(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
+        self.check_quorum()?;
         if self.node.is_leader() {
             return self.node.propose(command.bytes.clone(), deadline).await;
         }
@@ -174,6 +183,7 @@ impl ReplicatedCache {
 
     /// Has the leader run a change, which may be this node.
     async fn run_once(&self, change: &NumberedChange, deadline: Instant) -> Result<Ran> {
+        self.check_quorum()?;
         if self.node.is_leader() {
             let runner = self.node.peers().runner();
             let mut done = runner.run(vec![change.clone()], deadline).await;

@@ -142,3 +142,39 @@ async fn clients_of_a_cluster_find_its_nodes() {
     first.stop().await;
     second.stop().await;
 }
+
+#[tokio::test]
+async fn each_node_has_one_role_and_counts_its_own_subscribers() {
+    let [first, second] = two_members().await;
+    let (mut replica, mut primary) =
+        (Client::of_cluster(&first).await, Client::of_cluster(&second).await);
+    until(&mut replica, "ROLE", "*5\r\n$5\r\nslave").await;
+    until(&mut primary, "ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*1").await;
+    let port = second.cluster_address.rsplit_once(':').unwrap().1;
+    let info = replica.reply("INFO replication").await;
+    assert!(info.contains("role:slave") && info.contains(&format!("master_port:{port}")), "{info}");
+    assert!(primary.reply("INFO replication").await.contains("connected_slaves:1"));
+    assert!(replica.reply("HELLO").await.contains("role\r\n$7\r\nreplica"));
+    let mut usual = Client::new(&first).await;
+    usual.ask("ROLE", "*3\n$6\nmaster\n:0\n*0").await;
+    for missing in ["CLUSTER COUNTKEYSINSLOT 1", "SENTINEL MASTERS", "RESTORE-ASKING k 0 x"] {
+        assert!(primary.reply(missing).await.contains("Larder"), "{missing}");
+    }
+
+    let mut subscribers = [Client::of_cluster(&first).await, Client::of_cluster(&second).await];
+    for subscriber in &mut subscribers {
+        subscriber.reply("SUBSCRIBE news").await;
+    }
+    subscribers[0].reply("PSUBSCRIBE n*").await;
+    for server in [&first, &second] {
+        let mut usual = Client::new(server).await;
+        until(&mut usual, "PUBSUB NUMSUB news", "*2\r\n$4\r\nnews\r\n:2").await;
+        until(&mut usual, "PUBSUB NUMPAT", ":1").await;
+    }
+    for (client, patterns) in [(&mut replica, ":1"), (&mut primary, ":0")] {
+        client.ask("PUBSUB NUMSUB news", "*2\n$4\nnews\n:1").await;
+        client.ask("PUBSUB NUMPAT", patterns).await;
+    }
+    first.stop().await;
+    second.stop().await;
+}

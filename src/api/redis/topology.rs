@@ -11,6 +11,8 @@
 //!   waits for the next leader. So clients need not know of an election.
 //! - Only members that have just named their address are shown. Some clients remember a dead one
 //!   for long. Members without this port, and those of an earlier release, name none.
+//! - The exception is a node that is cut off. It shows all members that it has known, and itself as
+//!   a replica, and replies `CLUSTERDOWN`. Otherwise its clients would never ask another node.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +31,12 @@ use super::{
     arguments::Arguments, client::Client, command::Command, node::Node, reply::Reply, slots::slot,
     table,
 };
-use crate::{error::NodeRef, net::HostPort, service::ClusterView};
+use crate::{
+    error::NodeRef,
+    net::HostPort,
+    service::{ClusterView, Consistency},
+    state::DEFAULT_KEYSPACE_NAME,
+};
 
 /// The word with which a member asks another one for its address.
 pub(super) const ADDRESS: &[u8] = b"cluster-address";
@@ -61,9 +68,16 @@ impl Port {
 /// Where clients of Redis Cluster reach the members.
 pub(super) struct Topology {
     own: HostPort,
-    /// Of the members that have answered the last question.
-    others: Mutex<BTreeMap<u64, HostPort>>,
+    others: Mutex<BTreeMap<u64, Other>>,
     asked: SharedQuestion,
+}
+
+/// A member that has named its address once.
+#[derive(Clone)]
+struct Other {
+    address: HostPort,
+    /// Whether it has answered the last question.
+    answers: bool,
 }
 
 /// Lets callers share a question. Each of them gets the answer to one that began after its call.
@@ -98,14 +112,14 @@ impl Topology {
         &self.own
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, HostPort>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Other>> {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The leader, if it is another member that clients can reach.
     fn leader_elsewhere(&self, cluster: &dyn ClusterView) -> Option<Seat> {
         let leader = cluster.leader_elsewhere()?;
-        let address = self.lock().get(&leader.id)?.clone();
+        let address = self.lock().get(&leader.id).filter(|other| other.answers)?.address.clone();
         Some(Seat { id: leader.id, address })
     }
 
@@ -113,13 +127,20 @@ impl Topology {
     pub(super) fn seats(&self, cluster: &dyn ClusterView) -> Vec<Seat> {
         let me = cluster.node().id;
         let own = Seat { id: me, address: self.own.clone() };
-        let (first, second) = match self.leader_elsewhere(cluster) {
-            Some(leader) => (leader, Some(own)),
-            None => (own, None),
+        let (others, leader) = (self.lock().clone(), cluster.leader().map(|leader| leader.id));
+        let live = self.leader_elsewhere(cluster).map(|seat| seat.id);
+        // A follower that nobody answers need not wait to know it.
+        let is_alone = leader != Some(me) && others.values().all(|other| !other.answers);
+        let is_cut_off = live.is_none() && (is_alone || cluster.is_cut_off());
+        let shown = others.into_iter().filter(|(_, other)| other.answers || is_cut_off);
+        let mut seats: Vec<_> = shown.map(|(id, it)| Seat { id, address: it.address }).collect();
+        // Without a leader, any other member is the better guess: it redirects to the leader.
+        let primary = match is_cut_off {
+            true => seats.iter().position(|seat| Some(seat.id) == leader).or(Some(0)),
+            false => seats.iter().position(|seat| Some(seat.id) == live),
         };
-        let others = self.lock().clone().into_iter().map(|(id, address)| Seat { id, address });
-        let others: Vec<_> = others.filter(|seat| seat.id != first.id).collect();
-        std::iter::once(first).chain(second).chain(others).collect()
+        let primary = primary.filter(|_| !seats.is_empty()).map(|at| seats.remove(at));
+        primary.into_iter().chain([own]).chain(seats).collect()
     }
 
     /// Asks the other members for their addresses, for ever.
@@ -144,10 +165,12 @@ impl Topology {
             let words = vec![Bytes::from_static(ADDRESS)];
             let answer = cluster.ask_redis(member, words, TIMEOUT).await.unwrap_or_default();
             let address = answer.first().and_then(|word| std::str::from_utf8(word).ok());
-            match address.and_then(|address| address.parse().ok()) {
-                Some(address) => self.lock().insert(member.id, address),
-                None => self.lock().remove(&member.id),
-            };
+            let mut others = self.lock();
+            if let Some(address) = address.and_then(|address| address.parse().ok()) {
+                others.insert(member.id, Other { address, answers: true });
+            } else if let Some(other) = others.get_mut(&member.id) {
+                other.answers = false;
+            }
         };
         join_all(members.iter().map(ask)).await;
     }
@@ -161,9 +184,29 @@ impl Node {
 }
 
 impl Client {
+    /// The members as this client sees them; `None` on the usual port, where the node is alone.
+    pub(super) fn seats(&self) -> Option<Vec<Seat>> {
+        let topology = self.node.topology.as_ref().filter(|_| self.port != Port::Usual)?;
+        Some(topology.seats(&*self.node.cluster))
+    }
+
+    /// Whether a command needs the quorum that this node has lost.
+    fn is_down(&self, command: &Command, arguments: &Arguments) -> bool {
+        let Node { cluster, consistency, .. } = &*self.node;
+        let name = self.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
+        cluster.is_cut_off()
+            && (command.may_write() || !matches!(consistency, Consistency::Local { .. }))
+            && table::keys_of(arguments).is_ok_and(|keys| !keys.is_empty())
+            // Another shard may still have its quorum.
+            && cluster.keyspaces().iter().any(|keyspace| keyspace.name == name)
+    }
+
     /// Sends a client of Redis Cluster to the leader, unless this node runs the command as well.
     pub(super) fn redirect(&self, command: &Command, arguments: &Arguments) -> Result<(), Reply> {
         let Port::Cluster { reads_here } = self.port else { return Ok(()) };
+        if self.is_down(command, arguments) {
+            return Err(Reply::error("CLUSTERDOWN this node has no quorum; ask another one"));
+        }
         // What the node keeps for a transaction is nowhere else.
         let has_begun =
             self.transactions.is_watching() || self.transactions.queued().is_some_and(|n| n > 0);

@@ -3,6 +3,8 @@
     drive.py [--followers] NAME COMMAND...
 
 With --followers, the address leads only to nodes that are not killed. Then no command may fail.
+If the name ends with -partition, the leader is cut off from its peers instead, and still takes
+connections of clients.
 
 The program finds the address in $REDIS_URL. A client of Redis Cluster finds all nodes in
 $REDIS_NODES, as host:port with commas between them. The program prints `ready` when it has written
@@ -20,15 +22,16 @@ TESTS = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
 
 from nodes import Nodes, eventually, exit_with  # noqa: E402
+from partition import Network, assert_is_down  # noqa: E402
 from service import Service, leader  # noqa: E402
 from wire import Connection  # noqa: E402
 
 LIMIT = 120.0  # seconds for each step of a program
 
 
-def announce(nodes: Nodes) -> bool:
+def announce(nodes: Nodes, led: int) -> bool:
     """Sets the key that ends the writes of the program. That takes a new leader."""
-    node = Connection(nodes.address, nodes.port(min(nodes.processes), 3))
+    node = Connection(nodes.address, nodes.port(min(set(nodes.processes) - {led}), 3))
     try:
         return node.ask("SET", "leader-killed", "yes") == b"+OK\r\n"
     finally:
@@ -37,7 +40,9 @@ def announce(nodes: Nodes) -> bool:
 
 def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bool) -> str:
     """The last line of the program's output."""
-    if name.endswith("-cluster"):
+    network = Network(nodes) if name.endswith("-partition") else None
+    nodes.start_all()
+    if "-cluster" in name:
         ports = [nodes.port(ordinal, 4) for ordinal in nodes.processes]
         where = {"REDIS_NODES": ",".join(f"{nodes.address}:{port}" for port in ports)}
     else:
@@ -56,8 +61,12 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
         assert program.poll() is None, f"the program ended with {program.returncode} too early"
         led = leader(nodes)
         assert not followers or led == service.without, "another node leads; start again"
-        nodes.kill(led)
-        eventually("a new leader", lambda: announce(nodes))
+        if network:
+            network.cut_off(led)
+            assert_is_down(nodes, led)
+        else:
+            nodes.kill(led)
+        eventually("a new leader", lambda: announce(nodes, led))
         code = program.wait(LIMIT)
         assert code == 0, f"the program ended with {code}"
     finally:
@@ -74,7 +83,6 @@ def main(*arguments: str) -> None:
         output = Path(home) / "output"
         with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
             try:
-                nodes.start_all()
                 result = run(name, command, nodes, output, followers)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 said = output.read_text() if output.exists() else ""

@@ -11,7 +11,7 @@ use super::{
     slots::{SLOTS, slot},
     topology::{Port, Seat, Topology},
 };
-use crate::service::ClusterView;
+use crate::{net::HostPort, service::ClusterView};
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -42,6 +42,73 @@ fn topology(client: &Client) -> Result<&Topology, Reply> {
 /// The mode in the replies to HELLO and INFO.
 pub(crate) fn mode(client: &Client) -> &'static str {
     if client.port == Port::Usual { "standalone" } else { "cluster" }
+}
+
+/// The role of this node, the same in ROLE, INFO and HELLO.
+pub(crate) enum Replication {
+    /// With its replicas. On the usual port, every node is a primary without any.
+    Primary(Vec<HostPort>),
+    /// With its primary.
+    Replica(HostPort),
+}
+
+impl Replication {
+    pub(crate) fn of(client: &Client) -> Self {
+        let mut seats = client.seats().unwrap_or_default().into_iter();
+        match seats.next() {
+            Some(first) if first.id != client.node.cluster.node().id => {
+                Self::Replica(first.address)
+            }
+            _ => Self::Primary(seats.map(|seat| seat.address).collect()),
+        }
+    }
+
+    /// The word in the reply to HELLO.
+    pub(crate) fn name(&self) -> &'static str {
+        if matches!(self, Self::Primary(_)) { "master" } else { "replica" }
+    }
+
+    /// The reply to ROLE.
+    pub(crate) fn reply(self) -> Reply {
+        let replica = |HostPort { host, port }: HostPort| {
+            Reply::Array(vec![Reply::bulk(&*host), Reply::bulk(port.to_string()), Reply::bulk("0")])
+        };
+        Reply::Array(match self {
+            Self::Primary(replicas) => {
+                let replicas = Reply::Array(replicas.into_iter().map(replica).collect());
+                vec![Reply::bulk("master"), Reply::Integer(0), replicas]
+            }
+            Self::Replica(HostPort { host, port }) => vec![
+                Reply::bulk("slave"),
+                Reply::bulk(&*host),
+                Reply::Integer(port.into()),
+                Reply::bulk("connected"),
+                Reply::Integer(0),
+            ],
+        })
+    }
+
+    /// The section of INFO.
+    pub(crate) fn info(self, is_cut_off: bool) -> Vec<(String, String)> {
+        let line = |name: &str, value: &dyn ToString| (name.to_owned(), value.to_string());
+        match self {
+            Self::Primary(replicas) => {
+                let head = [line("role", &"master"), line("connected_slaves", &replicas.len())];
+                let each = replicas.iter().enumerate().map(|(at, HostPort { host, port })| {
+                    let value = format!("ip={host},port={port},state=online,offset=0,lag=0");
+                    (format!("slave{at}"), value)
+                });
+                head.into_iter().chain(each).collect()
+            }
+            Self::Replica(HostPort { host, port }) => vec![
+                line("role", &"slave"),
+                line("master_host", &host),
+                line("master_port", &port),
+                line("master_link_status", &if is_cut_off { "down" } else { "up" }),
+                line("connected_slaves", &0),
+            ],
+        }
+    }
 }
 
 fn cluster<'a>(
@@ -92,6 +159,14 @@ fn describe(
         "info" => Reply::text(info(cluster, topology)),
         "myid" => Reply::bulk(id_of(cluster.node().id)),
         "myshardid" => Reply::bulk(format!("{:0>40}", cluster.cluster_id())),
+        "countkeysinslot" | "getkeysinslot" | "links" => {
+            let instead = if name == "links" { "larder status" } else { "SCAN or DBSIZE" };
+            return Err(Reply::Error(format!(
+                "ERR unknown subcommand '{}'. Try CLUSTER HELP. Larder's primary has all slots; \
+                 use {instead}",
+                String::from_utf8_lossy(&arguments[1])
+            )));
+        }
         _ => return Err(other_subcommand(arguments)),
     };
     arity(2)?;

@@ -8,7 +8,7 @@ use super::{
     caller::Caller,
     client::Client,
     client_command::{self, checked_name},
-    cluster_commands::mode,
+    cluster_commands::{Replication, mode},
     command::{Command, Flag, Keys, Run},
     errors::SYNTAX,
     help,
@@ -94,7 +94,7 @@ fn hello(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
         ("proto", Reply::Integer(proto)),
         ("id", id_reply(client.peer.id)),
         ("mode", Reply::bulk(mode(client))),
-        ("role", Reply::bulk("master")),
+        ("role", Reply::bulk(Replication::of(client).name())),
         ("modules", Reply::Array(Vec::new())),
     ];
     Ok(Reply::Map(pairs.map(|(name, value)| (Reply::bulk(name), value)).into()))

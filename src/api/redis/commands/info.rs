@@ -9,7 +9,7 @@ use std::{
 use super::{
     arguments::{Arguments, check_arity, number, subcommand},
     client::Client,
-    cluster_commands::mode,
+    cluster_commands::{Replication, mode},
     help::other_subcommand,
     node::REDIS_VERSION,
     pattern::Pattern,
@@ -136,7 +136,7 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
                 ("pubsub_patterns", &patterns),
             ]),
         ),
-        ("Replication", lines([("role", &"master"), ("connected_slaves", &0)])),
+        ("Replication", Replication::of(client).info(node.cluster.is_cut_off())),
         ("CPU", processor_time().unwrap_or_default()),
         ("Cluster", lines([("cluster_enabled", &u8::from(client.port != Port::Usual))])),
         ("Keyspace", databases.collect()),

@@ -176,14 +176,24 @@ fn pubsub(client: &mut Client, arguments: &Arguments) -> Result<Reply, Reply> {
             Ok(Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
         }
         ("numsub" | "shardnumsub", names) => {
-            let role = client.role();
+            // Libraries add up NUMSUB of all nodes that they see, and ask one for SHARDNUMSUB. The
+            // primary also counts for the nodes that they do not see.
+            let (role, seats) = (client.role(), client.seats().filter(|_| name == "numsub"));
+            let me = client.node.cluster.node().id;
+            let counts = |member: u64| match &seats {
+                Some(seats) => seats[0].id == me && seats.iter().all(|seat| seat.id != member),
+                None => true,
+            };
             let pair = |one: &Bytes| {
                 let channel = if name == "numsub" { one.clone() } else { sharded(one) };
-                [Reply::Bulk(one.clone()), channels.subscribers(role, &channel).into()]
+                [Reply::Bulk(one.clone()), channels.subscribers(role, &channel, counts).into()]
             };
             Ok(Reply::Array(names.iter().flat_map(pair).collect()))
         }
-        ("numpat", _) => arity(2).map(|()| channels.patterns().into()),
+        ("numpat", _) => arity(2).map(|()| match client.seats() {
+            Some(_) => channels.count().1.into(),
+            None => channels.patterns().into(),
+        }),
         _ => Err(other_subcommand(arguments)),
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{
     arguments::{Arguments, check_arity, integer, number, subcommand},
     client::Client,
+    cluster_commands::Replication,
     command::{Command, Flag, Keys, Plan, Run},
     date::{clock, date_of},
     errors::SYNTAX,
@@ -132,8 +133,8 @@ fn time(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
     Ok(clock(date_of(frontend.ttl_clock(UnixMillis(0)), frontend.date_ahead_ms())))
 }
 
-fn role(_: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
-    Ok(Reply::Array(vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
+fn role(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
+    Ok(Replication::of(client).reply())
 }
 
 /// Each write is on a majority before its reply, so this many other members have it.

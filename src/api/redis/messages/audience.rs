@@ -211,9 +211,11 @@ impl Audience {
         })
     }
 
-    /// How many subscribers a channel has on other members, without those to patterns.
-    pub(crate) fn subscribers(&self, channel: &[u8]) -> usize {
-        self.sum(|told| told.channels.get(channel).copied().unwrap_or(0))
+    /// How many subscribers a channel has on the chosen members, without those to patterns.
+    pub(crate) fn subscribers(&self, channel: &[u8], members: impl Fn(u64) -> bool) -> usize {
+        let others = lock(&self.others);
+        let chosen = others.iter().filter(|(member, told)| members(**member) && told.counts());
+        chosen.filter_map(|(_, told)| told.channels.get(channel)).sum()
     }
 
     /// The names of all channels or patterns with subscribers on other members.
@@ -319,7 +321,10 @@ mod tests {
             (other.receivers(b"news"), other.receivers(b"no"), other.receivers(b"x")),
             (3, 1, 0)
         );
-        assert_eq!((other.subscribers(b"news"), other.subscribers(b"no")), (2, 0));
+        assert_eq!(
+            (other.subscribers(b"news", |_| true), other.subscribers(b"no", |_| true)),
+            (2, 0)
+        );
         assert!(other.names(Kind::Channel).into_iter().eq([news.clone()]));
         one.set(Kind::Channel, &news, 1);
         one.set(Kind::Pattern, &any, 0);

@@ -337,14 +337,19 @@ impl Channels {
         names.len()
     }
 
-    /// The number of subscribers to a channel on all nodes, without those to patterns. A role
-    /// learns nothing of a channel that it may not read.
-    pub(crate) fn subscribers(&self, role: RoleId, channel: &Bytes) -> usize {
+    /// The number of subscribers to a channel here and on the chosen members, without those to
+    /// patterns. A role learns nothing of a channel that it may not read.
+    pub(crate) fn subscribers(
+        &self,
+        role: RoleId,
+        channel: &Bytes,
+        members: impl Fn(u64) -> bool,
+    ) -> usize {
         if self.check(role, channel, Right::Read).is_err() {
             return 0;
         }
         let here = self.lock().channels.get(channel).map_or(0, BTreeMap::len);
-        here + self.audience.subscribers(channel)
+        here + self.audience.subscribers(channel, members)
     }
 
     /// The number of channels and of patterns with subscribers on this node.
