@@ -66,7 +66,7 @@ pub struct Origin {
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}-{:x}", self.cluster, self.keyspaces)
+        write!(f, "{:013x}-{:013x}", self.cluster, self.keyspaces)
     }
 }
 
@@ -74,7 +74,9 @@ impl FromStr for Origin {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let number = |digits| u64::from_str_radix(digits, 16).ok();
+        // An origin that was cut off would pass for that of other keyspaces.
+        let number =
+            |digits: &str| u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 13);
         let both = text.split_once('-').and_then(|(one, other)| number(one).zip(number(other)));
         let (cluster, keyspaces) = both.ok_or("write an origin as a watch has reported it")?;
         Ok(Self { cluster, keyspaces })

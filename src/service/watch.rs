@@ -36,6 +36,8 @@ pub struct Watch {
     pub ranges: Vec<WatchRange>,
     /// Only changes after this position; `None` for those from now on.
     pub after: Option<Position>,
+    /// Whether a response had that position. Then one in the future belongs to a lost history.
+    pub is_resumed: bool,
     /// How often to report the position while the keys do not change; 0 for the default.
     pub report_ms: u64,
     /// Whether strings and small hashes may come without their values.
@@ -110,6 +112,9 @@ impl Frontend {
         let now = self.present_position(&ranges, ctx.remaining(begun)).await?;
         let position = watch.after.unwrap_or(now.position);
         if position.revision > now.revision {
+            if watch.is_resumed {
+                return Err(Error::ForeignPosition("a cluster that has lost its data"));
+            }
             return Err(Error::Invalid(format!(
                 "the watch begins after revision {}, but the latest one is {}; begin after a \
                  position that a response had",

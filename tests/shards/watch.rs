@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
 use crate::{
-    harness::{Failure, Installation, PATIENCE, Rpc, only},
+    harness::{Failure, Installation, PATIENCE, Rpc, converges, only},
     support::*,
 };
 
@@ -242,5 +242,34 @@ async fn a_position_is_refused_after_its_keyspace_was_dropped_and_created_again(
         let resumed = watch(&all.at(shard), pb::WatchRequest { after, ..request(&["1"]) }).await;
         let refused = resumed.unwrap_err();
         assert!(refused.reason == "COMPACTED" && refused.text.contains("dropped"), "{refused}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_ends_when_its_shard_has_lost_all_volumes() {
+    for (lost, name) in [(0, "default"), (1, "1")] {
+        let mut all = two_shards().await;
+        all.at(lost).call(set(name, "key", "old")).await.unwrap();
+        let (_, first) = watch(&all.at(1 - lost), request(&[name])).await.unwrap();
+        let shard = &mut all.shards[lost as usize];
+        shard.kill_all();
+        shard.nodes[0].wipe();
+        all.start_all().await;
+        let overtaken = first.position.unwrap().revision + (1 << 30);
+        converges("a later revision", PATIENCE, async || {
+            let version = all.at(lost).call(set(name, "other", "new")).await?.version;
+            ensure(version > overtaken, version.to_string())
+        })
+        .await;
+        for shard in 0..2 {
+            let resumed = pb::WatchRequest { after: first.position, ..request(&[name]) };
+            let end = watch(&all.at(shard), resumed).await.map(|(_, first)| first).unwrap_err();
+            assert_eq!(end.reason, "COMPACTED", "{name} through shard {shard}: {end}");
+            // So it is while a new shard 0 has not heard the others yet.
+            let after = first.position.map(|at| pb::WatchPosition { revision: 1 << 50, ..at });
+            let early = pb::WatchRequest { after, ..request(&[name]) };
+            let end = watch(&all.at(shard), early).await.map(|(_, first)| first).unwrap_err();
+            assert_eq!(end.reason, "COMPACTED", "{name} through shard {shard}: {end}");
+        }
     }
 }

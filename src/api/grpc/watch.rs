@@ -81,7 +81,8 @@ async fn start_here(
         Some((scan, _)) => Some(Position::after(scan.point().revision)),
         None => after.map(Position::from),
     };
-    let watch = Watch { ranges, after: position, report_ms, keys_only: false };
+    let is_resumed = after.is_some_and(|after| after.keyspaces != 0);
+    let watch = Watch { ranges, after: position, is_resumed, report_ms, keys_only: false };
     let watch = api.frontend.watch(watch, ctx).await;
     // Another cluster may also lack the keyspace, or the revision.
     let origin = Origin::of_cluster(&api.cluster_id());

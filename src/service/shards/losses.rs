@@ -38,9 +38,7 @@ impl Shards {
         let Some(machine) = self.host.node().map(|node| node.state().read()) else {
             return Vec::new();
         };
-        let waits = machine.shard_table().is_some_and(|own| own.unheard().contains(&told.shard()));
-        // Otherwise the shard is new, and so are its keyspaces.
-        match waits && told.has_seen_a_loss() {
+        match machine.shard_table().is_some_and(|own| own.is_replacement(told)) {
             true => machine.outlook(std::slice::from_ref(told)).empty,
             false => Vec::new(),
         }

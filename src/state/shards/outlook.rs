@@ -21,9 +21,10 @@ pub struct Outlook {
 }
 
 impl ShardTable {
-    /// Whether this shard has ever seen the cluster of another one replaced.
-    pub fn has_seen_a_loss(&self) -> bool {
-        self.revision >= LOST_REVISIONS
+    /// Whether this cluster waits for a shard that has seen a cluster replaced. Otherwise it
+    /// serves already, or its shard is new.
+    pub fn is_replacement(&self, told: &Self) -> bool {
+        self.unheard().contains(&told.shard()) && told.revision >= LOST_REVISIONS
     }
 }
 

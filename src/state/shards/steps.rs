@@ -16,8 +16,9 @@ use super::{
 use crate::{
     error::{Bounded, Rejection},
     state::{
-        MAX_KEYSPACES, Machine, Outcome, Policy,
+        MAX_KEYSPACES, Machine, Outcome, Policy, Position,
         hash::EntryHash,
+        history::History,
         keyspace::{Arrival, Keyspace},
     },
 };
@@ -341,6 +342,7 @@ impl Machine {
             return done.map(|()| Outcome::Done);
         }
         let (mut table, mut revision) = (self.draft_table()?, self.revision);
+        let hears_of_a_loss = matches!(step, ShardStep::Learn(told) if table.is_replacement(told));
         let mut changed = Vec::new();
         match step {
             &ShardStep::Admit { shard, cluster, replaces } => {
@@ -397,6 +399,10 @@ impl Machine {
             | ShardStep::KeepSessions(_) => {}
         }
         self.revision = revision;
+        // The keyspace "default" has no arrival that would end the watches of the lost cluster.
+        if hears_of_a_loss && self.feature_level >= 4 {
+            self.history = History::from(Position::after(revision));
+        }
         for (id, records) in changed {
             self.settle(&mut table, id, records);
         }
