@@ -1,7 +1,7 @@
 //! `dump`: exports keys as JSON lines, which `load` imports.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     io::{self, BufWriter, IsTerminal, StdoutLock, Write},
 };
@@ -15,7 +15,7 @@ use super::{
     Failure, InKeyspace, Printer,
     dump_redis::redis_commands,
     line,
-    output::{count, no_wildcard, shown},
+    output::{count, no_wildcard},
 };
 use crate::{
     api::redis::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE, database_of_keyspace, libraries_in},
@@ -68,7 +68,7 @@ pub struct DumpArgs {
 /// Runs `dump`.
 pub(super) async fn run(client: &Client, printer: Printer, args: DumpArgs) -> Result<(), Failure> {
     let out = BufWriter::with_capacity(256 * 1024, io::stdout().lock());
-    let mut dump = Dump { args: &args, printer, out };
+    let mut dump = Dump { args: &args, printer, out, owners: BTreeSet::new() };
     if args.all {
         return dump.everything(client).await;
     }
@@ -97,6 +97,8 @@ struct Dump<'a> {
     args: &'a DumpArgs,
     printer: Printer,
     out: BufWriter<StdoutLock<'static>>,
+    /// The roles that have function libraries.
+    owners: BTreeSet<String>,
 }
 
 impl Dump<'_> {
@@ -149,12 +151,27 @@ impl Dump<'_> {
             let client = client.keyspace(&keyspace.name);
             match database_of_keyspace(&keyspace.name) {
                 // Its number of keys may be old, or unknown.
-                Some(database) => self.keys(&client, Some(database)).await?,
+                Some(database) => {
+                    self.keys(&client, Some(database)).await.map_err(|failure| match failure {
+                        Failure::Client(cause) => {
+                            let shard = keyspace.shard;
+                            let message = format!(
+                                "cannot read database {database} on shard {shard}: {cause}; the \
+                                 dump is incomplete"
+                            );
+                            Failure::Stopped { cause, message }
+                        }
+                        other => other,
+                    })?;
+                }
                 None if keyspace.name == FUNCTIONS_KEYSPACE => self.libraries(&client).await?,
                 None => others.push(keyspace),
             }
         }
         self.note_left_out(others.iter(), &all.unanswered, "Redis has only numbered databases, so");
+        for role in self.args.libraries_of.iter().filter(|role| !self.owners.contains(*role)) {
+            self.warn(&format!("the role {role} has no function library; check --libraries-of"));
+        }
         // Only an administrator may list sessions.
         if client.sessions().await.is_err_and(|error| error.code() == Code::PermissionDenied) {
             self.warn(
@@ -170,7 +187,10 @@ impl Dump<'_> {
         while let Some(entry) = values.try_next().await? {
             let AnyValue::String(value) = entry.value else { continue };
             for (name, owner, code) in libraries_in(&value) {
-                if let Some(role) = owner.filter(|role| !self.args.libraries_of.contains(role)) {
+                self.owners.extend(owner.clone());
+                if let Some(role) =
+                    owner.as_ref().filter(|role| !self.args.libraries_of.contains(role))
+                {
                     self.warn(&format!(
                         "not in this dump: the library {name} of the role {role}, because Redis \
                          would let every client run it; add --libraries-of {role} if you trust it"
@@ -178,9 +198,9 @@ impl Dump<'_> {
                 // The shared ones come first.
                 } else if *loaded.entry(name.clone()).or_insert(code.clone()) != code {
                     self.warn(&format!(
-                        "not in this dump: the library {name} of {}, because another one has its \
-                         name; FUNCTION DUMP as that role returns it",
-                        shown(&entry.key)
+                        "not in this dump: the library {name} of the role {}, because another one \
+                         has its name; FUNCTION DUMP as that role returns it",
+                        owner.unwrap_or_default()
                     ));
                 }
             }

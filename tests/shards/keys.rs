@@ -126,4 +126,7 @@ async fn a_role_has_its_rights_and_no_others_on_every_shard() {
         assert_eq!(commands.contains("name=own"), has_own);
         assert_eq!(warned.contains("the library own of the role cart"), !has_own, "{warned}");
     }
+    let dump = ["--keys-dir", keys_dir, "dump", "--redis", "--all", "--libraries-of", "typo"];
+    let warned = text(&cli(all.node(0), &dump).await.stderr);
+    assert!(warned.contains("the role typo has no function library"), "{warned}");
 }
