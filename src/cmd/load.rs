@@ -441,6 +441,8 @@ async fn store(client: Client, batch: Batch, patience: Duration) -> Result<Batch
         let expires = ttl.and_then(|ttl| Instant::now().checked_add(ttl));
         Gathering::new(key.clone(), *kind).write(&client, elements.clone(), expires, true).await?;
     }
+    // Otherwise it may stay open until it ages out.
+    let _ = client.close_session().await;
     Ok(batch)
 }
 

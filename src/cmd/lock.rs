@@ -76,11 +76,18 @@ pub struct LockArgs {
 
 /// Runs `lock`.
 pub(super) async fn run(client: &Client, args: LockArgs) -> Result<(), Failure> {
+    let client = args.keyspace.of(client).exactly_once();
+    let done = hold(&client, args).await;
+    // Otherwise it stays open until it ages out.
+    let _ = client.with_timeout(GRACE).close_session().await;
+    done
+}
+
+async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let [program, arguments @ ..] = &args.command[..] else {
         return Err(Failure::Usage("give a command after --".into()));
     };
     let options = LockOptions { ttl: args.ttl, wait: args.wait };
-    let client = args.keyspace.of(client).exactly_once();
     let mut signals = Signals::ending()?;
     let lock = tokio::select! {
         lock = client.lock(args.name.clone().into_vec(), options) => lock?,

@@ -209,3 +209,13 @@ async fn a_near_cache_is_never_staler_than_its_caller_allows() {
     );
     assert!(ratio > 90.0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_lock_leaves_no_session() {
+    let cluster = Cluster::start(&Options { nodes: 1, ..Options::default() }).await;
+    for (command, code) in [("true", 0), ("false", 1), ("/no/such/program", 1)].repeat(3) {
+        let lock = ["--endpoints", &cluster.nodes[0].endpoint(), "lock", "job", "--", command];
+        assert_eq!(larder().args(lock).output().unwrap().status.code(), Some(code));
+    }
+    assert_eq!(client(&cluster).limits().await.unwrap().sessions, 0);
+}
