@@ -5,6 +5,7 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use clap::ValueEnum;
+use tonic::Code;
 
 use super::{Failure, PolicyName, Printer};
 use crate::{
@@ -48,10 +49,16 @@ pub(super) async fn apply(
             printer.note(&format!("created the keyspace {name}{place}"));
         } else if whole && is_empty && **name == *DEFAULT_KEYSPACE_NAME {
             let change = KeyspaceChange { policy: Some(policy(saved)?), ..Default::default() };
-            client.set_keyspace(name, change).await.map_err(|cause| {
-                let again = "run the same command again";
-                stopped("cannot set the policy of the keyspace default", cause, again)
-            })?;
+            match client.set_keyspace(name, change).await {
+                Ok(_) => {}
+                Err(declared) if declared.code() == Code::InvalidArgument => printer.warn(
+                    &format!("the backup's policy {} is not restored: {declared}", saved.policy),
+                ),
+                Err(cause) => {
+                    let what = "cannot set the policy of the keyspace default";
+                    return Err(stopped(what, cause, "run the same command again"));
+                }
+            }
         }
     }
     Ok(())

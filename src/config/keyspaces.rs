@@ -2,6 +2,7 @@
 
 use super::{ByteSize, Settings};
 use crate::{
+    api::redis::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE},
     error::{Error, Result},
     service::DeclaredKeyspace,
     state::{DEFAULT_KEYSPACE_NAME, MAX_SHARDS, Policy, validate_keyspace_name},
@@ -33,6 +34,9 @@ fn parse(item: &str) -> Result<DeclaredKeyspace, String> {
         _ => return Err("give name:cap:policy, such as jobs:16Mi:noeviction".into()),
     };
     validate_keyspace_name(name).map_err(|error| error.to_string())?;
+    if [FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE].contains(&name) {
+        return Err("Larder manages this keyspace itself; remove it".into());
+    }
     let ByteSize(cap) = cap.parse::<ByteSize>().map_err(|error| error.to_string())?;
     let policy = POLICIES.into_iter().find(|one| one.as_str() == policy).ok_or_else(|| {
         format!("give one of the policies {}", POLICIES.map(Policy::as_str).join(", "))
@@ -71,6 +75,7 @@ mod tests {
             ("jobs:1Mi:lru", "noeviction, allkeys"),
             ("jobs:1Mi:allkeys:99", "give a shard from 0"),
             ("default:1Mi:allkeys", "give 0 as its cap"),
+            ("redis-functions:1Mi:allkeys", "manages this keyspace"),
             ("a:1Mi:allkeys,a:2Mi:allkeys", "there twice"),
         ] {
             let error = read(list).unwrap_err().to_string();

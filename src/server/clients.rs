@@ -49,7 +49,9 @@ pub(super) fn serve(
         consistency: config.redis_consistency,
         port: PortOptions { tls: tls.clone(), connections, drain: DRAIN, group },
     };
-    let of_grpc = api::grpc::Deps { cache, cluster, metrics, limits, admission, tls, access };
+    let declared = config.keyspaces.clone();
+    let of_grpc =
+        api::grpc::Deps { cache, cluster, metrics, limits, admission, tls, access, declared };
     let grpc = api::grpc::serve(grpc, of_grpc, stopped(stop));
     let has_redis = redis.usual.is_some() || redis.cluster.is_some();
     let redis = has_redis.then(|| api::redis::serve(redis, of_redis, stopped(stop)));

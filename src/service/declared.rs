@@ -12,7 +12,7 @@ use super::{Consistency, Ctx, Frontend, Write, wrong_answer};
 use crate::{
     error::{Error, Rejection, Result},
     raft::Node,
-    state::{Found, KeyspaceInfo, Operation, Policy, Query},
+    state::{DEFAULT_KEYSPACE_NAME, Found, KeyspaceInfo, Operation, Policy, Query},
 };
 
 /// The pause between two comparisons. They read only this node's state.
@@ -31,6 +31,27 @@ pub struct DeclaredKeyspace {
     pub policy: Policy,
     /// The shard on which it is created. It may move afterwards.
     pub shard: u32,
+}
+
+impl DeclaredKeyspace {
+    /// Refuses a change that [`keep_declared`] would undo.
+    ///
+    /// # Errors
+    /// `Invalid`, which names the setting.
+    pub fn check(&self, change: &Write) -> Result<()> {
+        let Operation::SetKeyspace { cap, policy, .. } = change.operation else { return Ok(()) };
+        let is_this = change.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME) == self.name;
+        let differs = cap.is_some_and(|cap| cap != self.cap)
+            || policy.is_some_and(|policy| policy != self.policy);
+        if is_this && differs {
+            return Err(Error::Invalid(format!(
+                "the cap and the policy of the keyspace {} come from the setting `keyspaces`; \
+                 change them there (in the chart: the value keyspaces)",
+                self.name
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Runs on the nodes of shard 0, until the task is aborted.

@@ -649,6 +649,7 @@ impl Server {
             limits,
             tls,
             access: Arc::clone(&access),
+            declared: Vec::new(),
         };
         let (grpc_listener, grpc_address) = listen().await;
         let (http_listener, http_address) = listen().await;

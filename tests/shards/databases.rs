@@ -1,6 +1,7 @@
 //! Redis commands on several databases, and what their errors say.
 
 use futures::future::join_all;
+use larder::proto::v1 as pb;
 
 use crate::{
     harness::{Installation, PATIENCE, converges},
@@ -62,6 +63,18 @@ async fn the_keyspaces_of_the_settings_are_created_kept_and_never_deleted() {
     becomes(&all, &listed("(Volatile, 2048, 1, 0, far)", "(NoEviction, 1024, 0, 0, jobs)")).await;
     fill(&all.at(0), "jobs", 10).await;
     fill(&all.at(0), "far", 1).await;
+
+    // A change by hand would be undone. One that agrees with the setting passes.
+    for shard in 0..2 {
+        let change = |cap| pb::SetKeyspaceRequest {
+            name: "far".into(),
+            cap_bytes: Some(cap),
+            ..Default::default()
+        };
+        let refused = all.at(shard).call(change(4 << 20)).await.unwrap_err();
+        assert!(refused.text.contains("the setting `keyspaces`"), "{refused}");
+        all.at(shard).call(change(2 << 20)).await.unwrap();
+    }
 
     // The cap would evict, so only the policy changes.
     let first = &mut all.shards[0];

@@ -14,7 +14,7 @@ use crate::{
     error::{Error, Result},
     observe::Metrics,
     proto::v1 as pb,
-    service::{Access, Admission, ClusterView, Ctx, Frontend, Guard},
+    service::{Access, Admission, ClusterView, Ctx, DeclaredKeyspace, Frontend, Guard},
     time::UnixMillis,
 };
 
@@ -32,6 +32,7 @@ pub(super) struct Api {
     pub(super) limits: Limits,
     pub(super) admission: Arc<Admission>,
     pub(super) access: Arc<Access>,
+    pub(super) declared: Vec<DeclaredKeyspace>,
     /// Cancelled when the server must stop.
     pub(super) stopping: CancellationToken,
     node: pb::Node,
@@ -41,7 +42,7 @@ pub(super) struct Api {
 
 impl Api {
     pub(super) fn new(deps: Deps, stopping: CancellationToken) -> Self {
-        let Deps { cache, cluster, metrics, limits, admission, access, .. } = deps;
+        let Deps { cache, cluster, metrics, limits, admission, access, declared, .. } = deps;
         let guard = Guard::new(cache, Arc::clone(&access), Arc::clone(&metrics));
         let node = cluster.node();
         Self {
@@ -56,6 +57,7 @@ impl Api {
             cluster,
             metrics,
             limits,
+            declared,
             stopping,
             node: pb::Node { id: node.id, name: node.name },
             cluster_id: OnceLock::new(),

@@ -78,7 +78,9 @@ impl Api {
         request: pb::SetKeyspaceRequest,
         ctx: Ctx,
     ) -> Result<pb::SetKeyspaceResponse> {
-        let done = self.frontend.change_keyspace(convert::set_keyspace(request)?, ctx).await?;
+        let change = convert::set_keyspace(request)?;
+        self.declared.iter().try_for_each(|declared| declared.check(&change))?;
+        let done = self.frontend.change_keyspace(change, ctx).await?;
         Ok(pb::SetKeyspaceResponse { header: self.header(done.revision, done.clock) })
     }
 

@@ -56,7 +56,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     net::PortTls,
     observe::Metrics,
-    service::{Access, Admission, Cache, ClusterView},
+    service::{Access, Admission, Cache, ClusterView, DeclaredKeyspace},
     state::MAX_BATCH_BYTES,
 };
 
@@ -87,4 +87,6 @@ pub struct Deps {
     pub tls: Option<PortTls>,
     /// The rights of clients.
     pub access: Arc<Access>,
+    /// The keyspaces of the settings.
+    pub declared: Vec<DeclaredKeyspace>,
 }
