@@ -195,6 +195,10 @@ pub struct Settings {
     /// Remove a member that was scaled away after this many milliseconds of silence.
     #[arg(long, value_name = "MS", default_value = "60000")]
     pub retire_after_ms: u64,
+    /// Ask gRPC clients to connect again after about this time, such as 10m, which spreads them
+    /// over the nodes. Calls in progress finish, and watches resume. 0: never.
+    #[arg(long, value_name = "TIME", default_value = "0")]
+    pub max_connection_age: TimeSpan,
     /// How long an upgraded cluster can go back to the earlier release: 90m, 24h, 7days. It then
     /// uses all features of the new one. 0: as soon as all nodes are upgraded. See larder upgrade.
     #[arg(long, value_name = "TIME", default_value = "24h")]

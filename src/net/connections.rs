@@ -112,6 +112,10 @@ pub struct Connection {
     is_logged: AtomicBool,
     /// Cancelled when it must end at once.
     cut: CancellationToken,
+    /// Cancelled when it has reached its maximum age.
+    aged: CancellationToken,
+    /// Calls with a stream.
+    streams: AtomicUsize,
     opened: Instant,
     has_spoken: AtomicBool,
     wrong_tokens: AtomicUsize,
@@ -220,6 +224,8 @@ impl Connections {
             is_link: AtomicBool::new(false),
             is_logged: AtomicBool::new(false),
             cut: CancellationToken::new(),
+            aged: CancellationToken::new(),
+            streams: AtomicUsize::new(0),
             opened: Instant::now(),
             has_spoken: AtomicBool::new(false),
             wrong_tokens: AtomicUsize::new(0),
@@ -355,7 +361,7 @@ impl Connection {
     /// Takes a place for the client's address, which gets at most `limit` on all its connections.
     pub fn take_place(self: &Arc<Self>, limit: usize) -> Option<AddressPlace> {
         let taken = self.client.places.fetch_add(1, Relaxed);
-        let place = AddressPlace(Arc::clone(self));
+        let place = AddressPlace { connection: Arc::clone(self), is_stream: false };
         (taken < limit).then_some(place)
     }
 
@@ -374,6 +380,20 @@ impl Connection {
     /// clients, and may always have unread answers. So it is not cut off as long as it reads.
     pub fn mark_as_link(&self) {
         self.is_link.store(true, Relaxed);
+    }
+
+    /// Notes that the connection has reached its maximum age. False for a link, which has none.
+    pub(super) fn mark_as_aged(&self) -> bool {
+        let ages = !self.is_link.load(Relaxed);
+        if ages {
+            self.aged.cancel();
+        }
+        ages
+    }
+
+    /// Returns once the connection accepts no new requests because of its age.
+    pub async fn aged(&self) {
+        self.aged.cancelled().await;
     }
 
     /// Closes the connection at once.
@@ -472,11 +492,25 @@ impl Drop for InProgress {
 }
 
 /// A place that a client's address has taken, until it is dropped.
-pub struct AddressPlace(Arc<Connection>);
+pub struct AddressPlace {
+    connection: Arc<Connection>,
+    is_stream: bool,
+}
+
+impl AddressPlace {
+    /// Counts it also as one of at most `limit` streams of its connection.
+    pub fn for_stream(mut self, limit: usize) -> Option<Self> {
+        self.is_stream = true;
+        (self.connection.streams.fetch_add(1, Relaxed) < limit).then_some(self)
+    }
+}
 
 impl Drop for AddressPlace {
     fn drop(&mut self) {
-        self.0.client.places.fetch_sub(1, Relaxed);
+        self.connection.client.places.fetch_sub(1, Relaxed);
+        if self.is_stream {
+            self.connection.streams.fetch_sub(1, Relaxed);
+        }
     }
 }
 

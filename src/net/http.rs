@@ -7,6 +7,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use super::{
@@ -52,6 +53,11 @@ pub trait Handler: Send + Sync + 'static {
         Box::new(())
     }
 
+    /// See [`Protocol::max_age`].
+    fn max_age(&self) -> Option<Duration> {
+        None
+    }
+
     /// Answers a request that came over `connection`.
     fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Self::Answer;
 }
@@ -73,6 +79,11 @@ pub trait Protocol: Send + Sync + 'static {
     /// What a client reads that does not speak TLS where it must.
     fn needs_tls(&self) -> &'static [u8] {
         b""
+    }
+
+    /// How long a connection accepts new requests.
+    fn max_age(&self) -> Option<Duration> {
+        None
     }
 
     /// Accepts no more requests on a connection. It ends once the requests in flight are finished.
@@ -110,6 +121,10 @@ macro_rules! speak {
                 let requests = Requests { handler, connection, _opened: opened };
                 let stream = TokioIo::new(Gathered::new(stream));
                 $task(self.builder.serve_connection(stream, requests))
+            }
+
+            fn max_age(&self) -> Option<Duration> {
+                self.handler.max_age()
             }
 
             fn finish(&self, connection: Pin<&mut Self::Connection<'_>>) {

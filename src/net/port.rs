@@ -6,7 +6,7 @@
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use futures::future::OptionFuture;
+use futures::{FutureExt, future::OptionFuture};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::AsyncWriteExt,
@@ -175,12 +175,24 @@ async fn speak(
 ) -> Instant {
     let refused = OptionFuture::from(options.tls.as_ref().map(|tls| tls.refused(stream)));
     let mut http = pin!(protocol.connection(stream, connection));
-    let mut ended = tokio::select! {
-        ended = &mut http => Some(ended),
-        () = connection.ended() => None,
-        Some(()) = refused => {
-            connection.end("its certificate is no longer trusted");
-            None
+    // The connections of one moment must not all return together.
+    let age = protocol.max_age().map(|age| time::sleep(age.mul_f64(rand::random_range(0.9..1.1))));
+    let (mut refused, mut age) =
+        (pin!(refused), pin!(OptionFuture::from(age.map(FutureExt::fuse))));
+    let mut ended = loop {
+        tokio::select! {
+            ended = &mut http => break Some(ended),
+            () = connection.ended() => break None,
+            Some(()) = &mut refused => {
+                connection.end("its certificate is no longer trusted");
+                break None;
+            }
+            // The requests in progress get all the time that they need.
+            Some(()) = &mut age => {
+                if connection.mark_as_aged() {
+                    protocol.finish(http.as_mut());
+                }
+            }
         }
     };
     let patience = if connection.port_closes() { options.drain } else { GIVE_WAY_TIMEOUT };
@@ -214,7 +226,7 @@ async fn accept_failed(error: &io::Error) {
 mod tests {
     use std::{future::pending, pin::Pin};
 
-    use futures::{FutureExt, future::BoxFuture};
+    use futures::future::BoxFuture;
     use tokio::io::AsyncReadExt;
 
     use super::*;

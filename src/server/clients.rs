@@ -69,6 +69,7 @@ fn limits(config: &ServeConfig, connections: usize) -> api::grpc::Limits {
     api::grpc::Limits {
         work_bytes: work.unwrap_or(usual.work_bytes),
         drain: DRAIN,
+        connection_age: Some(config.settings.max_connection_age.0).filter(|age| !age.is_zero()),
         in_flight_bytes: buffer(config, usual.in_flight_bytes),
         answer_bytes: buffer(config, usual.answer_bytes),
         client_bytes: usual.client_bytes.min(clients),

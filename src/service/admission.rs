@@ -85,8 +85,11 @@ pub struct Limits {
     pub pipelines: usize,
     /// Connections. Beyond it, the one that was still for the longest is closed.
     pub connections: usize,
-    /// Concurrent streams of one connection. HTTP/2 makes the client wait.
+    /// Concurrent streams of one connection. HTTP/2 makes the client wait. Half of them may be
+    /// calls with a stream of messages.
     pub streams_per_connection: u32,
+    /// How long a connection accepts new calls.
+    pub connection_age: Option<Duration>,
     /// How long the client of a pipeline may leave its responses unread once nothing more can be
     /// read ahead. It may be busy with earlier ones.
     pub unread: Duration,
@@ -106,7 +109,8 @@ impl Default for Limits {
             scan_view_bytes: 1024 * 1024 * 1024,
             pipelines: 1024,
             connections: 4096,
-            streams_per_connection: 256,
+            streams_per_connection: 512,
+            connection_age: None,
             unread: Duration::from_secs(30),
             drain: Duration::from_secs(10),
         }

@@ -456,6 +456,14 @@ async fn reflection_lists_the_client_services_only() {
     names.sort();
     assert_eq!(names, expected("grpc.reflection.v1.ServerReflection"));
 
+    // Tools need this one to show `applied` in an error.
+    let symbol = "google.rpc.ErrorInfo".to_owned();
+    let wanted = v1::server_reflection_request::MessageRequest::FileContainingSymbol(symbol);
+    let request =
+        v1::ServerReflectionRequest { message_request: Some(wanted), host: String::new() };
+    let answers = client.server_reflection_info(tokio_stream::once(request)).await.unwrap();
+    assert!(answers.into_inner().message().await.is_ok());
+
     let request = v1alpha::ServerReflectionRequest {
         message_request: Some(v1alpha::server_reflection_request::MessageRequest::ListServices(
             String::new(),

@@ -221,3 +221,21 @@ async fn a_watch_that_asks_for_collections_does_not_report_them_as_deleted() {
     assert_eq!(as_before, [(ChangeReason::Deleted, false, false, false); 3]);
     server.stop().await;
 }
+
+#[tokio::test]
+async fn watches_leave_room_for_other_calls_on_their_channel() {
+    let server = Server::start().await;
+    let (mut client, mut watches) = (server.cache_client(), Vec::new());
+    for _ in 0..256 {
+        watches.push(client.watch(keys("user:")).await.unwrap());
+    }
+    let calls = async {
+        let refused = client.watch(keys("user:")).await.unwrap_err();
+        assert_eq!(refused.code(), Code::ResourceExhausted);
+        assert!(refused.message().contains("open another channel"), "{refused}");
+        client.get(pb::GetRequest { key: "key".into(), ..Default::default() }).await.unwrap();
+        watches.pop();
+        while client.watch(keys("user:")).await.is_err() {}
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), calls).await.unwrap();
+}

@@ -10,7 +10,10 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use larder::client::{Client, Endpoint, Options as ClientOptions, WatchOptions};
+use larder::{
+    client::{Client, Endpoint, Options as ClientOptions, WatchOptions},
+    proto::v1 as pb,
+};
 use tokio::{task::JoinSet, time::timeout};
 
 use crate::harness::{Cluster, Node, Options, eventually};
@@ -119,4 +122,34 @@ async fn a_watch_ends_when_another_cluster_has_its_address() {
     }
     let end = timeout(PATIENCE, changes.try_next()).await.unwrap().unwrap_err();
     assert!(end.is_compacted() && end.to_string().contains("another cluster"), "{end}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_connections_end_without_a_failed_call_or_a_missed_change() {
+    let options = Options { nodes: 1, ..Options::with("--max-connection-age", "300ms") };
+    let cluster = Cluster::start(&options).await;
+    let client = client(&cluster, 0);
+    let mut changes = client.watch(WatchOptions::default()).await.unwrap();
+    let mut count = 0;
+    // Each round lasts until a watch that does not resume has ended.
+    for _ in 0..4 {
+        let ranges = vec![pb::WatchRange { prefix: "other".into(), ..Default::default() }];
+        let request = pb::WatchRequest { ranges, ..Default::default() };
+        let mut plain = cluster.client(0).cache().watch(request).await.unwrap().into_inner();
+        let end = tokio::spawn(timeout(PATIENCE, async move {
+            loop {
+                if let Err(end) = plain.message().await {
+                    break end;
+                }
+            }
+        }));
+        while !end.is_finished() {
+            count += 1;
+            client.set("key", count.to_string()).await.unwrap();
+            let change = timeout(PATIENCE, changes.try_next()).await.unwrap().unwrap().unwrap();
+            assert_eq!(change.entry.unwrap().value, count.to_string());
+        }
+        let end = end.await.unwrap().unwrap();
+        assert!(end.message().contains("maximum age"), "{end}");
+    }
 }

@@ -10,6 +10,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::{FutureExt, Stream, future::BoxFuture};
@@ -77,6 +78,10 @@ impl Handler for Dispatch {
 
     fn opened(&self) -> Box<dyn Send + Sync> {
         Box::new(self.api.metrics.grpc_connection())
+    }
+
+    fn max_age(&self) -> Option<Duration> {
+        self.api.limits.connection_age
     }
 
     fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Call {
@@ -219,6 +224,16 @@ impl Route {
         let caller = &self.caller;
         let placed =
             caller.authorize(method).and_then(|()| caller.api.admission.place(&caller.connection));
+        // At the limit of HTTP/2, all further calls would wait without a reason.
+        let limit = caller.api.limits.streams_per_connection as usize / 2;
+        let placed = placed.and_then(|place| {
+            place.for_stream(limit).ok_or_else(|| {
+                Error::ResourceExhausted(format!(
+                    "this connection has {limit} open streams, which is the limit; open another \
+                     channel, or watch several ranges in one call"
+                ))
+            })
+        });
         match placed {
             Ok(place) => {
                 let permits = StreamPermits::of_stream();
@@ -313,6 +328,8 @@ fn descriptors() -> tonic_reflection::server::Builder<'static> {
     tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        // Lets tools decode the details of errors.
+        .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
 }
 
 fn reflection<T: v1::ServerReflection>(server: v1::ServerReflectionServer<T>) -> Reflection {

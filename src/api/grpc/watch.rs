@@ -3,6 +3,8 @@
 //! If the client asks for the present entries, a scan returns them first. The changes after the
 //! scan's revision follow. Each response is made when the client takes it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::StreamExt;
 use prost::Message;
@@ -99,6 +101,7 @@ async fn start_here(
         previous,
         keys_only,
         collections,
+        has_begun: false,
         _permit: permit,
     }))
 }
@@ -129,6 +132,7 @@ struct WatchAnswers {
     previous: bool,
     keys_only: bool,
     collections: bool,
+    has_begun: bool,
     _permit: Permit,
 }
 
@@ -138,7 +142,20 @@ impl Answers for WatchAnswers {
     async fn next(&mut self) -> Result<Option<pb::WatchResponse>> {
         match self.scan.take() {
             Some(scan) => self.present_entries(scan).await.map(Some),
-            None => self.changes().await.map(Some),
+            None => {
+                let connection = Arc::clone(&self.caller.connection);
+                // The first response has the position from which the client resumes.
+                let has_position = std::mem::replace(&mut self.has_begun, true);
+                tokio::select! {
+                    biased;
+                    () = connection.aged(), if has_position => Err(Error::Unavailable(
+                        "the connection has reached its maximum age; watch again after the last \
+                         position"
+                            .into(),
+                    )),
+                    changes = self.changes() => changes.map(Some),
+                }
+            }
         }
     }
 }
