@@ -1323,6 +1323,14 @@ def cluster_local_is_written_once():
         raise Failed("values.yaml should say cluster.local once")
 
 
+@test
+def a_port_with_tls_and_plain_text_is_declared_as_tcp():
+    """A mesh would parse the TLS of other shards, of backups and of `helm test` as HTTP/2."""
+    for plaintext in ("all", "clients", "none"):
+        values = {"shards": 2, "redis": {"cluster": True}, "tls": {"plaintext": plaintext}}
+        report(f"{plaintext}: {found}" for found in rules.keys(render(values, template(values))))
+
+
 def main():
     global WORK
     WORK = Path(sys.argv[1])

@@ -690,13 +690,13 @@ def keys(render):
     for pod in render.all("Pod"):
         wanted = [{"name": "keys", "secret": secret}] if enabled else []
         yield from unlike("the test's keys", pod["spec"].get("volumes", []), wanted)
-    plain = render.values["tls"]["plaintext"] != "none" or not enabled
-    protocols = {
-        "client": "kubernetes.io/h2c" if plain else "https",
-        "peer": "https" if enabled else "kubernetes.io/h2c",
-        "redis": "redis" if plain else "tls",
-        "redis-cluster": "redis" if plain else "tls",
-    }
+    client, peer, redis = {
+        None: ("kubernetes.io/h2c", "kubernetes.io/h2c", "redis"),
+        "all": ("tcp", "tcp", "tcp"),
+        "clients": ("tcp", "https", "tcp"),
+        "none": ("https", "https", "tls"),
+    }[render.values["tls"]["plaintext"] if enabled else None]
+    protocols = {"client": client, "peer": peer, "redis": redis, "redis-cluster": redis}
     for service in render.all("Service"):
         # Azure's load balancer would probe `GET /` on a port with `https`.
         balanced = service["spec"]["type"] == "LoadBalancer"

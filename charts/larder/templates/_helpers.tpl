@@ -174,16 +174,23 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end -}}
 
-{{/* The protocol of a port that may use TLS: meshes take h2c for plain text. Arguments: the context
-     and whether the port accepts plain text. */}}
+{{/* The appProtocol of a port. A mesh parses the traffic as this protocol, so a port that accepts
+     both TLS and plain text is `tcp`. Arguments: the context and the port's name. */}}
 {{- define "larder.appProtocol" -}}
-{{- $context := index . 0 -}}
-{{- if and $context.Values.keys.enabled (not (index . 1)) }}https{{ else }}kubernetes.io/h2c{{ end -}}
+{{- $values := (index . 0).Values -}}
+{{- $port := index . 1 -}}
+{{- $plaintext := $values.tls.plaintext -}}
+{{- if not $values.keys.enabled -}}
+{{- ternary "redis" "kubernetes.io/h2c" (eq $port "redis") -}}
+{{- else if or (eq $plaintext "none") (and (eq $plaintext "clients") (eq $port "peer")) -}}
+{{- ternary "tls" "https" (eq $port "redis") -}}
+{{- else -}}
+tcp
+{{- end -}}
 {{- end -}}
 
-{{/* The same for the port of Redis clients. */}}
 {{- define "larder.redisProtocol" -}}
-{{- if and .Values.keys.enabled (eq .Values.tls.plaintext "none") }}tls{{ else }}redis{{ end -}}
+{{- include "larder.appProtocol" (list . "redis") -}}
 {{- end -}}
 
 {{/* The volume with what a client needs: not the nodes' private key. */}}

@@ -23,11 +23,11 @@ spec:
     - name: client
       port: 7400
       targetPort: client
-      appProtocol: {{ include "larder.appProtocol" (list . (ne .Values.tls.plaintext "none")) }}
+      appProtocol: {{ include "larder.appProtocol" (list . "client") }}
     - name: peer
       port: 7401
       targetPort: peer
-      appProtocol: {{ include "larder.appProtocol" (list . false) }}
+      appProtocol: {{ include "larder.appProtocol" (list . "peer") }}
     {{- if .Values.redis.enabled }}
     - name: redis
       port: 6379
@@ -95,7 +95,7 @@ spec:
       targetPort: client
       {{- /* Azure's load balancer would probe `GET /` if this was `https`. */}}
       {{- if ne $.Values.service.type "LoadBalancer" }}
-      appProtocol: {{ include "larder.appProtocol" (list $ (ne $.Values.tls.plaintext "none")) }}
+      appProtocol: {{ include "larder.appProtocol" (list $ "client") }}
       {{- end }}
       {{- with .Values.service.nodePort }}
       nodePort: {{ int . }}
