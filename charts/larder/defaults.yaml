@@ -70,6 +70,7 @@ priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
 podSecurity:
+  clusterAssignsIds: false
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
@@ -152,6 +153,7 @@ metrics:
   dashboard:
     enabled: false
     labels: {grafana_dashboard: "1"}
+    defaultLabel: true
     annotations: {}
 extraEnv: []
 extraVolumes: []

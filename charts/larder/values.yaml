@@ -190,7 +190,10 @@ podLabels: {}
 podAnnotations: {}
 
 podSecurity:
-  # User id of the processes. `null`: the cluster chooses, as on OpenShift.
+  # Leaves the next three ids out of all pods, so that the cluster assigns them. OpenShift's
+  # restricted policy needs this.
+  clusterAssignsIds: false
+  # User id of the processes. `null`: the cluster chooses.
   runAsUser: 65532
   # Group id of the processes. `null`: the cluster chooses.
   runAsGroup: 65532
@@ -359,6 +362,8 @@ metrics:
     enabled: false
     # Labels that the sidecar selects.
     labels: {grafana_dashboard: "1"}
+    # If false, the ConfigMap lacks the label `grafana_dashboard`, for a sidecar with another label.
+    defaultLabel: true
     # Annotations, for example the folder.
     annotations: {}
 

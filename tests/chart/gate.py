@@ -1331,6 +1331,25 @@ def a_port_with_tls_and_plain_text_is_declared_as_tcp():
         report(f"{plaintext}: {found}" for found in rules.keys(render(values, template(values))))
 
 
+@test
+def no_feature_needs_a_null():
+    """kustomize, and parent charts in some versions of Helm, drop a null without a word."""
+    base = {**BASES["backup"], "metrics": {"dashboard": {"enabled": True}}}
+    nulls = base
+    for path in MEANT:
+        nulls = laid_over(nulls, nested(path, None))
+    switches = {
+        "podSecurity": {"clusterAssignsIds": True},
+        "metrics": {"dashboard": {"defaultLabel": False}},
+    }
+    switches = laid_over(base, switches)
+    report(f"the switches and the nulls differ in {path}" for path in changed_by(nulls, switches))
+    ids = re.findall("runAsUser|runAsGroup|fsGroup|grafana_dashboard", template(switches))
+    report(f"{name} is still set" for name in ids)
+    if "<no value>" in notes(laid_over(SEEDS, switches)):
+        raise Failed("the notes name a user id that is not set")
+
+
 def main():
     global WORK
     WORK = Path(sys.argv[1])

@@ -9,6 +9,13 @@
      shard 0. */}}
 {{- define "larder.defaults" -}}
 {{- include "larder.fill" (list .Values (.Files.Get "defaults.yaml" | fromYaml)) -}}
+{{- /* Some tools drop a null from the values, so each null that means "none" has a switch. */ -}}
+{{- if .Values.podSecurity.clusterAssignsIds -}}
+{{- $_ := set .Values "podSecurity" (pick .Values.podSecurity "clusterAssignsIds") -}}
+{{- end -}}
+{{- if not .Values.metrics.dashboard.defaultLabel -}}
+{{- $_ := unset .Values.metrics.dashboard.labels "grafana_dashboard" -}}
+{{- end -}}
 {{- $shards := list -}}
 {{- range $number := until (int .Values.shards) -}}
 {{- $own := get $.Values.shardReplicas (toString $number) | default $.Values.replicas -}}

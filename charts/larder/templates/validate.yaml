@@ -79,7 +79,7 @@
 {{- fail "daemonset.initDir.enabled prepares the machine's directory, but persistence is disabled: disable initDir, or enable persistence" -}}
 {{- end -}}
 {{- if or (kindIs "invalid" $values.podSecurity.runAsUser) (kindIs "invalid" $values.podSecurity.runAsGroup) -}}
-{{- fail "daemonset.initDir.enabled needs an owner for the directory: set podSecurity.runAsUser and podSecurity.runAsGroup" -}}
+{{- fail "daemonset.initDir.enabled needs an owner for the directory: set podSecurity.runAsUser and podSecurity.runAsGroup, and not podSecurity.clusterAssignsIds" -}}
 {{- end -}}
 {{- end -}}
 {{- else if or $seeds $values.daemonset.hostAliases $values.daemonset.initDir.enabled -}}
