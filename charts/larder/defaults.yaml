@@ -6,6 +6,7 @@ shardReplicas: {}
 keyspaces: {}
 maxVoters: 5
 image:
+  registry: ""
   repository: larder
   tag: ""
   digest: ""

@@ -29,7 +29,9 @@ keyspaces: {}
 maxVoters: 5
 
 image:
-  # Image repository, including the registry.
+  # Image registry, such as `registry.example.com`. `global.imageRegistry` takes precedence.
+  registry: ""
+  # Image repository, without a tag. If it begins with a registry, no other value changes that.
   repository: larder
   # Image tag. Empty: the chart's appVersion.
   tag: ""
@@ -37,7 +39,8 @@ image:
   digest: ""
   # Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
-  # Image pull secrets: `[{name: my-registry}]`.
+  # Image pull secrets: `[my-registry]` or `[{name: my-registry}]`. Those of
+  # `global.imagePullSecrets` are added.
   pullSecrets: []
 
 # Replaces the chart's name in object names and in the label `app.kubernetes.io/name`. Never change
@@ -97,8 +100,8 @@ persistence:
   # Size of each node's volume: five times the size of the data, and 1Gi or more. An upgrade cannot
   # change this; see the README.
   size: 4Gi
-  # Storage class of the volumes, in mode `statefulset` only. Empty: the cluster's default. Fixed at
-  # installation.
+  # Storage class of the volumes, in mode `statefulset` only. Empty: the cluster's default. `-`:
+  # none, for volumes that you provision. Fixed at installation.
   storageClass: ""
   # Access modes of the volumes. Fixed at installation.
   accessModes: [ReadWriteOnce]
@@ -149,7 +152,7 @@ resources:
     # CPU reserved for each node.
     cpu: 100m
     # Memory reserved for each node. Set it to the limit, so that the machine's memory is not
-    # overcommitted.
+    # overcommitted. A default request above its limit is lowered to the limit.
     memory: 512Mi
   limits:
     # Memory limit of each node. Required, 128Mi or more. The node derives the memory for entries
@@ -306,7 +309,8 @@ backup:
   keep: 7
   # Size of the volume for the backups. It needs room for one more than `keep`.
   size: 10Gi
-  # Storage class of that volume. Empty: the cluster's default. Fixed once the volume exists.
+  # Storage class of that volume. Empty: the cluster's default. `-`: none. Fixed once the volume
+  # exists.
   storageClass: ""
   # PersistentVolumeClaim of your own for the backups. Empty: the chart makes `NAME-backups`, which
   # stays when the release is uninstalled.

@@ -866,6 +866,17 @@ REFUSED = [
         "fullnameOverride: Does not match pattern",
         "cannot be a Service's",
     ),
+    ({"image": {"repository": "example.com:5000/larder:0.3.0"}}, "set image.tag=0.3.0", None),
+    ({"image": {"repository": "larder@sha256:" + "0" * 64}}, "move it to image.digest", None),
+    ({"image": {"tag": "sha256:" + "0" * 64}}, "move it to image.digest", None),
+    ({"image": {"registry": "https://example.com"}}, "has a scheme", None),
+    ({"image": {"registry": "a.example", "repository": "b.example/larder"}}, "remove one", None),
+    ({"resources": {"requests": {"memory": "1Gi"}}}, "1Gi, above its limit of 512Mi", None),
+    (
+        {"test": {"resources": {"requests": {"cpu": 1}, "limits": {"cpu": "900m"}}}},
+        "test.resources.requests.cpu is 1, above its limit",
+        None,
+    ),
     ({"terminationGracePeriodSeconds": 1}, "terminationGracePeriodSeconds: Must be greater", None),
 ]
 
@@ -1348,6 +1359,54 @@ def no_feature_needs_a_null():
     report(f"{name} is still set" for name in ids)
     if "<no value>" in notes(laid_over(SEEDS, switches)):
         raise Failed("the notes name a user id that is not set")
+
+
+def pods_of(values):
+    """The pods of the nodes, of backups and of `helm test`."""
+    objects = parsed(template(laid_over(BASES["backup"], values)))
+    return [pod for _, _, pod in rules.pods(objects)]
+
+
+@test
+def conventions_of_other_charts_for_images():
+    digest = "sha256:" + "0" * 64
+    for mirror, image, wanted in (
+        ("m.example", {}, "m.example/larder:1"),
+        ("m.example/hub/", {"registry": "a.example"}, "m.example/hub/larder:1"),
+        (None, {"registry": "a.example", "repository": "shop/larder"}, "a.example/shop/larder:1"),
+        # Releases that are installed with these values keep their image.
+        ("m.example", {"repository": "a:5000/larder"}, "a:5000/larder:1"),
+        (None, {"repository": "larder:1", "digest": digest}, f"larder:1@{digest}"),
+    ):
+        values = {
+            "global": {"imageRegistry": mirror, "imagePullSecrets": ["a", {"name": "b"}]},
+            "image": {"tag": "1", "pullSecrets": ["b", {"name": "c"}], **image},
+        }
+        for pod in pods_of(values):
+            report(rules.unlike("the image", pod["containers"][0]["image"], wanted))
+            secrets = [{"name": name} for name in "abc"]
+            report(rules.unlike("the pull secrets", pod.get("imagePullSecrets"), secrets))
+    ignored = {"imageRegistry": "m.example", "storageClass": "fast"}
+    said = notes({"global": ignored, "image": {"repository": "a.example/larder"}})
+    report(rules.unlike("the notes on global values", said.count("does not apply"), 2))
+
+
+@test
+def conventions_of_other_charts_for_volumes_and_resources():
+    none = {"storageClass": "-"}
+    text = template({"persistence": none, "backup": {"schedule": "@daily", **none}})
+    report(rules.unlike("the classes", re.findall("storageClassName: (.*)", text), ['""'] * 2))
+    small = {"resources": {"limits": {"memory": "16Mi", "cpu": 0.005}}}
+    values = {
+        "resources": {"limits": {"memory": "0.25Gi", "cpu": "50m"}},
+        "backup": small,
+        "test": small,
+        "daemonset": {"initDir": small},
+    }
+    for pod in pods_of(laid_over(BASES["init"], values)):
+        for _, container in rules.containers(pod):
+            found = container["resources"]
+            report(rules.unlike(container["name"], found["requests"], found["limits"]))
 
 
 def main():

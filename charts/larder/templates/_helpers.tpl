@@ -8,7 +8,17 @@
      `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of
      shard 0. */}}
 {{- define "larder.defaults" -}}
-{{- include "larder.fill" (list .Values (.Files.Get "defaults.yaml" | fromYaml)) -}}
+{{- $defaults := .Files.Get "defaults.yaml" | fromYaml -}}
+{{- include "larder.fill" (list .Values $defaults) -}}
+{{- range $path := list "" "backup." "test." "daemonset.initDir." -}}
+{{- $own := $.Values -}}
+{{- $default := $defaults -}}
+{{- range splitList "." $path | compact -}}
+{{- $own = get $own . -}}
+{{- $default = get $default . -}}
+{{- end -}}
+{{- include "larder.fitRequests" (list $path $own.resources $default.resources) -}}
+{{- end -}}
 {{- /* Some tools drop a null from the values, so each null that means "none" has a switch. */ -}}
 {{- if .Values.podSecurity.clusterAssignsIds -}}
 {{- $_ := set .Values "podSecurity" (pick .Values.podSecurity "clusterAssignsIds") -}}
@@ -45,6 +55,34 @@
 {{- $_ := set $values $key $default -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Kubernetes refuses a pod with a request above its limit. This lowers a default request, and
+     refuses any other. Arguments: the path to the resources, the resources, their defaults. */}}
+{{- define "larder.fitRequests" -}}
+{{- $path := index . 0 -}}
+{{- $requests := (index . 1).requests -}}
+{{- $defaults := (index . 2).requests -}}
+{{- range $name, $limit := (index . 1).limits -}}
+{{- $request := get $requests $name -}}
+{{- $most := include "larder.quantity" $limit -}}
+{{- if and $most (gt (include "larder.quantity" $request | float64) (float64 $most)) -}}
+{{- if ne (toString $request) (get $defaults $name) -}}
+{{- $what := printf "%sresources.requests.%s is %v" $path $name $request -}}
+{{- fail (printf "%s, above its limit of %v: lower it, or raise the limit" $what $limit) -}}
+{{- end -}}
+{{- $_ := set $requests $name $limit -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A Kubernetes quantity as a number. Empty if it has another form. */}}
+{{- define "larder.quantity" -}}
+{{- $number := regexFind "^[0-9]*[.]?[0-9]+([eE][+-]?[0-9]+)?" (toString .) -}}
+{{- $factors := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 -}}
+{{- $factors = merge $factors (dict "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776) -}}
+{{- $factor := get $factors (trimPrefix $number (toString .)) -}}
+{{- if and $number $factor }}{{ mulf $number $factor }}{{ end -}}
 {{- end -}}
 
 {{- define "larder.name" -}}
@@ -145,12 +183,38 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- merge (deepCopy (index . 1)) (include "larder.labels" (index . 0) | fromYaml) | toYaml -}}
 {{- end -}}
 
-{{- define "larder.image" -}}
-{{- if .Values.image.digest -}}
-{{- printf "%s@%s" .Values.image.repository .Values.image.digest -}}
-{{- else -}}
-{{- printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) -}}
+{{/* The registry with which image.repository begins, as container runtimes read it, or empty. */}}
+{{- define "larder.ownRegistry" -}}
+{{- regexFind "^(localhost|[^/]*[.:][^/]*)/" .Values.image.repository | trimSuffix "/" -}}
 {{- end -}}
+
+{{- define "larder.image" -}}
+{{- $image := .Values.image -}}
+{{- $registry := (.Values.global).imageRegistry | default $image.registry -}}
+{{- if and $registry (not (include "larder.ownRegistry" .)) -}}
+{{- trimSuffix "/" $registry }}/
+{{- end -}}
+{{- if $image.digest -}}
+{{- printf "%s@%s" $image.repository $image.digest -}}
+{{- else -}}
+{{- printf "%s:%s" $image.repository (default .Chart.AppVersion $image.tag) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A pod's imagePullSecrets, or empty. Charts write an item as a name or as `{name: ...}`. */}}
+{{- define "larder.pullSecrets" -}}
+{{- $secrets := list -}}
+{{- range $given := list (.Values.global).imagePullSecrets .Values.image.pullSecrets -}}
+{{- range ternary $given (list $given | compact) (kindIs "slice" $given) -}}
+{{- $secrets = append $secrets (ternary . (dict "name" (toString .)) (kindIs "map" .)) -}}
+{{- end -}}
+{{- end -}}
+{{- with $secrets }}{{ uniq . | toYaml }}{{ end -}}
+{{- end -}}
+
+{{/* The storageClassName for a value. `-` means no class, as in other charts. */}}
+{{- define "larder.storageClass" -}}
+{{- ternary "" . (eq . "-") | quote -}}
 {{- end -}}
 
 {{/* The DNS name of a Service. Arguments: the context and the Service's name. */}}

@@ -90,7 +90,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backup.storageClass }}
-  storageClassName: {{ . | quote }}
+  storageClassName: {{ include "larder.storageClass" . }}
   {{- end }}
   resources:
     requests:

@@ -38,7 +38,7 @@ spec:
         accessModes:
           {{- toYaml .Values.persistence.accessModes | nindent 10 }}
         {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . | quote }}
+        storageClassName: {{ include "larder.storageClass" . }}
         {{- end }}
         resources:
           requests:

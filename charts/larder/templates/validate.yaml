@@ -48,6 +48,19 @@
 {{- end -}}
 {{- end -}}
 
+{{- $image := $values.image -}}
+{{- $tagIsDigest := and (hasPrefix "sha256:" $image.tag) (not $image.digest) -}}
+{{- if contains "://" (include "larder.image" .) -}}
+{{- fail (printf "the image %s has a scheme: remove it" (include "larder.image" .)) -}}
+{{- else if or (contains "@sha256:" $image.repository) $tagIsDigest -}}
+{{- fail "image.repository or image.tag has a digest: move it to image.digest" -}}
+{{- else if and (contains ":" (base $image.repository)) (not $image.digest) -}}
+{{- $parts := base $image.repository | splitList ":" -}}
+{{- fail (printf "image.repository has a tag: remove it, and set image.tag=%s" (last $parts)) -}}
+{{- else if and $image.registry (include "larder.ownRegistry" .) -}}
+{{- fail "image.registry is set, but image.repository begins with a registry: remove one" -}}
+{{- end -}}
+
 {{- with $values.backup.schedule -}}
 {{- if not (include "larder.isSchedule" .) -}}
 {{- fail (printf "backup.schedule is %q, which is no schedule to Kubernetes: give minute, hour, day of the month, month and day of the week, such as `0 3 * * *`; backup.timeZone has the time zone" .) -}}
