@@ -14,6 +14,9 @@ image:
   pullSecrets: []
 nameOverride: ""
 fullnameOverride: ""
+namespaceOverride: ""
+commonLabels: {}
+commonAnnotations: {}
 clusterDomain: cluster.local
 config: {}
 upgradeHold: ""
@@ -34,6 +37,8 @@ persistence:
   size: 4Gi
   storageClass: ""
   accessModes: [ReadWriteOnce]
+  labels: {}
+  annotations: {}
   whenDeleted: Retain
   whenScaled: Retain
 ephemeral:
@@ -124,6 +129,8 @@ backup:
   size: 10Gi
   storageClass: ""
   existingClaim: ""
+  claimLabels: {}
+  claimAnnotations: {}
   resources:
     requests:
       cpu: 100m
@@ -159,4 +166,6 @@ metrics:
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+sidecars: []
+initContainers: []
 extraObjects: []

@@ -51,6 +51,18 @@ nameOverride: ""
 # because the nodes and their volumes are named after it.
 fullnameOverride: ""
 
+# Namespace of all objects, which must exist. Empty: the release's. Never change it for a running
+# cluster, because the volumes stay in the old namespace.
+namespaceOverride: ""
+
+# Labels of all objects and pods of the chart. A change restarts the pods one by one. The nodes'
+# volumes have `persistence.labels` instead.
+commonLabels: {}
+
+# Annotations of all objects of the chart. Pods have `podAnnotations` instead, and the nodes'
+# volumes `persistence.annotations`.
+commonAnnotations: {}
+
 # The Kubernetes cluster's DNS domain.
 clusterDomain: cluster.local
 
@@ -105,6 +117,10 @@ persistence:
   storageClass: ""
   # Access modes of the volumes. Fixed at installation.
   accessModes: [ReadWriteOnce]
+  # Labels of the volume claims. An upgrade cannot change this; see the README.
+  labels: {}
+  # Annotations of the volume claims. An upgrade cannot change this; see the README.
+  annotations: {}
   # What happens to the volumes when the StatefulSet is deleted: Retain or Delete. The volumes of
   # shards other than 0 always stay.
   whenDeleted: Retain
@@ -315,6 +331,10 @@ backup:
   # PersistentVolumeClaim of your own for the backups. Empty: the chart makes `NAME-backups`, which
   # stays when the release is uninstalled.
   existingClaim: ""
+  # Labels of the claim that the chart makes.
+  claimLabels: {}
+  # Annotations of the claim that the chart makes.
+  claimAnnotations: {}
   resources:
     requests:
       # CPU reserved for a backup.
@@ -379,6 +399,13 @@ extraVolumes: []
 
 # Additional volume mounts of the nodes' container.
 extraVolumeMounts: []
+
+# Additional containers of the nodes' pods. One without a `securityContext` gets that of the node.
+sidecars: []
+
+# Init containers of the nodes' pods, with the same default. With `restartPolicy: Always`, one is a
+# native sidecar (Kubernetes 1.29), which keeps running until the node has stopped.
+initContainers: []
 
 # Additional objects of the release. Templates in them are rendered.
 extraObjects: []

@@ -1,6 +1,7 @@
 # A non-default setting of every value that affects mode statefulset. gate.py adds shards.
 replicas: 4
 maxVoters: 3
+commonAnnotations: {example.com/owner: shop}
 image:
   repository: registry.example.com/larder
   digest: sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
@@ -32,6 +33,8 @@ persistence:
   accessModes: [ReadWriteOncePod]
   whenDeleted: Delete
   whenScaled: Delete
+  labels: {team: shop}
+  annotations: {example.com/snapshots: daily}
 resources:
   requests:
     cpu: "1"

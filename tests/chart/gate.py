@@ -60,7 +60,7 @@ BASES = {
     },
 }
 # The chart's only question to the cluster.
-LOOKUP = 'lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname)'
+LOOKUP = 'lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname)'
 WORK = Path()
 LOCK = Lock()
 TESTS = []
@@ -877,6 +877,14 @@ REFUSED = [
         "test.resources.requests.cpu is 1, above its limit",
         None,
     ),
+    ({"namespaceOverride": "Shop"}, "namespaceOverride: Does not match pattern", None),
+    ({"commonLabels": {"app.kubernetes.io/name": "x"}}, "commonLabels: Property name", None),
+    ({"persistence": {"enabled": False, "labels": {"a": "b"}}}, "no volume claims", None),
+    ({"sidecars": [{"name": "larder", "image": "x"}]}, "name larder is taken", None),
+    *(
+        ({"sidecars": [{"name": "a", "image": "x", "ports": [port]}]}, "belongs to the node", None)
+        for port in ({"name": "http", "containerPort": 80}, {"containerPort": 6379})
+    ),
     ({"terminationGracePeriodSeconds": 1}, "terminationGracePeriodSeconds: Must be greater", None),
 ]
 
@@ -1407,6 +1415,72 @@ def conventions_of_other_charts_for_volumes_and_resources():
         for _, container in rules.containers(pod):
             found = container["resources"]
             report(rules.unlike(container["name"], found["requests"], found["limits"]))
+
+
+def everything():
+    """Values that render every kind of object."""
+    metrics = {name: {"enabled": True} for name in defaults()["metrics"]}
+    return {**BASES["backup"], "shards": 2, "metrics": metrics}
+
+
+@test
+def labels_and_annotations_reach_all_objects():
+    common = {"commonLabels": {"team": "1"}, "commonAnnotations": {"owner": "2"}}
+    for base in (everything(), SEEDS):
+        objects = parsed(template(base | common))
+        report(invalid(objects, KUBERNETES[-1]))
+        for o in objects:
+            found = [o["metadata"]["labels"].get("team"), o["metadata"]["annotations"].get("owner")]
+            report(rules.unlike(f"{o['kind']} {o['metadata']['name']}", found, ["1", "2"]))
+        for name, labels, _ in rules.pod_templates(objects):
+            report(rules.unlike(f"the label of the pods of {name}", labels.get("team"), "1"))
+    report(differences(read(HERE / "frozen.yaml")["statefulset"], frozen(workload(common))))
+    labels, annotations = {"team": "3"}, {"owner": "4"}
+    own = {
+        "persistence": {"labels": labels, "annotations": annotations},
+        "backup": {"claimLabels": labels, "claimAnnotations": annotations},
+        "service": {"labels": labels, "annotations": annotations},
+        "test": {"podLabels": labels, "podAnnotations": annotations},
+    }
+    made = by_name(template(laid_over(everything() | common, own)))
+    for o in (
+        made["StatefulSet larder-shard1"]["spec"]["volumeClaimTemplates"][0],
+        made["PersistentVolumeClaim larder-backups"],
+        made["Service larder"],
+        made["Pod larder-check"],
+    ):
+        found = [o["metadata"]["labels"].get("team"), o["metadata"]["annotations"].get("owner")]
+        report(rules.unlike(f"the own values of {o['metadata']['name']}", found, ["3", "4"]))
+
+
+@test
+def namespace_override_moves_everything():
+    for base in (everything(), SEEDS):
+        moved = base | {"namespaceOverride": "shop"}
+        if template(moved) != template(base, "--namespace", "shop"):
+            raise Failed(f"{base}: namespaceOverride and --namespace give different objects")
+        # The release itself stays in its namespace.
+        found = set(re.findall(r"(helm|kubectl) .*?-n (\w+)", notes(moved)))
+        wanted = [("helm", NAMESPACE), ("kubectl", "shop")]
+        report(rules.unlike("the namespaces in the notes", sorted(found), wanted))
+
+
+@test
+def sidecars_and_init_containers():
+    own = {"runAsUser": 1337}
+    values = {
+        "sidecars": [{"name": "a", "image": "a"}, {"name": "b", "image": "b"}],
+        "initContainers": [{"name": "c", "image": "c", "securityContext": own}],
+    }
+    for base, first in (({}, []), (BASES["init"], ["init-dir"])):
+        made = workload(base | values)
+        report(invalid([made], KUBERNETES[-1]))
+        found = [container for _, container in rules.containers(made["spec"]["template"]["spec"])]
+        names = [container["name"] for container in found]
+        report(rules.unlike("the containers", names, ["larder", "a", "b", *first, "c"]))
+        security = [container["securityContext"] for container in found]
+        report(rules.unlike("a sidecar's securityContext", security[1], security[0]))
+        report(rules.unlike("a container's own securityContext", security[-1], own))
 
 
 def main():

@@ -6,7 +6,7 @@
 
      It also sets `.Shards`, one context for each shard. There, `.Shard` is the shard's number, and
      `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of
-     shard 0. */}}
+     shard 0. `.Namespace` is the namespace of all objects. */}}
 {{- define "larder.defaults" -}}
 {{- $defaults := .Files.Get "defaults.yaml" | fromYaml -}}
 {{- include "larder.fill" (list .Values $defaults) -}}
@@ -26,12 +26,14 @@
 {{- if not .Values.metrics.dashboard.defaultLabel -}}
 {{- $_ := unset .Values.metrics.dashboard.labels "grafana_dashboard" -}}
 {{- end -}}
+{{- $_ := set . "Namespace" (.Values.namespaceOverride | default .Release.Namespace) -}}
 {{- $shards := list -}}
 {{- range $number := until (int .Values.shards) -}}
 {{- $own := get $.Values.shardReplicas (toString $number) | default $.Values.replicas -}}
 {{- $replicas := ternary 0 (int $own) (eq (int $.Values.replicas) 0) -}}
 {{- $values := set (omit $.Values "replicas") "replicas" $replicas -}}
-{{- $shards = append $shards (dict "Shard" $number "Values" $values "Chart" $.Chart "Release" $.Release) -}}
+{{- $shard := set (pick $ "Chart" "Release" "Namespace") "Values" $values -}}
+{{- $shards = append $shards (set $shard "Shard" $number) -}}
 {{- end -}}
 {{- $_ := set . "Shards" $shards -}}
 {{- $_ := set . "Shard" 0 -}}
@@ -177,10 +179,18 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
-{{/* The same with labels of the user, whose value counts if a label is in both. Arguments: the
-     context and these labels. */}}
-{{- define "larder.labelsWith" -}}
-{{- merge (deepCopy (index . 1)) (include "larder.labels" (index . 0) | fromYaml) | toYaml -}}
+{{/* An object's namespace, labels and annotations. Arguments by name: `of`, the context, and
+     optionally the object's own `labels` and `annotations`, which take precedence. */}}
+{{- define "larder.metadata" -}}
+{{- $values := .of.Values -}}
+{{- $labels := include "larder.labels" .of | fromYaml -}}
+namespace: {{ .of.Namespace | quote }}
+labels:
+  {{- mergeOverwrite $labels $values.commonLabels (.labels | default dict) | toYaml | nindent 2 }}
+{{- with mergeOverwrite (dict) $values.commonAnnotations (.annotations | default dict) }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end -}}
 
 {{/* The registry with which image.repository begins, as container runtimes read it, or empty. */}}
@@ -220,7 +230,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{/* The DNS name of a Service. Arguments: the context and the Service's name. */}}
 {{- define "larder.dnsName" -}}
 {{- $context := index . 0 -}}
-{{- printf "%s.%s.svc.%s" (index . 1) $context.Release.Namespace $context.Values.clusterDomain -}}
+{{- printf "%s.%s.svc.%s" (index . 1) $context.Namespace $context.Values.clusterDomain -}}
 {{- end -}}
 
 {{/* "true" if the nodes read their StatefulSet, else empty. */}}

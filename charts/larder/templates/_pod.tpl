@@ -51,7 +51,7 @@
 {{- end }}
 {{- if include "larder.readsReplicas" . }}
 - name: LARDER_STATEFULSET
-  value: {{ printf "%s/%s" .Release.Namespace (include "larder.shardName" .) | quote }}
+  value: {{ printf "%s/%s" .Namespace (include "larder.shardName" .) | quote }}
 {{- end }}
 {{- if include "larder.sharded" . }}
 - name: LARDER_SHARD
@@ -66,7 +66,7 @@
   value: {{ .Values.tls.plaintext | quote }}
 {{- if include "larder.makesKeys" . }}
 - name: LARDER_KEYS_SECRET
-  value: {{ printf "%s/%s" .Release.Namespace (include "larder.keysSecret" .) | quote }}
+  value: {{ printf "%s/%s" .Namespace (include "larder.keysSecret" .) | quote }}
 - name: LARDER_TLS_NAME
   value: {{ include "larder.dnsName" (list . (include "larder.fullname" .)) | quote }}
 {{- end }}
@@ -87,7 +87,7 @@
 {{- $selector := include "larder.selector" . | fromYaml -}}
 metadata:
   labels:
-    {{- merge (deepCopy $selector) .Values.podLabels | toYaml | nindent 4 }}
+    {{- merge (deepCopy $selector) .Values.podLabels .Values.commonLabels | toYaml | nindent 4 }}
   annotations:
     {{- $checksum := dict "checksum/config" (include "larder.config" . | sha256sum) }}
     {{- merge $checksum .Values.podAnnotations | toYaml | nindent 4 }}
@@ -135,8 +135,11 @@ spec:
         matchLabels:
           {{- $selector | toYaml | nindent 10 }}
   {{- end }}
-  {{- if and $daemonset .Values.daemonset.initDir.enabled }}
+  {{- $initDir := and $daemonset .Values.daemonset.initDir.enabled }}
+  {{- if or $initDir .Values.initContainers }}
   initContainers:
+  {{- end }}
+  {{- if $initDir }}
     # The only container that is not "restricted". It only gives the machine's directory to the
     # node's user.
     - name: init-dir
@@ -165,6 +168,9 @@ spec:
         - name: data
           mountPath: /var/lib/larder
   {{- end }}
+    {{- range .Values.initContainers }}
+    {{- include "larder.extraContainer" . | nindent 4 }}
+    {{- end }}
   containers:
     - name: larder
       image: {{ include "larder.image" . | quote }}
@@ -236,6 +242,9 @@ spec:
         {{- with .Values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+    {{- range .Values.sidecars }}
+    {{- include "larder.extraContainer" . | nindent 4 }}
+    {{- end }}
   volumes:
     {{- if not .Values.persistence.enabled }}
     - name: data
@@ -280,6 +289,12 @@ spec:
     {{- with .Values.extraVolumes }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+{{- end -}}
+
+{{/* A container from the values, as an item of a list. */}}
+{{- define "larder.extraContainer" -}}
+{{- $security := .securityContext | default (include "larder.containerSecurity" . | fromYaml) -}}
+{{- set (deepCopy .) "securityContext" $security | list | toYaml -}}
 {{- end -}}
 
 {{/* What the pods of backups and of `helm test` have in common. Arguments: the context, and the

@@ -1,14 +1,12 @@
 {{- include "larder.defaults" . -}}
 {{- if .Values.backup.schedule }}
 {{- $fullname := include "larder.fullname" . -}}
+{{- $component := dict "app.kubernetes.io/component" "backup" -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ $fullname }}-backup
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
-    app.kubernetes.io/component: backup
+  {{- include "larder.metadata" (dict "of" . "labels" $component) | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   {{- with .Values.backup.timeZone }}
@@ -20,6 +18,11 @@ spec:
   successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 3
   jobTemplate:
+    {{- with .Values.commonLabels }}
+    metadata:
+      labels:
+        {{- toYaml . | nindent 8 }}
+    {{- end }}
     spec:
       backoffLimit: 3
       # Ends a pod that cannot start or never ends, because no other backup begins before that.
@@ -28,8 +31,8 @@ spec:
         metadata:
           labels:
             {{- $labels := include "larder.releaseLabels" . | fromYaml }}
-            {{- $_ := set $labels "app.kubernetes.io/component" "backup" }}
-            {{- merge $labels .Values.backup.podLabels | toYaml | nindent 12 }}
+            {{- $own := merge (dict) $component .Values.backup.podLabels .Values.commonLabels }}
+            {{- merge $labels $own | toYaml | nindent 12 }}
           {{- with .Values.backup.podAnnotations }}
           annotations:
             {{- toYaml . | nindent 12 }}
@@ -80,13 +83,10 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $fullname }}-backups
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
-    app.kubernetes.io/component: backup
-  annotations:
-    # The backups outlive the release.
-    helm.sh/resource-policy: keep
+  {{- /* The backups outlive the release. */}}
+  {{- $kept := merge (dict "helm.sh/resource-policy" "keep") .Values.backup.claimAnnotations }}
+  {{- $labels := merge (dict) $component .Values.backup.claimLabels }}
+  {{- include "larder.metadata" (dict "of" . "labels" $labels "annotations" $kept) | nindent 2 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backup.storageClass }}

@@ -3,9 +3,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-config
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
   larder.toml: |
     {{- include "larder.config" . | nindent 4 }}
@@ -16,9 +14,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.shardName" . }}-scale
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
   scale.toml: |
     seeds = {{ include "larder.seeds" . | quote }}
@@ -34,9 +30,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-shards
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 {{- end }}
 ---
 # Client pods import this with `envFrom`. From the keys' Secret they take `password` as a variable,
@@ -45,9 +39,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-connection
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
   LARDER_ENDPOINTS: {{ printf "%s:7400" (include "larder.dnsName" (list . (include "larder.fullname" .))) | quote }}
   LARDER_CLIENT_PORT: "7400"

@@ -4,9 +4,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ include "larder.fullname" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   selector:
     matchLabels:

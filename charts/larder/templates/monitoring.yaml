@@ -7,9 +7,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $fullname | quote }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" $ "labels" .labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -33,18 +31,12 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $fullname }}-dashboard
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
-  {{- with .annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "larder.metadata" (set (pick . "labels" "annotations") "of" $) | nindent 2 }}
 data:
   {{- /* Grafana saves no dashboard if two have the same uid, or the same title in a folder. */}}
-  {{- $place := printf "%s-%s" $.Release.Namespace $fullname }}
+  {{- $place := printf "%s-%s" $.Namespace $fullname }}
   {{- $uid := printf `"uid": "larder-%s"` (sha256sum $place | trunc 16) }}
-  {{- $title := printf `"title": "Larder %s in %s"` $fullname $.Release.Namespace }}
+  {{- $title := printf `"title": "Larder %s in %s"` $fullname $.Namespace }}
   {{- $board := $.Files.Get "dashboards/larder.json" }}
   {{- if $sharded }}
   {{- /* A panel of shards.json changes the panel with the same id, or is added. */}}
@@ -69,19 +61,17 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $fullname | quote }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" $ "labels" .labels) | nindent 2 }}
 spec:
   groups:
     {{- range $.Shards }}
     {{- $name := include "larder.shardName" . }}
     {{- /* This shard's pods: an ordinal, or a DaemonSet's suffix, has no dash. */}}
-    {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Release.Namespace $name }}
+    {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Namespace $name }}
     {{- /* The number of nodes: that of the chart, unless kube-state-metrics knows better. */}}
-    {{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Release.Namespace $name (int .Values.replicas) }}
+    {{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Namespace $name (int .Values.replicas) }}
     {{- if eq $.Values.mode "daemonset" }}
-    {{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Release.Namespace $name (len $.Values.daemonset.seedNodes) }}
+    {{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Namespace $name (len $.Values.daemonset.seedNodes) }}
     {{- end }}
     {{- /* Without this label, the same alert of two shards would count as one. */}}
     {{- $label := "" }}
@@ -165,7 +155,7 @@ spec:
             summary: '{{ `Calls from other nodes are refused: {{ $labels.reason }}` }}'
             description: A node of another cluster, a replaced member, or a copied volume keeps calling.
         {{- if and $.Values.backup.schedule (eq .Shard 0) }}
-        {{- $backups := printf `{namespace="%s",cronjob="%s-backup"}` $.Release.Namespace $fullname }}
+        {{- $backups := printf `{namespace="%s",cronjob="%s-backup"}` $.Namespace $fullname }}
         - alert: LarderBackupMissing
           expr: kube_cronjob_status_last_schedule_time{{ $backups }} > (kube_cronjob_status_last_successful_time{{ $backups }} or kube_cronjob_created{{ $backups }}) unless kube_cronjob_spec_suspend{{ $backups }} == 1
           # As long as a backup may take.
@@ -189,7 +179,7 @@ spec:
             description: Expired nodes refuse each other. docs/security.md says how to replace the keys.
         {{- end }}
         {{- if and $.Values.persistence.enabled (eq $.Values.mode "statefulset") }}
-        {{- $volumes := printf `{namespace="%s",persistentvolumeclaim=~"data-%s-[0-9]+"}` $.Release.Namespace $name }}
+        {{- $volumes := printf `{namespace="%s",persistentvolumeclaim=~"data-%s-[0-9]+"}` $.Namespace $name }}
         - alert: LarderVolumeFillsUp
           expr: kubelet_volume_stats_available_bytes{{ $volumes }} / kubelet_volume_stats_capacity_bytes{{ $volumes }} < 0.15
           for: 5m
@@ -200,7 +190,7 @@ spec:
             description: Larder refuses writes before the volume is full. The chart's README explains how to enlarge it.
         {{- end }}
         {{- if $sharded }}
-        {{- $all := printf `namespace="%s",pod=~"%s-[0-9]+|%s-shard[0-9]+-[0-9]+"` $.Release.Namespace $fullname $fullname }}
+        {{- $all := printf `namespace="%s",pod=~"%s-[0-9]+|%s-shard[0-9]+-[0-9]+"` $.Namespace $fullname $fullname }}
         - alert: LarderShardDown
           # Only the nodes of the other shards can tell whether they reach this one.
           expr: max(larder_shard_up{shard="{{ .Shard }}",{{ $all }},pod!~"{{ $name }}-[0-9]+"}) == 0

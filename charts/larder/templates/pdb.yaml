@@ -6,9 +6,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "larder.shardName" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   # One node at a time. A fixed minAvailable would be wrong after scaling.
   maxUnavailable: 1

@@ -4,13 +4,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "larder.serviceAccountName" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "larder.metadata" (dict "of" . "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
 # Each pod requests the token itself if it needs one.
 automountServiceAccountToken: false
 {{- end }}
@@ -21,9 +15,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ include "larder.shardName" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 rules:
   {{- if include "larder.readsReplicas" . }}
   # A pod that stops reads the replicas to decide whether it leaves the cluster or restarts.
@@ -64,9 +56,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ include "larder.shardName" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -74,6 +64,6 @@ roleRef:
 subjects:
   - kind: ServiceAccount
     name: {{ include "larder.serviceAccountName" . | quote }}
-    namespace: {{ .Release.Namespace | quote }}
+    namespace: {{ .Namespace | quote }}
 {{- end }}
 {{- end }}

@@ -7,9 +7,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "larder.headless" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   type: ClusterIP
   clusterIP: None
@@ -48,13 +46,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "larder.fullname" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list . .Values.service.labels) | nindent 4 }}
-  {{- with .Values.service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- $own := pick .Values.service "labels" "annotations" }}
+  {{- include "larder.metadata" (set $own "of" .) | nindent 2 }}
 spec:
   {{- with .Values.service }}
   type: {{ .type }}

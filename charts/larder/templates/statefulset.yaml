@@ -6,9 +6,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "larder.shardName" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   replicas: {{ int .Values.replicas }}
   # Start all pods at once. Three nodes found a cluster and a majority restores it, so no pod may
@@ -33,7 +31,15 @@ spec:
       metadata:
         name: data
         labels:
+          {{- /* Not commonLabels, which must be able to change. */}}
           {{- include "larder.selector" . | nindent 10 }}
+          {{- with .Values.persistence.labels }}
+          {{- toYaml . | nindent 10 }}
+          {{- end }}
+        {{- with .Values.persistence.annotations }}
+        annotations:
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
       spec:
         accessModes:
           {{- toYaml .Values.persistence.accessModes | nindent 10 }}

@@ -36,7 +36,7 @@
 {{- fail (printf "the name %q of the last shard has %d letters, but a StatefulSet allows at most 52: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
 {{- end -}}
 {{- /* `helm template` and `helm rollback` do not read the cluster, and cannot refuse this. */ -}}
-{{- $noted := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname) -}}
+{{- $noted := lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname) -}}
 {{- range regexFindAll "[0-9]+" (dig "data" "used" "" $noted) -1 | reverse -}}
 {{- if ge (atoi .) $shards -}}
 {{- fail (printf "shards is %d, but shard %s still has a keyspace or receives one: `larder shards` lists them; move each with `larder keyspace move NAME --shard 0`, or keep shards=%d" $shards . (add1 (atoi .))) -}}
@@ -126,6 +126,29 @@
 {{- end -}}
 {{- if eq .name "LARDER_REDIS_CLUSTER_ADDR" -}}
 {{- fail "extraEnv sets LARDER_REDIS_CLUSTER_ADDR: set redis.cluster=true instead, which also opens the port in the Services" -}}
+{{- end -}}
+{{- end -}}
+
+{{- $claims := and $values.persistence.enabled (eq $values.mode "statefulset") -}}
+{{- if and (or $values.persistence.labels $values.persistence.annotations) (not $claims) -}}
+{{- fail "the nodes have no volume claims: remove persistence.labels and annotations" -}}
+{{- end -}}
+
+{{- $names := list "larder" "init-dir" -}}
+{{- /* Services, probes and policies name these ports, and would select a sidecar's as well. */ -}}
+{{- $ports := list "client" "peer" "http" "redis" "redis-cluster" "shard-cluster" -}}
+{{- $ports = concat $ports (list "7400" "7401" "7402" "6379" "6380") -}}
+{{- range $container := concat $values.initContainers $values.sidecars -}}
+{{- if has .name $names -}}
+{{- fail (printf "the container name %s is taken: give each container its own" .name) -}}
+{{- end -}}
+{{- $names = append $names .name -}}
+{{- range .ports -}}
+{{- range list .name (int .containerPort | toString) -}}
+{{- if has . $ports -}}
+{{- fail (printf "the port %s belongs to the node: give %s another one" . $container.name) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 

@@ -5,18 +5,11 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "larder.fullname" . }}-check
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- $labels := include "larder.labels" . | fromYaml }}
-    {{- $_ := set $labels "app.kubernetes.io/component" "test" }}
-    {{- merge $labels .Values.test.podLabels | toYaml | nindent 4 }}
-  annotations:
-    {{- with omit .Values.test.podAnnotations "helm.sh/hook" "helm.sh/hook-delete-policy" }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-    helm.sh/hook: test
-    # Kept after the test, so that `helm test --logs` can show its output.
-    helm.sh/hook-delete-policy: before-hook-creation
+  {{- $labels := merge (dict "app.kubernetes.io/component" "test") .Values.test.podLabels }}
+  {{- /* The pod is kept after the test, so that `helm test --logs` can show its output. */}}
+  {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
+  {{- $hook = merge $hook .Values.test.podAnnotations }}
+  {{- include "larder.metadata" (dict "of" . "labels" $labels "annotations" $hook) | nindent 2 }}
 spec:
   {{- include "larder.clientPod" (list . .Values.test) | nindent 2 }}
   containers:
