@@ -26,6 +26,8 @@ keys:
   existingSecret: ""
 tls:
   plaintext: clients
+  existingSecret: ""
+  name: ""
 redis:
   enabled: true
   scripts: ""

@@ -83,7 +83,8 @@ keys:
   # everything. An installed cluster gets keys in three steps: see docs/security.md.
   enabled: true
   # Secret with the files that `larder init-keys` makes. Empty: the first node makes the Secret
-  # `NAME-keys`. Required if rbac.create is false.
+  # `NAME-keys`. Required if rbac.create is false. With `tls.existingSecret`, it needs only `token`
+  # and `admin-token`.
   existingSecret: ""
 
 tls:
@@ -91,6 +92,12 @@ tls:
   # the network can read tokens and data in plain text. `all` leaves the cluster open while one that
   # ran without keys gets them: see docs/security.md.
   plaintext: clients
+  # Secret with `ca.crt`, `tls.crt` and `tls.key`, as cert-manager makes it. The tokens are then in
+  # `keys.existingSecret`. Empty: one Secret has both.
+  existingSecret: ""
+  # DNS name in your own certificate, which `larder` expects in all pods of the chart. Empty:
+  # `larder`.
+  name: ""
 
 redis:
   # Serves Redis clients too, on port 6379.

@@ -32,7 +32,7 @@ EXAMPLES = CHART / "examples"
 KUBERNETES = ["1.27.0", "1.30.0", "1.33.0", "1.37.0"]
 RELEASE, NAMESPACE = "larder", "cache"
 # kubernetes-validate has no schema for these custom resources, so only the rules check them.
-CUSTOM = {"PodMonitor", "PrometheusRule"}
+CUSTOM = {"PodMonitor", "PrometheusRule", "Certificate", "Issuer"}
 # Without their Role, the nodes cannot make their keys.
 NO_RBAC = {"rbac": {"create": False}, "keys": {"existingSecret": "my-keys"}}
 SEEDS = {"mode": "daemonset", "daemonset": {"seedNodes": ["n1", "n2", "n3"]}}
@@ -885,6 +885,9 @@ REFUSED = [
         ({"sidecars": [{"name": "a", "image": "x", "ports": [port]}]}, "belongs to the node", None)
         for port in ({"name": "http", "containerPort": 80}, {"containerPort": 6379})
     ),
+    ({"tls": {"existingSecret": "tls"}}, "set keys.existingSecret to a Secret with `token`", None),
+    ({"tls": {"name": "cache"}}, "tls.name is for a certificate of your own", None),
+    ({"tls": {"name": "cache"}, "keys": {"enabled": False}}, "or enable keys", None),
     ({"terminationGracePeriodSeconds": 1}, "terminationGracePeriodSeconds: Must be greater", None),
 ]
 
@@ -1481,6 +1484,19 @@ def sidecars_and_init_containers():
         security = [container["securityContext"] for container in found]
         report(rules.unlike("a sidecar's securityContext", security[1], security[0]))
         report(rules.unlike("a container's own securityContext", security[-1], own))
+
+
+@test
+def certificates_and_tokens_come_from_separate_secrets():
+    values = read(EXAMPLES / "cert-manager.yaml") | everything()
+    made = render(values, template(values))
+    report(f"{check.__name__}: {problem}" for check, _ in rules.RULES for problem in check(made))
+    report(invalid(made.objects, KUBERNETES[-1]))
+    tls, spec = values["tls"], made.get("Certificate", "larder-tls")["spec"]
+    report(rules.unlike("the certificate's Secret", spec["secretName"], tls["existingSecret"]))
+    report(rules.unlike("the certificate's first name", spec["dnsNames"][0], tls["name"]))
+    if not {"server auth", "client auth"} <= set(spec["usages"]):
+        raise Failed("the nodes need their certificate for both ends of a connection")
 
 
 def main():

@@ -528,6 +528,8 @@ def environment_contract(render):
             host = f"{render.fullname}.{render.namespace}.svc.{values['clusterDomain']}"
             secret = f"{render.namespace}/{render.fullname}-keys"
             wanted |= {"LARDER_KEYS_SECRET": secret, "LARDER_TLS_NAME": host}
+        elif values["tls"]["name"]:
+            wanted["LARDER_TLS_NAME"] = values["tls"]["name"]
     else:
         wanted["LARDER_INSECURE"] = "true"
     if not values["persistence"]["enabled"]:
@@ -662,6 +664,15 @@ def least_privilege(render):
         )
 
 
+def from_two_secrets(values, certificates, tokens):
+    """The volume with these files of the Secret for TLS, and of the Secret for tokens."""
+    sources = [
+        {"name": values[key]["existingSecret"], "items": [{"key": f, "path": f} for f in files]}
+        for key, files in (("tls", certificates), ("keys", tokens))
+    ]
+    return {"name": "keys", "projected": {"sources": [{"secret": each} for each in sources]}}
+
+
 @rule(
     Plant(lambda o: main_pod(o)["volumes"][-1]["emptyDir"].pop("medium"), "the nodes' keys"),
     Plant(lambda o: node(o)["volumeMounts"].pop(), "the nodes' mount", "norbac"),
@@ -681,6 +692,9 @@ def keys(render):
     mount = {"name": "keys", "mountPath": "/etc/larder/keys"}
     if secret:
         volume, mount = {"secret": {"secretName": secret}}, {**mount, "readOnly": True}
+    if separate := render.values["tls"]["existingSecret"]:
+        certificates = ["ca.crt", "tls.crt", "tls.key"]
+        volume = from_two_secrets(render.values, certificates, ["token", "admin-token"])
     volumes = [v for v in render.pod.get("volumes", []) if v["name"] == "keys"]
     mounts = [m for m in render.node.get("volumeMounts", []) if m["name"] == "keys"]
     yield from unlike("the nodes' keys", volumes, [{"name": "keys", **volume}] if enabled else [])
@@ -689,6 +703,8 @@ def keys(render):
     secret = {"secretName": secret or f"{render.fullname}-keys", "items": items}
     for pod in render.all("Pod"):
         wanted = [{"name": "keys", "secret": secret}] if enabled else []
+        if separate:
+            wanted = [from_two_secrets(render.values, ["ca.crt"], ["token"])]
         yield from unlike("the test's keys", pod["spec"].get("volumes", []), wanted)
     client, peer, redis = {
         None: ("kubernetes.io/h2c", "kubernetes.io/h2c", "redis"),
@@ -943,6 +959,8 @@ def config_maps(render):
     }
     if values["keys"]["enabled"]:
         connection["LARDER_KEYS_DIR"] = "/etc/larder/keys"
+    if values["tls"]["name"]:
+        connection["LARDER_TLS_NAME"] = values["tls"]["name"]
     if "redis" in render.ports:
         encrypted = values["keys"]["enabled"] and values["tls"]["plaintext"] == "none"
         connection["LARDER_REDIS_URL"] = f"redis{'s' if encrypted else ''}://{host}:6379"
@@ -1342,7 +1360,9 @@ def backups(render):
     yield from client_pod("backups", template["metadata"], template["spec"], backup)
     claim = backup["existingClaim"] or f"{render.fullname}-backups"
     volumes = [{"name": "backups", "persistentVolumeClaim": {"claimName": claim}}]
-    if keys["enabled"]:
+    if render.values["tls"]["existingSecret"]:
+        volumes.append(from_two_secrets(render.values, ["ca.crt"], ["admin-token"]))
+    elif keys["enabled"]:
         items = [{"key": name, "path": name} for name in ("ca.crt", "admin-token")]
         secret = keys["existingSecret"] or f"{render.fullname}-keys"
         volumes.append({"name": "keys", "secret": {"secretName": secret, "items": items}})

@@ -274,14 +274,35 @@ tcp
 {{- include "larder.appProtocol" (list . "redis") -}}
 {{- end -}}
 
-{{/* The volume with what a client needs: not the nodes' private key. */}}
+{{/* The volume with what a client needs: not the nodes' private key. Arguments: the context and the
+     file of the token. */}}
 {{- define "larder.clientKeys" -}}
+{{- $token := index . 1 -}}
+{{- with index . 0 -}}
 - name: keys
+  {{- if .Values.tls.existingSecret }}
+  projected:
+    sources:
+      {{- include "larder.secretSource" (list .Values.tls.existingSecret "ca.crt") | nindent 6 }}
+      {{- include "larder.secretSource" (list .Values.keys.existingSecret $token) | nindent 6 }}
+  {{- else }}
   secret:
     secretName: {{ include "larder.keysSecret" . | quote }}
     items:
       - {key: ca.crt, path: ca.crt}
-      - {key: token, path: token}
+      - {key: {{ $token }}, path: {{ $token }}}
+  {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{/* A source of a projected volume. Arguments: a Secret's name, then the files to take from it. */}}
+{{- define "larder.secretSource" -}}
+- secret:
+    name: {{ first . | quote }}
+    items:
+      {{- range rest . }}
+      - {key: {{ . }}, path: {{ . }}}
+      {{- end }}
 {{- end -}}
 
 {{/* The number of voters: the largest odd number up to replicas and maxVoters, or 0. */}}

@@ -69,6 +69,9 @@
   value: {{ printf "%s/%s" .Namespace (include "larder.keysSecret" .) | quote }}
 - name: LARDER_TLS_NAME
   value: {{ include "larder.dnsName" (list . (include "larder.fullname" .)) | quote }}
+{{- else if .Values.tls.name }}
+- name: LARDER_TLS_NAME
+  value: {{ .Values.tls.name | quote }}
 {{- end }}
 {{- else }}
 - name: LARDER_INSECURE
@@ -275,7 +278,14 @@ spec:
         name: {{ include "larder.shardName" . }}-scale
     {{- if .Values.keys.enabled }}
     - name: keys
-      {{- if .Values.keys.existingSecret }}
+      {{- if .Values.tls.existingSecret }}
+      {{- $certificates := list .Values.tls.existingSecret "ca.crt" "tls.crt" "tls.key" }}
+      {{- $tokens := list .Values.keys.existingSecret "token" "admin-token" }}
+      projected:
+        sources:
+          {{- include "larder.secretSource" $certificates | nindent 10 }}
+          {{- include "larder.secretSource" $tokens | nindent 10 }}
+      {{- else if .Values.keys.existingSecret }}
       secret:
         secretName: {{ .Values.keys.existingSecret | quote }}
       {{- else }}

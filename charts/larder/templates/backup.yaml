@@ -70,12 +70,7 @@ spec:
                 claimName: {{ default (printf "%s-backups" $fullname) .Values.backup.existingClaim | quote }}
             {{- if .Values.keys.enabled }}
             # Only an administrator may read everything.
-            - name: keys
-              secret:
-                secretName: {{ include "larder.keysSecret" . | quote }}
-                items:
-                  - {key: ca.crt, path: ca.crt}
-                  - {key: admin-token, path: admin-token}
+            {{- include "larder.clientKeys" (list . "admin-token") | nindent 12 }}
             {{- end }}
 {{- if not .Values.backup.existingClaim }}
 ---

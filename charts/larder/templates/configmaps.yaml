@@ -51,3 +51,6 @@ data:
   {{- if .Values.keys.enabled }}
   LARDER_KEYS_DIR: /etc/larder/keys
   {{- end }}
+  {{- with .Values.tls.name }}
+  LARDER_TLS_NAME: {{ . | quote }}
+  {{- end }}

@@ -103,6 +103,17 @@
 {{- fail "ephemeral.onMajorityLost is recover, but applies only without persistence: remove it, or set persistence.enabled to false" -}}
 {{- end -}}
 
+{{- if or $values.tls.existingSecret $values.tls.name -}}
+{{- if not $values.keys.enabled -}}
+{{- fail "keys.enabled is false: remove tls.existingSecret and tls.name, or enable keys" -}}
+{{- else if $values.keys.existingSecret -}}
+{{- else if $values.tls.existingSecret -}}
+{{- $how := "set keys.existingSecret to a Secret with `token` and `admin-token`" -}}
+{{- fail (printf "tls.existingSecret has no tokens: %s, as in examples/cert-manager.yaml" $how) -}}
+{{- else -}}
+{{- fail "tls.name is for a certificate of your own: set keys.existingSecret, or remove it" -}}
+{{- end -}}
+{{- end -}}
 {{- if and (include "larder.makesKeys" .) (not $values.rbac.create) -}}
 {{- fail "the nodes cannot make their keys with rbac.create=false: run `larder init-keys keys` and `kubectl create secret generic larder-keys --from-file=keys`, and set keys.existingSecret=larder-keys; or set keys.enabled=false, which lets anyone do everything" -}}
 {{- end -}}

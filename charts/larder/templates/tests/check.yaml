@@ -49,6 +49,6 @@ spec:
         {{- include "larder.containerSecurity" . | nindent 8 }}
   {{- if .Values.keys.enabled }}
   volumes:
-    {{- include "larder.clientKeys" . | nindent 4 }}
+    {{- include "larder.clientKeys" (list . "token") | nindent 4 }}
   {{- end }}
 {{- end }}
