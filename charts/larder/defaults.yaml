@@ -159,6 +159,7 @@ metrics:
     labels: {}
   prometheusRule:
     enabled: false
+    runbookUrl: docs/operations.md
     labels: {}
   dashboard:
     enabled: false

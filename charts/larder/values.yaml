@@ -379,13 +379,17 @@ metrics:
   podMonitor:
     # Creates a PodMonitor for the Prometheus operator.
     enabled: false
-    # Scrape interval.
+    # Scrape interval. The alerts wait for two samples, so set it also if you scrape without the
+    # PodMonitor. With alerts, it must be below 5m.
     interval: 30s
     # Labels that your Prometheus selects.
     labels: {}
   prometheusRule:
     # Creates alerts for the Prometheus operator.
     enabled: false
+    # Address at which you can read docs/operations.md. Each alert's `runbook_url` links to its
+    # section there.
+    runbookUrl: docs/operations.md
     # Labels that your Prometheus selects.
     labels: {}
   dashboard:

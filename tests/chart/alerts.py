@@ -171,6 +171,24 @@ SHARD_CASES = {
     "a keyspace stays frozen": (each(FROZEN, "_x20 1x3 0", [0]), ["LarderKeyspaceFrozen"]),
 }
 
+# These replace series of `TWO_SHARDS`, with one sample in four minutes.
+RARE_SCRAPE_CASES = {
+    "one bad sample": (
+        each(FROZEN, "_x4 1 0", [0])
+        | each(LEADER, "1x4 0 1x20", [0])
+        | each(DISK_HUNG, "0x4 10 0x20", [1])
+        | each(CAP_REACHED, "0x4 1x20", [0]),
+        [],
+    ),
+    "lasting faults": (
+        each(FROZEN, "_x4 1x20", [0])
+        | each(LEADER, "1x4 0x20", [0])
+        | each(FAST_SYNCS, "0+500x60", [1])
+        | each(FAILED, "0+60x60"),
+        ["LarderKeyspaceFrozen", "LarderNoLeader 0", "LarderSlowDisk 0", "LarderErrors 0"],
+    ),
+}
+
 
 def labels(alert):
     """The labels of an expected alert."""
@@ -178,7 +196,7 @@ def labels(alert):
     return "{" + ",".join(f'{name}="{value}"' for name, value in pairs) + "}"
 
 
-def wrong(groups, folder, cases=CASES, healthy=HEALTHY):
+def wrong(groups, folder, cases=CASES, healthy=HEALTHY, scrape="1m", evaluation="2m"):
     """Runs the rule groups in Prometheus' engine. Returns what promtool finds, or nothing."""
     (folder / "rules.json").write_text(json.dumps({"groups": groups}))
     tests = []
@@ -195,14 +213,14 @@ def wrong(groups, folder, cases=CASES, healthy=HEALTHY):
         tests.append(
             {
                 "name": name,
-                "interval": "1m",
+                "interval": scrape,
                 "input_series": series,
                 "promql_expr_test": [
                     {"expr": fired, "eval_time": "60m", "exp_samples": expected}
                 ],
             }
         )
-    suite = {"rule_files": ["rules.json"], "evaluation_interval": "2m", "tests": tests}
+    suite = {"rule_files": ["rules.json"], "evaluation_interval": evaluation, "tests": tests}
     (folder / "suite.json").write_text(json.dumps(suite))
     done = subprocess.run(
         ["promtool", "test", "rules", folder / "suite.json"],

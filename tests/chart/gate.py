@@ -888,6 +888,16 @@ REFUSED = [
     ({"tls": {"existingSecret": "tls"}}, "set keys.existingSecret to a Secret with `token`", None),
     ({"tls": {"name": "cache"}}, "tls.name is for a certificate of your own", None),
     ({"tls": {"name": "cache"}, "keys": {"enabled": False}}, "or enable keys", None),
+    (
+        {
+            "metrics": {
+                "podMonitor": {"enabled": True, "interval": "4m60s"},
+                "prometheusRule": {"enabled": True},
+            }
+        },
+        "set metrics.podMonitor.interval to less",
+        None,
+    ),
     ({"terminationGracePeriodSeconds": 1}, "terminationGracePeriodSeconds: Must be greater", None),
 ]
 
@@ -1497,6 +1507,33 @@ def certificates_and_tokens_come_from_separate_secrets():
     report(rules.unlike("the certificate's first name", spec["dnsNames"][0], tls["name"]))
     if not {"server auth", "client auth"} <= set(spec["usages"]):
         raise Failed("the nodes need their certificate for both ends of a connection")
+
+
+def alert_groups(metrics):
+    values = laid_over(everything(), {"metrics": metrics})
+    return by_name(template(values))["PrometheusRule larder"]["spec"]["groups"]
+
+
+@test
+def alerts_follow_the_scrape_interval():
+    if not shutil.which("promtool"):
+        raise Skipped("promtool is missing, and could not be installed; see above")
+    groups = alert_groups({"podMonitor": {"interval": "4m"}})
+    found = alerts.wrong(groups, WORK, alerts.RARE_SCRAPE_CASES, alerts.TWO_SHARDS, "4m", "30s")
+    report(filter(None, [found]))
+
+
+@test
+def each_alert_links_to_its_runbook():
+    page = "https://example.com/operations.md"
+    links = {
+        rule["alert"]: rule["annotations"].get("runbook_url")
+        for group in alert_groups({"prometheusRule": {"runbookUrl": page}})
+        for rule in group["rules"]
+    }
+    manual = (REPOSITORY / "docs/operations.md").read_text()
+    sections = {name: f"{page}#{name.lower()}" for name in re.findall(r"### (Larder\w+)", manual)}
+    report(f"{name} lacks its link or its section" for name in differences(links, sections))
 
 
 def main():

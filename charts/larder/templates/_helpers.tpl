@@ -362,6 +362,16 @@ tcp
 {{- if or $word (not $wrong) }}true{{ end -}}
 {{- end -}}
 
+{{/* The scrape interval in seconds, rounded up. */}}
+{{- define "larder.scrapeSeconds" -}}
+{{- $units := dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000 -}}
+{{- $total := 999 -}}
+{{- range regexFindAll "[0-9]+[a-z]+" .Values.metrics.podMonitor.interval -1 -}}
+{{- $total = regexFind "[0-9]+" . | atoi | mul (get $units (regexFind "[a-z]+" .)) | add $total -}}
+{{- end -}}
+{{- div $total 1000 -}}
+{{- end -}}
+
 {{/* A quantity in bytes. Arguments: the value's name, for the error, and the quantity. */}}
 {{- define "larder.bytes" -}}
 {{- $text := index . 1 | toString -}}

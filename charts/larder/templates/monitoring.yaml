@@ -62,6 +62,12 @@ kind: PrometheusRule
 metadata:
   name: {{ $fullname | quote }}
   {{- include "larder.metadata" (dict "of" $ "labels" .labels) | nindent 2 }}
+{{- /* No alert fires on one sample, and a rate always has several. */}}
+{{- $scrape := include "larder.scrapeSeconds" $ | int }}
+{{- $short := max 60 (mul 2 $scrape) }}
+{{- $long := max 300 (mul 2 $scrape) }}
+{{- $window := max 300 (mul 4 $scrape) }}
+{{- $runbook := .runbookUrl }}
 spec:
   groups:
     {{- range $.Shards }}
@@ -82,20 +88,22 @@ spec:
       rules:
         - alert: LarderNoLeader
           expr: (sum(larder_raft_role{role="leader",{{ $pods }}}) or vector(0)) < 1 and {{ $wanted }} > 0
-          for: 1m
+          for: {{ $short }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardernoleader" | quote }}
             summary: The cluster has no leader and answers only LOCAL reads
             description: >-
               Bring back a majority of the voters. /readyz of each node says what it waits for. If
               the cluster works, Prometheus does not reach its nodes.
         - alert: LarderNodeDown
           expr: up{container="larder",{{ $pods }}} == 0 or {{ $wanted }} - (count(count by (pod) (up{container="larder",{{ $pods }}})) or vector(0)) > 0
-          for: 5m
+          for: {{ $long }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardernodedown" | quote }}
             summary: '{{ `{{ with $labels.pod }}Node {{ . }} does not answer{{ else }}Nodes without a running pod: {{ $value }}{{ end }}` }}'
             description: The cluster continues while a majority is up, but survives fewer further failures.
         - alert: LarderElections
@@ -104,54 +112,61 @@ spec:
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderelections" | quote }}
             summary: The leader changes repeatedly
             description: Check for slow disks, CPU shortage, and packet loss between the nodes.
         - alert: LarderLag
           expr: larder_raft_lag{{ printf "{%s}" $pods }} > 10000
-          for: 5m
+          for: {{ $long }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderlag" | quote }}
             summary: '{{ `Node {{ $labels.pod }} falls behind` }}'
             description: Entries are committed faster than this node applies them.
         - alert: LarderSlowDisk
-          expr: histogram_quantile(0.99, sum by (le, pod) (rate(larder_log_sync_seconds_bucket{{ printf "{%s}" $pods }}[5m]))) > 0.1
-          for: 10m
+          expr: histogram_quantile(0.99, sum by (le, pod) (rate(larder_log_sync_seconds_bucket{{ printf "{%s}" $pods }}[{{ $window }}s]))) > 0.1
+          for: {{ mul 2 $window }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderslowdisk" | quote }}
             summary: '{{ `The disk of node {{ $labels.pod }} takes more than 100 ms to make writes durable` }}'
             description: Every write waits for the disks of a majority of the nodes.
         - alert: LarderDiskHung
           expr: larder_disk_hung_seconds{{ printf "{%s}" $pods }} > 0
-          for: 1m
+          for: {{ $short }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderdiskhung" | quote }}
             summary: '{{ `The disk of node {{ $labels.pod }} does not answer` }}'
             description: Check the volume, and restart no other node before. A majority needs a working disk.
         - alert: LarderWritesRefused
-          expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[5m])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[5m])) > 0
-          for: 5m
+          expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[{{ $window }}s])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
+          for: {{ $window }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderwritesrefused" | quote }}
             summary: Requests are refused because a disk, a keyspace or another limit is full
             description: larder_limit_refusals_total names the limit. Writes resume once there is room.
         - alert: LarderErrors
-          expr: sum(rate(larder_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS|UNKNOWN",{{ $pods }}}[5m])) / sum(rate(larder_requests_total{{ printf "{%s}" $pods }}[5m])) > 0.05
-          for: 5m
+          expr: sum(rate(larder_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS|UNKNOWN",{{ $pods }}}[{{ $window }}s])) / sum(rate(larder_requests_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0.05
+          for: {{ $window }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardererrors" | quote }}
             summary: More than one request in twenty fails
             description: larder_requests_total shows the methods and codes.
         - alert: LarderPeersRefused
-          expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[5m])) > 0
-          for: 15m
+          expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
+          for: {{ mul 3 $window }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderpeersrefused" | quote }}
             summary: '{{ `Calls from other nodes are refused: {{ $labels.reason }}` }}'
             description: A node of another cluster, a replaced member, or a copied volume keeps calling.
         {{- if and $.Values.backup.schedule (eq .Shard 0) }}
@@ -163,6 +178,7 @@ spec:
           labels:
             severity: critical
           annotations:
+            runbook_url: {{ print $runbook "#larderbackupmissing" | quote }}
             summary: There is no backup since the last one was due
             description: >-
               The pods and events of the CronJob {{ $fullname }}-backup say why. The alert needs
@@ -175,6 +191,7 @@ spec:
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardercertificatesexpire" | quote }}
             summary: '{{ `The certificates of node {{ $labels.pod }} expire in {{ $value }} days` }}'
             description: Expired nodes refuse each other. docs/security.md says how to replace the keys.
         {{- end }}
@@ -186,6 +203,7 @@ spec:
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardervolumefillsup" | quote }}
             summary: '{{ `Volume {{ $labels.persistentvolumeclaim }} has less than 15 % left` }}'
             description: Larder refuses writes before the volume is full. The chart's README explains how to enlarge it.
         {{- end }}
@@ -194,10 +212,11 @@ spec:
         - alert: LarderShardDown
           # Only the nodes of the other shards can tell whether they reach this one.
           expr: max(larder_shard_up{shard="{{ .Shard }}",{{ $all }},pod!~"{{ $name }}-[0-9]+"}) == 0
-          for: 5m
+          for: {{ $long }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardersharddown" | quote }}
             summary: Shard {{ .Shard }} does not answer the other shards, or does not serve its keyspaces
             description: Run `larder shards`, which says why. The keyspaces of the other shards still work.
         {{- if eq .Shard 0 }}
@@ -207,6 +226,7 @@ spec:
           labels:
             severity: warning
           annotations:
+            runbook_url: {{ print $runbook "#lardermovewaits" | quote }}
             summary: '{{ `The move of keyspace {{ $labels.keyspace }} makes no progress` }}'
             description: >-
               `larder shards` says what the move waits for. `larder keyspace move NAME --cancel`
@@ -214,10 +234,11 @@ spec:
         - alert: LarderKeyspaceFrozen
           # A move freezes its keyspace for some milliseconds, so two samples in a row are a fault.
           expr: max by (keyspace) (larder_keyspace_move_frozen{{ printf "{%s}" $all }}) == 1
-          for: 30s
+          for: {{ max 30 (mul 2 $scrape) }}s
           labels:
             severity: critical
           annotations:
+            runbook_url: {{ print $runbook "#larderkeyspacefrozen" | quote }}
             summary: '{{ `Keyspace {{ $labels.keyspace }} is frozen by a move, and its requests wait` }}'
             description: >-
               The move ends once both shards have a leader and reach each other. `larder shards`

@@ -163,6 +163,13 @@
 {{- end -}}
 {{- end -}}
 
+{{- if and $values.metrics.podMonitor.enabled $values.metrics.prometheusRule.enabled -}}
+{{- if ge (include "larder.scrapeSeconds" . | int) 300 -}}
+{{- $why := "Prometheus forgets a sample after 5m, so the alerts would not work" -}}
+{{- fail (printf "%s: set metrics.podMonitor.interval to less, such as 30s" $why) -}}
+{{- end -}}
+{{- end -}}
+
 {{- $service := $values.service -}}
 {{- if eq $service.type "ClusterIP" -}}
 {{- if or $service.nodePort $values.redis.nodePort $service.externalTrafficPolicy -}}
