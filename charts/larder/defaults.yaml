@@ -4,6 +4,7 @@ replicas: 3
 shards: 1
 shardReplicas: {}
 keyspaces: {}
+roles: {}
 maxVoters: 5
 image:
   registry: ""

@@ -898,6 +898,12 @@ REFUSED = [
         "set metrics.podMonitor.interval to less",
         None,
     ),
+    ({"roles": {"admin": {"read": ["*"]}}}, "is built in", None),
+    ({"roles": {"a": {"read": ["*"]}}, "keys": {"enabled": False}}, "remove roles, or set", None),
+    ({"roles": {"a": {"write": ["Shop*"]}}}, "write KEYSPACE, KEYSPACE/PREFIX or *", None),
+    ({"roles": {"a": {"tokens": ["a-token-in-plain-text"]}}}, "takes only hashes", None),
+    ({"roles": {"a": {"serviceAccounts": ["cart"]}}}, "write NAMESPACE/NAME", None),
+    ({"roles": dict.fromkeys("ab", {"certificates": ["c"]})}, "give each its own", None),
     ({"terminationGracePeriodSeconds": 1}, "terminationGracePeriodSeconds: Must be greater", None),
 ]
 
@@ -1534,6 +1540,23 @@ def each_alert_links_to_its_runbook():
     manual = (REPOSITORY / "docs/operations.md").read_text()
     sections = {name: f"{page}#{name.lower()}" for name in re.findall(r"### (Larder\w+)", manual)}
     report(f"{name} lacks its link or its section" for name in differences(links, sections))
+
+
+@test
+def roles_become_the_access_file():
+    cart = {"write": ["shop", 'default/"<\u00e4'], "tokens": ["sha256:" + "0" * 64]}
+    roles = {"shop.cart": cart, "anonymous": {"read": ["*"]}}
+    values = {**NO_RBAC, "roles": roles | {"job": {"serviceAccounts": ["shop/job"]}, "old": None}}
+    made = render(values, template(values))
+    path = Path(rules.environment(made.objects, "LARDER_ACCESS_FILE")["value"])
+    report(rules.unlike("the file's directory", str(path.parent), "/etc/larder/config"))
+    found = rules.tomllib.loads(made.get("ConfigMap", "larder-config")["data"][path.name])
+    wanted = {"roles": roles | {"job": {"service_accounts": ["shop/job"]}}}
+    report(rules.unlike("the access file", found, wanted))
+    if not made.pod["automountServiceAccountToken"]:
+        raise Failed("without a token, the nodes cannot verify service accounts")
+    changed = sorted(changed_by({"roles": {"shop.cart": cart}}, {"roles": roles}))
+    report(rules.unlike("what changes", changed, ["ConfigMap larder-config.data.roles.toml"]))
 
 
 def main():

@@ -38,6 +38,10 @@
 - name: LARDER_KEYSPACES
   value: {{ . | quote }}
 {{- end }}
+{{- if .Values.roles }}
+- name: LARDER_ACCESS_FILE
+  value: /etc/larder/config/roles.toml
+{{- end }}
 {{- if .Values.redis.cluster }}
 - name: LARDER_REDIS_CLUSTER_ADDR
   value: "6380"
@@ -96,7 +100,10 @@ metadata:
     {{- merge $checksum .Values.podAnnotations | toYaml | nindent 4 }}
 spec:
   serviceAccountName: {{ include "larder.serviceAccountName" . | quote }}
-  automountServiceAccountToken: {{ ternary "true" "false" (eq (include "larder.usesApi" .) "true") }}
+  {{- /* To verify the tokens of service accounts, a node reads the API server's public keys. */}}
+  {{- $token := include "larder.usesApi" . }}
+  {{- range .Values.roles }}{{ $token = or $token .serviceAccounts }}{{ end }}
+  automountServiceAccountToken: {{ not (empty $token) }}
   {{- if $daemonset }}
   hostNetwork: true
   dnsPolicy: ClusterFirstWithHostNet

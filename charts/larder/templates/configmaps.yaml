@@ -7,6 +7,9 @@ metadata:
 data:
   larder.toml: |
     {{- include "larder.config" . | nindent 4 }}
+  {{- /* Also without roles: a running node keeps the last ones if the file disappears. */}}
+  roles.toml: |
+    {{- include "larder.roles" . | nindent 4 }}
 {{- range .Shards }}
 ---
 # The settings that scaling changes. Pods see the new file in their mount without a restart.

@@ -121,6 +121,42 @@
 {{- fail "keys.existingSecret is set, but keys.enabled is false: remove one of them" -}}
 {{- end -}}
 
+{{- /* A node does not start with an invalid access file. */ -}}
+{{- $owners := dict -}}
+{{- range $name, $role := $values.roles -}}
+{{- if not $values.keys.enabled -}}
+{{- fail "without keys, anyone may do everything: remove roles, or set keys.enabled=true" -}}
+{{- else if has $name (list "anyone" "data" "admin") -}}
+{{- fail (printf "the role %s is built in: choose another name" $name) -}}
+{{- end -}}
+{{- range concat ($role.read | default list) ($role.write | default list) -}}
+{{- if not (regexMatch "^([*]|[a-z0-9][a-z0-9._-]{0,62}(/.*)?)$" .) -}}
+{{- fail (printf "roles.%s has the permission %q: write KEYSPACE, KEYSPACE/PREFIX or *" $name .) -}}
+{{- end -}}
+{{- end -}}
+{{- range $role.tokens -}}
+{{- if not (regexMatch "^sha256:[0-9a-fA-F]{64}$" .) -}}
+{{- $how := "write sha256: and the 64 digits of `printf %s TOKEN | sha256sum`" -}}
+{{- fail (printf "roles.%s.tokens takes only hashes: %s" $name $how) -}}
+{{- end -}}
+{{- end -}}
+{{- range $role.serviceAccounts -}}
+{{- if not (regexMatch "^[^/]+/[^/]+$" .) -}}
+{{- fail (printf "roles.%s.serviceAccounts has %q: write NAMESPACE/NAME" $name .) -}}
+{{- end -}}
+{{- end -}}
+{{- range $kind, $credentials := omit $role "read" "write" -}}
+{{- range $credentials -}}
+{{- $key := print $kind " " (ternary (lower .) . (eq $kind "tokens")) -}}
+{{- $owner := get $owners $key | default $name -}}
+{{- if ne $owner $name -}}
+{{- fail (printf "roles %s and %s share %s: give each its own" $owner $name $kind) -}}
+{{- end -}}
+{{- $_ := set $owners $key $name -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- $own := list -}}
 {{- range include "larder.env" . | fromYamlArray -}}
 {{- $own = append $own .name -}}
