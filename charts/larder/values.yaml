@@ -121,8 +121,8 @@ persistence:
   # Stores the data on volumes. If false, the data is in an emptyDir, and each restarted pod is a
   # new, empty member: see `ephemeral`.
   enabled: true
-  # Size of each node's volume: five times the size of the data, and 1Gi or more. An upgrade cannot
-  # change this; see the README.
+  # Size of each node's volume: see "Sizing" in docs/operations.md. An upgrade cannot change this;
+  # see the README.
   size: 4Gi
   # Storage class of the volumes, in mode `statefulset` only. Empty: the cluster's default. `-`:
   # none, for volumes that you provision. Fixed at installation.
@@ -144,9 +144,9 @@ ephemeral:
   # Medium of the emptyDir if persistence is disabled. Empty: the machine's disk. `Memory`: memory,
   # which counts against the memory limit. Set that limit to twice the `sizeLimit` and 256Mi more.
   medium: ""
-  # Size limit of the emptyDir: five times the size of the data, and 1Gi or more. The node refuses
-  # writes before it reaches this limit or `resources.limits.ephemeral-storage`, because Kubernetes
-  # evicts the pods above them. Empty: none.
+  # Size limit of the emptyDir: see "Sizing" in docs/operations.md. The node refuses writes before
+  # it reaches this limit or `resources.limits.ephemeral-storage`, because Kubernetes evicts the
+  # pods above them. Empty: none.
   sizeLimit: ""
   # What a lone survivor does if persistence is disabled and a majority restarted at once: `wait`
   # for an operator, or `recover` with the data that it holds.
@@ -183,8 +183,8 @@ resources:
     # overcommitted. A default request above its limit is lowered to the limit.
     memory: 512Mi
   limits:
-    # Memory limit of each node. Required, 128Mi or more. The node derives the memory for entries
-    # from it.
+    # Memory limit of each node. Required, 128Mi or more. The default holds 142 MiB of data: see
+    # "Sizing" in docs/operations.md.
     memory: 512Mi
 
 # `soft`: nodes prefer separate machines. `hard`: nodes require separate machines, and a pod without

@@ -1559,6 +1559,29 @@ def roles_become_the_access_file():
     report(rules.unlike("what changes", changed, ["ConfigMap larder-config.data.roles.toml"]))
 
 
+def manual():
+    """The text of each page of the manual and the chart, by its path."""
+    pages = [REPOSITORY / "README.md", *REPOSITORY.glob("docs/*.md"), CHART / "README.md"]
+    pages += [CHART / "values.yaml", *EXAMPLES.iterdir()]
+    return {str(path.relative_to(REPOSITORY)): path.read_text() for path in pages}
+
+
+@test
+def sizing_has_one_rule_in_one_place():
+    pages = manual()
+    operations = pages["docs/operations.md"]
+    pages["docs/operations.md"] = re.sub(r"(?s)## Sizing\n.*?\n## ", "", operations)
+    holds = dict(re.findall(r"^\| (\d+) MiB (?:\|[^|]+){5}\| (\d+) MiB", operations, re.M))
+    for name, text in pages.items():
+        text = re.sub(r"\s+(# )?", " ", text)
+        factors = re.findall(r"\S+ times the (?:\w+ of (?:the|its|your) )?data", text)
+        report(f"{name} has its own rule, `{found}`: link to Sizing" for found in factors)
+        if name.endswith(".yaml"):
+            for promised in re.findall(r"(\d+) MiB of data", text):
+                limit = read(REPOSITORY / name)["resources"]["limits"]["memory"]
+                report(rules.unlike(f"{name}: the MiB of data", promised, holds[limit[:-2]]))
+
+
 def main():
     global WORK
     WORK = Path(sys.argv[1])

@@ -12,8 +12,9 @@ persistence:
   enabled: false
 
 ephemeral:
-  # Keeps the log and the snapshots in memory too. This fits 25 MiB of data. The memory limit below
-  # is twice the sizeLimit and 256Mi more.
+  # Keeps the log and the snapshots in memory too. The memory limit below is twice the sizeLimit
+  # and 256Mi more. Both are small, so that the example runs on any cluster. For production, take
+  # the sizeLimit from "Sizing" in docs/operations.md.
   medium: Memory
   sizeLimit: 128Mi
   # With `recover`, a lone survivor continues with its data. Choose that if availability matters

@@ -3,9 +3,9 @@
 #   helm install larder charts/larder --namespace larder --create-namespace \
 #     -f charts/larder/examples/production.yaml
 #
-# Memory, CPU and disk are small here, so that the example runs on any cluster. For production, give
-# each node 2.5 times the memory of your data, one or two CPUs, a disk of five times the data, and
-# a storage class with a fast fsync, because every write waits for it.
+# Memory, CPU and disk are small here, so that the example runs on any cluster. A node holds
+# 32 MiB of data. For production, take memory and disk from "Sizing" in docs/operations.md, one or
+# two CPUs, and a storage class with a fast fsync, because every write waits for it.
 replicas: 3
 
 # Never runs two nodes on one machine. A pod without a free machine stays pending.
