@@ -5,6 +5,7 @@ import copy
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -1580,6 +1581,26 @@ def sizing_has_one_rule_in_one_place():
             for promised in re.findall(r"(\d+) MiB of data", text):
                 limit = read(REPOSITORY / name)["resources"]["limits"]["memory"]
                 report(rules.unlike(f"{name}: the MiB of data", promised, holds[limit[:-2]]))
+
+
+@test
+def the_helm_commands_of_the_manual_work():
+    """Each names its release and chart, keeps the installed values, and sets valid ones."""
+    count = 0
+    for name, text in (manual() | {"the notes": notes({}) + notes({"shards": 2})}).items():
+        text = re.sub(r"\\\n#?", " ", text)
+        lines = re.findall(r"^[# ]*(helm (?:install|upgrade) .*)", text, re.M)
+        for command in lines + re.findall(r"`(helm (?:install|upgrade) [^`]+)`", text):
+            _, verb, *words = shlex.split(command, comments=True)
+            if words[:2] not in (["larder", "charts/larder"], ["larder", "CHART"]):
+                raise Failed(f"{name}: `{command}` lacks the release or the chart")
+            complete = "--reuse-values" in words and {"-n", "--namespace"} & set(words)
+            if verb == "upgrade" and not complete:
+                raise Failed(f"{name}: `{command}` lacks --reuse-values or the namespace")
+            sets = [f"--set={value}" for flag, value in zip(words, words[1:]) if flag == "--set"]
+            template({"shards": 2}, *sets)
+            count += 1
+    print(f"{count} commands")
 
 
 def main():
