@@ -1598,7 +1598,8 @@ def the_helm_commands_of_the_manual_work():
             if verb == "upgrade" and not complete:
                 raise Failed(f"{name}: `{command}` lacks --reuse-values or the namespace")
             sets = [f"--set={value}" for flag, value in zip(words, words[1:]) if flag == "--set"]
-            template({"shards": 2}, *sets)
+            if sets:
+                template({"shards": 2}, *sets)
             count += 1
     print(f"{count} commands")
 

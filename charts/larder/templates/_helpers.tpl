@@ -295,7 +295,7 @@ tcp
 {{- end -}}
 {{- end -}}
 
-{{/* A source of a projected volume. Arguments: a Secret's name, then the files to take from it. */}}
+{{/* A source of a projected volume. Arguments: a Secret's name, then its files. */}}
 {{- define "larder.secretSource" -}}
 - secret:
     name: {{ first . | quote }}

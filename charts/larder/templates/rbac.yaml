@@ -4,7 +4,8 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "larder.serviceAccountName" . | quote }}
-  {{- include "larder.metadata" (dict "of" . "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
+  {{- $annotations := .Values.serviceAccount.annotations }}
+  {{- include "larder.metadata" (dict "of" . "annotations" $annotations) | nindent 2 }}
 # Each pod requests the token itself if it needs one.
 automountServiceAccountToken: false
 {{- end }}

@@ -92,7 +92,8 @@
 {{- fail "daemonset.initDir.enabled prepares the machine's directory, but persistence is disabled: disable initDir, or enable persistence" -}}
 {{- end -}}
 {{- if or (kindIs "invalid" $values.podSecurity.runAsUser) (kindIs "invalid" $values.podSecurity.runAsGroup) -}}
-{{- fail "daemonset.initDir.enabled needs an owner for the directory: set podSecurity.runAsUser and podSecurity.runAsGroup, and not podSecurity.clusterAssignsIds" -}}
+{{- $how := "in podSecurity, set runAsUser and runAsGroup, and not clusterAssignsIds" -}}
+{{- fail (printf "daemonset.initDir.enabled needs an owner for the directory: %s" $how) -}}
 {{- end -}}
 {{- end -}}
 {{- else if or $seeds $values.daemonset.hostAliases $values.daemonset.initDir.enabled -}}
