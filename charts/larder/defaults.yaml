@@ -4,8 +4,10 @@ replicas: 3
 shards: 1
 shardReplicas: {}
 keyspaces: {}
+roles: {}
 maxVoters: 5
 image:
+  registry: ""
   repository: larder
   tag: ""
   digest: ""
@@ -13,6 +15,9 @@ image:
   pullSecrets: []
 nameOverride: ""
 fullnameOverride: ""
+namespaceOverride: ""
+commonLabels: {}
+commonAnnotations: {}
 clusterDomain: cluster.local
 config: {}
 upgradeHold: ""
@@ -22,6 +27,8 @@ keys:
   existingSecret: ""
 tls:
   plaintext: clients
+  existingSecret: ""
+  name: ""
 redis:
   enabled: true
   scripts: ""
@@ -33,6 +40,8 @@ persistence:
   size: 4Gi
   storageClass: ""
   accessModes: [ReadWriteOnce]
+  labels: {}
+  annotations: {}
   whenDeleted: Retain
   whenScaled: Retain
 ephemeral:
@@ -70,6 +79,7 @@ priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
 podSecurity:
+  clusterAssignsIds: false
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
@@ -122,6 +132,8 @@ backup:
   size: 10Gi
   storageClass: ""
   existingClaim: ""
+  claimLabels: {}
+  claimAnnotations: {}
   resources:
     requests:
       cpu: 100m
@@ -148,12 +160,16 @@ metrics:
     labels: {}
   prometheusRule:
     enabled: false
+    runbookUrl: docs/operations.md
     labels: {}
   dashboard:
     enabled: false
     labels: {grafana_dashboard: "1"}
+    defaultLabel: true
     annotations: {}
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+sidecars: []
+initContainers: []
 extraObjects: []

@@ -24,12 +24,19 @@ shardReplicas: {}
 # restarts the pods one by one.
 keyspaces: {}
 
+# Roles by name. Each has permissions (`read`, `write`) and credentials (`tokens` as hashes,
+# `serviceAccounts`, `certificates`), all as lists: see docs/kubernetes.md. Adding the first role or
+# service account restarts the pods one by one, as does removing the last. Other changes do not.
+roles: {}
+
 # Maximum number of voting nodes: 1, 3, 5, 7 or 9. The largest odd number of nodes up to this votes;
 # the others serve reads.
 maxVoters: 5
 
 image:
-  # Image repository, including the registry.
+  # Image registry, such as `registry.example.com`. `global.imageRegistry` takes precedence.
+  registry: ""
+  # Image repository, without a tag. If it begins with a registry, no other value changes that.
   repository: larder
   # Image tag. Empty: the chart's appVersion.
   tag: ""
@@ -37,7 +44,8 @@ image:
   digest: ""
   # Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
-  # Image pull secrets: `[{name: my-registry}]`.
+  # Image pull secrets: `[my-registry]` or `[{name: my-registry}]`. Those of
+  # `global.imagePullSecrets` are added.
   pullSecrets: []
 
 # Replaces the chart's name in object names and in the label `app.kubernetes.io/name`. Never change
@@ -47,6 +55,18 @@ nameOverride: ""
 # Replaces `RELEASE-larder` as the name of all objects. Never change it for a running cluster,
 # because the nodes and their volumes are named after it.
 fullnameOverride: ""
+
+# Namespace of all objects, which must exist. Empty: the release's. Never change it for a running
+# cluster, because the volumes stay in the old namespace.
+namespaceOverride: ""
+
+# Labels of all objects and pods of the chart. A change restarts the pods one by one. The nodes'
+# volumes have `persistence.labels` instead.
+commonLabels: {}
+
+# Annotations of all objects of the chart. Pods have `podAnnotations` instead, and the nodes'
+# volumes `persistence.annotations`.
+commonAnnotations: {}
 
 # The Kubernetes cluster's DNS domain.
 clusterDomain: cluster.local
@@ -68,7 +88,8 @@ keys:
   # everything. An installed cluster gets keys in three steps: see docs/security.md.
   enabled: true
   # Secret with the files that `larder init-keys` makes. Empty: the first node makes the Secret
-  # `NAME-keys`. Required if rbac.create is false.
+  # `NAME-keys`. Required if rbac.create is false. With `tls.existingSecret`, it needs only `token`
+  # and `admin-token`.
   existingSecret: ""
 
 tls:
@@ -76,6 +97,12 @@ tls:
   # the network can read tokens and data in plain text. `all` leaves the cluster open while one that
   # ran without keys gets them: see docs/security.md.
   plaintext: clients
+  # Secret with `ca.crt`, `tls.crt` and `tls.key`, as cert-manager makes it. The tokens are then in
+  # `keys.existingSecret`. Empty: one Secret has both.
+  existingSecret: ""
+  # DNS name in your own certificate, which `larder` expects in all pods of the chart. Empty:
+  # `larder`.
+  name: ""
 
 redis:
   # Serves Redis clients too, on port 6379.
@@ -94,14 +121,18 @@ persistence:
   # Stores the data on volumes. If false, the data is in an emptyDir, and each restarted pod is a
   # new, empty member: see `ephemeral`.
   enabled: true
-  # Size of each node's volume: five times the size of the data, and 1Gi or more. An upgrade cannot
-  # change this; see the README.
+  # Size of each node's volume: see "Sizing" in docs/operations.md. An upgrade cannot change this;
+  # see the README.
   size: 4Gi
-  # Storage class of the volumes, in mode `statefulset` only. Empty: the cluster's default. Fixed at
-  # installation.
+  # Storage class of the volumes, in mode `statefulset` only. Empty: the cluster's default. `-`:
+  # none, for volumes that you provision. Fixed at installation.
   storageClass: ""
   # Access modes of the volumes. Fixed at installation.
   accessModes: [ReadWriteOnce]
+  # Labels of the volume claims. An upgrade cannot change this; see the README.
+  labels: {}
+  # Annotations of the volume claims. An upgrade cannot change this; see the README.
+  annotations: {}
   # What happens to the volumes when the StatefulSet is deleted: Retain or Delete. The volumes of
   # shards other than 0 always stay.
   whenDeleted: Retain
@@ -113,9 +144,9 @@ ephemeral:
   # Medium of the emptyDir if persistence is disabled. Empty: the machine's disk. `Memory`: memory,
   # which counts against the memory limit. Set that limit to twice the `sizeLimit` and 256Mi more.
   medium: ""
-  # Size limit of the emptyDir: five times the size of the data, and 1Gi or more. The node refuses
-  # writes before it reaches this limit or `resources.limits.ephemeral-storage`, because Kubernetes
-  # evicts the pods above them. Empty: none.
+  # Size limit of the emptyDir: see "Sizing" in docs/operations.md. The node refuses writes before
+  # it reaches this limit or `resources.limits.ephemeral-storage`, because Kubernetes evicts the
+  # pods above them. Empty: none.
   sizeLimit: ""
   # What a lone survivor does if persistence is disabled and a majority restarted at once: `wait`
   # for an operator, or `recover` with the data that it holds.
@@ -149,11 +180,11 @@ resources:
     # CPU reserved for each node.
     cpu: 100m
     # Memory reserved for each node. Set it to the limit, so that the machine's memory is not
-    # overcommitted.
+    # overcommitted. A default request above its limit is lowered to the limit.
     memory: 512Mi
   limits:
-    # Memory limit of each node. Required, 128Mi or more. The node derives the memory for entries
-    # from it.
+    # Memory limit of each node. Required, 128Mi or more. The default holds 142 MiB of data: see
+    # "Sizing" in docs/operations.md.
     memory: 512Mi
 
 # `soft`: nodes prefer separate machines. `hard`: nodes require separate machines, and a pod without
@@ -190,7 +221,10 @@ podLabels: {}
 podAnnotations: {}
 
 podSecurity:
-  # User id of the processes. `null`: the cluster chooses, as on OpenShift.
+  # Leaves the next three ids out of all pods, so that the cluster assigns them. OpenShift's
+  # restricted policy needs this.
+  clusterAssignsIds: false
+  # User id of the processes. `null`: the cluster chooses.
   runAsUser: 65532
   # Group id of the processes. `null`: the cluster chooses.
   runAsGroup: 65532
@@ -303,11 +337,16 @@ backup:
   keep: 7
   # Size of the volume for the backups. It needs room for one more than `keep`.
   size: 10Gi
-  # Storage class of that volume. Empty: the cluster's default. Fixed once the volume exists.
+  # Storage class of that volume. Empty: the cluster's default. `-`: none. Fixed once the volume
+  # exists.
   storageClass: ""
   # PersistentVolumeClaim of your own for the backups. Empty: the chart makes `NAME-backups`, which
   # stays when the release is uninstalled.
   existingClaim: ""
+  # Labels of the claim that the chart makes.
+  claimLabels: {}
+  # Annotations of the claim that the chart makes.
+  claimAnnotations: {}
   resources:
     requests:
       # CPU reserved for a backup.
@@ -345,13 +384,17 @@ metrics:
   podMonitor:
     # Creates a PodMonitor for the Prometheus operator.
     enabled: false
-    # Scrape interval.
+    # Scrape interval. The alerts wait for two samples, so set it also if you scrape without the
+    # PodMonitor. With alerts, it must be below 5m.
     interval: 30s
     # Labels that your Prometheus selects.
     labels: {}
   prometheusRule:
     # Creates alerts for the Prometheus operator.
     enabled: false
+    # Address at which you can read docs/operations.md. Each alert's `runbook_url` links to its
+    # section there.
+    runbookUrl: docs/operations.md
     # Labels that your Prometheus selects.
     labels: {}
   dashboard:
@@ -359,6 +402,8 @@ metrics:
     enabled: false
     # Labels that the sidecar selects.
     labels: {grafana_dashboard: "1"}
+    # If false, the ConfigMap lacks the label `grafana_dashboard`, for a sidecar with another label.
+    defaultLabel: true
     # Annotations, for example the folder.
     annotations: {}
 
@@ -370,6 +415,13 @@ extraVolumes: []
 
 # Additional volume mounts of the nodes' container.
 extraVolumeMounts: []
+
+# Additional containers of the nodes' pods. One without a `securityContext` gets that of the node.
+sidecars: []
+
+# Init containers of the nodes' pods, with the same default. With `restartPolicy: Always`, one is a
+# native sidecar (Kubernetes 1.29), which keeps running until the node has stopped.
+initContainers: []
 
 # Additional objects of the release. Templates in them are rendered.
 extraObjects: []

@@ -5,6 +5,7 @@ import copy
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -32,7 +33,7 @@ EXAMPLES = CHART / "examples"
 KUBERNETES = ["1.27.0", "1.30.0", "1.33.0", "1.37.0"]
 RELEASE, NAMESPACE = "larder", "cache"
 # kubernetes-validate has no schema for these custom resources, so only the rules check them.
-CUSTOM = {"PodMonitor", "PrometheusRule"}
+CUSTOM = {"PodMonitor", "PrometheusRule", "Certificate", "Issuer"}
 # Without their Role, the nodes cannot make their keys.
 NO_RBAC = {"rbac": {"create": False}, "keys": {"existingSecret": "my-keys"}}
 SEEDS = {"mode": "daemonset", "daemonset": {"seedNodes": ["n1", "n2", "n3"]}}
@@ -60,7 +61,7 @@ BASES = {
     },
 }
 # The chart's only question to the cluster.
-LOOKUP = 'lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname)'
+LOOKUP = 'lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname)'
 WORK = Path()
 LOCK = Lock()
 TESTS = []
@@ -866,6 +867,44 @@ REFUSED = [
         "fullnameOverride: Does not match pattern",
         "cannot be a Service's",
     ),
+    ({"image": {"repository": "example.com:5000/larder:0.3.0"}}, "set image.tag=0.3.0", None),
+    ({"image": {"repository": "larder@sha256:" + "0" * 64}}, "move it to image.digest", None),
+    ({"image": {"tag": "sha256:" + "0" * 64}}, "move it to image.digest", None),
+    ({"image": {"registry": "https://example.com"}}, "has a scheme", None),
+    ({"image": {"registry": "a.example", "repository": "b.example/larder"}}, "remove one", None),
+    ({"resources": {"requests": {"memory": "1Gi"}}}, "1Gi, above its limit of 512Mi", None),
+    (
+        {"test": {"resources": {"requests": {"cpu": 1}, "limits": {"cpu": "900m"}}}},
+        "test.resources.requests.cpu is 1, above its limit",
+        None,
+    ),
+    ({"namespaceOverride": "Shop"}, "namespaceOverride: Does not match pattern", None),
+    ({"commonLabels": {"app.kubernetes.io/name": "x"}}, "commonLabels: Property name", None),
+    ({"persistence": {"enabled": False, "labels": {"a": "b"}}}, "no volume claims", None),
+    ({"sidecars": [{"name": "larder", "image": "x"}]}, "name larder is taken", None),
+    *(
+        ({"sidecars": [{"name": "a", "image": "x", "ports": [port]}]}, "belongs to the node", None)
+        for port in ({"name": "http", "containerPort": 80}, {"containerPort": 6379})
+    ),
+    ({"tls": {"existingSecret": "tls"}}, "set keys.existingSecret to a Secret with `token`", None),
+    ({"tls": {"name": "cache"}}, "tls.name is for a certificate of your own", None),
+    ({"tls": {"name": "cache"}, "keys": {"enabled": False}}, "or enable keys", None),
+    (
+        {
+            "metrics": {
+                "podMonitor": {"enabled": True, "interval": "4m60s"},
+                "prometheusRule": {"enabled": True},
+            }
+        },
+        "set metrics.podMonitor.interval to less",
+        None,
+    ),
+    ({"roles": {"admin": {"read": ["*"]}}}, "is built in", None),
+    ({"roles": {"a": {"read": ["*"]}}, "keys": {"enabled": False}}, "remove roles, or set", None),
+    ({"roles": {"a": {"write": ["Shop*"]}}}, "write KEYSPACE, KEYSPACE/PREFIX or *", None),
+    ({"roles": {"a": {"tokens": ["a-token-in-plain-text"]}}}, "takes only hashes", None),
+    ({"roles": {"a": {"serviceAccounts": ["cart"]}}}, "write NAMESPACE/NAME", None),
+    ({"roles": dict.fromkeys("ab", {"certificates": ["c"]})}, "give each its own", None),
     ({"terminationGracePeriodSeconds": 1}, "terminationGracePeriodSeconds: Must be greater", None),
 ]
 
@@ -1321,6 +1360,248 @@ def cluster_local_is_written_once():
         != 1
     ):
         raise Failed("values.yaml should say cluster.local once")
+
+
+@test
+def a_port_with_tls_and_plain_text_is_declared_as_tcp():
+    """A mesh would parse the TLS of other shards, of backups and of `helm test` as HTTP/2."""
+    for plaintext in ("all", "clients", "none"):
+        values = {"shards": 2, "redis": {"cluster": True}, "tls": {"plaintext": plaintext}}
+        report(f"{plaintext}: {found}" for found in rules.keys(render(values, template(values))))
+
+
+@test
+def no_feature_needs_a_null():
+    """kustomize, and parent charts in some versions of Helm, drop a null without a word."""
+    base = {**BASES["backup"], "metrics": {"dashboard": {"enabled": True}}}
+    nulls = base
+    for path in MEANT:
+        nulls = laid_over(nulls, nested(path, None))
+    switches = {
+        "podSecurity": {"clusterAssignsIds": True},
+        "metrics": {"dashboard": {"defaultLabel": False}},
+    }
+    switches = laid_over(base, switches)
+    report(f"the switches and the nulls differ in {path}" for path in changed_by(nulls, switches))
+    ids = re.findall("runAsUser|runAsGroup|fsGroup|grafana_dashboard", template(switches))
+    report(f"{name} is still set" for name in ids)
+    if "<no value>" in notes(laid_over(SEEDS, switches)):
+        raise Failed("the notes name a user id that is not set")
+
+
+def pods_of(values):
+    """The pods of the nodes, of backups and of `helm test`."""
+    objects = parsed(template(laid_over(BASES["backup"], values)))
+    return [pod for _, _, pod in rules.pods(objects)]
+
+
+@test
+def conventions_of_other_charts_for_images():
+    digest = "sha256:" + "0" * 64
+    for mirror, image, wanted in (
+        ("m.example", {}, "m.example/larder:1"),
+        ("m.example/hub/", {"registry": "a.example"}, "m.example/hub/larder:1"),
+        (None, {"registry": "a.example", "repository": "shop/larder"}, "a.example/shop/larder:1"),
+        # Releases that are installed with these values keep their image.
+        ("m.example", {"repository": "a:5000/larder"}, "a:5000/larder:1"),
+        (None, {"repository": "larder:1", "digest": digest}, f"larder:1@{digest}"),
+    ):
+        values = {
+            "global": {"imageRegistry": mirror, "imagePullSecrets": ["a", {"name": "b"}]},
+            "image": {"tag": "1", "pullSecrets": ["b", {"name": "c"}], **image},
+        }
+        for pod in pods_of(values):
+            report(rules.unlike("the image", pod["containers"][0]["image"], wanted))
+            secrets = [{"name": name} for name in "abc"]
+            report(rules.unlike("the pull secrets", pod.get("imagePullSecrets"), secrets))
+    ignored = {"imageRegistry": "m.example", "storageClass": "fast"}
+    said = notes({"global": ignored, "image": {"repository": "a.example/larder"}})
+    report(rules.unlike("the notes on global values", said.count("does not apply"), 2))
+
+
+@test
+def conventions_of_other_charts_for_volumes_and_resources():
+    none = {"storageClass": "-"}
+    text = template({"persistence": none, "backup": {"schedule": "@daily", **none}})
+    report(rules.unlike("the classes", re.findall("storageClassName: (.*)", text), ['""'] * 2))
+    small = {"resources": {"limits": {"memory": "16Mi", "cpu": 0.005}}}
+    values = {
+        "resources": {"limits": {"memory": "0.25Gi", "cpu": "50m"}},
+        "backup": small,
+        "test": small,
+        "daemonset": {"initDir": small},
+    }
+    for pod in pods_of(laid_over(BASES["init"], values)):
+        for _, container in rules.containers(pod):
+            found = container["resources"]
+            report(rules.unlike(container["name"], found["requests"], found["limits"]))
+
+
+def everything():
+    """Values that render every kind of object."""
+    metrics = {name: {"enabled": True} for name in defaults()["metrics"]}
+    return {**BASES["backup"], "shards": 2, "metrics": metrics}
+
+
+@test
+def labels_and_annotations_reach_all_objects():
+    common = {"commonLabels": {"team": "1"}, "commonAnnotations": {"owner": "2"}}
+    for base in (everything(), SEEDS):
+        objects = parsed(template(base | common))
+        report(invalid(objects, KUBERNETES[-1]))
+        for o in objects:
+            found = [o["metadata"]["labels"].get("team"), o["metadata"]["annotations"].get("owner")]
+            report(rules.unlike(f"{o['kind']} {o['metadata']['name']}", found, ["1", "2"]))
+        for name, labels, _ in rules.pod_templates(objects):
+            report(rules.unlike(f"the label of the pods of {name}", labels.get("team"), "1"))
+    report(differences(read(HERE / "frozen.yaml")["statefulset"], frozen(workload(common))))
+    labels, annotations = {"team": "3"}, {"owner": "4"}
+    own = {
+        "persistence": {"labels": labels, "annotations": annotations},
+        "backup": {"claimLabels": labels, "claimAnnotations": annotations},
+        "service": {"labels": labels, "annotations": annotations},
+        "test": {"podLabels": labels, "podAnnotations": annotations},
+    }
+    made = by_name(template(laid_over(everything() | common, own)))
+    for o in (
+        made["StatefulSet larder-shard1"]["spec"]["volumeClaimTemplates"][0],
+        made["PersistentVolumeClaim larder-backups"],
+        made["Service larder"],
+        made["Pod larder-check"],
+    ):
+        found = [o["metadata"]["labels"].get("team"), o["metadata"]["annotations"].get("owner")]
+        report(rules.unlike(f"the own values of {o['metadata']['name']}", found, ["3", "4"]))
+
+
+@test
+def namespace_override_moves_everything():
+    for base in (everything(), SEEDS):
+        moved = base | {"namespaceOverride": "shop"}
+        if template(moved) != template(base, "--namespace", "shop"):
+            raise Failed(f"{base}: namespaceOverride and --namespace give different objects")
+        # The release itself stays in its namespace.
+        found = set(re.findall(r"(helm|kubectl) .*?-n (\w+)", notes(moved)))
+        wanted = [("helm", NAMESPACE), ("kubectl", "shop")]
+        report(rules.unlike("the namespaces in the notes", sorted(found), wanted))
+
+
+@test
+def sidecars_and_init_containers():
+    own = {"runAsUser": 1337}
+    values = {
+        "sidecars": [{"name": "a", "image": "a"}, {"name": "b", "image": "b"}],
+        "initContainers": [{"name": "c", "image": "c", "securityContext": own}],
+    }
+    for base, first in (({}, []), (BASES["init"], ["init-dir"])):
+        made = workload(base | values)
+        report(invalid([made], KUBERNETES[-1]))
+        found = [container for _, container in rules.containers(made["spec"]["template"]["spec"])]
+        names = [container["name"] for container in found]
+        report(rules.unlike("the containers", names, ["larder", "a", "b", *first, "c"]))
+        security = [container["securityContext"] for container in found]
+        report(rules.unlike("a sidecar's securityContext", security[1], security[0]))
+        report(rules.unlike("a container's own securityContext", security[-1], own))
+
+
+@test
+def certificates_and_tokens_come_from_separate_secrets():
+    values = read(EXAMPLES / "cert-manager.yaml") | everything()
+    made = render(values, template(values))
+    report(f"{check.__name__}: {problem}" for check, _ in rules.RULES for problem in check(made))
+    report(invalid(made.objects, KUBERNETES[-1]))
+    tls, spec = values["tls"], made.get("Certificate", "larder-tls")["spec"]
+    report(rules.unlike("the certificate's Secret", spec["secretName"], tls["existingSecret"]))
+    report(rules.unlike("the certificate's first name", spec["dnsNames"][0], tls["name"]))
+    if not {"server auth", "client auth"} <= set(spec["usages"]):
+        raise Failed("the nodes need their certificate for both ends of a connection")
+
+
+def alert_groups(metrics):
+    values = laid_over(everything(), {"metrics": metrics})
+    return by_name(template(values))["PrometheusRule larder"]["spec"]["groups"]
+
+
+@test
+def alerts_follow_the_scrape_interval():
+    if not shutil.which("promtool"):
+        raise Skipped("promtool is missing, and could not be installed; see above")
+    groups = alert_groups({"podMonitor": {"interval": "4m"}})
+    found = alerts.wrong(groups, WORK, alerts.RARE_SCRAPE_CASES, alerts.TWO_SHARDS, "4m", "30s")
+    report(filter(None, [found]))
+
+
+@test
+def each_alert_links_to_its_runbook():
+    page = "https://example.com/operations.md"
+    links = {
+        rule["alert"]: rule["annotations"].get("runbook_url")
+        for group in alert_groups({"prometheusRule": {"runbookUrl": page}})
+        for rule in group["rules"]
+    }
+    manual = (REPOSITORY / "docs/operations.md").read_text()
+    sections = {name: f"{page}#{name.lower()}" for name in re.findall(r"### (Larder\w+)", manual)}
+    report(f"{name} lacks its link or its section" for name in differences(links, sections))
+
+
+@test
+def roles_become_the_access_file():
+    cart = {"write": ["shop", 'default/"<\u00e4'], "tokens": ["sha256:" + "0" * 64]}
+    roles = {"shop.cart": cart, "anonymous": {"read": ["*"]}}
+    values = {**NO_RBAC, "roles": roles | {"job": {"serviceAccounts": ["shop/job"]}, "old": None}}
+    made = render(values, template(values))
+    path = Path(rules.environment(made.objects, "LARDER_ACCESS_FILE")["value"])
+    report(rules.unlike("the file's directory", str(path.parent), "/etc/larder/config"))
+    found = rules.tomllib.loads(made.get("ConfigMap", "larder-config")["data"][path.name])
+    wanted = {"roles": roles | {"job": {"service_accounts": ["shop/job"]}}}
+    report(rules.unlike("the access file", found, wanted))
+    if not made.pod["automountServiceAccountToken"]:
+        raise Failed("without a token, the nodes cannot verify service accounts")
+    changed = sorted(changed_by({"roles": {"shop.cart": cart}}, {"roles": roles}))
+    report(rules.unlike("what changes", changed, ["ConfigMap larder-config.data.roles.toml"]))
+
+
+def manual():
+    """The text of each page of the manual and the chart, by its path."""
+    pages = [REPOSITORY / "README.md", *REPOSITORY.glob("docs/*.md"), CHART / "README.md"]
+    pages += [CHART / "values.yaml", *EXAMPLES.iterdir()]
+    return {str(path.relative_to(REPOSITORY)): path.read_text() for path in pages}
+
+
+@test
+def sizing_has_one_rule_in_one_place():
+    pages = manual()
+    operations = pages["docs/operations.md"]
+    pages["docs/operations.md"] = re.sub(r"(?s)## Sizing\n.*?\n## ", "", operations)
+    holds = dict(re.findall(r"^\| (\d+) MiB (?:\|[^|]+){5}\| (\d+) MiB", operations, re.M))
+    for name, text in pages.items():
+        text = re.sub(r"\s+(# )?", " ", text)
+        factors = re.findall(r"\S+ times the (?:\w+ of (?:the|its|your) )?data", text)
+        report(f"{name} has its own rule, `{found}`: link to Sizing" for found in factors)
+        if name.endswith(".yaml"):
+            for promised in re.findall(r"(\d+) MiB of data", text):
+                limit = read(REPOSITORY / name)["resources"]["limits"]["memory"]
+                report(rules.unlike(f"{name}: the MiB of data", promised, holds[limit[:-2]]))
+
+
+@test
+def the_helm_commands_of_the_manual_work():
+    """Each names its release and chart, keeps the installed values, and sets valid ones."""
+    count = 0
+    for name, text in (manual() | {"the notes": notes({}) + notes({"shards": 2})}).items():
+        text = re.sub(r"\\\n#?", " ", text)
+        lines = re.findall(r"^[# ]*(helm (?:install|upgrade) .*)", text, re.M)
+        for command in lines + re.findall(r"`(helm (?:install|upgrade) [^`]+)`", text):
+            _, verb, *words = shlex.split(command, comments=True)
+            if words[:2] not in (["larder", "charts/larder"], ["larder", "CHART"]):
+                raise Failed(f"{name}: `{command}` lacks the release or the chart")
+            complete = "--reuse-values" in words and {"-n", "--namespace"} & set(words)
+            if verb == "upgrade" and not complete:
+                raise Failed(f"{name}: `{command}` lacks --reuse-values or the namespace")
+            sets = [f"--set={value}" for flag, value in zip(words, words[1:]) if flag == "--set"]
+            if sets:
+                template({"shards": 2}, *sets)
+            count += 1
+    print(f"{count} commands")
 
 
 def main():

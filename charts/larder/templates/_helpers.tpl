@@ -6,15 +6,34 @@
 
      It also sets `.Shards`, one context for each shard. There, `.Shard` is the shard's number, and
      `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of
-     shard 0. */}}
+     shard 0. `.Namespace` is the namespace of all objects. */}}
 {{- define "larder.defaults" -}}
-{{- include "larder.fill" (list .Values (.Files.Get "defaults.yaml" | fromYaml)) -}}
+{{- $defaults := .Files.Get "defaults.yaml" | fromYaml -}}
+{{- include "larder.fill" (list .Values $defaults) -}}
+{{- range $path := list "" "backup." "test." "daemonset.initDir." -}}
+{{- $own := $.Values -}}
+{{- $default := $defaults -}}
+{{- range splitList "." $path | compact -}}
+{{- $own = get $own . -}}
+{{- $default = get $default . -}}
+{{- end -}}
+{{- include "larder.fitRequests" (list $path $own.resources $default.resources) -}}
+{{- end -}}
+{{- /* Some tools drop a null from the values, so each null that means "none" has a switch. */ -}}
+{{- if .Values.podSecurity.clusterAssignsIds -}}
+{{- $_ := set .Values "podSecurity" (pick .Values.podSecurity "clusterAssignsIds") -}}
+{{- end -}}
+{{- if not .Values.metrics.dashboard.defaultLabel -}}
+{{- $_ := unset .Values.metrics.dashboard.labels "grafana_dashboard" -}}
+{{- end -}}
+{{- $_ := set . "Namespace" (.Values.namespaceOverride | default .Release.Namespace) -}}
 {{- $shards := list -}}
 {{- range $number := until (int .Values.shards) -}}
 {{- $own := get $.Values.shardReplicas (toString $number) | default $.Values.replicas -}}
 {{- $replicas := ternary 0 (int $own) (eq (int $.Values.replicas) 0) -}}
 {{- $values := set (omit $.Values "replicas") "replicas" $replicas -}}
-{{- $shards = append $shards (dict "Shard" $number "Values" $values "Chart" $.Chart "Release" $.Release) -}}
+{{- $shard := set (pick $ "Chart" "Release" "Namespace") "Values" $values -}}
+{{- $shards = append $shards (set $shard "Shard" $number) -}}
 {{- end -}}
 {{- $_ := set . "Shards" $shards -}}
 {{- $_ := set . "Shard" 0 -}}
@@ -38,6 +57,34 @@
 {{- $_ := set $values $key $default -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Kubernetes refuses a pod with a request above its limit. This lowers a default request, and
+     refuses any other. Arguments: the path to the resources, the resources, their defaults. */}}
+{{- define "larder.fitRequests" -}}
+{{- $path := index . 0 -}}
+{{- $requests := (index . 1).requests -}}
+{{- $defaults := (index . 2).requests -}}
+{{- range $name, $limit := (index . 1).limits -}}
+{{- $request := get $requests $name -}}
+{{- $most := include "larder.quantity" $limit -}}
+{{- if and $most (gt (include "larder.quantity" $request | float64) (float64 $most)) -}}
+{{- if ne (toString $request) (get $defaults $name) -}}
+{{- $what := printf "%sresources.requests.%s is %v" $path $name $request -}}
+{{- fail (printf "%s, above its limit of %v: lower it, or raise the limit" $what $limit) -}}
+{{- end -}}
+{{- $_ := set $requests $name $limit -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A Kubernetes quantity as a number. Empty if it has another form. */}}
+{{- define "larder.quantity" -}}
+{{- $number := regexFind "^[0-9]*[.]?[0-9]+([eE][+-]?[0-9]+)?" (toString .) -}}
+{{- $factors := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 -}}
+{{- $factors = merge $factors (dict "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776) -}}
+{{- $factor := get $factors (trimPrefix $number (toString .)) -}}
+{{- if and $number $factor }}{{ mulf $number $factor }}{{ end -}}
 {{- end -}}
 
 {{- define "larder.name" -}}
@@ -132,24 +179,58 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
-{{/* The same with labels of the user, whose value counts if a label is in both. Arguments: the
-     context and these labels. */}}
-{{- define "larder.labelsWith" -}}
-{{- merge (deepCopy (index . 1)) (include "larder.labels" (index . 0) | fromYaml) | toYaml -}}
+{{/* An object's namespace, labels and annotations. Arguments by name: `of`, the context, and
+     optionally the object's own `labels` and `annotations`, which take precedence. */}}
+{{- define "larder.metadata" -}}
+{{- $values := .of.Values -}}
+{{- $labels := include "larder.labels" .of | fromYaml -}}
+namespace: {{ .of.Namespace | quote }}
+labels:
+  {{- mergeOverwrite $labels $values.commonLabels (.labels | default dict) | toYaml | nindent 2 }}
+{{- with mergeOverwrite (dict) $values.commonAnnotations (.annotations | default dict) }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* The registry with which image.repository begins, as container runtimes read it, or empty. */}}
+{{- define "larder.ownRegistry" -}}
+{{- regexFind "^(localhost|[^/]*[.:][^/]*)/" .Values.image.repository | trimSuffix "/" -}}
 {{- end -}}
 
 {{- define "larder.image" -}}
-{{- if .Values.image.digest -}}
-{{- printf "%s@%s" .Values.image.repository .Values.image.digest -}}
-{{- else -}}
-{{- printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) -}}
+{{- $image := .Values.image -}}
+{{- $registry := (.Values.global).imageRegistry | default $image.registry -}}
+{{- if and $registry (not (include "larder.ownRegistry" .)) -}}
+{{- trimSuffix "/" $registry }}/
 {{- end -}}
+{{- if $image.digest -}}
+{{- printf "%s@%s" $image.repository $image.digest -}}
+{{- else -}}
+{{- printf "%s:%s" $image.repository (default .Chart.AppVersion $image.tag) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A pod's imagePullSecrets, or empty. Charts write an item as a name or as `{name: ...}`. */}}
+{{- define "larder.pullSecrets" -}}
+{{- $secrets := list -}}
+{{- range $given := list (.Values.global).imagePullSecrets .Values.image.pullSecrets -}}
+{{- range ternary $given (list $given | compact) (kindIs "slice" $given) -}}
+{{- $secrets = append $secrets (ternary . (dict "name" (toString .)) (kindIs "map" .)) -}}
+{{- end -}}
+{{- end -}}
+{{- with $secrets }}{{ uniq . | toYaml }}{{ end -}}
+{{- end -}}
+
+{{/* The storageClassName for a value. `-` means no class, as in other charts. */}}
+{{- define "larder.storageClass" -}}
+{{- ternary "" . (eq . "-") | quote -}}
 {{- end -}}
 
 {{/* The DNS name of a Service. Arguments: the context and the Service's name. */}}
 {{- define "larder.dnsName" -}}
 {{- $context := index . 0 -}}
-{{- printf "%s.%s.svc.%s" (index . 1) $context.Release.Namespace $context.Values.clusterDomain -}}
+{{- printf "%s.%s.svc.%s" (index . 1) $context.Namespace $context.Values.clusterDomain -}}
 {{- end -}}
 
 {{/* "true" if the nodes read their StatefulSet, else empty. */}}
@@ -174,26 +255,54 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end -}}
 
-{{/* The protocol of a port that may use TLS: meshes take h2c for plain text. Arguments: the context
-     and whether the port accepts plain text. */}}
+{{/* The appProtocol of a port. A mesh parses the traffic as this protocol, so a port that accepts
+     both TLS and plain text is `tcp`. Arguments: the context and the port's name. */}}
 {{- define "larder.appProtocol" -}}
-{{- $context := index . 0 -}}
-{{- if and $context.Values.keys.enabled (not (index . 1)) }}https{{ else }}kubernetes.io/h2c{{ end -}}
+{{- $values := (index . 0).Values -}}
+{{- $port := index . 1 -}}
+{{- $plaintext := $values.tls.plaintext -}}
+{{- if not $values.keys.enabled -}}
+{{- ternary "redis" "kubernetes.io/h2c" (eq $port "redis") -}}
+{{- else if or (eq $plaintext "none") (and (eq $plaintext "clients") (eq $port "peer")) -}}
+{{- ternary "tls" "https" (eq $port "redis") -}}
+{{- else -}}
+tcp
+{{- end -}}
 {{- end -}}
 
-{{/* The same for the port of Redis clients. */}}
 {{- define "larder.redisProtocol" -}}
-{{- if and .Values.keys.enabled (eq .Values.tls.plaintext "none") }}tls{{ else }}redis{{ end -}}
+{{- include "larder.appProtocol" (list . "redis") -}}
 {{- end -}}
 
-{{/* The volume with what a client needs: not the nodes' private key. */}}
+{{/* The volume with what a client needs: not the nodes' private key. Arguments: the context and the
+     file of the token. */}}
 {{- define "larder.clientKeys" -}}
+{{- $token := index . 1 -}}
+{{- with index . 0 -}}
 - name: keys
+  {{- if .Values.tls.existingSecret }}
+  projected:
+    sources:
+      {{- include "larder.secretSource" (list .Values.tls.existingSecret "ca.crt") | nindent 6 }}
+      {{- include "larder.secretSource" (list .Values.keys.existingSecret $token) | nindent 6 }}
+  {{- else }}
   secret:
     secretName: {{ include "larder.keysSecret" . | quote }}
     items:
       - {key: ca.crt, path: ca.crt}
-      - {key: token, path: token}
+      - {key: {{ $token }}, path: {{ $token }}}
+  {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{/* A source of a projected volume. Arguments: a Secret's name, then its files. */}}
+{{- define "larder.secretSource" -}}
+- secret:
+    name: {{ first . | quote }}
+    items:
+      {{- range rest . }}
+      - {key: {{ . }}, path: {{ . }}}
+      {{- end }}
 {{- end -}}
 
 {{/* The number of voters: the largest odd number up to replicas and maxVoters, or 0. */}}
@@ -251,6 +360,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- $word := regexMatch "^@(yearly|annually|monthly|weekly|daily|midnight|hourly|every ([0-9.]+(ns|us|ms|s|m|h))+)$" . -}}
 {{- if or $word (not $wrong) }}true{{ end -}}
+{{- end -}}
+
+{{/* The scrape interval in seconds, rounded up. */}}
+{{- define "larder.scrapeSeconds" -}}
+{{- $units := dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000 -}}
+{{- $total := 999 -}}
+{{- range regexFindAll "[0-9]+[a-z]+" .Values.metrics.podMonitor.interval -1 -}}
+{{- $total = regexFind "[0-9]+" . | atoi | mul (get $units (regexFind "[a-z]+" .)) | add $total -}}
+{{- end -}}
+{{- div $total 1000 -}}
 {{- end -}}
 
 {{/* A quantity in bytes. Arguments: the value's name, for the error, and the quantity. */}}
@@ -318,6 +437,17 @@ redis_consistency = "{{ .Values.redis.consistency }}"
 {{- range $key := keys .Values.config | sortAlpha }}
 {{- $value := get $.Values.config $key }}
 {{ $key }} = {{ if kindIs "string" $value }}{{ toJson $value }}{{ else }}{{ int64 $value }}{{ end }}
+{{- end }}
+{{- end -}}
+
+{{/* The access file. A JSON list of strings is also valid TOML. */}}
+{{- define "larder.roles" -}}
+# From the chart's value `roles`.
+{{- range $name, $role := .Values.roles }}
+[roles.{{ toJson $name }}]
+{{- range $key, $list := $role }}
+{{ snakecase $key }} = {{ toJson $list }}
+{{- end }}
 {{- end }}
 {{- end -}}
 

@@ -38,6 +38,10 @@
 - name: LARDER_KEYSPACES
   value: {{ . | quote }}
 {{- end }}
+{{- if .Values.roles }}
+- name: LARDER_ACCESS_FILE
+  value: /etc/larder/config/roles.toml
+{{- end }}
 {{- if .Values.redis.cluster }}
 - name: LARDER_REDIS_CLUSTER_ADDR
   value: "6380"
@@ -51,7 +55,7 @@
 {{- end }}
 {{- if include "larder.readsReplicas" . }}
 - name: LARDER_STATEFULSET
-  value: {{ printf "%s/%s" .Release.Namespace (include "larder.shardName" .) | quote }}
+  value: {{ printf "%s/%s" .Namespace (include "larder.shardName" .) | quote }}
 {{- end }}
 {{- if include "larder.sharded" . }}
 - name: LARDER_SHARD
@@ -66,9 +70,12 @@
   value: {{ .Values.tls.plaintext | quote }}
 {{- if include "larder.makesKeys" . }}
 - name: LARDER_KEYS_SECRET
-  value: {{ printf "%s/%s" .Release.Namespace (include "larder.keysSecret" .) | quote }}
+  value: {{ printf "%s/%s" .Namespace (include "larder.keysSecret" .) | quote }}
 - name: LARDER_TLS_NAME
   value: {{ include "larder.dnsName" (list . (include "larder.fullname" .)) | quote }}
+{{- else if .Values.tls.name }}
+- name: LARDER_TLS_NAME
+  value: {{ .Values.tls.name | quote }}
 {{- end }}
 {{- else }}
 - name: LARDER_INSECURE
@@ -87,13 +94,16 @@
 {{- $selector := include "larder.selector" . | fromYaml -}}
 metadata:
   labels:
-    {{- merge (deepCopy $selector) .Values.podLabels | toYaml | nindent 4 }}
+    {{- merge (deepCopy $selector) .Values.podLabels .Values.commonLabels | toYaml | nindent 4 }}
   annotations:
     {{- $checksum := dict "checksum/config" (include "larder.config" . | sha256sum) }}
     {{- merge $checksum .Values.podAnnotations | toYaml | nindent 4 }}
 spec:
   serviceAccountName: {{ include "larder.serviceAccountName" . | quote }}
-  automountServiceAccountToken: {{ ternary "true" "false" (eq (include "larder.usesApi" .) "true") }}
+  {{- /* To verify the tokens of service accounts, a node reads the API server's public keys. */}}
+  {{- $token := include "larder.usesApi" . }}
+  {{- range .Values.roles }}{{ $token = or $token .serviceAccounts }}{{ end }}
+  automountServiceAccountToken: {{ not (empty $token) }}
   {{- if $daemonset }}
   hostNetwork: true
   dnsPolicy: ClusterFirstWithHostNet
@@ -108,9 +118,9 @@ spec:
   {{- with .Values.priorityClassName }}
   priorityClassName: {{ . | quote }}
   {{- end }}
-  {{- with .Values.image.pullSecrets }}
+  {{- with include "larder.pullSecrets" . }}
   imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
+    {{- . | nindent 4 }}
   {{- end }}
   securityContext:
     {{- include "larder.podSecurity" . | nindent 4 }}
@@ -135,8 +145,11 @@ spec:
         matchLabels:
           {{- $selector | toYaml | nindent 10 }}
   {{- end }}
-  {{- if and $daemonset .Values.daemonset.initDir.enabled }}
+  {{- $initDir := and $daemonset .Values.daemonset.initDir.enabled }}
+  {{- if or $initDir .Values.initContainers }}
   initContainers:
+  {{- end }}
+  {{- if $initDir }}
     # The only container that is not "restricted". It only gives the machine's directory to the
     # node's user.
     - name: init-dir
@@ -165,6 +178,9 @@ spec:
         - name: data
           mountPath: /var/lib/larder
   {{- end }}
+    {{- range .Values.initContainers }}
+    {{- include "larder.extraContainer" . | nindent 4 }}
+    {{- end }}
   containers:
     - name: larder
       image: {{ include "larder.image" . | quote }}
@@ -236,6 +252,9 @@ spec:
         {{- with .Values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+    {{- range .Values.sidecars }}
+    {{- include "larder.extraContainer" . | nindent 4 }}
+    {{- end }}
   volumes:
     {{- if not .Values.persistence.enabled }}
     - name: data
@@ -266,7 +285,14 @@ spec:
         name: {{ include "larder.shardName" . }}-scale
     {{- if .Values.keys.enabled }}
     - name: keys
-      {{- if .Values.keys.existingSecret }}
+      {{- if .Values.tls.existingSecret }}
+      {{- $certificates := list .Values.tls.existingSecret "ca.crt" "tls.crt" "tls.key" }}
+      {{- $tokens := list .Values.keys.existingSecret "token" "admin-token" }}
+      projected:
+        sources:
+          {{- include "larder.secretSource" $certificates | nindent 10 }}
+          {{- include "larder.secretSource" $tokens | nindent 10 }}
+      {{- else if .Values.keys.existingSecret }}
       secret:
         secretName: {{ .Values.keys.existingSecret | quote }}
       {{- else }}
@@ -280,6 +306,12 @@ spec:
     {{- with .Values.extraVolumes }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+{{- end -}}
+
+{{/* A container from the values, as an item of a list. */}}
+{{- define "larder.extraContainer" -}}
+{{- $security := .securityContext | default (include "larder.containerSecurity" . | fromYaml) -}}
+{{- set (deepCopy .) "securityContext" $security | list | toYaml -}}
 {{- end -}}
 
 {{/* What the pods of backups and of `helm test` have in common. Arguments: the context, and the
@@ -300,9 +332,9 @@ priorityClassName: {{ . | quote }}
 hostAliases:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .Values.image.pullSecrets }}
+{{- with include "larder.pullSecrets" . }}
 imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
+  {{- . | nindent 2 }}
 {{- end }}
 securityContext:
   {{- include "larder.podSecurity" . | nindent 2 }}

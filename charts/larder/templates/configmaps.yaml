@@ -3,12 +3,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-config
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
   larder.toml: |
     {{- include "larder.config" . | nindent 4 }}
+  {{- /* Also without roles: a running node keeps the last ones if the file disappears. */}}
+  roles.toml: |
+    {{- include "larder.roles" . | nindent 4 }}
 {{- range .Shards }}
 ---
 # The settings that scaling changes. Pods see the new file in their mount without a restart.
@@ -16,9 +17,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.shardName" . }}-scale
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
   scale.toml: |
     seeds = {{ include "larder.seeds" . | quote }}
@@ -34,9 +33,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-shards
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 {{- end }}
 ---
 # Client pods import this with `envFrom`. From the keys' Secret they take `password` as a variable,
@@ -45,9 +42,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-connection
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 data:
   LARDER_ENDPOINTS: {{ printf "%s:7400" (include "larder.dnsName" (list . (include "larder.fullname" .))) | quote }}
   LARDER_CLIENT_PORT: "7400"
@@ -58,4 +53,7 @@ data:
   {{- end }}
   {{- if .Values.keys.enabled }}
   LARDER_KEYS_DIR: /etc/larder/keys
+  {{- end }}
+  {{- with .Values.tls.name }}
+  LARDER_TLS_NAME: {{ . | quote }}
   {{- end }}

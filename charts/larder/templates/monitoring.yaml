@@ -7,9 +7,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $fullname | quote }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" $ "labels" .labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -33,18 +31,12 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $fullname }}-dashboard
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
-  {{- with .annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "larder.metadata" (set (pick . "labels" "annotations") "of" $) | nindent 2 }}
 data:
   {{- /* Grafana saves no dashboard if two have the same uid, or the same title in a folder. */}}
-  {{- $place := printf "%s-%s" $.Release.Namespace $fullname }}
+  {{- $place := printf "%s-%s" $.Namespace $fullname }}
   {{- $uid := printf `"uid": "larder-%s"` (sha256sum $place | trunc 16) }}
-  {{- $title := printf `"title": "Larder %s in %s"` $fullname $.Release.Namespace }}
+  {{- $title := printf `"title": "Larder %s in %s"` $fullname $.Namespace }}
   {{- $board := $.Files.Get "dashboards/larder.json" }}
   {{- if $sharded }}
   {{- /* A panel of shards.json changes the panel with the same id, or is added. */}}
@@ -69,19 +61,23 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $fullname | quote }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" $ "labels" .labels) | nindent 2 }}
+{{- /* No alert fires on one sample, and a rate always has several. */}}
+{{- $scrape := include "larder.scrapeSeconds" $ | int }}
+{{- $short := max 60 (mul 2 $scrape) }}
+{{- $long := max 300 (mul 2 $scrape) }}
+{{- $window := max 300 (mul 4 $scrape) }}
+{{- $runbook := .runbookUrl }}
 spec:
   groups:
     {{- range $.Shards }}
     {{- $name := include "larder.shardName" . }}
     {{- /* This shard's pods: an ordinal, or a DaemonSet's suffix, has no dash. */}}
-    {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Release.Namespace $name }}
+    {{- $pods := printf `namespace="%s",pod=~"%s-[a-z0-9]+"` $.Namespace $name }}
     {{- /* The number of nodes: that of the chart, unless kube-state-metrics knows better. */}}
-    {{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Release.Namespace $name (int .Values.replicas) }}
+    {{- $wanted := printf `(max(kube_statefulset_replicas{namespace="%s",statefulset="%s"}) or vector(%d))` $.Namespace $name (int .Values.replicas) }}
     {{- if eq $.Values.mode "daemonset" }}
-    {{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Release.Namespace $name (len $.Values.daemonset.seedNodes) }}
+    {{- $wanted = printf `(max(kube_daemonset_status_desired_number_scheduled{namespace="%s",daemonset="%s"}) or vector(%d))` $.Namespace $name (len $.Values.daemonset.seedNodes) }}
     {{- end }}
     {{- /* Without this label, the same alert of two shards would count as one. */}}
     {{- $label := "" }}
@@ -92,20 +88,22 @@ spec:
       rules:
         - alert: LarderNoLeader
           expr: (sum(larder_raft_role{role="leader",{{ $pods }}}) or vector(0)) < 1 and {{ $wanted }} > 0
-          for: 1m
+          for: {{ $short }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardernoleader" | quote }}
             summary: The cluster has no leader and answers only LOCAL reads
             description: >-
               Bring back a majority of the voters. /readyz of each node says what it waits for. If
               the cluster works, Prometheus does not reach its nodes.
         - alert: LarderNodeDown
           expr: up{container="larder",{{ $pods }}} == 0 or {{ $wanted }} - (count(count by (pod) (up{container="larder",{{ $pods }}})) or vector(0)) > 0
-          for: 5m
+          for: {{ $long }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardernodedown" | quote }}
             summary: '{{ `{{ with $labels.pod }}Node {{ . }} does not answer{{ else }}Nodes without a running pod: {{ $value }}{{ end }}` }}'
             description: The cluster continues while a majority is up, but survives fewer further failures.
         - alert: LarderElections
@@ -114,58 +112,65 @@ spec:
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderelections" | quote }}
             summary: The leader changes repeatedly
             description: Check for slow disks, CPU shortage, and packet loss between the nodes.
         - alert: LarderLag
           expr: larder_raft_lag{{ printf "{%s}" $pods }} > 10000
-          for: 5m
+          for: {{ $long }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderlag" | quote }}
             summary: '{{ `Node {{ $labels.pod }} falls behind` }}'
             description: Entries are committed faster than this node applies them.
         - alert: LarderSlowDisk
-          expr: histogram_quantile(0.99, sum by (le, pod) (rate(larder_log_sync_seconds_bucket{{ printf "{%s}" $pods }}[5m]))) > 0.1
-          for: 10m
+          expr: histogram_quantile(0.99, sum by (le, pod) (rate(larder_log_sync_seconds_bucket{{ printf "{%s}" $pods }}[{{ $window }}s]))) > 0.1
+          for: {{ mul 2 $window }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderslowdisk" | quote }}
             summary: '{{ `The disk of node {{ $labels.pod }} takes more than 100 ms to make writes durable` }}'
             description: Every write waits for the disks of a majority of the nodes.
         - alert: LarderDiskHung
           expr: larder_disk_hung_seconds{{ printf "{%s}" $pods }} > 0
-          for: 1m
+          for: {{ $short }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderdiskhung" | quote }}
             summary: '{{ `The disk of node {{ $labels.pod }} does not answer` }}'
             description: Check the volume, and restart no other node before. A majority needs a working disk.
         - alert: LarderWritesRefused
-          expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[5m])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[5m])) > 0
-          for: 5m
+          expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[{{ $window }}s])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
+          for: {{ $window }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderwritesrefused" | quote }}
             summary: Requests are refused because a disk, a keyspace or another limit is full
             description: larder_limit_refusals_total names the limit. Writes resume once there is room.
         - alert: LarderErrors
-          expr: sum(rate(larder_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS|UNKNOWN",{{ $pods }}}[5m])) / sum(rate(larder_requests_total{{ printf "{%s}" $pods }}[5m])) > 0.05
-          for: 5m
+          expr: sum(rate(larder_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS|UNKNOWN",{{ $pods }}}[{{ $window }}s])) / sum(rate(larder_requests_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0.05
+          for: {{ $window }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardererrors" | quote }}
             summary: More than one request in twenty fails
             description: larder_requests_total shows the methods and codes.
         - alert: LarderPeersRefused
-          expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[5m])) > 0
-          for: 15m
+          expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
+          for: {{ mul 3 $window }}s
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#larderpeersrefused" | quote }}
             summary: '{{ `Calls from other nodes are refused: {{ $labels.reason }}` }}'
             description: A node of another cluster, a replaced member, or a copied volume keeps calling.
         {{- if and $.Values.backup.schedule (eq .Shard 0) }}
-        {{- $backups := printf `{namespace="%s",cronjob="%s-backup"}` $.Release.Namespace $fullname }}
+        {{- $backups := printf `{namespace="%s",cronjob="%s-backup"}` $.Namespace $fullname }}
         - alert: LarderBackupMissing
           expr: kube_cronjob_status_last_schedule_time{{ $backups }} > (kube_cronjob_status_last_successful_time{{ $backups }} or kube_cronjob_created{{ $backups }}) unless kube_cronjob_spec_suspend{{ $backups }} == 1
           # As long as a backup may take.
@@ -173,6 +178,7 @@ spec:
           labels:
             severity: critical
           annotations:
+            runbook_url: {{ print $runbook "#larderbackupmissing" | quote }}
             summary: There is no backup since the last one was due
             description: >-
               The pods and events of the CronJob {{ $fullname }}-backup say why. The alert needs
@@ -185,29 +191,32 @@ spec:
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardercertificatesexpire" | quote }}
             summary: '{{ `The certificates of node {{ $labels.pod }} expire in {{ $value }} days` }}'
             description: Expired nodes refuse each other. docs/security.md says how to replace the keys.
         {{- end }}
         {{- if and $.Values.persistence.enabled (eq $.Values.mode "statefulset") }}
-        {{- $volumes := printf `{namespace="%s",persistentvolumeclaim=~"data-%s-[0-9]+"}` $.Release.Namespace $name }}
+        {{- $volumes := printf `{namespace="%s",persistentvolumeclaim=~"data-%s-[0-9]+"}` $.Namespace $name }}
         - alert: LarderVolumeFillsUp
           expr: kubelet_volume_stats_available_bytes{{ $volumes }} / kubelet_volume_stats_capacity_bytes{{ $volumes }} < 0.15
           for: 5m
           labels:
             severity: warning{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardervolumefillsup" | quote }}
             summary: '{{ `Volume {{ $labels.persistentvolumeclaim }} has less than 15 % left` }}'
             description: Larder refuses writes before the volume is full. The chart's README explains how to enlarge it.
         {{- end }}
         {{- if $sharded }}
-        {{- $all := printf `namespace="%s",pod=~"%s-[0-9]+|%s-shard[0-9]+-[0-9]+"` $.Release.Namespace $fullname $fullname }}
+        {{- $all := printf `namespace="%s",pod=~"%s-[0-9]+|%s-shard[0-9]+-[0-9]+"` $.Namespace $fullname $fullname }}
         - alert: LarderShardDown
           # Only the nodes of the other shards can tell whether they reach this one.
           expr: max(larder_shard_up{shard="{{ .Shard }}",{{ $all }},pod!~"{{ $name }}-[0-9]+"}) == 0
-          for: 5m
+          for: {{ $long }}s
           labels:
             severity: critical{{ $label }}
           annotations:
+            runbook_url: {{ print $runbook "#lardersharddown" | quote }}
             summary: Shard {{ .Shard }} does not answer the other shards, or does not serve its keyspaces
             description: Run `larder shards`, which says why. The keyspaces of the other shards still work.
         {{- if eq .Shard 0 }}
@@ -217,6 +226,7 @@ spec:
           labels:
             severity: warning
           annotations:
+            runbook_url: {{ print $runbook "#lardermovewaits" | quote }}
             summary: '{{ `The move of keyspace {{ $labels.keyspace }} makes no progress` }}'
             description: >-
               `larder shards` says what the move waits for. `larder keyspace move NAME --cancel`
@@ -224,10 +234,11 @@ spec:
         - alert: LarderKeyspaceFrozen
           # A move freezes its keyspace for some milliseconds, so two samples in a row are a fault.
           expr: max by (keyspace) (larder_keyspace_move_frozen{{ printf "{%s}" $all }}) == 1
-          for: 30s
+          for: {{ max 30 (mul 2 $scrape) }}s
           labels:
             severity: critical
           annotations:
+            runbook_url: {{ print $runbook "#larderkeyspacefrozen" | quote }}
             summary: '{{ `Keyspace {{ $labels.keyspace }} is frozen by a move, and its requests wait` }}'
             description: >-
               The move ends once both shards have a leader and reach each other. `larder shards`

@@ -7,9 +7,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "larder.headless" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labels" . | nindent 4 }}
+  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
 spec:
   type: ClusterIP
   clusterIP: None
@@ -23,11 +21,11 @@ spec:
     - name: client
       port: 7400
       targetPort: client
-      appProtocol: {{ include "larder.appProtocol" (list . (ne .Values.tls.plaintext "none")) }}
+      appProtocol: {{ include "larder.appProtocol" (list . "client") }}
     - name: peer
       port: 7401
       targetPort: peer
-      appProtocol: {{ include "larder.appProtocol" (list . false) }}
+      appProtocol: {{ include "larder.appProtocol" (list . "peer") }}
     {{- if .Values.redis.enabled }}
     - name: redis
       port: 6379
@@ -48,13 +46,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "larder.fullname" . | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "larder.labelsWith" (list . .Values.service.labels) | nindent 4 }}
-  {{- with .Values.service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- $own := pick .Values.service "labels" "annotations" }}
+  {{- include "larder.metadata" (set $own "of" .) | nindent 2 }}
 spec:
   {{- with .Values.service }}
   type: {{ .type }}
@@ -95,7 +88,7 @@ spec:
       targetPort: client
       {{- /* Azure's load balancer would probe `GET /` if this was `https`. */}}
       {{- if ne $.Values.service.type "LoadBalancer" }}
-      appProtocol: {{ include "larder.appProtocol" (list $ (ne $.Values.tls.plaintext "none")) }}
+      appProtocol: {{ include "larder.appProtocol" (list $ "client") }}
       {{- end }}
       {{- with .Values.service.nodePort }}
       nodePort: {{ int . }}

@@ -36,7 +36,7 @@
 {{- fail (printf "the name %q of the last shard has %d letters, but a StatefulSet allows at most 52: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
 {{- end -}}
 {{- /* `helm template` and `helm rollback` do not read the cluster, and cannot refuse this. */ -}}
-{{- $noted := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $fullname) -}}
+{{- $noted := lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname) -}}
 {{- range regexFindAll "[0-9]+" (dig "data" "used" "" $noted) -1 | reverse -}}
 {{- if ge (atoi .) $shards -}}
 {{- fail (printf "shards is %d, but shard %s still has a keyspace or receives one: `larder shards` lists them; move each with `larder keyspace move NAME --shard 0`, or keep shards=%d" $shards . (add1 (atoi .))) -}}
@@ -46,6 +46,19 @@
 {{- if ge (atoi $number) $shards -}}
 {{- fail (printf "shardReplicas names shard %s, but the last shard is %d: raise shards, or set shardReplicas.%s=null" $number (sub $shards 1) $number) -}}
 {{- end -}}
+{{- end -}}
+
+{{- $image := $values.image -}}
+{{- $tagIsDigest := and (hasPrefix "sha256:" $image.tag) (not $image.digest) -}}
+{{- if contains "://" (include "larder.image" .) -}}
+{{- fail (printf "the image %s has a scheme: remove it" (include "larder.image" .)) -}}
+{{- else if or (contains "@sha256:" $image.repository) $tagIsDigest -}}
+{{- fail "image.repository or image.tag has a digest: move it to image.digest" -}}
+{{- else if and (contains ":" (base $image.repository)) (not $image.digest) -}}
+{{- $parts := base $image.repository | splitList ":" -}}
+{{- fail (printf "image.repository has a tag: remove it, and set image.tag=%s" (last $parts)) -}}
+{{- else if and $image.registry (include "larder.ownRegistry" .) -}}
+{{- fail "image.registry is set, but image.repository begins with a registry: remove one" -}}
 {{- end -}}
 
 {{- with $values.backup.schedule -}}
@@ -79,7 +92,8 @@
 {{- fail "daemonset.initDir.enabled prepares the machine's directory, but persistence is disabled: disable initDir, or enable persistence" -}}
 {{- end -}}
 {{- if or (kindIs "invalid" $values.podSecurity.runAsUser) (kindIs "invalid" $values.podSecurity.runAsGroup) -}}
-{{- fail "daemonset.initDir.enabled needs an owner for the directory: set podSecurity.runAsUser and podSecurity.runAsGroup" -}}
+{{- $how := "in podSecurity, set runAsUser and runAsGroup, and not clusterAssignsIds" -}}
+{{- fail (printf "daemonset.initDir.enabled needs an owner for the directory: %s" $how) -}}
 {{- end -}}
 {{- end -}}
 {{- else if or $seeds $values.daemonset.hostAliases $values.daemonset.initDir.enabled -}}
@@ -90,11 +104,58 @@
 {{- fail "ephemeral.onMajorityLost is recover, but applies only without persistence: remove it, or set persistence.enabled to false" -}}
 {{- end -}}
 
+{{- if or $values.tls.existingSecret $values.tls.name -}}
+{{- if not $values.keys.enabled -}}
+{{- fail "keys.enabled is false: remove tls.existingSecret and tls.name, or enable keys" -}}
+{{- else if $values.keys.existingSecret -}}
+{{- else if $values.tls.existingSecret -}}
+{{- $how := "set keys.existingSecret to a Secret with `token` and `admin-token`" -}}
+{{- fail (printf "tls.existingSecret has no tokens: %s, as in examples/cert-manager.yaml" $how) -}}
+{{- else -}}
+{{- fail "tls.name is for a certificate of your own: set keys.existingSecret, or remove it" -}}
+{{- end -}}
+{{- end -}}
 {{- if and (include "larder.makesKeys" .) (not $values.rbac.create) -}}
 {{- fail "the nodes cannot make their keys with rbac.create=false: run `larder init-keys keys` and `kubectl create secret generic larder-keys --from-file=keys`, and set keys.existingSecret=larder-keys; or set keys.enabled=false, which lets anyone do everything" -}}
 {{- end -}}
 {{- if and $values.keys.existingSecret (not $values.keys.enabled) -}}
 {{- fail "keys.existingSecret is set, but keys.enabled is false: remove one of them" -}}
+{{- end -}}
+
+{{- /* A node does not start with an invalid access file. */ -}}
+{{- $owners := dict -}}
+{{- range $name, $role := $values.roles -}}
+{{- if not $values.keys.enabled -}}
+{{- fail "without keys, anyone may do everything: remove roles, or set keys.enabled=true" -}}
+{{- else if has $name (list "anyone" "data" "admin") -}}
+{{- fail (printf "the role %s is built in: choose another name" $name) -}}
+{{- end -}}
+{{- range concat ($role.read | default list) ($role.write | default list) -}}
+{{- if not (regexMatch "^([*]|[a-z0-9][a-z0-9._-]{0,62}(/.*)?)$" .) -}}
+{{- fail (printf "roles.%s has the permission %q: write KEYSPACE, KEYSPACE/PREFIX or *" $name .) -}}
+{{- end -}}
+{{- end -}}
+{{- range $role.tokens -}}
+{{- if not (regexMatch "^sha256:[0-9a-fA-F]{64}$" .) -}}
+{{- $how := "write sha256: and the 64 digits of `printf %s TOKEN | sha256sum`" -}}
+{{- fail (printf "roles.%s.tokens takes only hashes: %s" $name $how) -}}
+{{- end -}}
+{{- end -}}
+{{- range $role.serviceAccounts -}}
+{{- if not (regexMatch "^[^/]+/[^/]+$" .) -}}
+{{- fail (printf "roles.%s.serviceAccounts has %q: write NAMESPACE/NAME" $name .) -}}
+{{- end -}}
+{{- end -}}
+{{- range $kind, $credentials := omit $role "read" "write" -}}
+{{- range $credentials -}}
+{{- $key := print $kind " " (ternary (lower .) . (eq $kind "tokens")) -}}
+{{- $owner := get $owners $key | default $name -}}
+{{- if ne $owner $name -}}
+{{- fail (printf "roles %s and %s share %s: give each its own" $owner $name $kind) -}}
+{{- end -}}
+{{- $_ := set $owners $key $name -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{- $own := list -}}
@@ -113,6 +174,36 @@
 {{- end -}}
 {{- if eq .name "LARDER_REDIS_CLUSTER_ADDR" -}}
 {{- fail "extraEnv sets LARDER_REDIS_CLUSTER_ADDR: set redis.cluster=true instead, which also opens the port in the Services" -}}
+{{- end -}}
+{{- end -}}
+
+{{- $claims := and $values.persistence.enabled (eq $values.mode "statefulset") -}}
+{{- if and (or $values.persistence.labels $values.persistence.annotations) (not $claims) -}}
+{{- fail "the nodes have no volume claims: remove persistence.labels and annotations" -}}
+{{- end -}}
+
+{{- $names := list "larder" "init-dir" -}}
+{{- /* Services, probes and policies name these ports, and would select a sidecar's as well. */ -}}
+{{- $ports := list "client" "peer" "http" "redis" "redis-cluster" "shard-cluster" -}}
+{{- $ports = concat $ports (list "7400" "7401" "7402" "6379" "6380") -}}
+{{- range $container := concat $values.initContainers $values.sidecars -}}
+{{- if has .name $names -}}
+{{- fail (printf "the container name %s is taken: give each container its own" .name) -}}
+{{- end -}}
+{{- $names = append $names .name -}}
+{{- range .ports -}}
+{{- range list .name (int .containerPort | toString) -}}
+{{- if has . $ports -}}
+{{- fail (printf "the port %s belongs to the node: give %s another one" . $container.name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- if and $values.metrics.podMonitor.enabled $values.metrics.prometheusRule.enabled -}}
+{{- if ge (include "larder.scrapeSeconds" . | int) 300 -}}
+{{- $why := "Prometheus forgets a sample after 5m, so the alerts would not work" -}}
+{{- fail (printf "%s: set metrics.podMonitor.interval to less, such as 30s" $why) -}}
 {{- end -}}
 {{- end -}}
 
