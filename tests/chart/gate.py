@@ -38,7 +38,12 @@ CUSTOM = {"PodMonitor", "PrometheusRule", "Certificate", "Issuer"}
 NO_RBAC = {"rbac": {"create": False}, "keys": {"existingSecret": "my-keys"}}
 SEEDS = {"mode": "daemonset", "daemonset": {"seedNodes": ["n1", "n2", "n3"]}}
 # Examples that are no values, but manifests of their own.
-MANIFESTS = {"application-pod.yaml", "client-pod.yaml", "backup-to-object-store.yaml"}
+MANIFESTS = {
+    "application-pod.yaml",
+    "client-pod.yaml",
+    "backup-to-object-store.yaml",
+    "bench-job.yaml",
+}
 # The renders that plants change.
 BASES = {
     "default": {},
@@ -698,6 +703,14 @@ def examples():
         container["args"] = []
     made.objects[:] = [pod]
     report([*rules.pod_security(made), *rules.no_shell(made)])
+    # The Job of a load test connects in the same way.
+    (job,) = yaml.safe_load_all((EXAMPLES / "bench-job.yaml").read_text())
+    spec = job["spec"]["template"]["spec"]
+    for name in "securityContext", "volumes":
+        report(rules.unlike(f"the Job's {name}", spec[name], client["spec"][name]))
+    for name in "image", "command", "envFrom", "volumeMounts", "securityContext":
+        found, wanted = (of_pod["containers"][0][name] for of_pod in (spec, client["spec"]))
+        report(rules.unlike(f"the Job's {name}", found, wanted))
 
 
 def rules_image(made):

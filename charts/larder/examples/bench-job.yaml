@@ -1,0 +1,72 @@
+# A load test: a manifest of your own, not values. It searches for the highest rate whose p99 stays
+# below 20 ms, in about two minutes, and deletes its keys. Run it in the namespace of a release
+# named `larder`. docs/load-tests.md explains the report.
+#
+#   kubectl -n larder create -f charts/larder/examples/bench-job.yaml
+#   kubectl -n larder logs --follow job/larder-bench
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: larder-bench
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 900
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: larder-bench
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      # On the machine of a node, the load generator would take that node's CPUs.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: larder
+      containers:
+        - name: bench
+          image: larder:0.4.0
+          imagePullPolicy: IfNotPresent
+          command: [/usr/local/bin/larder]
+          args: [bench, --workload, ycsb-b, --max-p99, 20ms]
+          envFrom:
+            - configMapRef:
+                name: larder-connection
+          volumeMounts:
+            - name: keys
+              mountPath: /etc/larder/keys
+              readOnly: true
+          resources:
+            requests:
+              cpu: 500m
+              memory: 128Mi
+            limits:
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+            seccompProfile:
+              type: RuntimeDefault
+      volumes:
+        # Not the other files, because a process with tls.key is a node.
+        - name: keys
+          secret:
+            secretName: larder-keys
+            items:
+              - {key: ca.crt, path: ca.crt}
+              - {key: token, path: token}
