@@ -163,9 +163,9 @@ async fn each_node_has_one_role_and_counts_its_own_subscribers() {
 
     let mut subscribers = [Client::of_cluster(&first).await, Client::of_cluster(&second).await];
     for subscriber in &mut subscribers {
-        subscriber.reply("SUBSCRIBE news").await;
+        subscriber.ask("SUBSCRIBE news", "*3\n$9\nsubscribe\n$4\nnews\n:1").await;
     }
-    subscribers[0].reply("PSUBSCRIBE n*").await;
+    subscribers[0].ask("PSUBSCRIBE n*", "*3\n$10\npsubscribe\n$2\nn*\n:2").await;
     for server in [&first, &second] {
         let mut usual = Client::new(server).await;
         until(&mut usual, "PUBSUB NUMSUB news", "*2\r\n$4\r\nnews\r\n:2").await;
