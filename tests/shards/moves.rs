@@ -254,6 +254,8 @@ async fn a_clock_offset_below_the_round_trip_shortens_no_ttl() {
     use crate::harness::{machine::Machine, network::Way};
     const AHEAD_MS: i64 = 60;
     let mut all = Installation::prepare(&[1, 1], &[]).with_network(0);
+    // The machine replaces functions of the C library, which a static binary does not load.
+    all.shards[1].nodes[0].program = env!("CARGO_BIN_EXE_larder").into();
     let machine = Machine::below(&mut all.shards[1].nodes[0]);
     all.start_all().await;
     all.create("here", 0).await;
