@@ -20,9 +20,16 @@ async fn concurrent_moves_within_a_shard_leave_one_key() {
         clients.push((Redis::at(&all, to % 2, from).await, format!("MOVE key {to}")));
     }
     clients[0].0.is("RPUSH key a b", "2").await;
-    for round in 0..100 {
-        let moves = clients.iter_mut().map(|(client, command)| client.ask(command));
-        let replies = join_all(moves).await;
+    for round in 0..20 {
+        // No client waits for the others, so a MOVE also meets the target of one in progress.
+        let moves = clients.iter_mut().map(async |(client, command)| {
+            let mut replies = Vec::new();
+            for _ in 0..30 {
+                replies.push(client.ask(command).await);
+            }
+            replies
+        });
+        let replies = join_all(moves).await.concat();
         assert!(replies.iter().all(|reply| reply == "0" || reply == "1"), "{replies:?}");
         let lengths = clients.iter_mut().step_by(2).map(|(client, _)| client.ask("LLEN key"));
         let mut lengths = join_all(lengths).await;

@@ -232,6 +232,23 @@ async fn prompt_watches_on_all_shards_survive_moves_under_load() {
     timeout(PATIENCE, watches.join_all()).await.unwrap_or_else(|_| panic!("changes are missing"));
 }
 
+/// Under load, a watch is always a moment late. This one is so for certain.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_gets_the_last_changes_before_a_move() {
+    let all = two_shards().await;
+    let after = watch(&all.at(0), request(&["1"])).await.unwrap().1.position;
+    for sum in 1..=20 {
+        if sum == 11 {
+            all.move_to("1", 0).await;
+        }
+        all.at(0).call(increment("1", "n", None)).await.unwrap();
+    }
+    for shard in 0..2 {
+        let resumed = watch(&all.at(shard), pb::WatchRequest { after, ..request(&["1"]) }).await;
+        assert!(counts(resumed.unwrap(), 1, 20).await, "COMPACTED through shard {shard}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_position_is_refused_after_its_keyspace_was_dropped_and_created_again() {
     let all = two_shards().await;
