@@ -43,14 +43,14 @@ class Skipped(Exception):
     """This machine lacks something that the test needs."""
 
 
-def run(*command, code: int = 0, timeout: float = 2 * PATIENCE, **more) -> str:
+def run(*command, code: int = 0, **more) -> str:
     """Runs a command that must end with this exit code, and returns what it said."""
     done = subprocess.run(
         [str(part) for part in command],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=timeout,
+        timeout=2 * PATIENCE,
         **more,
     )
     assert done.returncode == code, f"{command}: exit code {done.returncode}\n{done.stdout}"
@@ -434,8 +434,7 @@ def one_name_for_all_nodes_finds_one_that_runs(cluster: Cluster) -> None:
 
 
 def the_load_for_which_releases_are_compiled_runs(_: Cluster) -> None:
-    # It takes about a minute alone, and runs beside the tests of whole clusters.
-    run(ROOT / "packages/load", BINARY, timeout=6 * PATIENCE)
+    run(ROOT / "packages/load", BINARY)
 
 
 ALONE = [
