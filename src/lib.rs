@@ -5,7 +5,7 @@
 //!
 //! | layer | module | purpose |
 //! |---|---|---|
-//! | 0 | [`error`], [`time`], [`text`], [`table`], [`observe`], [`planted`], [`proto`] | shared by all layers |
+//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`proto`] | shared by all layers |
 //! | 1 | [`state`] | PURE: what each command does. No clock, file, socket, thread or random numbers |
 //! | 1 | [`store`] | files on disk: log, vote, identity, snapshots. Handles bytes, not commands |
 //! | 1 | [`history`] | this node's event history on disk: starts, elections, limits, commands |
@@ -45,6 +45,7 @@ mod fuzzer;
 pub mod history;
 pub mod keys;
 pub mod kubernetes;
+pub mod memory;
 pub mod net;
 pub mod observe;
 pub mod planted;

@@ -1375,7 +1375,7 @@ async fn a_key_that_the_cluster_refuses_is_named_and_stops_no_other() {
     let keyspaces = vec![KeyspaceHead { name, policy, ..KeyspaceHead::default() }];
     let mut backup = Vec::new();
     let mut writer = Writer::begin(&mut backup, &Head { keyspaces, ..Head::default() }).unwrap();
-    key_parts(0, &all[0].1, 0).for_each(|part| writer.keys(&part).unwrap());
+    key_parts(0, all[0].1.clone(), 0).for_each(|part| writer.keys(&part).unwrap());
     writer.finish().unwrap();
 
     let bed = Bed::new(1).await;

@@ -24,6 +24,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("time", 0),
     ("text", 0),
     ("table", 0),
+    ("memory", 0),
     ("observe", 0),
     ("planted", 0),
     ("proto", 0),

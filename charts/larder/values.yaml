@@ -188,7 +188,7 @@ resources:
     # overcommitted. A default request above its limit is lowered to the limit.
     memory: 512Mi
   limits:
-    # Memory limit of each node. Required, 128Mi or more. The default holds 142 MiB of data: see
+    # Memory limit of each node. Required, 128Mi or more. The default holds 315 MiB of data: see
     # docs/sizing.md.
     memory: 512Mi
 

@@ -3737,7 +3737,7 @@ pub struct GetLimitsResponse {
     #[prost(uint64, tag = "2")]
     pub cap_bytes: u64,
     /// The memory that the smallest limit of any member leaves for entries, in bytes; 0: no member has
-    /// a limit.
+    /// a limit. It falls while sessions, locks or the allocator's rounding take much memory.
     #[prost(uint64, tag = "3")]
     pub budget_bytes: u64,
     /// The effective cap, the smaller of the two; 0: none.
@@ -3755,6 +3755,11 @@ pub struct GetLimitsResponse {
     /// The fixed limits.
     #[prost(message, repeated, tag = "8")]
     pub fixed: ::prost::alloc::vec::Vec<Limit>,
+    /// Where the memory of the node that answers goes, in bytes: data, rounding, watch_history,
+    /// sessions, locks, buffers, gaps and program. Then their sum, which is resident, and the node's
+    /// limit (0: none).
+    #[prost(message, repeated, tag = "9")]
+    pub memory: ::prost::alloc::vec::Vec<Limit>,
 }
 impl ::prost::Name for GetLimitsResponse {
     const NAME: &'static str = "GetLimitsResponse";

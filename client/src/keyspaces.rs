@@ -84,6 +84,8 @@ pub struct Limits {
     pub session_bytes: u64,
     /// The built-in limits of the node's release, by name.
     pub fixed: Vec<(String, u64)>,
+    /// Where the memory of the answering node goes: bytes by name. Empty before release 0.4.
+    pub memory: Vec<(String, u64)>,
 }
 
 impl Client {
@@ -198,6 +200,7 @@ impl Client {
             bytes: answer.bytes,
             sessions: answer.sessions,
             session_bytes: answer.session_bytes,
+            memory: answer.memory.into_iter().map(|part| (part.name, part.value)).collect(),
             fixed: answer.fixed.into_iter().map(|limit| (limit.name, limit.value)).collect(),
         })
     }

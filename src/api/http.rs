@@ -232,6 +232,8 @@ fn refresh(metrics: &Metrics, status: &Status) {
     metrics.state.cap_bytes.set(status.cap_bytes);
     metrics.state.over_cap_bytes.set(status.over_cap_bytes);
     metrics.disk_bytes.set(status.disk_bytes);
+    let waited = crate::memory::waited().as_secs_f64().to_bits();
+    metrics.memory_backpressure.inner().store(waited, std::sync::atomic::Ordering::Relaxed);
     metrics.disk_hung_seconds.set(status.disk_hung_ms / 1000);
 }
 

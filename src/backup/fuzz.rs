@@ -28,7 +28,7 @@ fn backup_of(machine: &Machine) -> Option<Vec<u8>> {
     let (head, mut file) = (Head { keyspaces: keyspaces.collect(), ..Head::default() }, Vec::new());
     let mut writer = Writer::begin(&mut file, &head).ok()?;
     for (index, (_, view)) in all.iter().enumerate() {
-        key_parts(index as u32, view, 1000).try_for_each(|part| writer.keys(&part)).ok()?;
+        key_parts(index as u32, view.clone(), 1000).try_for_each(|part| writer.keys(&part)).ok()?;
     }
     Some(file)
 }

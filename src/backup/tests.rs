@@ -152,7 +152,7 @@ fn what_is_written_is_read() {
     let mut out = Vec::new();
     let mut writer = Writer::begin(&mut out, &Head::default()).unwrap();
     let mut parts = 0;
-    for part in key_parts(0, &all[0].1, 500) {
+    for part in key_parts(0, all[0].1.clone(), 500) {
         writer.keys(&part).unwrap();
         parts += 1;
     }
@@ -189,7 +189,7 @@ fn a_key_in_several_parts_is_read() {
     let Found::Everything(all, _) = machine.read(&Query::Everything).found else { panic!() };
     let mut out = Vec::new();
     let mut writer = Writer::begin(&mut out, &Head::default()).unwrap();
-    key_parts(0, &all[0].1, 0).for_each(|part| writer.keys(&part).unwrap());
+    key_parts(0, all[0].1.clone(), 0).for_each(|part| writer.keys(&part).unwrap());
     writer.finish().unwrap();
     let (_, items, end) = read(&out, 10_000).unwrap();
     assert!(items.len() > 2, "{}", items.len());

@@ -6,7 +6,7 @@ use super::{
     CONTINUES, END, EXPIRES, EXPIRING_HASH, End, HASH, HEAD, Head, KEYS, KEYS_HEAD_BYTES, MAGIC,
     PART_BYTES, REQUIRED, STRING, VERSION, checksum,
 };
-use crate::state::{Elements, Range, ValueType, View, ViewEntry};
+use crate::state::{Elements, OwnedEntry, ValueType, View};
 
 /// A backup in progress. Without [`Writer::finish`] it is recognized as truncated.
 #[derive(Debug)]
@@ -91,16 +91,13 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// The keys of a view in parts, each of which is encoded when it is taken. `keyspace` is the place
-/// in the head's list, and `date_ahead_ms` how far the date is ahead of the replicated clock.
-pub fn key_parts(
-    keyspace: u32,
-    view: &View,
-    date_ahead_ms: i64,
-) -> impl Iterator<Item = KeysPart> + '_ {
-    let mut entries = view.range(Range::default()).peekable();
+/// The keys of a view in parts, each of which is encoded when it is taken, and no longer retained.
+/// `keyspace` is the place in the head's list, and `date_ahead_ms` how far the date is ahead of the
+/// replicated clock.
+pub fn key_parts(keyspace: u32, view: View, date_ahead_ms: i64) -> impl Iterator<Item = KeysPart> {
+    let mut entries = view.into_entries().peekable();
     // A key whose elements are not written as a whole, and the place of the next one.
-    let mut rest: Option<(ViewEntry<'_>, usize)> = None;
+    let mut rest: Option<(OwnedEntry, usize)> = None;
     std::iter::from_fn(move || {
         if rest.is_none() {
             entries.peek()?;
@@ -108,10 +105,10 @@ pub fn key_parts(
         let mut part = Vec::with_capacity(PART_BYTES + 8 * 1024);
         let (mut keys, mut bytes) = (0, 0);
         while part.len() < PART_BYTES
-            && let Some((entry, from)) =
+            && let Some((owned, from)) =
                 rest.take().or_else(|| entries.next().map(|entry| (entry, 0)))
         {
-            let elements = view.elements(&entry);
+            let (entry, elements) = (owned.entry(), owned.elements.as_ref());
             let expires = elements.is_some_and(Elements::has_deadlines);
             let whole = match expires {
                 true => entry.versioned(),
@@ -125,11 +122,11 @@ pub fn key_parts(
                 _ if expires => EXPIRING_HASH,
                 elements => elements as u8,
             };
-            rest = match (&packed, elements) {
-                (Some((_, end)), Some(all)) if *end < all.len() => Some((entry, *end)),
+            let next = match (&packed, elements) {
+                (Some((_, end)), Some(all)) if *end < all.len() => Some(*end),
                 _ => None,
             };
-            let kind = if rest.is_some() { kind | CONTINUES } else { kind };
+            let kind = if next.is_some() { kind | CONTINUES } else { kind };
             match entry.deadline() {
                 Some(deadline) => {
                     part.push(kind | EXPIRES);
@@ -142,8 +139,9 @@ pub fn key_parts(
             put_bytes(&mut part, entry.key());
             put_bytes(&mut part, value);
             // A key with many elements counts once.
-            keys += u32::from(rest.is_none());
+            keys += u32::from(next.is_none());
             bytes += (entry.key().len() + value.len()) as u64;
+            rest = next.map(|next| (owned, next));
         }
         let head = [keyspace, keys, part.len() as u32];
         Some(KeysPart::new(head, &lz4_flex::block::compress(&part), bytes))

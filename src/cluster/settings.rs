@@ -8,9 +8,9 @@
 //! # Invariants
 //! - The feature level rises only to a level that *every* member supports, learners included. It
 //!   never falls, and does not rise while a member has not reported yet.
-//! - The budget is the [`MemoryBudget`] for entries of the smallest memory limit. Members without a
-//!   limit do not count. While a member has not reported, the budget only falls: that member may
-//!   have the smallest limit.
+//! - The budget is the [usable memory](MemoryBudget::usable) of the smallest memory limit. Members
+//!   without a limit do not count. While a member has not reported, the budget only falls: that
+//!   member may have the smallest limit.
 //! - A new cluster has both settings before its activation, so before the first client write.
 //!
 //! # Not here
@@ -25,7 +25,7 @@ use super::memory_budget::MemoryBudget;
 use crate::{
     error::Result,
     raft::{Node, handshake::MemberCapabilities},
-    state::{Command, Operation, codec::encode_command, highest_level},
+    state::{Command, LimitsInfo, Operation, codec::encode_command, highest_level},
 };
 
 /// How long one proposal may take.
@@ -60,8 +60,11 @@ pub async fn raise_level(node: &Node, level: u32) -> Result<()> {
 /// As [`found`].
 pub async fn keep_budget(node: &Node) -> Result<()> {
     let members: Vec<_> = capabilities(node).into_values().collect();
-    let budget = node.state().read().limits().budget;
-    if let Some(budget) = budget_to_set(budget, &members) {
+    let (level, usage) = {
+        let machine = node.state().read();
+        (machine.feature_level(), machine.limits())
+    };
+    if let Some(budget) = budget_to_set(level, &usage, &members) {
         propose(node, Operation::SetBudget(budget)).await?;
         tracing::info!(budget, "set the usable memory to that of the smallest member");
     }
@@ -95,11 +98,16 @@ fn level_to_raise(present: u32, members: &[Option<MemberCapabilities>]) -> Optio
     levels?.into_iter().min().filter(|level| *level > present)
 }
 
-/// The budget to set, if different from `present`. 0 means no budget.
-fn budget_to_set(present: u64, members: &[Option<MemberCapabilities>]) -> Option<u64> {
+/// The budget to set, if different from the present one. 0 means no budget.
+fn budget_to_set(
+    level: u32,
+    usage: &LimitsInfo,
+    members: &[Option<MemberCapabilities>],
+) -> Option<u64> {
+    let present = usage.budget;
     let limits = members.iter().flatten().map(|capabilities| capabilities.memory_limit_bytes);
     let smallest = limits.filter(|limit| *limit > 0).min();
-    let budget = smallest.map(|limit| MemoryBudget::of(limit).entries);
+    let budget = smallest.map(|limit| MemoryBudget::of(limit).usable(level, usage));
     if members.iter().all(Option::is_some) {
         return Some(budget.unwrap_or(0)).filter(|budget| *budget != present);
     }
@@ -114,6 +122,10 @@ mod tests {
 
     fn budget(limit: u64) -> u64 {
         MemoryBudget::of(limit).entries
+    }
+
+    fn budget_to_set(budget: u64, members: &[Option<MemberCapabilities>]) -> Option<u64> {
+        super::budget_to_set(highest_level(), &LimitsInfo { budget, ..Default::default() }, members)
     }
 
     fn capabilities(feature_level: u32, memory_limit_bytes: u64) -> Option<MemberCapabilities> {

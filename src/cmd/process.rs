@@ -19,12 +19,16 @@ use crate::observe::tracing;
 
 /// Settings of the allocator for a node, and the variable in which it looks for them at startup.
 ///
-/// - By default, jemalloc has four arenas for each processor, and each of them keeps free memory.
+/// - By default, jemalloc has four arenas for each processor, and none uses the gaps of another.
+///   Data that moved from one to another would take twice the memory.
 /// - It returns that memory after ten seconds. Then a node that has just lost many keys would take
 ///   twice the memory when it gets new ones.
 /// - Without a thread of its own for that, a thread that serves clients does it.
-const ALLOCATOR: (&str, &str) =
-    ("_RJEM_MALLOC_CONF", "narenas:4,background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0");
+/// - It adds a page to each allocation of 16 KiB or more, to spread them over the CPU's cache.
+const ALLOCATOR: (&str, &str) = (
+    "_RJEM_MALLOC_CONF",
+    "narenas:1,background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,cache_oblivious:false",
+);
 
 /// Executes this program again with that variable, unless it is set. The process id stays the same.
 fn settle_allocator() {

@@ -368,6 +368,8 @@ pub struct Metrics {
     pub disk_bytes: GaugeU64,
     /// `larder_disk_hung_seconds`: for how long the disk has not answered; 0 while it works.
     pub disk_hung_seconds: GaugeU64,
+    /// `larder_memory_backpressure_seconds_total`: for how long writes have waited for memory.
+    pub memory_backpressure: Counter<f64, AtomicU64>,
     /// Hits and misses of this node, by keyspace.
     pub reads: Arc<Reads>,
     /// `larder_keyspace_...`: updated before each scrape.
@@ -500,6 +502,7 @@ impl Metrics {
             lease_reads: LeaseReads::register(&mut registry),
             redis: redis_traffic(&mut registry),
             clock_ahead_ms: clock_ahead(&mut registry),
+            memory_backpressure: memory_backpressure(&mut registry),
             disk_bytes: gauge(&mut registry, "disk_bytes", "Bytes on disk of log and snapshots"),
             disk_hung_seconds: gauge(
                 &mut registry,
@@ -631,6 +634,13 @@ fn clock_ahead(registry: &mut Registry) -> Gauge<i64, AtomicI64> {
         "Milliseconds that the replicated clock is ahead of the wall clock; negative: behind";
     registry.register("clock_ahead_milliseconds", help, gauge.clone());
     gauge
+}
+
+fn memory_backpressure(registry: &mut Registry) -> Counter<f64, AtomicU64> {
+    let counter = Counter::default();
+    let help = "Seconds that writes have waited because memory was short";
+    registry.register("memory_backpressure_seconds", help, counter.clone());
+    counter
 }
 
 fn raft_gauges(registry: &mut Registry) -> RaftGauges {

@@ -89,6 +89,8 @@ fn raft_config(options: &Options) -> Result<Config> {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: never,
         purge_batch_size: 1,
+        // A follower's apply may wait for memory. With a full channel, it answers no heartbeat.
+        state_machine_channel_size: Some(1 << 16),
         // `storage::log` limits appends by bytes.
         max_payload_entries: 4096,
         replication_lag_threshold: never,

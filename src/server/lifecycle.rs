@@ -143,6 +143,7 @@ impl Lifecycle {
             background.spawn(keep_declared(node.clone(), frontend, self.config.keyspaces.clone()));
         }
         background.spawn(maintenance::compact_log(node.clone()));
+        background.spawn(crate::service::defragment(node.clone()));
         background.spawn(maintenance::advance_clock(node.clone()));
         background.spawn(raft::keep_clock(self.peers.clone(), self.config.data_dir.clone()));
         background.spawn(maintenance::discover_client_addresses(self.host.clone(), node.clone()));

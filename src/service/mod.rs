@@ -68,6 +68,7 @@ pub use monitoring::sampler::Sampler;
 pub use node::administration::Administration;
 pub use node::cluster_view::ClusterView;
 pub use node::declared::{DeclaredKeyspace, keep_declared};
+pub use node::defragmentation::defragment;
 pub use node::messaging::Messaging;
 pub use node::node_view::{NodeView, RecoveryRequest};
 pub use node::status::{ReadCounts, ReadinessCheck, Status};

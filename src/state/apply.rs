@@ -17,7 +17,6 @@ mod txn;
 
 pub(super) use self::{
     data::{check_type, parse_number},
-    elements::{counted, counted_key},
     forecast::{
         ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, is_small, is_small_delta, is_small_number,
     },
@@ -102,6 +101,10 @@ impl Change<'_> {
 
     /// Keeps a change at the present revision for watches.
     pub(super) fn note(&mut self, cause: Cause, before: Option<Record>, after: Option<Record>) {
+        let before = match self.keyspace.counts_packed() {
+            true => before,
+            false => before.map(Record::without_elements),
+        };
         self.history.note(*self.revision, self.id, cause, before, after);
     }
 }

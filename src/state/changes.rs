@@ -138,7 +138,7 @@ impl Machine {
         }
         let keyspace = self.visible(change.keyspace)?;
         let present = keyspace.get(after.key()).filter(|present| present.is(after))?;
-        keyspace.elements(present).cloned()
+        keyspace.tree(present).cloned()
     }
 
     /// Keeps the last changes of a keyspace that is about to be discarded, if it is frozen.

@@ -1,4 +1,4 @@
-//! The elements of all sets, sorted sets and lists of a keyspace.
+//! The elements of all collections of a keyspace that are too large for their records.
 
 use super::{
     elements::Elements,
@@ -73,6 +73,11 @@ impl Collections {
     pub(super) fn remove(&mut self, order: u64) -> Option<Elements> {
         let place = self.place(order).ok()?;
         self.0.remove(place).map(|one| one.elements)
+    }
+
+    /// Removes the first collection.
+    pub(super) fn pop_first(&mut self) -> Option<(u64, Elements)> {
+        self.0.remove(0).map(|one| (one.order, one.elements))
     }
 
     /// See [`Sequence::take_copied`].

@@ -528,4 +528,6 @@ pub struct LimitsInfo {
     pub claims_bytes: u64,
     /// The limit for `claims_bytes`.
     pub claims_bytes_limit: u64,
+    /// About the memory that all keyspaces really take, with the allocator's rounding.
+    pub allocated_bytes: u64,
 }

@@ -1,10 +1,12 @@
 //! The elements of a set, a sorted set, a list or a large hash.
 //!
-//! They are [`Sequence`]s of shared elements, at any size, or a [`List`]. The members of sets are
+//! They are [`Sequence`]s of shared elements, or a [`List`]. The members of sets are
 //! sorted by the hash of their name, so a scan goes on at any node from a hash. Those of a sorted
 //! set have a second sequence, by score and name. A copy of all elements is cheap and frozen.
 //!
-//! The record of the key has only their [`Summary`]: history and watches do not keep elements.
+//! The value of the key is their [`Summary`]. If they are [small](Summary::is_small), the record
+//! also has the elements: a list as one run, and members as [`Packed`]. Only the primitives here
+//! and at the end of `edit` know both forms. Edits and reads use these.
 //!
 //! Not here: the edits (`edit`, `hash`), the reads (`query`), and the keys (`keyspace`).
 
@@ -14,36 +16,37 @@ mod expiring;
 mod hash;
 mod list;
 mod pack;
+mod packed;
 mod query;
 mod random;
+mod reallocate;
 mod score;
+mod summary;
 
-use std::{cmp::Ordering, fmt, ops::Range};
+use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range};
 
 use bytes::{Bytes, BytesMut};
 use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::{expiring::Expiring, list::List, random::mix};
+use self::{
+    expiring::Expiring,
+    list::List,
+    packed::Packed,
+    random::mix,
+    summary::{COLLECTION_BYTES, element_bytes},
+};
 use super::{
     ValueType,
     garbage::Dismantle,
     map::{Item, Sequence, Sum},
 };
-use crate::time::UnixMillis;
 
 pub(super) use difference::ElementEdit;
 pub use edit::{Edit, End, ScoreRule, Take};
 pub use query::{CollectionQuery, CollectionResult, Span, Wanted};
 pub use score::Score;
-
-/// Counted bytes of an element besides its own: about what its header, its places in the sequences,
-/// and the allocator's rounding take. This is replicated state: a change needs a new feature level.
-const ELEMENT_BYTES: u64 = 64;
-/// The same for an element that has a score, and so two places.
-const SORTED_MEMBER_BYTES: u64 = 80;
-/// Counted bytes of a collection besides its elements and its entry. This is replicated state, too.
-const COLLECTION_BYTES: u64 = 160;
+pub use summary::Summary;
 
 /// What an element of an answer takes besides its own bytes, until it is sent.
 const ANSWERED_BYTES: usize = 64;
@@ -135,6 +138,8 @@ pub struct Fingerprint {
 #[derive(Clone)]
 pub struct Elements {
     value_type: ValueType,
+    /// The members of a small set or sorted set. The sequences are empty then.
+    packed: Option<Packed>,
     /// The members by the hash of their name.
     items: Sequence<Element>,
     /// The members by score, then name. Empty for types without scores.
@@ -175,9 +180,39 @@ impl Elements {
     pub(super) const LEAST_BYTES: u64 = COLLECTION_BYTES;
 
     pub(super) fn new(value_type: ValueType) -> Self {
+        Self { packed: Packed::new(value_type, b"", Sum::default()), ..Self::tree(value_type) }
+    }
+
+    /// The elements that a record has packed.
+    pub(super) fn of_packed(summary: &Summary, packed: &[u8]) -> Self {
+        let empty = Self::tree(summary.value_type);
+        match Packed::new(summary.value_type, packed, summary.sum()) {
+            None => Self { list: List::of_packed(packed, summary.sum()), ..empty },
+            packed => Self { packed, ..empty },
+        }
+    }
+
+    /// All elements as a record packs them.
+    pub(super) fn to_packed(&self) -> Cow<'_, [u8]> {
+        match &self.packed {
+            Some(packed) => packed.bytes().into(),
+            None if self.value_type.is_list() => self.list.packed(),
+            None => Self::pack_all(self.value_type, self.iter())[1..].to_vec().into(),
+        }
+    }
+
+    /// The same elements in sequences.
+    fn as_tree(&self) -> Cow<'_, Self> {
+        let Some(packed) = &self.packed else { return Cow::Borrowed(self) };
+        let mut tree = Self::tree(self.value_type);
+        packed.iter().for_each(|(name, score)| tree.insert(name, score));
+        Cow::Owned(tree)
+    }
+
+    fn tree(value_type: ValueType) -> Self {
         let (items, by_score) = (Sequence::default(), Sequence::default());
-        let (list, expiring, cut) = Default::default();
-        Self { value_type, items, by_score, list, expiring, cut }
+        let (packed, list, expiring, cut) = Default::default();
+        Self { value_type, packed, items, by_score, list, expiring, cut }
     }
 
     /// What edits have cut off since the last call. Freeing it takes a while.
@@ -192,7 +227,7 @@ impl Elements {
 
     /// The number of elements.
     pub fn len(&self) -> usize {
-        self.items.len() + self.list.len()
+        self.sum().count
     }
 
     /// Whether there are none. The state has no such key.
@@ -208,22 +243,27 @@ impl Elements {
 
     /// The same for some places.
     fn scored(&self, places: Range<usize>) -> impl Iterator<Item = (&[u8], Score)> {
-        // One of them has none.
+        // Only one of them has any.
+        let packed = self.packed.as_ref().map(|all| all.range(places.clone()));
         let listed = self.list.range(places.clone()).map(|one| (one, Score::default()));
-        listed.chain(self.ordered().range(places).map(|one| (one.bytes(), one.score())))
+        let ordered = self.ordered().range(places).map(|one| (one.bytes(), one.score()));
+        ordered.chain(listed).chain(packed.into_iter().flatten())
     }
 
     /// The same from the last place on.
     fn backwards(&self, places: Range<usize>) -> impl Iterator<Item = (&[u8], Score)> {
+        let packed: Vec<_> = self.packed.iter().flat_map(|all| all.range(places.clone())).collect();
         let listed = self.list.backwards(places.clone()).map(|one| (one, Score::default()));
-        listed.chain(self.ordered().backwards(places).map(|one| (one.bytes(), one.score())))
+        let ordered = self.ordered().backwards(places).map(|one| (one.bytes(), one.score()));
+        ordered.chain(listed).chain(packed.into_iter().rev())
     }
 
     /// The element at a place, in the order that users see.
     pub fn at(&self, place: usize) -> Option<&[u8]> {
-        match self.value_type.is_list() {
-            true => self.list.get(place),
-            false => self.ordered().get(place).map(Element::bytes),
+        match &self.packed {
+            Some(packed) => packed.iter().nth(place).map(|(name, _)| name),
+            None if self.value_type.is_list() => self.list.get(place),
+            None => self.ordered().get(place).map(Element::bytes),
         }
     }
 
@@ -235,9 +275,10 @@ impl Elements {
     /// A part of the elements that begins at the first of these places: its length, and its
     /// fingerprint if the node can tell it without a look at the elements.
     pub fn part_at(&self, places: Range<usize>) -> (usize, Option<Fingerprint>) {
-        let (count, sum) = match self.value_type.is_list() {
-            true => self.list.part(places),
-            false => self.ordered().part(places),
+        let (count, sum) = match &self.packed {
+            Some(packed) => (packed.range(places).count(), None),
+            None if self.value_type.is_list() => self.list.part(places),
+            None => self.ordered().part(places),
         };
         (count, sum.map(|Sum { count, bytes, digest, .. }| Fingerprint { count, bytes, digest }))
     }
@@ -247,7 +288,15 @@ impl Elements {
     pub fn partition_point(&self, is_beginning: impl Fn(&[u8]) -> bool) -> usize {
         match self.value_type.is_list() {
             true => self.list.partition_point(is_beginning),
-            false => self.ordered().partition_point(|one| is_beginning(one.bytes())),
+            false => self.count_members(|name, _| is_beginning(name)),
+        }
+    }
+
+    /// The same for members, with their scores.
+    fn count_members(&self, is_beginning: impl Fn(&[u8], Score) -> bool) -> usize {
+        match &self.packed {
+            Some(all) => all.iter().take_while(|(name, score)| is_beginning(name, *score)).count(),
+            None => self.ordered().partition_point(|one| is_beginning(one.bytes(), one.score())),
         }
     }
 
@@ -274,15 +323,25 @@ impl Elements {
         count.saturating_mul(ANSWERED_BYTES + 2 * average)
     }
 
-    /// The members at some places in the order of scans.
+    /// The members of a tree at some places in the order of scans.
     fn scanned(&self, places: Range<usize>) -> impl Iterator<Item = (&[u8], Score)> {
         self.items.range(places).map(|one| (one.bytes(), one.score()))
     }
 
     /// The score of a member, which is 0 in a set.
     pub fn score(&self, name: &[u8]) -> Option<Score> {
-        let place = self.member(name).ok()?;
-        self.items.get(place).map(Element::score)
+        match &self.packed {
+            Some(packed) => packed.find(name).map(|(_, score)| score),
+            None => self.items.get(self.member(name).ok()?).map(Element::score),
+        }
+    }
+
+    /// The place of a member with this score, in the order that users see.
+    fn place_of(&self, name: &[u8], score: Score) -> Option<usize> {
+        match &self.packed {
+            Some(packed) => packed.find(name).map(|(place, _)| place),
+            None => self.rank(score, name).ok(),
+        }
     }
 
     /// The sequence in the order that users see.
@@ -305,22 +364,18 @@ impl Elements {
     }
 
     fn sum(&self) -> Sum {
-        if self.value_type.is_list() { self.list.sum() } else { self.items.sum() }
+        match &self.packed {
+            Some(packed) => packed.sum(),
+            None if self.value_type.is_list() => self.list.sum(),
+            None => self.items.sum(),
+        }
     }
 
     /// What the key's record says of the elements.
     pub(super) fn summary(&self) -> Summary {
-        let Sum { count, bytes, digest, .. } = self.sum();
-        Summary {
-            value_type: self.value_type,
-            count: count as u64,
-            counted: bytes
-                + COLLECTION_BYTES
-                + count as u64 * element_bytes(self.value_type)
-                + self.expiring.counted(),
-            digest,
-            soonest: self.expiring.soonest(),
-        }
+        let summary = Summary::of(self.value_type, self.sum());
+        let counted = summary.counted + self.expiring.counted();
+        Summary { counted, soonest: self.expiring.soonest(), ..summary }
     }
 
     /// Bytes of tree nodes that frozen copies keep alive because of changes since the last call.
@@ -364,65 +419,10 @@ fn by_score(one: &Element, score: Score, name: &[u8]) -> Ordering {
     (one.score(), one.bytes()).cmp(&(score, name))
 }
 
-/// Counted bytes of an element besides its own.
-fn element_bytes(value_type: ValueType) -> u64 {
-    if value_type.has_scores() { SORTED_MEMBER_BYTES } else { ELEMENT_BYTES }
-}
-
 /// Copies elements into one buffer, which they share.
 fn share(elements: &[(&[u8], Score)]) -> Vec<(Bytes, Score)> {
     let mut buffer = BytesMut::with_capacity(elements.iter().map(|(one, _)| one.len()).sum());
     elements.iter().for_each(|(one, _)| buffer.extend_from_slice(one));
     let mut rest = buffer.freeze();
     elements.iter().map(|(one, score)| (rest.split_to(one.len()), *score)).collect()
-}
-
-/// What the record of a key says of its elements. It is the record's value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Summary {
-    /// The type of the value.
-    pub value_type: ValueType,
-    /// The number of elements.
-    pub count: u64,
-    /// Their counted bytes.
-    pub counted: u64,
-    /// Nodes with the same elements have the same digest.
-    pub digest: u64,
-    /// When the first field of a hash expires; `None` if none does.
-    pub soonest: Option<UnixMillis>,
-}
-
-impl Summary {
-    /// The length of its encoding without a deadline.
-    pub const BYTES: usize = 25;
-    const MOST_BYTES: usize = Self::BYTES + 8;
-
-    /// Room for [`Self::encode`].
-    pub fn buffer() -> [u8; Self::MOST_BYTES] {
-        [0; Self::MOST_BYTES]
-    }
-
-    /// The value of the record. Only a hash whose fields expire has the last 8 bytes.
-    pub fn encode<'a>(&self, buffer: &'a mut [u8; Self::MOST_BYTES]) -> &'a [u8] {
-        let soonest = self.soonest.map_or(0, |at| at.0 as u64);
-        buffer[0] = self.value_type as u8;
-        let numbers = [self.count, self.counted, self.digest, soonest];
-        for (part, number) in buffer[1..].chunks_exact_mut(8).zip(numbers) {
-            part.copy_from_slice(&number.to_le_bytes());
-        }
-        if self.soonest.is_some() { buffer } else { &buffer[..Self::BYTES] }
-    }
-
-    /// The summary in a record's value; `None` if the value is none.
-    pub fn decode(value: &[u8]) -> Option<Self> {
-        let number = |at: usize| value.get(at..)?.first_chunk().copied().map(u64::from_le_bytes);
-        let soonest = match value.len() {
-            Self::BYTES => None,
-            Self::MOST_BYTES => Some(UnixMillis(number(25)? as i64)),
-            _ => return None,
-        };
-        let value_type = ValueType::of_elements(value[0])?;
-        let (count, counted, digest) = (number(1)?, number(9)?, number(17)?);
-        Some(Self { value_type, count, counted, digest, soonest })
-    }
 }

@@ -72,7 +72,7 @@ impl Change<'_> {
         if needed > cap {
             return Err(Rejection::NoRoom { needed, cap });
         }
-        let gone = current.map_or(0, |record| Keyspace::counted(0) + record.payload());
+        let gone = self.bytes_of(current);
         self.shrink_for(needed.saturating_sub(gone), needed, cap, current)
     }
 

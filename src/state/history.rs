@@ -35,6 +35,9 @@ const CHANGE_BYTES: u64 = 128;
 /// Smaller changes are not worth shedding. A change without values is always smaller.
 const LARGE_BYTES: usize = 8 * 1024;
 
+/// An ordinary entry adds at most a quarter of this, and so never needs shedding.
+const LEAST_SHED_BYTES: u64 = 32 * 1024 * 1024;
+
 /// Why a key changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
@@ -79,7 +82,7 @@ pub struct KeyChange {
 impl KeyChange {
     /// A change whose new record is not known yet.
     pub(super) fn new(at: Position, keyspace: u32, cause: Cause, before: Option<Record>) -> Self {
-        let old = |old: &Record| Keyspace::counted(old.key().len() + old.value().len());
+        let old = |old: &Record| Keyspace::counted(old.own_bytes());
         let counted = CHANGE_BYTES + before.as_ref().map_or(0, old);
         let counted = u32::try_from(counted).expect("a record has far less than 4 GiB");
         Self { at, keyspace, cause, before, after: None, counted }
@@ -117,8 +120,7 @@ impl KeyChange {
 
     /// The bytes of the key and of both values.
     pub(super) fn payload(&self) -> usize {
-        let bytes = |record: &Record| record.key().len() + record.value().len();
-        self.before.as_ref().map_or(0, bytes) + self.after.as_ref().map_or(0, bytes)
+        [&self.before, &self.after].into_iter().flatten().map(Record::own_bytes).sum()
     }
 
     /// The same change of a large hash, for a watch that gets no fields. To a watch, a hash that is
@@ -183,7 +185,9 @@ pub(super) struct History {
     bytes: u64,
     /// The position of the last change that is no longer here.
     floor: Position,
-    /// The bytes that were added above the highest limit since the last [`Self::shed`].
+    /// The highest limit that the end of this entry can have, if it is known.
+    most: Option<u64>,
+    /// The bytes that were added above that since the last [`Self::shed`].
     excess: u64,
 }
 
@@ -218,6 +222,16 @@ impl History {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
+    /// All changes. The iterator retains only those that are still to come.
+    pub(super) fn into_changes(self) -> impl Iterator<Item = KeyChange> {
+        self.chunks.into_iter().flat_map(|chunk| (0..chunk.len()).map(move |at| chunk[at].clone()))
+    }
+
+    /// Says which limit the end of the next entry has at most.
+    pub(super) fn expect_limit(&mut self, most: Option<u64>) {
+        self.most = most;
+    }
+
     /// Adds a change at the present revision.
     pub(super) fn note(
         &mut self,
@@ -231,10 +245,12 @@ impl History {
         let same = last.filter(|last| last.at.revision == revision);
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
         let change = KeyChange { after, ..KeyChange::new(at, keyspace, cause, before) };
-        self.excess += if self.bytes > MAX_HISTORY_BYTES { change.counted() } else { 0 };
+        let most = self.most.unwrap_or(MAX_HISTORY_BYTES);
+        let is_large = change.payload() > LARGE_BYTES;
+        self.excess += if self.bytes > most && is_large { change.counted() } else { 0 };
         self.push(change);
-        if self.excess > MAX_HISTORY_BYTES / 4 {
-            self.shed(revision);
+        if self.excess > most.max(LEAST_SHED_BYTES) / 4 {
+            self.shed(revision, most);
         }
     }
 
@@ -244,7 +260,7 @@ impl History {
     /// The changes themselves stay, because later commands of the entry depend on them. A change is
     /// sure to go if the highest limit is filled by later ones that cannot go without it: those of
     /// its keyspace, but not those of the `present` revision, which a transaction may take back.
-    fn shed(&mut self, present: u64) {
+    fn shed(&mut self, present: u64, most: u64) {
         self.excess = 0;
         let mut later = BTreeMap::<(u32, bool), u64>::new();
         for chunk in self.chunks.iter_mut().rev() {
@@ -252,7 +268,7 @@ impl History {
                 let change = &chunk[at];
                 let later = later.entry((change.keyspace, change.at.revision == present));
                 let (later, counted) = (later.or_default(), change.counted());
-                if *later > MAX_HISTORY_BYTES && change.payload() > LARGE_BYTES {
+                if *later > most && change.payload() > LARGE_BYTES {
                     let change = &mut Arc::make_mut(chunk)[at];
                     let key = Record::new(change.key(), b"", ValueType::String, 0, None, 0);
                     (change.before, change.after) = (Some(key), None);
@@ -300,6 +316,7 @@ impl History {
             self.floor = first.as_ref().map_or(self.floor, |first| first.at);
             self.removed(first);
         }
+        self.excess = 0;
     }
 
     fn removed(&mut self, change: Option<KeyChange>) {

@@ -15,8 +15,13 @@
 //!
 //! Not here: expiry and making room (`eviction`), and the commands (`apply`).
 
-use std::{ops::Bound, sync::Arc};
+mod defragment;
+mod drain;
+mod usage;
 
+use std::{borrow::Cow, ops::Bound, sync::Arc};
+
+use self::usage::Usage;
 use super::{
     AccessHint, Elements, Garbage, Policy, Summary, ValueType, Versioned,
     collections::Collections,
@@ -25,6 +30,13 @@ use super::{
     map::{DeadlineIndex, OrderQueue, Record, RecordMap},
 };
 use crate::time::UnixMillis;
+
+pub use defragment::Defragmentation;
+pub(super) use {defragment::Moved, drain::Parts};
+
+/// From this feature level on, small collections count as packed, and snapshots and the history
+/// have them in that form. In memory they are packed at every level.
+pub const PACKED_LEVEL: u32 = 4;
 
 /// Counted bytes of an entry besides its key and value. They cover the record's header, its places
 /// in the map, the eviction queue and the deadline index, and the allocator's rounding. This is
@@ -57,12 +69,13 @@ const MANY_ELEMENTS: usize = 1000;
 /// Keys with their values. A clone is a cheap, frozen copy.
 ///
 /// # Invariants
-/// 1. `payload` is the sum of the bytes of all keys and values, with their elements.
+/// 1. `usage` is the sum over all keys, and `expiring_usage` over those with a deadline.
 /// 2. Each record of the map is in exactly one queue: `expiring` if it has a deadline, else
 ///    `lasting`. Records with a deadline are also in `deadlines`. The queues and the index hold no
 ///    other records.
 /// 3. Orders are unique and below `order.next`.
-/// 4. `collections` has the elements of exactly those records that have a summary, which is true.
+/// 4. Each summary is true. The elements are in the record if they are small, else in
+///    `collections`, which has no others.
 #[derive(Debug, Clone)]
 pub(super) struct Keyspace {
     pub(super) name: Arc<str>,
@@ -84,9 +97,10 @@ pub(super) struct Keyspace {
     field_deadlines: DeadlineIndex,
     collections: Collections,
     pub(super) order: Order,
-    payload: u64,
-    /// Derived: bytes of the keys and values that have a deadline.
-    expiring_payload: u64,
+    /// Derived: the state's feature level.
+    pub(super) feature_level: u32,
+    usage: Usage,
+    expiring_usage: Usage,
     /// Derived: counted bytes of the entries replaced or removed since [`Self::take_released`].
     released: u64,
     /// Derived: what is gone but not freed.
@@ -148,7 +162,7 @@ impl Queue {
 }
 
 impl Keyspace {
-    pub(super) fn new(name: &str, cap: u64, policy: Policy) -> Self {
+    pub(super) fn new(name: &str, cap: u64, policy: Policy, feature_level: u32) -> Self {
         Self {
             name: name.into(),
             cap,
@@ -164,8 +178,9 @@ impl Keyspace {
             field_deadlines: DeadlineIndex::default(),
             collections: Collections::default(),
             order: Order::default(),
-            payload: 0,
-            expiring_payload: 0,
+            feature_level,
+            usage: Usage::default(),
+            expiring_usage: Usage::default(),
             released: 0,
             garbage: Garbage::default(),
         }
@@ -178,14 +193,13 @@ impl Keyspace {
             name: Arc::clone(name),
             effective_cap: *effective_cap,
             order: Order { next: self.order.next, ..Order::default() },
-            ..Self::new("", *cap, *policy)
+            ..Self::new("", *cap, *policy, self.feature_level)
         }
     }
 
     /// Takes over a key of another keyspace, which has no key with the same order.
-    pub(super) fn take_over(&mut self, record: &Record, elements: Option<&Elements>) {
-        self.payload += record.payload();
-        if let Some(elements) = elements {
+    pub(super) fn take_over(&mut self, record: &Record, from: &Self) {
+        if let Some(elements) = from.tree(record) {
             self.collections.put(record.order(), elements.clone());
         }
         self.insert_new(record.clone(), 0);
@@ -201,7 +215,39 @@ impl Keyspace {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.payload + self.keys() * ENTRY_OVERHEAD_BYTES
+        self.count(self.usage)
+    }
+
+    /// Counted bytes by the rules up to feature level 3, which every shard knows.
+    pub(super) fn bytes_as_trees(&self) -> u64 {
+        self.usage.as_trees
+    }
+
+    /// About the memory that the keys really take.
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        self.usage.allocated
+    }
+
+    pub(super) fn counts_packed(&self) -> bool {
+        self.feature_level >= PACKED_LEVEL
+    }
+
+    fn count(&self, usage: Usage) -> u64 {
+        usage.as_trees - if self.counts_packed() { usage.saved } else { 0 }
+    }
+
+    /// Counted bytes of an entry, with its elements.
+    pub(super) fn bytes_of(&self, record: &Record) -> u64 {
+        self.count(Usage::of(record))
+    }
+
+    /// Counted bytes of a key with such elements. Without any, it does not exist.
+    pub(super) fn bytes_with(&self, key: &[u8], elements: &Summary) -> u64 {
+        if elements.count == 0 {
+            return 0;
+        }
+        let as_trees = Self::counted(key.len() + Summary::BYTES) + elements.counted;
+        self.count(Usage { as_trees, saved: elements.saved(), allocated: 0 })
     }
 
     /// Counted bytes of an entry with this many bytes of key and value.
@@ -324,26 +370,36 @@ impl Keyspace {
     }
 
     /// The elements of a record; `None` for a string or a hash.
-    pub(super) fn elements(&self, record: &Record) -> Option<&Elements> {
-        record.summary().and_then(|_| self.collections.get(record.order()))
+    pub(super) fn elements(&self, record: &Record) -> Option<Cow<'_, Elements>> {
+        unpack(record).map(Cow::Owned).or_else(|| self.tree(record).map(Cow::Borrowed))
+    }
+
+    /// The same, unless they are in the record.
+    pub(super) fn tree(&self, record: &Record) -> Option<&Elements> {
+        record.has_tree().then(|| self.collections.get(record.order())).flatten()
     }
 
     /// A record in the form of outcomes and answers, [whole](Versioned::whole).
     pub(super) fn whole(&self, record: &Record) -> Versioned {
-        versioned(record).whole(self.elements(record))
+        versioned(record).whole(self.tree(record))
     }
 
     /// Takes the elements of a record to change them. [`Self::put_elements`] or
     /// [`Self::return_elements`] must follow.
     pub(super) fn take_elements(&mut self, record: &Record) -> Option<Elements> {
-        let value_type = record.summary()?.value_type;
+        if !record.has_tree() {
+            return unpack(record);
+        }
+        let value_type = record.value_type();
         let elements = self.collections.get_mut(record.order())?;
         Some(std::mem::replace(elements, Elements::new(value_type)))
     }
 
     /// Returns elements that were taken and have not changed.
     pub(super) fn return_elements(&mut self, record: &Record, elements: Elements) {
-        self.collections.put(record.order(), elements);
+        if record.has_tree() {
+            self.collections.put(record.order(), elements);
+        }
     }
 
     /// Gives a key elements, and a record with their summary.
@@ -356,12 +412,14 @@ impl Keyspace {
     ) -> (Option<Record>, Record) {
         self.released += elements.take_copied();
         let summary = elements.summary();
-        let value = &mut Summary::buffer();
+        let deadline = deadline.map(|at| at.0);
         let (before, after) =
-            self.put(key, summary.encode(value), summary.value_type, version, deadline);
-        let before_edit = before.as_ref().and_then(Record::summary).map_or(0, |one| one.counted);
-        self.released += before_edit.saturating_sub(summary.counted);
-        if let Some(replaced) = self.collections.put(after.order(), elements) {
+            self.put_record(key, |order| record_of(key, &elements, version, deadline, order));
+        let before_edit = before.as_ref().filter(|one| one.has_tree()).and_then(Record::summary);
+        self.released += before_edit.map_or(0, |one| one.counted.saturating_sub(summary.counted));
+        if after.has_tree()
+            && let Some(replaced) = self.collections.put(after.order(), elements)
+        {
             self.discard(replaced);
         }
         (before, after)
@@ -400,22 +458,39 @@ impl Keyspace {
 
     /// The elements of the key with this order, to add those from a snapshot.
     pub(super) fn elements_mut(&mut self, order: u64) -> Option<&mut Elements> {
+        if self.collections.get(order).is_none() {
+            let value_type = self.by_order(order).filter(|one| one.has_tree())?.value_type();
+            self.collections.put(order, Elements::new(value_type));
+        }
         self.collections.get_mut(order)
     }
 
-    /// All elements, by the order of their keys.
-    pub(super) fn all_elements(&self) -> impl Iterator<Item = (u64, &Elements)> {
-        self.collections.iter()
+    /// Moves these elements into their record if they are small, and all have come.
+    pub(super) fn pack_if_complete(&mut self, order: u64) {
+        let Some((record, elements)) = self.by_order(order).zip(self.collections.get(order)) else {
+            return;
+        };
+        if record.summary().is_some_and(|all| all.is_small() && all == elements.summary()) {
+            let (version, deadline) = (record.version(), record.deadline());
+            self.replace(record_of(record.key(), elements, version, deadline, order), 0);
+            self.collections.remove(order);
+        }
+    }
+
+    fn by_order(&self, order: u64) -> Option<&Record> {
+        let Order { lasting, expiring, .. } = &self.order;
+        lasting.records.get(order).or_else(|| expiring.records.get(order)).map(|(one, _)| one)
     }
 
     /// Whether the summary of each record is that of its elements.
     pub(super) fn has_true_summaries(&self) -> bool {
-        let with_elements = || self.iter().filter_map(|record| Some((record, record.summary()?)));
-        with_elements().count() == self.collections.len()
-            && with_elements().all(|(record, summary)| {
-                let elements = self.collections.get(record.order());
-                elements.is_some_and(|one| !one.is_empty() && one.summary() == summary)
-            })
+        let mut trees = 0;
+        let is_true = |record: &Record| {
+            let summary = self.tree(record).filter(|one| !one.is_empty()).map(Elements::summary);
+            summary.is_some_and(|summary| !summary.is_small() && record.summary() == Some(summary))
+        };
+        self.iter().filter(|record| record.has_tree()).inspect(|_| trees += 1).all(is_true)
+            && trees == self.collections.len()
     }
 
     /// Copies a key and its value into the keyspace. Returns the previous record and the new one.
@@ -428,13 +503,22 @@ impl Keyspace {
         version: u64,
         deadline: Option<UnixMillis>,
     ) -> (Option<Record>, Record) {
-        let present = self.map.get(key).map(|present| (present.order(), present.summary()));
+        let deadline = deadline.map(|at| at.0);
+        self.put_record(key, |order| Record::new(key, value, value_type, version, deadline, order))
+    }
+
+    /// The same with the record that `make` returns for the key's order.
+    fn put_record(
+        &mut self,
+        key: &[u8],
+        make: impl FnOnce(u64) -> Record,
+    ) -> (Option<Record>, Record) {
+        let present = self.map.get(key).map(|present| (present.order(), present.has_tree()));
         let order = present.map_or(self.order.next, |(order, _)| order);
-        let record = Record::new(key, value, value_type, version, deadline.map(|at| at.0), order);
-        self.payload += record.payload();
+        let record = make(order);
         let new = record.clone();
-        if let Some((_, summary)) = present {
-            if summary.is_some() && !value_type.has_elements() {
+        if let Some((_, had_tree)) = present {
+            if had_tree && !record.has_tree() {
                 self.remove_elements(order);
             }
             return (Some(self.replace(record, 1)), new);
@@ -447,22 +531,16 @@ impl Keyspace {
 
     /// Inserts a record from a snapshot. Returns `false` if its key or its order is taken.
     pub(super) fn restore(&mut self, record: Record, mark: u8) -> bool {
-        let taken = self.map.get(record.key()).is_some()
-            || self.order.lasting.records.get(record.order()).is_some()
-            || self.order.expiring.records.get(record.order()).is_some();
+        let taken = self.map.get(record.key()).is_some() || self.by_order(record.order()).is_some();
         if !taken {
-            self.payload += record.payload();
-            if let Some(summary) = record.summary() {
-                self.collections.put(record.order(), Elements::new(summary.value_type));
-            }
             self.insert_new(record, mark);
         }
         !taken
     }
 
     fn insert_new(&mut self, record: Record, mark: u8) {
+        self.count_usage(&record, Usage::add);
         if record.deadline().is_some() {
-            self.expiring_payload += record.payload();
             self.deadlines.insert(record.clone());
             self.order.expiring.records.insert(record.clone(), mark);
         } else {
@@ -474,9 +552,16 @@ impl Keyspace {
         self.map.insert(record);
     }
 
+    fn count_usage(&mut self, record: &Record, change: impl Fn(&mut Usage, Usage)) {
+        let usage = Usage::of(record);
+        change(&mut self.usage, usage);
+        if record.deadline().is_some() {
+            change(&mut self.expiring_usage, usage);
+        }
+    }
+
     /// Changes a record's deadline. Returns the new record.
     pub(super) fn retime(&mut self, record: &Record, deadline: Option<UnixMillis>) -> Record {
-        self.payload += record.payload();
         let new = record.with_deadline(record.version(), deadline.map(|at| at.0));
         self.replace(new.clone(), 1);
         new
@@ -487,14 +572,13 @@ impl Keyspace {
         let order = record.order();
         let expires = record.deadline().is_some();
         let old = self.map.insert(record.clone()).expect("the replaced record exists");
-        self.payload -= old.payload();
-        self.released += own_bytes(&old);
+        self.count_usage(&record, Usage::add);
+        self.count_usage(&old, Usage::subtract);
+        self.released += Self::counted(old.own_bytes());
         if old.deadline().is_some() {
-            self.expiring_payload -= old.payload();
             self.deadlines.remove(&old);
         }
         if expires {
-            self.expiring_payload += record.payload();
             self.deadlines.insert(record.clone());
         }
         let (old_first, first) = (first_field(&old), first_field(&record));
@@ -528,16 +612,15 @@ impl Keyspace {
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         let removed = self.map.remove(key)?;
-        if removed.summary().is_some() {
+        if removed.has_tree() {
             self.remove_elements(removed.order());
         }
         if let Some(first) = first_field(&removed) {
             self.field_deadlines.remove(&first);
         }
-        self.payload -= removed.payload();
-        self.released += own_bytes(&removed);
+        self.count_usage(&removed, Usage::subtract);
+        self.released += Self::counted(removed.own_bytes());
         if removed.deadline().is_some() {
-            self.expiring_payload -= removed.payload();
             self.deadlines.remove(&removed);
             self.order.expiring.records.remove(removed.order());
         } else {
@@ -557,7 +640,7 @@ impl Keyspace {
         self.garbage.add(0, std::mem::take(&mut self.collections));
         self.garbage.add(0, std::mem::take(&mut lasting.records));
         self.garbage.add(0, std::mem::take(&mut expiring.records));
-        (self.payload, self.expiring_payload) = (0, 0);
+        (self.usage, self.expiring_usage) = Default::default();
     }
 
     pub(super) fn has_victims(&self) -> bool {
@@ -571,13 +654,12 @@ impl Keyspace {
     /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without
     /// eviction only expired keys can go, which this does not count: it returns `true`.
     pub(super) fn can_shrink(&self, to: u64, spared: Option<&Record>) -> bool {
-        let counted = |record: &Record| record.payload() + ENTRY_OVERHEAD_BYTES;
+        let counted = |record: &Record| self.bytes_of(record);
         let least = match self.policy {
             Policy::NoEviction => return true,
             Policy::AllKeys => spared.map_or(0, counted),
             Policy::Volatile | Policy::VolatileTtl => {
-                let keys = self.order.expiring.records.len() as u64;
-                let expiring = self.expiring_payload + keys * ENTRY_OVERHEAD_BYTES;
+                let expiring = self.count(self.expiring_usage);
                 let spared = spared.filter(|record| record.deadline().is_some());
                 self.bytes() - expiring + spared.map_or(0, counted)
             }
@@ -616,7 +698,7 @@ impl Keyspace {
         let (mut found, mut records) = (0, self.deadlines.iter().filter(|record| !spared(record)));
         let next = || {
             let next = records.next().filter(|_| found < bytes)?;
-            found += next.payload() + ENTRY_OVERHEAD_BYTES;
+            found += self.bytes_of(next);
             Some(next.clone())
         };
         std::iter::from_fn(next).collect()
@@ -629,7 +711,7 @@ impl Keyspace {
         self.evictions += 1;
     }
 
-    /// A record's mark, for the snapshot.
+    /// A record's mark.
     pub(super) fn mark(&self, record: &Record) -> u8 {
         let queue =
             if record.deadline().is_some() { &self.order.expiring } else { &self.order.lasting };
@@ -640,7 +722,11 @@ impl Keyspace {
     pub(super) fn check_invariants(&self) {
         self.map.check_invariants();
         assert!(self.has_true_summaries(), "a key's record and its elements do not match");
-        self.all_elements().for_each(|(_, elements)| elements.check_invariants());
+        self.collections.iter().for_each(|(_, elements)| elements.check_invariants());
+        for (record, packed) in self.iter().filter_map(|one| Some((one, one.packed()?))) {
+            let summary = Summary::of_packed(record.value_type(), packed);
+            assert_eq!(summary, record.summary(), "packed elements do not match their summary");
+        }
         self.deadlines.check_invariants();
         self.field_deadlines.check_invariants();
         let mut first_fields: Vec<_> = self.iter().filter_map(first_field).collect();
@@ -652,18 +738,11 @@ impl Keyspace {
         );
         self.order.lasting.records.check_invariants();
         self.order.expiring.records.check_invariants();
-        let sum: u64 = self.iter().map(Record::payload).sum();
-        assert_eq!(
-            sum, self.payload,
-            "the keyspace counts {} bytes and its entries sum to {sum}",
-            self.payload
-        );
         let expiring = || self.iter().filter(|record| record.deadline().is_some());
-        assert_eq!(
-            expiring().map(Record::payload).sum::<u64>(),
-            self.expiring_payload,
-            "the keyspace counts the wrong size of the keys with a deadline"
-        );
+        let mut sums = [Usage::default(); 2];
+        self.iter().for_each(|record| sums[0].add(Usage::of(record)));
+        expiring().for_each(|record| sums[1].add(Usage::of(record)));
+        assert_eq!(sums, [self.usage, self.expiring_usage], "the keyspace counts the wrong bytes");
         let expiring = expiring().count();
         assert_eq!(
             expiring,
@@ -722,9 +801,27 @@ pub(super) fn versioned(record: &Record) -> Versioned {
     }
 }
 
-/// Counted bytes of an entry without its elements.
-fn own_bytes(record: &Record) -> u64 {
-    Keyspace::counted(record.key().len() + record.value().len())
+/// The record of a key with these elements. It has them if they are small.
+pub(super) fn record_of(
+    key: &[u8],
+    elements: &Elements,
+    version: u64,
+    deadline: Option<i64>,
+    order: u64,
+) -> Record {
+    let summary = elements.summary();
+    if summary.is_small() {
+        let packed = elements.to_packed();
+        return Record::with_elements(key, (&summary, &packed), version, deadline, order);
+    }
+    let buffer = &mut Summary::buffer();
+    Record::new(key, summary.encode(buffer), summary.value_type, version, deadline, order)
+}
+
+/// The elements in a record.
+pub(super) fn unpack(record: &Record) -> Option<Elements> {
+    let packed = record.packed()?;
+    Some(Elements::of_packed(&record.summary()?, packed))
 }
 
 /// The same on every node and in every release.

@@ -95,6 +95,11 @@ impl Leases {
         self.map.len() == 0
     }
 
+    /// The same as [`Self::iter`], for a frozen copy.
+    pub(super) fn into_records(self) -> impl Iterator<Item = Record> {
+        self.map.into_records()
+    }
+
     /// All claims, in the order of their places.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
         self.map.iter()

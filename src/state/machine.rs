@@ -72,6 +72,8 @@ pub struct Machine {
     pub(super) departures: VecDeque<Arc<Departure>>,
     /// Derived: what is gone but not freed, besides that of the keyspaces.
     pub(super) garbage: Garbage,
+    /// Not replicated: see [`Self::unload`].
+    is_unloaded: bool,
 }
 
 impl Default for Machine {
@@ -92,7 +94,7 @@ impl Machine {
             open: false,
             state_hash: 0,
             feature_level: 1,
-            keyspaces: [(0, Keyspace::new(DEFAULT_KEYSPACE_NAME, 0, Policy::default()))].into(),
+            keyspaces: [(0, Keyspace::new(DEFAULT_KEYSPACE_NAME, 0, Policy::default(), 1))].into(),
             next_keyspace: 1,
             cap: 0,
             budget: 0,
@@ -106,6 +108,7 @@ impl Machine {
             released: 0,
             departures: VecDeque::new(),
             garbage: Garbage::default(),
+            is_unloaded: false,
         }
     }
 
@@ -124,6 +127,9 @@ impl Machine {
         let mut hash = self.enter(at, EntryKind::Commands);
         hash.stamp(stamp);
         self.clock = self.clock.max(stamp.now);
+        let sets_budget = |one: &Command| matches!(one.operation, Operation::SetBudget(_));
+        let limit = (!commands.iter().any(sets_budget)).then(|| self.history_limit());
+        self.history.expect_limit(limit);
         self.apply_access_hints(&stamp.access_hints);
         self.expire_and_evict(commands.is_empty(), &mut hash);
         let mut applied = Vec::with_capacity(commands.len());
@@ -212,6 +218,7 @@ impl Machine {
 
     /// Moves to the next log position.
     fn enter(&mut self, at: LogPosition, kind: EntryKind) -> EntryHash {
+        assert!(!self.is_unloaded, "cannot apply entry {}: the keys are unloaded", at.index);
         let (term, index) = self.last_applied.map_or((0, 0), |last| (last.term, last.index + 1));
         assert!(
             at.index == index && at.term >= term,
@@ -253,6 +260,9 @@ impl Machine {
 
     /// Checks that this shard serves all keyspaces that a query reads.
     fn check_placement_of(&self, query: &Query) -> Result<(), Rejection> {
+        if self.is_unloaded {
+            return Err(Rejection::NotOpen);
+        }
         let Some(table) = self.shard_table() else { return Ok(()) };
         match query {
             Query::Get { keyspace, .. }
@@ -295,7 +305,7 @@ impl Machine {
         let mut elements = BTreeMap::new();
         let values = keys.iter().enumerate().map(|(place, key)| {
             let record = keyspace.live(key, self.clock)?;
-            elements.extend(keyspace.elements(record).map(|found| (place, found.clone())));
+            elements.extend(keyspace.elements(record).map(|found| (place, found.into_owned())));
             access_hints.extend(Keyspace::hint(id, record).filter(|_| wants_hints));
             Some(versioned(record))
         });
@@ -405,6 +415,7 @@ impl Machine {
             history_bytes_limit: self.history_limit(),
             claims_bytes: self.claims.bytes(),
             claims_bytes_limit: self.claims_limit(),
+            allocated_bytes: self.keyspaces.values().map(Keyspace::allocated_bytes).sum(),
         }
     }
 
@@ -429,6 +440,7 @@ impl Machine {
 
     /// A frozen copy of the state for a snapshot. It takes microseconds at any size.
     pub fn freeze(&self) -> Frozen {
+        assert!(!self.is_unloaded, "cannot freeze the state: its keys are unloaded");
         Frozen::new(self.clone())
     }
 
@@ -440,10 +452,18 @@ impl Machine {
         released + std::mem::take(&mut self.released)
     }
 
-    /// All data, to be freed.
-    pub fn into_garbage(mut self) -> Garbage {
+    /// Gives up all keys, to make room for the state of a snapshot that will replace this one. From
+    /// now on it refuses every query with `NotOpen`, and panics at an entry or a freeze.
+    pub fn unload(&mut self) -> Garbage {
+        self.is_unloaded = true;
         self.keyspaces.values_mut().for_each(Keyspace::clear);
+        self.history = History::from(Position::after(self.revision));
         self.take_garbage()
+    }
+
+    /// Whether it has [given up](Self::unload) its keys.
+    pub fn is_unloaded(&self) -> bool {
+        self.is_unloaded
     }
 
     /// What is gone and takes a while to free, which should happen without a lock. Not part of the

@@ -73,7 +73,7 @@ pub use fields::{Field, Fields};
 pub use footprint::Footprint;
 pub use garbage::Garbage;
 pub use history::{Cause, KeyChange, WatchedRange};
-pub use keyspace::ENTRY_OVERHEAD_BYTES;
+pub use keyspace::{Defragmentation, ENTRY_OVERHEAD_BYTES, PACKED_LEVEL};
 pub use leases::{AllLeases, Lease, LeaseKind};
 pub use level::{FEATURE_LEVEL, first_release, highest_level};
 pub use limits::{
@@ -92,4 +92,4 @@ pub use shards::{CopyBatch, CopyRun, Departing, Outlook, Placement, ShardStep, S
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};
 pub use stream::{EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry};
 pub use touches::{Extent, Right, Touched};
-pub use view::{Range, View, ViewEntry};
+pub use view::{OwnedEntry, Range, View, ViewEntry};

@@ -152,7 +152,7 @@ impl OptimisticTxn {
         self.add_to_read_set(key);
         let Some(record) = self.view.keyspace.live(key, self.view.clock) else { return Ok(None) };
         match self.view.keyspace.elements(record) {
-            Some(elements) => Ok(Some(elements.clone())),
+            Some(elements) => Ok(Some(elements.into_owned())),
             None => Err(Rejection::WrongType.into()),
         }
     }
@@ -429,7 +429,7 @@ impl View {
     /// Takes over a key of another view.
     fn take_key(&mut self, from: &Self, key: &Bytes) {
         if let Some(record) = from.keyspace.live(key, self.clock) {
-            self.keyspace.take_over(record, from.keyspace.elements(record));
+            self.keyspace.take_over(record, &from.keyspace);
         }
     }
 

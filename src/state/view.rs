@@ -1,6 +1,6 @@
 //! A frozen view of a keyspace, for reads that take longer than a lock may be held.
 
-use std::ops::Bound;
+use std::{borrow::Cow, ops::Bound};
 
 use super::{
     Elements, ValueType, Versioned,
@@ -78,8 +78,15 @@ impl View {
     }
 
     /// The elements of a key; `None` for a string or a packed hash.
-    pub fn elements(&self, entry: &ViewEntry<'_>) -> Option<&Elements> {
+    pub fn elements(&self, entry: &ViewEntry<'_>) -> Option<Cow<'_, Elements>> {
         self.keyspace.elements(entry.0)
+    }
+
+    /// All keys in key order. The iterator retains only those that are still to come.
+    pub fn into_entries(self) -> impl Iterator<Item = OwnedEntry> {
+        let clock = self.clock;
+        let live = self.keyspace.into_keys().filter(move |(record, _)| is_live(record, clock));
+        live.map(|(record, elements)| OwnedEntry { record, elements })
     }
 
     /// One key.
@@ -141,6 +148,21 @@ pub(super) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut after = prefix[..=last].to_vec();
     after[last] += 1;
     Some(after)
+}
+
+/// One key of [`View::into_entries`].
+#[derive(Debug)]
+pub struct OwnedEntry {
+    record: super::map::Record,
+    /// Its elements; `None` for a string or a packed hash.
+    pub elements: Option<Elements>,
+}
+
+impl OwnedEntry {
+    /// The key without its elements.
+    pub fn entry(&self) -> ViewEntry<'_> {
+        ViewEntry(&self.record)
+    }
 }
 
 /// One key of a view.

@@ -34,11 +34,14 @@ impl Throttle {
         self.rest_times(|| if is_urgent() { 0 } else { Self::REST });
     }
 
-    /// Rests so many times as long as the thread has worked, if that was a while.
+    /// Rests so many times as long as the thread has worked, if that was a while. Work that may
+    /// free memory never rests while that is short.
     pub fn rest_times(&mut self, times: impl FnOnce() -> u32) {
         let worked = self.begun.elapsed();
         if worked >= STEP {
-            thread::sleep(MAX_REST.min(times() * worked));
+            if !crate::memory::is_short() {
+                thread::sleep(MAX_REST.min(times() * worked));
+            }
             self.begun = Instant::now();
         }
     }

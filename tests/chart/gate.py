@@ -1704,7 +1704,8 @@ def sizing_has_one_rule_in_one_place():
     pages = manual()
     sizing = pages["docs/sizing.md"]
     pages["docs/sizing.md"] = re.sub(r"(?s)## Sizing\n.*?\n## ", "", sizing)
-    holds = dict(re.findall(r"^\| (\d+) MiB (?:\|[^|]+){5}\| (\d+) MiB", sizing, re.M))
+    rows = re.search(r"^\| memory limit (.*)\n.*\n\| usable memory (.*)", sizing, re.M).groups()
+    holds = dict(zip(*(re.findall(r"\| (\d+) MiB", row) for row in rows)))
     for name, text in pages.items():
         text = re.sub(r"\s+(# )?", " ", text)
         factors = re.findall(r"\S+ times the (?:\w+ of (?:the|its|your) )?data", text)

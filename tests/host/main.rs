@@ -13,16 +13,18 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod cgroup;
 mod full_disk;
+mod full_memory;
 mod memory_limit;
 mod power_cut;
 mod process_one;
 
 use std::{process::ExitCode, thread, time::Duration};
 
+use cgroup::Version;
 use harness::{disk, timed_out};
 use libtest_mimic::{Arguments, Failed, Trial};
-use memory_limit::Version;
 
 /// The time limit of each test.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -37,8 +39,7 @@ fn main() -> ExitCode {
     let power = disk::missing();
     let one = process_one::missing();
     let hostname = process_one::hostname_missing();
-    let (memory_one, memory_two) =
-        (memory_limit::missing(Version::One), memory_limit::missing(Version::Two));
+    let (memory_one, memory_two) = (cgroup::missing(Version::One), cgroup::missing(Version::Two));
     let trials = vec![
         trial("power_cut::a_cut_loses_unsynced_data", &power, power_cut::a_cut_loses_unsynced_data),
         trial("power_cut::one_node", &power, || block_on(power_cut::one_node())),
@@ -67,6 +68,13 @@ fn main() -> ExitCode {
             &memory_two,
             || block_on(memory_limit::it_fills_evicts_and_survives_snapshots(Version::Two)),
         ),
+        trial("full_memory::snapshots_scans_a_backup_and_an_install", &None, || {
+            block_on(full_memory::snapshots_scans_a_backup_and_an_install())
+        }),
+        trial("full_memory::a_move", &None, || block_on(full_memory::a_move())),
+        trial("full_memory::large_values_follow_scattered_small_ones", &None, || {
+            block_on(full_memory::large_values_follow_scattered_small_ones())
+        }),
         trial("process_one::sigterm_stops_it_cleanly", &one, || {
             block_on(process_one::sigterm_stops_it_cleanly())
         }),

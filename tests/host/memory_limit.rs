@@ -2,115 +2,20 @@
 //! limit, fills up, evicts, and survives snapshots and a restart while full. The kernel does not
 //! kill it.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::time::Duration;
 
 use bytes::Bytes;
 use larder::{cluster::memory_budget::MemoryBudget, proto::v1 as pb};
 
-use super::harness::{Cluster, Options, Rpc, eventually, timed};
+use super::{
+    cgroup::{Group, LIMIT, Version},
+    harness::{Cluster, Options, Rpc, eventually, timed},
+};
 
 const MIB: u64 = 1 << 20;
-const LIMIT: u64 = 256 * MIB;
-/// Several times the memory limit.
-const WRITTEN: u64 = 192 * MIB;
+/// Several times the usable memory.
+const WRITTEN: u64 = 384 * MIB;
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The version of the control groups.
-#[derive(Debug, Clone, Copy)]
-pub enum Version {
-    One,
-    Two,
-}
-
-impl Version {
-    fn mount(self) -> &'static Path {
-        Path::new(match self {
-            Self::One => "/sys/fs/cgroup/memory",
-            Self::Two => "/sys/fs/cgroup",
-        })
-    }
-
-    fn limit(self) -> &'static str {
-        match self {
-            Self::One => "memory.limit_in_bytes",
-            Self::Two => "memory.max",
-        }
-    }
-
-    /// The file in which the kernel counts the processes that it killed, as `oom_kill N`.
-    fn kills(self) -> &'static str {
-        match self {
-            Self::One => "memory.oom_control",
-            Self::Two => "memory.events",
-        }
-    }
-}
-
-/// A control group. Dropping it removes it, once it is empty.
-struct Group {
-    version: Version,
-    path: PathBuf,
-}
-
-impl Group {
-    fn make(version: Version) -> Result<Self, String> {
-        let mount = version.mount();
-        let name = format!("larder-test-{}-{version:?}", std::process::id());
-        let path = mount.join(name);
-        if matches!(version, Version::Two) {
-            let controllers = fs::read_to_string(mount.join("cgroup.controllers"))
-                .map_err(|e| format!("no cgroup v2 at {}: {e}", mount.display()))?;
-            if !controllers.split_whitespace().any(|name| name == "memory") {
-                return Err(format!("cgroup v2 without the memory controller: {controllers:?}"));
-            }
-            fs::write(mount.join("cgroup.subtree_control"), "+memory").map_err(|e| {
-                format!("cgroup v2 does not give the memory controller to a group of ours: {e}")
-            })?;
-        } else if !mount.join(version.limit()).exists() {
-            return Err(format!("no memory controller of cgroup v1 at {}", mount.display()));
-        }
-        fs::create_dir(&path).map_err(|e| format!("{} cannot be made: {e}", path.display()))?;
-        let group = Self { version, path };
-        fs::write(group.path.join(version.limit()), LIMIT.to_string())
-            .map_err(|e| format!("the limit of {} cannot be set: {e}", group.path.display()))?;
-        Ok(group)
-    }
-
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.path.join(file)).unwrap_or_default()
-    }
-
-    fn killed(&self) -> u64 {
-        let text = self.read(self.version.kills());
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix("oom_kill "))
-            .expect("the kernel counts kills");
-        line.trim().parse().unwrap()
-    }
-
-    /// The command prefix that runs a program in this group.
-    fn wrapper(&self) -> Vec<String> {
-        let script =
-            format!("echo $$ > {} && exec \"$@\"", self.path.join("cgroup.procs").display());
-        ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec()
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        drop(fs::remove_dir(&self.path));
-    }
-}
-
-/// What this machine lacks for the test, or `None`.
-pub fn missing(version: Version) -> Option<String> {
-    Group::make(version).err().map(|why| format!("it needs root, to create a control group: {why}"))
-}
 
 async fn default_keyspace(client: &Rpc) -> pb::Keyspace {
     let answer =

@@ -111,7 +111,7 @@ async fn settings_take_the_names_of_redis_and_say_what_applies() {
         redis.is("CONFIG GET maxmemory-policy", &format!("[maxmemory-policy {policy}]")).await;
     }
     let said = text(&cli(all.node(0), &["limits", "set", "--max-memory", "1GiB"]).await.stderr);
-    assert!(said.contains("but only 14") && said.contains("MiB apply"), "{said}");
+    assert!(said.contains("but only 315") && said.contains("MiB apply"), "{said}");
 }
 
 #[test]

@@ -8,8 +8,8 @@ use larder::{
     error::Rejection,
     state::{
         CollectionQuery, CollectionResult, Condition, Edit, Elements, End, Found, Machine,
-        Operation, Outcome, Policy, Query, Score, ScoreRule, Span, Summary, Take, Ttl, Txn,
-        TxnOperation, ValueType, Wanted,
+        Operation, Outcome, PACKED_LEVEL, Policy, Query, Score, ScoreRule, Span, Summary, Take,
+        Ttl, Txn, TxnOperation, ValueType, Wanted,
     },
 };
 use proptest::prelude::*;
@@ -32,8 +32,10 @@ fn machine() -> Machine {
 
 fn element() -> impl Strategy<Value = Bytes> {
     prop_oneof![
-        6 => prop::sample::select(vec!["", "a", "b", "c", "d", "e", "f"]).prop_map(Bytes::from),
-        1 => prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from),
+        12 => prop::sample::select(vec!["", "a", "b", "c", "d", "e", "f"]).prop_map(Bytes::from),
+        2 => prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from),
+        // Two of these are about as large as a small collection can be.
+        1 => (1020..1026_usize).prop_map(|bytes| Bytes::from(vec![b'x'; bytes])),
     ]
 }
 
@@ -43,7 +45,9 @@ fn any_score() -> impl Strategy<Value = Score> {
 }
 
 fn elements() -> impl Strategy<Value = Vec<Bytes>> {
-    prop::collection::vec(element(), 1..6)
+    // About as many as a small collection can have.
+    let many = (120..132).prop_map(|count| (0..count).map(|n| n.to_string().into()).collect());
+    prop_oneof![8 => prop::collection::vec(element(), 1..6), 1 => many]
 }
 
 fn end() -> impl Strategy<Value = End> {
@@ -72,7 +76,8 @@ fn edit() -> impl Strategy<Value = (ValueType, Edit)> {
         ScoreRule { if_absent, if_present: if_present && !if_absent, if_higher, if_lower }
     });
     let rule = prop_oneof![2 => Just(ScoreRule::default()), 1 => rule];
-    let scored = prop::collection::vec((element(), any_score()), 1..6);
+    let scored = (elements(), prop::collection::vec(any_score(), 5))
+        .prop_map(|(names, scores)| names.into_iter().zip(scores.into_iter().cycle()).collect());
     let of_set = prop_oneof![elements().prop_map(Edit::Add), elements().prop_map(Edit::Remove)];
     let of_sorted_set = prop_oneof![
         4 => (scored, rule.clone()).prop_map(|(members, rule)| Edit::Score { members, rule }),
@@ -420,9 +425,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn elements_are_those_of_plain_lists(operations in prop::collection::vec(operation(), 1..80)) {
+    fn elements_are_those_of_plain_lists(
+        operations in prop::collection::vec(operation(), 1..80),
+        upgrade in 0..40_usize,
+    ) {
         let (mut model, mut one, mut other) = (Model::default(), machine(), machine());
         for (at, operation) in operations.into_iter().enumerate() {
+            if at == upgrade {
+                apply_one(&mut one, Operation::RaiseLevel(PACKED_LEVEL));
+                apply_one(&mut other, Operation::RaiseLevel(PACKED_LEVEL));
+            }
             let is_random = matches!(
                 &operation, Operation::Take { value_type: ValueType::Set, .. }
             );
@@ -451,6 +463,7 @@ proptest! {
             }
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
+        prop_assert_eq!(sections(&one), sections(&other));
         for key in ["k", "l", "m", "n"].map(Bytes::from) {
             prop_assert_eq!(stored(&one, &key), model.0.get(&key).cloned());
         }

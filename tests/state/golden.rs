@@ -751,6 +751,15 @@ fn version_1_of_a_snapshot_with_elements_is_written_and_read() {
     is_written_and_read(&machine_with_expiring_fields(), SNAPSHOT_FIELDS);
 }
 
+#[test]
+fn version_1_of_a_snapshot_with_packed_collections_is_written_and_read() {
+    let mut machine = machine_with_elements();
+    let add = Edit::Add(vec!["d".into()]);
+    let add = Operation::Edit { key: "set".into(), value_type: ValueType::Set, edit: add };
+    apply(&mut machine, 400, vec![Operation::RaiseLevel(4), add]);
+    is_written_and_read(&machine, include_str!("golden/snapshot-packed-v1.txt"));
+}
+
 pub(crate) fn is_written_and_read(machine: &Machine, golden: &str) {
     let written = sections(machine);
     let named = written

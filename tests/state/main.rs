@@ -15,6 +15,7 @@ mod joined;
 mod limits;
 mod model;
 mod moves;
+mod packed;
 mod relocate;
 mod scripts;
 mod snapshot;

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use larder::{
     error::Rejection,
     state::{
-        Command, CopyRun, Edit, End, Found, Machine, Operation, Outcome, Policy, Position, Query,
-        Range, Score, ScoreRule, ShardStep, ValueType, Versioned, WatchedRange, codec,
+        Command, CopyRun, Edit, End, FEATURE_LEVEL, Found, Machine, Operation, Outcome, Policy,
+        Position, Query, Range, Score, ScoreRule, ShardStep, ValueType, Versioned, WatchedRange,
+        codec,
     },
 };
 use proptest::prelude::*;
@@ -83,12 +84,17 @@ impl Shards {
 
     /// Brings the copy up to date, and returns how many bytes that took.
     fn copy(&mut self, batch_bytes: usize) -> usize {
+        self.copy_at_most(u64::MAX, batch_bytes)
+    }
+
+    /// The same, but it pauses after so many bytes of keys that the target has never had.
+    fn copy_at_most(&mut self, new_bytes: u64, batch_bytes: usize) -> usize {
         let (now, mut batches) = (self.machines[0].departing(KEYSPACE).unwrap(), Vec::new());
         let send = |batch| {
             batches.push(batch);
             Ok::<_, ()>(())
         };
-        self.run.catch_up(now, batch_bytes, send).unwrap();
+        self.run.catch_up_until(now, batch_bytes, |bytes| bytes >= new_bytes, send).unwrap();
         let bytes = batches.iter().map(|batch| batch.bytes()).sum();
         batches.into_iter().for_each(|batch| self.done(1, Operation::Copy(Box::new(batch))));
         bytes
@@ -126,7 +132,8 @@ fn all_of(machine: &Machine) -> Vec<Key> {
     let found = machine.read(&Query::Scan { keyspace: KEYSPACE }).found;
     let Found::View(view) = found else { panic!("{found:?}") };
     let key = |entry| {
-        let elements = view.elements(&entry).into_iter().flat_map(|all| all.iter());
+        let elements = view.elements(&entry);
+        let elements = elements.iter().flat_map(|all| all.iter());
         let elements = elements.map(|(name, score)| (name.to_vec(), score)).collect();
         (entry.key().to_vec(), entry.order(), entry.versioned(), elements)
     };
@@ -159,12 +166,17 @@ fn operation() -> impl Strategy<Value = Operation> {
 proptest! {
     #[test]
     fn a_keyspace_arrives_as_it_was(
-        rounds in prop::collection::vec(prop::collection::vec((0..5_i64, operation()), 0..40), 1..5),
+        rounds in prop::collection::vec(prop::collection::vec((0..5_i64, operation()), 0..40), 1..7),
         batch_bytes in 1..2000_usize,
+        new_bytes in 0..1500_u64,
+        levels in [3..=FEATURE_LEVEL, 3..=FEATURE_LEVEL],
     ) {
         let mut shards = Shards::new();
-        for round in rounds {
-            shards.copy(batch_bytes);
+        (0..2).for_each(|shard| shards.done(shard, Operation::RaiseLevel(levels[shard])));
+        for (at, round) in rounds.into_iter().enumerate() {
+            if at > 0 {
+                shards.copy_at_most(new_bytes, batch_bytes);
+            }
             // A node of the target may begin with a snapshot at any time.
             shards.machines[1] = restore(&sections(&shards.machines[1])).unwrap();
             for (passed, operation) in round {

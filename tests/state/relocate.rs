@@ -37,7 +37,8 @@ fn write(machine: &mut Machine, keyspace: u32, operation: Operation) -> Outcome 
 fn keys(machine: &Machine, keyspace: u32) -> Keys {
     let Found::View(view) = machine.read(&Query::Scan { keyspace }).found else { panic!() };
     let key = |entry| {
-        let parts = view.elements(&entry).into_iter().flat_map(|all| all.iter());
+        let elements = view.elements(&entry);
+        let parts = elements.iter().flat_map(|all| all.iter());
         let parts = parts.map(|(name, score)| (name.to_vec(), score)).collect();
         (
             entry.key().to_vec(),

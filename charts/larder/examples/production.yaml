@@ -4,7 +4,7 @@
 #     -f charts/larder/examples/production.yaml
 #
 # Memory, CPU and disk are small here, so that the example runs on any cluster. A node holds
-# 32 MiB of data. For production, take memory and disk from docs/sizing.md, one or two CPUs, and a
+# 105 MiB of data. For production, take memory and disk from docs/sizing.md, one or two CPUs, and a
 # storage class with a fast fsync, because every write waits for it.
 replicas: 3
 

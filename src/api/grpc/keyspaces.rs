@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     error::Result,
+    memory::{self, Usage},
     proto::v1 as pb,
     service::{
         BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS, WATCHES,
@@ -113,6 +114,7 @@ impl Api {
     ) -> Result<pb::GetLimitsResponse> {
         let answer = self.frontend.query(Query::Limits, ctx).await?;
         let Found::Limits(mut limits) = answer.found else { return Err(wrong_answer()) };
+        let memory = memory(&limits);
         if let Some(shards) = self.frontend.shards() {
             limits = shards.first_limits(ctx).await?;
         }
@@ -125,6 +127,7 @@ impl Api {
             sessions: limits.sessions,
             session_bytes: limits.session_bytes,
             fixed: fixed(&self.limits, &limits),
+            memory,
         })
     }
 
@@ -185,4 +188,24 @@ fn fixed(limits: &Limits, info: &LimitsInfo) -> Vec<pb::Limit> {
         ("timeout_ms", MAX_TIMEOUT.as_millis() as u64),
     ];
     fixed.into_iter().map(|(name, value)| pb::Limit { name: name.to_owned(), value }).collect()
+}
+
+/// Where the memory of this node goes. What follows the locks is measured for the whole process.
+fn memory(info: &LimitsInfo) -> Vec<pb::Limit> {
+    let Usage { resident, program, gaps, spare } = memory::usage();
+    let data = info.bytes.min(info.allocated_bytes);
+    let state = info.allocated_bytes + info.history_bytes + info.session_bytes + info.claims_bytes;
+    let parts = [
+        ("data", data),
+        ("rounding", info.allocated_bytes - data),
+        ("watch_history", info.history_bytes),
+        ("sessions", info.session_bytes),
+        ("locks", info.claims_bytes),
+        ("buffers", resident.saturating_sub(state + gaps + spare + program)),
+        ("gaps", gaps + spare),
+        ("program", program),
+        ("resident", resident),
+        ("limit", memory::watermarks().map_or(0, |marks| marks.limit)),
+    ];
+    parts.into_iter().map(|(name, value)| pb::Limit { name: name.to_owned(), value }).collect()
 }

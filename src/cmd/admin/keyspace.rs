@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::keyspace_move;
 use crate::{
-    client::{Client, ClientError, KeyspaceChange, KeyspaceOptions, Policy},
+    client::{Client, ClientError, KeyspaceChange, KeyspaceOptions, Limits, Policy},
     cmd::{
         Failure, MoveArgs, Printer,
         output::{count, table},
@@ -352,11 +352,35 @@ pub(crate) async fn limits(
     }
 }
 
+/// Where the memory of the answering node goes.
+fn memory_table(limits: &Limits) -> String {
+    let mut table = table(&["MEMORY", "BYTES", "WHAT"], &["BYTES"]);
+    for (name, bytes) in &limits.memory {
+        let what = match name.as_str() {
+            "data" => "keys, values and their indexes",
+            "rounding" => "what the allocator adds to these, beyond their counted bytes",
+            "watch_history" => "the latest changes, with the values before them",
+            "sessions" => "outcomes of exactly-once writes",
+            "locks" => "locks and fill leases",
+            "buffers" => "log, connections, requests, and what snapshots and scans retain",
+            "gaps" => "free space between allocations",
+            "program" => "code and the allocator's tables",
+            "resident" => "all of the above, on the node that answered",
+            "limit" => "that node's memory limit; - means none",
+            _ => "",
+        };
+        let bytes = if name == "limit" { cap(*bytes) } else { size_cell(*bytes) };
+        table.add_row([name.clone(), bytes, what.to_owned()]);
+    }
+    table.to_string()
+}
+
 async fn get(client: &Client, printer: Printer) -> Result<(), Failure> {
     let limits = client.limits().await?;
     if printer.is_json() {
-        let fixed: Map<String, Value> =
-            limits.fixed.iter().map(|(name, value)| (name.clone(), (*value).into())).collect();
+        let [fixed, memory] = [&limits.fixed, &limits.memory].map(|all| -> Map<String, Value> {
+            all.iter().map(|(name, value)| (name.clone(), (*value).into())).collect()
+        });
         return printer.json(&json!({
             "cap_bytes": limits.cap_bytes,
             "budget_bytes": limits.budget_bytes,
@@ -365,6 +389,7 @@ async fn get(client: &Client, printer: Printer) -> Result<(), Failure> {
             "sessions": limits.sessions,
             "session_bytes": limits.session_bytes,
             "fixed": fixed,
+            "memory": memory,
             "revision": limits.header.revision,
         }));
     }
@@ -395,6 +420,9 @@ async fn get(client: &Client, printer: Printer) -> Result<(), Failure> {
         table.add_row([name.clone(), value.to_string(), "fixed".to_owned()]);
     }
     printer.bytes(table.to_string().as_bytes())?;
+    if !limits.memory.is_empty() {
+        printer.bytes(format!("\n{}", memory_table(&limits)).as_bytes())?;
+    }
     if client.has_several_shards().await? {
         printer.note(
             "the max memory is per shard, and these figures are shard 0's; see larder shards",

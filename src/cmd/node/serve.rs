@@ -37,7 +37,9 @@ pub async fn run(given: &Given, global: &Global) -> Result<(), Failure> {
     settings.plant.into_iter().for_each(crate::planted::plant);
     settings.keys_dir = global.keys_dir.clone().or(settings.keys_dir);
     settings.tls_name = global.tls_name.clone().or(settings.tls_name);
-    node::run(ServeConfig::new(settings, &Machine::this())?).await
+    let config = ServeConfig::new(settings, &Machine::this())?;
+    config.memory_limit_bytes.into_iter().for_each(crate::memory::set_limit);
+    node::run(config).await
 }
 
 /// Starts the log before the settings are checked, so that it has their errors, too. If its own

@@ -20,7 +20,7 @@ use crate::{
         peers::GROUP,
         storage::state_machine::{apply_log, decode_snapshot, write_sections},
     },
-    state::{LogPosition, Machine, codec::encode_membership},
+    state::{LogPosition, Machine, SnapshotDecoder, codec::encode_membership},
     store::{self, ClusterId, Position, SnapshotMeta, Snapshots},
 };
 
@@ -105,10 +105,8 @@ fn write(
         membership: encode_membership(membership),
     };
     let file = write_sections(into, head, machine.freeze().sections())?;
-    let read = decode_snapshot(&file)?;
-    let essence = |machine: &Machine| {
-        (machine.state_hash(), machine.last_applied(), machine.revision(), machine.keys())
-    };
+    let read = decode_snapshot(&file, SnapshotDecoder::verifier(), || {})?;
+    let essence = |one: &Machine| (one.state_hash(), one.last_applied(), one.revision());
     if essence(&read) != essence(machine) {
         return Err(io::Error::other(
             "the snapshot differs from the state that it was written from",

@@ -2,7 +2,7 @@
 //!
 //! # Flow
 //! A stream of appends goes to openraft frame by frame, and each answer carries this node's access
-//! hints back. A snapshot is written to a file block by block, decoded on the way, and passed to
+//! hints back. A snapshot is written to a file block by block, verified on the way, and passed to
 //! openraft once it is complete.
 //!
 //! # Invariants
@@ -10,7 +10,7 @@
 //! - A follower whose disk is nearly full takes no entries. It lags behind, but still hears
 //!   heartbeats. If the leader refuses writes, few entries follow, and the follower takes them. A
 //!   new leader must commit an entry before it can answer reads.
-//! - A snapshot replaces the local one only after all of it was verified and decoded.
+//! - A snapshot replaces the local one only after all of it was verified.
 
 use std::sync::Arc;
 
@@ -172,8 +172,8 @@ fn write_snapshot(
     mut chunks: mpsc::Receiver<Chunk>,
 ) -> Result<Option<SnapshotFile>, Status> {
     let mut writer = dir.snapshots.begin(head).map_err(internal)?;
-    // Decoded before the file replaces the present snapshot: this release may not know a section.
-    let mut decoder = SnapshotDecoder::new();
+    // Verified before the file replaces the present snapshot: this release may not know a section.
+    let mut decoder = SnapshotDecoder::verifier();
     while let Some(chunk) = chunks.blocking_recv() {
         match chunk {
             Chunk::Block(block) => {

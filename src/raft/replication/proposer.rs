@@ -219,6 +219,8 @@ impl ProposerTask {
                 },
                 () = self.ticks.notified() => None,
             };
+            // Here and not in apply, so that reads do not wait.
+            crate::memory::backpressure().await;
             let now = match self.stamp().await {
                 Ok(now) => now,
                 Err(error) => {

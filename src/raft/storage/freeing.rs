@@ -10,7 +10,11 @@ use std::{
     time::Duration,
 };
 
-use crate::{state::Garbage, store::Throttle};
+use crate::{
+    memory::{self, Hold},
+    state::Garbage,
+    store::Throttle,
+};
 
 /// So many bytes of garbage, or of new entries, are many.
 const MANY_BYTES: u64 = 32 * 1024 * 1024;
@@ -79,9 +83,10 @@ fn rests(backlog: u64, arrived_bytes: u64) -> u32 {
 
 fn run(queue: Receiver<Queued>, backlog: &AtomicU64, applied_bytes: &AtomicU64) {
     for (garbage, before) in queue {
+        let _hold = Hold::garbage();
         let times = || rests(backlog.load(Relaxed), applied_bytes.load(Relaxed) - before);
         let bytes = garbage.bytes();
-        if bytes >= 2 * MANY_BYTES && times() == LONG_REST {
+        if bytes >= 2 * MANY_BYTES && times() == LONG_REST && !memory::is_short() {
             thread::sleep(HEAD_START);
         }
         let mut throttle = Throttle::begin();

@@ -6,7 +6,8 @@
 //!
 //! A snapshot freezes the machine under the lock, which takes microseconds, and is encoded outside
 //! the async runtime. A received snapshot is verified block by block on its way to the disk
-//! (`peers::streams`), decoded, and then replaces the machine.
+//! (`peers::streams`). Then the machine gives up its keys, and the decoded file replaces it. So
+//! the data is never in memory twice. After a crash in between, the node starts from the file.
 
 use std::{
     io,
@@ -30,6 +31,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{freeing::Freeing, log::MAX_APPEND_BYTES};
 use crate::{
+    memory::{self, Hold},
     planted::{self, Bug},
     raft::{
         convert,
@@ -41,8 +43,8 @@ use crate::{
         types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig},
     },
     state::{
-        self, Applied, Command, Footprint, Frozen, Garbage, LogPosition, Machine, Operation,
-        SnapshotDecoder, Stamp, highest_level,
+        self, Applied, Command, Defragmentation, Footprint, Frozen, Garbage, LogPosition, Machine,
+        Operation, SnapshotDecoder, Stamp, highest_level,
     },
     store::{self, Log, SnapshotFile, Snapshots, Throttle},
     time::{Clock, SystemClock, UnixMillis},
@@ -149,6 +151,25 @@ impl SharedState {
         }
     }
 
+    /// Waits until the state has its keys again, after the install of a snapshot.
+    pub async fn wait_loaded(&self) {
+        let mut applied = self.applied.subscribe();
+        while self.read().is_unloaded() {
+            // The sender lives as long as self: waiting cannot fail.
+            let _ = applied.changed().await;
+        }
+    }
+
+    /// Moves the next slice of the data to new allocations. Returns `false` at the end of the pass.
+    pub fn defragment(&self, pass: &mut Defragmentation) -> bool {
+        let (old, released) = {
+            let mut machine = self.write();
+            (machine.defragment(pass), machine.take_released())
+        };
+        self.release(released);
+        old.map(|old| self.free(old)).is_some()
+    }
+
     /// The number of applied entries: the index of the last one, plus one.
     pub fn applied(&self) -> u64 {
         *self.applied.borrow()
@@ -166,6 +187,7 @@ impl SharedState {
     }
 
     fn release(&self, bytes: u64) {
+        memory::note_released(bytes);
         self.released.send_if_modified(|released| {
             *released += bytes;
             bytes > 0
@@ -254,25 +276,23 @@ impl StateMachine {
         let snapshots = self.snapshots.snapshots.clone();
         let machine = off_the_runtime(move || {
             let newest = snapshots.newest().map_err(failed)?;
-            let machine =
-                newest.map_or_else(|| Ok(Machine::new()), |file| decode_snapshot(&file))?;
+            let decode = |file| decode_snapshot(&file, SnapshotDecoder::new(), || {});
+            let machine = newest.map_or_else(|| Ok(Machine::new()), decode)?;
             apply_log(machine, &log, log.committed().map_or(0, |committed| committed.index + 1))
         });
         self.replace(machine.await?);
         Ok(())
     }
 
-    /// Replaces the state.
+    /// Replaces a state without keys.
     fn replace(&self, machine: Machine) {
         let (last, clock) = (machine.last_applied(), machine.clock());
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
-        let old = std::mem::replace(&mut *self.shared.write(), machine);
-        self.shared.release(old.bytes());
+        let _old = std::mem::replace(&mut *self.shared.write(), machine);
         self.snapshots.peers.clock().applied(clock, None);
         if let Some(last) = last {
             self.shared.publish(&convert::from_state_position(last));
         }
-        self.shared.free(old.into_garbage());
     }
 
     fn apply_one(&self, entry: Entry, leads: bool) -> io::Result<Outcomes> {
@@ -391,6 +411,9 @@ impl Change {
 
 /// Applies the entries of the log below index `to`. Only a slice of them is in memory at a time.
 pub(crate) fn apply_log(mut machine: Machine, log: &Log, to: u64) -> io::Result<Machine> {
+    if machine.is_unloaded() {
+        return Err(io::Error::other("this node is installing a snapshot; try again afterwards"));
+    }
     loop {
         let next = machine.last_applied().map_or(0, |last| last.index + 1);
         let records = log.read(next, to, MAX_APPEND_BYTES)?;
@@ -405,13 +428,33 @@ pub(crate) fn apply_log(mut machine: Machine, log: &Log, to: u64) -> io::Result<
     }
 }
 
-/// Decodes a snapshot file, and verifies every block and section.
-pub(crate) fn decode_snapshot(file: &SnapshotFile) -> io::Result<Machine> {
-    let mut decoder = SnapshotDecoder::new();
+/// Decodes a snapshot file, and verifies every block and section. `rest` is called after each.
+pub(crate) fn decode_snapshot(
+    file: &SnapshotFile,
+    mut decoder: SnapshotDecoder,
+    mut rest: impl FnMut(),
+) -> io::Result<Machine> {
     for section in file.sections() {
         decoder.push(section.map_err(failed)?).map_err(failed)?;
+        rest();
     }
     decoder.finish().map_err(failed)
+}
+
+/// Frees the keys of the state, and decodes the snapshot that will replace it.
+fn unload_and_decode(shared: &SharedState, file: &SnapshotFile) -> io::Result<Machine> {
+    let (garbage, released) = {
+        let mut machine = shared.write();
+        (machine.unload(), machine.take_released())
+    };
+    shared.release(released);
+    garbage.free(&mut || {});
+    decode_snapshot(file, SnapshotDecoder::new(), || {
+        // A snapshot or a backup of the old state may still be in progress.
+        while memory::must_wait() {
+            std::thread::sleep(memory::POLL);
+        }
+    })
 }
 
 pub(crate) fn meta_of(machine: &Machine) -> io::Result<SnapshotMeta> {
@@ -500,6 +543,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             tracing::trace!(index = entry.index(), "apply");
+            // The leader's proposer has waited already.
+            if responder.is_none() {
+                memory::backpressure().await;
+            }
             // A broken invariant must end the node at once. openraft does not watch its worker, and
             // an idle leader would continue.
             let applied = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -519,7 +566,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
-            frozen: Some(self.shared.read().freeze()),
+            frozen: Some((Hold::frozen(), self.shared.read().freeze())),
             shared: Arc::clone(&self.shared),
             snapshots: self.snapshots.clone(),
             on_snapshot: self.on_snapshot.clone(),
@@ -533,7 +580,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         file: SnapshotFile,
     ) -> Result<(), io::Error> {
         let (begun, bytes) = (Instant::now(), file.size());
-        self.replace(off_the_runtime(move || decode_snapshot(&file)).await?);
+        let shared = Arc::clone(&self.shared);
+        self.replace(off_the_runtime(move || unload_and_decode(&shared, &file)).await?);
         let kind = SnapshotEventKind::Installed;
         (self.on_snapshot)(SnapshotEvent { kind, bytes, duration: begun.elapsed() });
         Ok(())
@@ -550,7 +598,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 /// Writes one frozen state to a snapshot file.
 pub(crate) struct SnapshotBuilder {
-    frozen: Option<Frozen>,
+    frozen: Option<(Hold, Frozen)>,
     shared: Arc<SharedState>,
     snapshots: SnapshotDir,
     on_snapshot: OnSnapshot,
@@ -565,7 +613,7 @@ fn is_behind(written_bytes: u64, arrived_bytes: u64) -> bool {
 
 fn write_snapshot(
     dir: &SnapshotDir,
-    frozen: Frozen,
+    (hold, frozen): (Hold, Frozen),
     shared: &SharedState,
 ) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
     let (at, membership) = frozen.membership();
@@ -582,10 +630,11 @@ fn write_snapshot(
         written += bytes as u64;
         throttle.rest(|| is_behind(written, shared.applied_bytes.load(Relaxed) - before));
     };
-    let sections = frozen.sections().inspect(|section| rest(section.len()));
-    let file = write_sections(&dir.snapshots, head, sections)?;
-    frozen.into_garbage().free(&mut || rest(0));
-    Ok((meta, file))
+    let sections = frozen.into_sections().inspect(|section| rest(section.len()));
+    // Writes need not wait for the last sync.
+    let mut hold = Some(hold);
+    let sections = sections.chain(std::iter::from_fn(|| hold.take().and(None)));
+    Ok((meta, write_sections(&dir.snapshots, head, sections)?))
 }
 
 /// Writes the sections of a frozen state behind the head that describes it.

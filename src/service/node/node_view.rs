@@ -105,6 +105,9 @@ impl NodeView {
 
     /// Why the node has not caught up. At startup it must apply every committed entry once.
     fn lag(&self, node: Option<&Arc<Node>>) -> Option<String> {
+        if node.is_some_and(|node| node.state().read().is_unloaded()) {
+            return Some("the node is installing a snapshot".into());
+        }
         if self.caught_up.load(Ordering::Acquire) {
             return None;
         }

@@ -8,9 +8,10 @@
 //! 3. [`RunningBackup::next`] returns the bytes of the file as they are written.
 //!
 //! # Limits
-//! Frozen views keep the values that clients replace meanwhile. If these grow too many, the backup
-//! ends with an error. The file goes once the client takes nothing for [`IDLE_TIMEOUT`], or the
-//! disk needs its room. The node then has a place for another backup.
+//! Frozen views keep the values that clients replace before they are written. With a memory limit,
+//! writes wait if these grow too many. Without one, the backup ends with an error. The file goes
+//! once the client takes nothing for [`IDLE_TIMEOUT`], or the disk needs its room. The node then
+//! has a place for another backup.
 
 use std::{
     fs::File,
@@ -30,6 +31,7 @@ use tokio::{
 use crate::{
     backup::{Head, KeyspaceHead, Writer, key_parts},
     error::{Error, Result},
+    memory::{self, Hold},
     service::{
         Ctx, Permit,
         frontend::{Frontend, wrong_answer},
@@ -66,8 +68,8 @@ pub struct FrozenState {
 }
 
 impl Frontend {
-    /// Freezes the state of the whole cluster. It may keep `view_bytes` of replaced data in memory,
-    /// or half the size of the state.
+    /// Freezes the state of the whole cluster. Without a memory limit, it may keep `view_bytes` of
+    /// replaced data in memory, or half the size of the state.
     ///
     /// # Errors
     /// As [`Cache::read`](crate::service::Cache::read), and `PermissionDenied` for all but
@@ -78,7 +80,7 @@ impl Frontend {
         view_bytes: u64,
         ctx: Ctx,
     ) -> Result<FrozenState> {
-        let released = self.cache.released();
+        let released = self.cache.released().filter(|_| memory::watermarks().is_none());
         let since = released.as_ref().map_or(0, |released| *released.borrow());
         let Answer { revision, clock, found } = self.query(Query::Everything, ctx).await?;
         let Found::Everything(all, limits) = found else { return Err(wrong_answer()) };
@@ -117,9 +119,10 @@ impl FrozenState {
 
     /// Writes the backup, and calls `written` with its length after each part.
     fn write(self, out: impl Write, written: impl Fn(u64)) -> Result<()> {
+        let _hold = Hold::frozen();
         let mut writer = Writer::begin(out, &self.head).map_err(not_written)?;
         for (keyspace, view) in (0..).zip(self.views) {
-            for part in key_parts(keyspace, &view, self.date_ahead_ms) {
+            for part in key_parts(keyspace, view, self.date_ahead_ms) {
                 if let Some((released, most)) = &self.released
                     && *released.borrow() > *most
                 {

@@ -282,7 +282,8 @@ impl Cursor {
             if self.left == Some(0) {
                 return Chunk { entries, end: ChunkEnd::Limit };
             }
-            let elements = view.elements(&entry).filter(|_| !self.scan.keys_only);
+            let elements = (!self.scan.keys_only).then(|| view.elements(&entry)).flatten();
+            let elements = elements.as_deref();
             let found = match elements {
                 // One value would have no times to live.
                 Some(all) if self.scan.elements && all.has_deadlines() => entry.versioned(),

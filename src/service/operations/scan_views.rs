@@ -7,8 +7,9 @@
 //! # Memory
 //! A view shares its data with the state until the state replaces or removes it. So all views
 //! together keep at most what the state has released since the oldest view was taken. Past a limit,
-//! the oldest views are dropped. A stream that reads from a dropped view ends with the same error
-//! as the next page would.
+//! or while the node's memory is short, the oldest views are dropped: writes never wait for a
+//! client's scan. A stream that reads from a dropped view ends with the same error as the next page
+//! would.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,7 +19,11 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-use crate::{state::View, time::UnixMillis};
+use crate::{
+    memory::{self, Hold},
+    state::View,
+    time::UnixMillis,
+};
 
 /// The most views that are kept for further pages.
 pub const MAX_VIEWS: usize = 16;
@@ -127,21 +132,27 @@ async fn drop_outdated(views: Weak<ScanViews>, mut released: Option<watch::Recei
             let mut kept = views.kept();
             let (now, released) =
                 (Instant::now(), released.as_ref().map_or(0, |released| *released.borrow()));
-            let gone = kept.outdated(now, released.saturating_sub(views.limit));
-            let next = kept
-                .oldest()
-                .map(|since| (kept.next_expiry(now), since.saturating_add(views.limit)));
+            let mut gone = kept.outdated(now, released.saturating_sub(views.limit));
+            while let Some(since) = kept.oldest()
+                && memory::must_drop(released.saturating_sub(since))
+            {
+                gone.extend(kept.outdated(now, since + 1));
+            }
+            let next = kept.oldest().map(|since| (kept.next_expiry(now), since, views.limit));
             kept.is_tended = next.is_some();
             (gone, next)
         };
         if !gone.is_empty() {
             // Freeing a million values would block the runtime.
-            drop(tokio::task::spawn_blocking(move || drop(gone)));
+            let hold = Hold::garbage();
+            drop(tokio::task::spawn_blocking(move || drop((gone, hold))));
         }
-        let Some((expiry, enough)) = next else { return };
+        let Some((expiry, since, limit)) = next else { return };
         let outgrown = async {
             let Some(released) = &mut released else { return std::future::pending().await };
-            if released.wait_for(|released| *released > enough).await.is_err() {
+            let is_much = |retained| retained > limit || memory::must_drop(retained);
+            if released.wait_for(|released| is_much(released.saturating_sub(since))).await.is_err()
+            {
                 // The state is gone, so it releases nothing more.
                 std::future::pending().await
             }

@@ -433,6 +433,11 @@ impl ReplicatedCache {
     }
 }
 
+/// Whether the state has refused a read because it waits for a snapshot to replace it.
+fn is_unloaded(answer: &Answer) -> bool {
+    matches!(answer.found, Found::Refused(Rejection::NotOpen))
+}
+
 /// The error for a read that allows data of the age `limit`, which is less than `age`.
 fn too_stale(age: Duration, limit: Duration) -> Error {
     Error::Unavailable(format!(
@@ -552,6 +557,7 @@ impl Cache for ReplicatedCache {
             Consistency::Linearizable => self.catch_up(false, deadline).await?,
             Consistency::Lease => {
                 leased = self.node.read_under_lease(&query, deadline).await;
+                leased.take_if(|answer| is_unloaded(answer));
                 if leased.is_none() {
                     self.catch_up(true, deadline).await?;
                 }
@@ -566,7 +572,13 @@ impl Cache for ReplicatedCache {
                 }
             }
         }
-        let answer = leased.unwrap_or_else(|| self.state().read(&query));
+        let mut answer = leased.unwrap_or_else(|| self.state().read(&query));
+        while is_unloaded(&answer) {
+            timeout_at(deadline, self.node.state().wait_loaded()).await.map_err(|_| {
+                Error::Unavailable("this node is installing a snapshot; ask another node".into())
+            })?;
+            answer = self.state().read(&query);
+        }
         match &answer.found {
             Found::NoKeyspace => return Err(Rejection::NoKeyspace.into()),
             Found::Refused(rejection) => return Err(rejection.clone().into()),

@@ -8,13 +8,13 @@
 //! Clients wait from the freeze on. The leader keeps nothing that matters: a new one that finds a
 //! keyspace frozen goes on with step 3, and otherwise begins again.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::{Semaphore, mpsc},
     task::spawn_blocking,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -26,6 +26,7 @@ use super::{
 use crate::{
     error::{Error, Rejection, Result},
     history::Kind,
+    memory::Hold,
     proto::link::call::Request,
     raft::Node,
     service::Ctx,
@@ -40,6 +41,12 @@ const LEAST_BYTES: usize = 16 * 1024;
 const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
 /// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
 const REST: f64 = 1.0;
+/// The first round goes on in a new frozen copy once the old one retains this part of the usable
+/// memory. Each copy is for at least so many bytes of further keys.
+const RETAINED_PART: u64 = 32;
+const LEAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// For how long one batch may keep the writes of this shard waiting for memory.
+const BLOCKING: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -83,8 +90,6 @@ struct Copying<'a> {
     run: Option<CopyRun>,
     /// The target's revision after the last batch.
     revision: u64,
-    /// How many bytes the state had released when the copy was frozen that the target has.
-    released: u64,
     /// The highest offset that deadlines have got.
     latest_ms: i64,
 }
@@ -165,14 +170,17 @@ impl Shards {
     ) -> Result<()> {
         self.call(target, &Request::LearnFrom(self.number), Repeat::Safe, STEP).await?;
         let run = Some(CopyRun::new(rand::random(), 0));
-        let released = *node.state().released().borrow();
         let (revision, latest_ms) = (0, i64::MIN);
-        let mut copy =
-            Copying { shards: self, node, keyspace, target, run, revision, released, latest_ms };
+        let mut copy = Copying { shards: self, node, keyspace, target, run, revision, latest_ms };
         let (begun, mut before) = (Instant::now(), usize::MAX);
         loop {
             copy.compare_clocks().await?;
             let bytes = copy.round(throttle).await?;
+            if copy.run.as_ref().is_some_and(CopyRun::is_paused) {
+                // Clients write much, and each change is sent once more.
+                throttle.rest = 0.0;
+                continue;
+            }
             if throttle.freezes_after(bytes, before) {
                 break;
             }
@@ -233,7 +241,8 @@ impl Copying<'_> {
     /// Finds the offset for the deadlines of the next round, because the clocks drift during a long
     /// copy. It errs on the late side. Returns how much later than here a key may expire there.
     async fn compare_clocks(&mut self) -> Result<Duration> {
-        let (least, most) = self.shards.clock_ahead_ms(self.target, STEP).await?.into_inner();
+        let (hold, ahead) = (Hold::frozen(), self.shards.clock_ahead_ms(self.target, STEP));
+        let (least, most) = unless_in_the_way(&hold, ahead).await?.into_inner();
         self.run.iter_mut().for_each(|run| run.set_later_ms(most));
         self.latest_ms = self.latest_ms.max(most);
         let late_ms = u64::try_from(self.latest_ms.saturating_sub(least)).unwrap_or(0);
@@ -242,8 +251,14 @@ impl Copying<'_> {
 
     /// Brings the target's copy to the present state. Returns how many bytes that took.
     async fn round(&mut self, throttle: &mut Throttle) -> Result<usize> {
-        let released = *self.node.state().released().borrow();
-        let now = self.node.state().read().departing(self.keyspace);
+        let (hold, released) = (Hold::frozen(), self.node.state().released());
+        let (now, budget) = {
+            let machine = self.node.state().read();
+            (machine.departing(self.keyspace), machine.limits().budget)
+        };
+        let most = *released.borrow() + budget / RETAINED_PART;
+        let must_pause =
+            move |bytes| budget > 0 && bytes >= LEAST_STEP_BYTES && *released.borrow() > most;
         let (Some(now), Some(mut run)) = (now, self.run.take()) else {
             return Err(Rejection::OutOfStep.into());
         };
@@ -251,56 +266,55 @@ impl Copying<'_> {
         let (made, mut batches) = mpsc::channel::<CopyBatch>(1);
         let state = Arc::clone(self.node.state());
         let making = spawn_blocking(move || {
-            let before =
-                run.catch_up(now, batch_bytes, |batch| made.blocking_send(batch).map_err(drop));
+            let send = |batch| made.blocking_send(batch).map_err(drop);
+            let before = run.catch_up_until(now, batch_bytes, must_pause, send);
             state.free(before.ok()?.map(Departing::into_garbage).unwrap_or_default());
             Some(run)
         });
         let (mut bytes, mut rest) = (0, Duration::ZERO);
         while let Some(batch) = batches.recv().await {
             if !is_frozen {
+                if hold.is_in_the_way() {
+                    throttle.rest = 0.0;
+                }
                 sleep(rest).await;
-                self.check(throttle)?;
+                self.check()?;
             }
             bytes += batch.bytes();
             let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
             let ctx = if is_frozen { STEP } else { BATCH };
-            self.revision =
-                self.shards.write_on(self.target, command, Repeat::Safe, ctx).await?.revision;
+            let written = self.shards.write_on(self.target, command, Repeat::Safe, ctx);
+            self.revision = unless_in_the_way(&hold, written).await?.revision;
             // A slow batch usually means a slow disk, which a rest does not help.
             rest = begun.elapsed().min(ROUND / 5).mul_f64(throttle.rest);
             lock(&self.shards.obstacles).remove(&self.keyspace);
         }
-        (self.run, self.released) = (making.await.ok().flatten(), released);
+        self.run = making.await.ok().flatten();
         Ok(bytes)
     }
 
-    /// Checks that the copy may go on. Frozen copies keep what clients replace meanwhile, so it
-    /// gets faster as that grows.
-    fn check(&self, throttle: &mut Throttle) -> Result<()> {
-        if !self.node.is_leader()
-            || self.shards.destination(self.keyspace) != Some((self.target, None))
-        {
-            return Err(Rejection::OutOfStep.into());
+    /// Checks that the copy may go on.
+    fn check(&self) -> Result<()> {
+        let is_wanted = self.shards.destination(self.keyspace) == Some((self.target, None));
+        if self.node.is_leader() && is_wanted { Ok(()) } else { Err(Rejection::OutOfStep.into()) }
+    }
+}
+
+/// Waits for the target, but gives the copy up if that keeps the writes of this shard waiting.
+async fn unless_in_the_way<T>(hold: &Hold, answer: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut answer = pin!(answer);
+    loop {
+        match timeout(BLOCKING, &mut answer).await {
+            Ok(answer) => return answer,
+            Err(_) if hold.is_in_the_way() => {
+                return Err(Error::ResourceExhausted(
+                    "the target is slow, and clients replace more data meanwhile than the leader \
+                     can keep in memory; the copy begins again"
+                        .into(),
+                ));
+            }
+            Err(_) => {}
         }
-        let (limits, own) = {
-            let machine = self.node.state().read();
-            (machine.limits(), machine.keyspace_bytes(self.keyspace))
-        };
-        // As much as a backup may keep. Each of the two copies keeps at most all of the keyspace.
-        let kept = (*self.node.state().released().borrow() - self.released).min(2 * own);
-        let most = if limits.budget == 0 { u64::MAX } else { limits.budget / 2 };
-        if kept > most / 2 {
-            throttle.rest = 0.0;
-        }
-        if kept > most {
-            return Err(Error::ResourceExhausted(
-                "clients replace more data during the copy than the leader may keep in memory; it \
-                 begins again, and ends when they write less"
-                    .into(),
-            ));
-        }
-        Ok(())
     }
 }
 

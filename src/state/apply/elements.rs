@@ -7,7 +7,7 @@ use crate::{
     error::Rejection,
     state::{
         Cause, CollectionQuery, CollectionResult, Elements, Outcome, Summary, ValueType,
-        eviction::is_due, keyspace::Keyspace, map::Record,
+        eviction::is_due, map::Record,
     },
     time::UnixMillis,
 };
@@ -19,7 +19,7 @@ impl Change<'_> {
         let due = self.keyspace.first_field_deadline().filter(|first| is_due(first, self.clock));
         let hash = due.and_then(|due| self.keyspace.get(due.key())).cloned();
         let Some((hash, fields)) =
-            hash.and_then(|hash| Some((hash.clone(), self.keyspace.elements(&hash)?)))
+            hash.and_then(|hash| Some((hash.clone(), self.keyspace.tree(&hash)?)))
         else {
             return 0;
         };
@@ -39,6 +39,11 @@ impl Change<'_> {
         count
     }
 
+    /// Counted bytes of an entry, with its elements; 0 for none.
+    pub(in crate::state) fn bytes_of(&self, record: Option<&Record>) -> u64 {
+        record.map_or(0, |record| self.keyspace.bytes_of(record))
+    }
+
     /// Makes room for elements that replace whatever a key has.
     pub(in crate::state) fn make_room_for(
         &mut self,
@@ -46,8 +51,8 @@ impl Change<'_> {
         elements: &Elements,
         current: Option<&Record>,
     ) -> Result<(), Rejection> {
-        let needed = counted_key(key) + elements.summary().counted;
-        let gone = current.map_or(0, counted);
+        let needed = self.keyspace.bytes_with(key, &elements.summary());
+        let gone = self.bytes_of(current);
         self.make_room_to_grow(needed.saturating_sub(gone), gone, current)
     }
 
@@ -63,7 +68,7 @@ impl Change<'_> {
             Some(hash) => query.answer_packed(&hash.to_bytes(), self.answer_limit),
             None => {
                 let elements = current.and_then(|record| self.keyspace.elements(record));
-                query.answer(elements, self.answer_limit)
+                query.answer(elements.as_deref(), self.answer_limit)
             }
         };
         result.map(Outcome::Collection)
@@ -142,14 +147,4 @@ impl Change<'_> {
         }
         done
     }
-}
-
-/// Counted bytes of an entry, with its elements.
-pub(in crate::state) fn counted(record: &Record) -> u64 {
-    Keyspace::counted(0) + record.payload()
-}
-
-/// Counted bytes of the entry of a key with elements, without them.
-pub(in crate::state) fn counted_key(key: &[u8]) -> u64 {
-    Keyspace::counted(key.len() + Summary::BYTES)
 }

@@ -169,7 +169,7 @@ impl Change<'_> {
         if check_type(ValueType::Hash, record).is_err() {
             return false;
         }
-        let elements = record.and_then(|record| self.keyspace.elements(record));
+        let elements = record.and_then(|record| self.keyspace.tree(record));
         let packed = record.filter(|_| elements.is_none()).map_or(&b""[..], Record::value);
         fields.iter().all(|(name, value)| {
             let found = match elements {

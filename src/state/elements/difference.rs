@@ -47,7 +47,8 @@ impl Elements {
         }
         let is_hash = self.value_type == ValueType::LargeHash;
         let order = if is_hash { hash::by_name } else { Element::compare };
-        let [old, new] = old.items.stretches(&self.items).map(|all| all.filter_map(Stretch::own));
+        let (old, new) = (old.as_tree(), self.as_tree());
+        let [old, new] = old.items.stretches(&new.items).map(|all| all.filter_map(Stretch::own));
         // Most elements of a changed leaf are the same. Reading each would wait for memory.
         let is = |old: &Element, new: &Element| old.shared.heap_ptr() == new.shared.heap_ptr();
         let order = |old: &&_, new: &&_| if is(old, new) { Equal } else { order(old, new) };
@@ -110,7 +111,7 @@ impl Elements {
         let place = |at: u64| usize::try_from(at).map_or(len, |at| at.min(len));
         match (edit, self.value_type.is_list()) {
             (ElementEdit::Put(element, score), false) => self.insert(element, *score),
-            (ElementEdit::Remove(name), false) => _ = self.remove_member(name),
+            (ElementEdit::Remove(name), false) => self.remove_member(name),
             (ElementEdit::Insert(at, element), true) => self.list.insert(place(*at), element),
             (ElementEdit::Cut(at, count), true) => {
                 let places = place(*at)..place(at.saturating_add(*count));

@@ -8,10 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    COLLECTION_BYTES, CollectionResult, Element, Elements, Score, Span, element_bytes,
-    random::Random, share,
-};
+use super::{CollectionResult, Element, Elements, Score, Span, random::Random, share};
 use crate::{error::Rejection, state::ValueType};
 
 /// What an element takes in an answer besides its bytes.
@@ -142,38 +139,33 @@ impl ScoreRule {
 }
 
 impl Edit {
-    /// By how many counted bytes the elements grow at most. A missing key has no elements. Without
+    /// How many elements and bytes it adds at most. A missing key has no elements. Without
     /// `search`, all members count as new.
-    pub(in crate::state) fn growth(
-        &self,
-        value_type: ValueType,
-        before: Option<&Elements>,
-        search: bool,
-    ) -> u64 {
-        let each = element_bytes(value_type);
+    pub(in crate::state) fn growth(&self, before: Option<&Elements>, search: bool) -> (u64, u64) {
+        fn total<'a>(all: impl Iterator<Item = &'a Bytes>) -> (u64, u64) {
+            all.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.len() as u64))
+        }
         let searched = before.filter(|_| search);
-        let new = |name: &Bytes| match searched.map_or(Err(0), |before| before.member(name)) {
-            Ok(_) => 0,
-            Err(_) => name.len() as u64 + each,
-        };
-        let added = match self {
-            Self::Add(members) => members.iter().map(new).sum(),
+        let is_new = |name: &&Bytes| searched.is_none_or(|before| before.score(name).is_none());
+        match self {
+            Self::Add(members) => total(members.iter().filter(is_new)),
             Self::Score { members, rule } if !rule.if_present => {
-                members.iter().map(|(member, _)| new(member)).sum()
+                total(members.iter().map(|(member, _)| member).filter(is_new))
             }
-            Self::Increment { member, rule, .. } if !rule.if_present => new(member),
+            Self::Increment { member, rule, .. } if !rule.if_present => {
+                total([member].into_iter().filter(is_new))
+            }
             Self::Push { elements, creates, .. } if *creates || before.is_some() => {
-                elements.iter().map(|element| element.len() as u64 + each).sum()
+                total(elements.iter())
             }
             Self::Replace { at, element } => {
                 let replaced = before.and_then(|before| before.at(before.place(*at)?));
                 let room = replaced.map_or(element.len(), <[u8]>::len);
-                element.len().saturating_sub(room) as u64
+                (0, element.len().saturating_sub(room) as u64)
             }
-            Self::Insert { element, .. } if before.is_some() => element.len() as u64 + each,
-            _ => 0,
-        };
-        if added > 0 && before.is_none() { added + COLLECTION_BYTES } else { added }
+            Self::Insert { element, .. } if before.is_some() => (1, element.len() as u64),
+            _ => (0, 0),
+        }
     }
 
     /// Changes the elements. If it fails, they are as before.
@@ -188,7 +180,7 @@ impl Edit {
                 CollectionResult::number(to.len() - count)
             }
             Self::Remove(members) => {
-                members.iter().for_each(|member| drop(to.remove_member(member)));
+                members.iter().for_each(|member| to.remove_member(member));
                 CollectionResult::number(count - to.len())
             }
             Self::Score { members, rule } => {
@@ -352,8 +344,7 @@ impl Take {
             Some(End::First) => from.scored(0..count).collect(),
             Some(End::Last) => from.backwards(len - count..len).collect(),
             None => {
-                let members = places.iter().filter_map(|at| from.items.get(*at));
-                members.map(|one| (one.bytes(), one.score())).collect()
+                places.iter().filter_map(|at| Some((from.at(*at)?, Score::default()))).collect()
             }
         };
         let bytes: usize = taken.iter().map(|(one, _)| one.len() + TAKEN_BYTES).sum();
@@ -364,7 +355,7 @@ impl Take {
         match end {
             Some(End::First) => from.remove_places(0..count),
             Some(End::Last) => from.remove_places(len - count..len),
-            None => places.iter().rev().for_each(|at| drop(from.items.remove(*at))),
+            None => places.iter().rev().for_each(|at| from.remove_from_set(*at)),
         }
         Ok(CollectionResult { elements, ..CollectionResult::number(len) })
     }
@@ -395,6 +386,15 @@ impl Elements {
 
     /// Adds a member to a set, unless it is there.
     pub(in crate::state) fn add(&mut self, name: &[u8]) {
+        if let Some(packed) = &mut self.packed {
+            if packed.find(name).is_some() {
+                return;
+            }
+            if packed.has_room_for(name) {
+                return packed.insert(name, Score::default());
+            }
+            *self = self.as_tree().into_owned();
+        }
         if let Err(at) = self.member(name) {
             self.items.insert(at, Element::new(name, Score::default()));
         }
@@ -417,6 +417,18 @@ impl Elements {
         name: &[u8],
         choose: impl FnOnce(Option<Score>) -> Option<Score>,
     ) -> Option<Score> {
+        if let Some(packed) = &mut self.packed {
+            let before = packed.find(name);
+            let score = choose(before.map(|(_, score)| score))?;
+            before.into_iter().for_each(|(at, _)| packed.remove(at..at + 1));
+            if packed.has_room_for(name) {
+                packed.insert(name, score);
+            } else {
+                *self = self.as_tree().into_owned();
+                self.put_scored(self.member(name), Element::new(name, score));
+            }
+            return Some(score);
+        }
         let place = self.member(name);
         let before = place.ok().and_then(|at| self.items.get(at)).map(Element::score);
         let score = choose(before)?;
@@ -440,22 +452,36 @@ impl Elements {
         }
     }
 
-    /// Removes a member, and returns it.
-    pub(super) fn remove_member(&mut self, name: &[u8]) -> Option<Element> {
-        let at = self.member(name).ok()?;
-        let removed = self.items.remove(at)?;
+    /// Removes the member of a set at a place.
+    fn remove_from_set(&mut self, at: usize) {
+        match &mut self.packed {
+            Some(packed) => packed.remove(at..at + 1),
+            None => drop(self.items.remove(at)),
+        }
+    }
+
+    /// Removes a member if it is there.
+    pub(super) fn remove_member(&mut self, name: &[u8]) {
+        if let Some(packed) = &mut self.packed {
+            return packed.find(name).into_iter().for_each(|(at, _)| packed.remove(at..at + 1));
+        }
+        let Some(removed) = self.member(name).ok().and_then(|at| self.items.remove(at)) else {
+            return;
+        };
         self.expiring.remove(&removed);
         if self.value_type.has_scores()
             && let Ok(at) = self.rank(removed.score(), removed.bytes())
         {
             self.by_score.remove(at);
         }
-        Some(removed)
     }
 
     /// Removes the elements at neighbouring places, in the order that users see.
     fn remove_places(&mut self, places: Range<usize>) {
-        let rest = Self::new(self.value_type);
+        if let Some(packed) = &mut self.packed {
+            return packed.remove(places);
+        }
+        let rest = Self::tree(self.value_type);
         if self.value_type.is_list() {
             let cut = self.list.remove_range(places);
             return self.cut.extend(cut.map(|list| Self { list, ..rest }));

@@ -167,7 +167,7 @@ impl HashEdit {
                 Ok(hash.len() as i64 - count)
             }
             Self::Delete(names) => {
-                names.iter().for_each(|name| drop(hash.remove_member(name)));
+                names.iter().for_each(|name| hash.remove_member(name));
                 Ok(count - hash.len() as i64)
             }
             Self::Increment { field, delta } => {

@@ -4,15 +4,15 @@
 //! neighbours share a [`Run`]. Runs are immutable: a change copies one, which takes less time than
 //! a search of the sequence.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::digest_of;
+use super::{digest_of, packed::MAX_BYTES};
 use crate::state::map::{Item, Sequence, Stretch, Sum};
 
-/// The most bytes of a run with several elements.
+/// A run takes no element beyond this size. Only that of a small list can be larger.
 const MAX_RUN_BYTES: usize = 1000;
 /// After a removal, neighbours that have fewer bytes together become one.
 const FEW_BYTES: usize = MAX_RUN_BYTES / 2;
@@ -27,7 +27,7 @@ pub(super) struct Run(ThinArc<Sum, u8>);
 #[derive(Clone, Default)]
 pub(super) struct List(Sequence<Run>);
 
-fn put(packed: &mut Vec<u8>, element: &[u8]) {
+pub(super) fn put(packed: &mut Vec<u8>, element: &[u8]) {
     let mut length = element.len();
     while length >= 0x80 {
         packed.push(length as u8 | 0x80);
@@ -38,13 +38,13 @@ fn put(packed: &mut Vec<u8>, element: &[u8]) {
 }
 
 /// Takes an element from the front.
-fn take<'a>(packed: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn take<'a>(packed: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (mut length, mut shift) = (0, 0);
     loop {
         let (byte, rest) = packed.split_first()?;
         *packed = rest;
         length |= usize::from(byte & 0x7f) << shift;
-        shift += 7;
+        shift = (shift + 7).min(usize::BITS - 1);
         if byte & 0x80 == 0 {
             let (element, rest) = packed.split_at_checked(length)?;
             *packed = rest;
@@ -107,7 +107,11 @@ impl Run {
 
     /// The same without the element at a place; `None` if there is no other.
     fn without(&self, at: usize) -> Option<Self> {
-        Self::of(self.iter().enumerate().filter(|(place, _)| *place != at).map(|(_, one)| one))
+        let mut rest = self.packed();
+        (0..at).for_each(|_| _ = take(&mut rest));
+        let (before, mut sum) = (&self.packed()[..self.packed().len() - rest.len()], self.sum());
+        sum.subtract(sum_of(take(&mut rest)?));
+        (sum.items > 0).then(|| Self::new(sum, &[before, rest].concat()))
     }
 
     /// The elements before a place, and the others.
@@ -134,6 +138,29 @@ impl Item for Run {
 }
 
 impl List {
+    /// The list of the packed elements of a record.
+    pub(super) fn of_packed(packed: &[u8], sum: Sum) -> Self {
+        let mut list = Self::default();
+        list.0.insert(0, Run::new(sum, packed));
+        list
+    }
+
+    /// All elements, packed.
+    pub(super) fn packed(&self) -> Cow<'_, [u8]> {
+        match self.0.get(0) {
+            Some(only) if self.0.len() == 1 => only.packed().into(),
+            _ => self.0.iter().map(Run::packed).collect::<Vec<_>>().concat().into(),
+        }
+    }
+
+    /// Moves the run at this place to a new allocation. Returns the old one.
+    pub(super) fn reallocate(&mut self, at: usize) -> Option<(Run, usize)> {
+        let old = self.0.get(at)?.clone();
+        self.0.replace(at, Run::new(old.sum(), old.packed()));
+        let bytes = old.packed().len();
+        Some((old, bytes))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.sum().items
     }
@@ -187,16 +214,13 @@ impl List {
             let joined = present.with(offset, element);
             return self.0.replace(run, joined);
         }
-        let [left, right] = present.split(offset);
-        match (left, right) {
-            (Some(_), None) => self.0.insert(run + 1, Self::run_of(element)),
-            (None, _) => self.0.insert(run, Self::run_of(element)),
-            (Some(left), Some(right)) => {
-                self.0.replace(run, left);
-                self.0.insert(run + 1, right);
-                self.0.insert(run + 1, Self::run_of(element));
-            }
+        if (1..present.len()).contains(&offset)
+            && let [Some(left), Some(right)] = present.split(offset)
+        {
+            self.0.replace(run, left);
+            self.0.insert(run + 1, right);
         }
+        self.0.insert(run + usize::from(offset > 0), Self::run_of(element));
     }
 
     fn run_of(element: &[u8]) -> Run {
@@ -305,7 +329,7 @@ impl List {
             let mut sum = Sum::default();
             run.iter().for_each(|element| sum.add(sum_of(element)));
             assert_eq!(Sum { count: 1, ..sum }, run.sum(), "a run has a wrong sum");
-            assert!(run.len() == 1 || run.packed().len() <= MAX_RUN_BYTES + 5, "a run is too long");
+            assert!(run.len() == 1 || sum.bytes <= MAX_BYTES, "a run is too long");
         }
     }
 }

@@ -4,13 +4,14 @@
 //! answers them.
 
 use std::{
+    cmp::Ordering,
     collections::BTreeMap,
     ops::{Bound, Range},
 };
 
 use bytes::Bytes;
 
-use super::{Element, Elements, Score, by_score, random::Random, share};
+use super::{Element, Elements, Score, random::Random, share};
 use crate::{
     error::Rejection,
     state::{Fields, MAX_TXN_ANSWER_BYTES, ValueType, fields::find},
@@ -41,7 +42,6 @@ impl Span {
     /// The places of the span, from 0. If it is read backwards, places count from the end.
     pub(super) fn of(&self, elements: &Elements, backwards: bool) -> Range<usize> {
         let len = elements.len();
-        let ordered = elements.ordered();
         let places = match self {
             Self::Places(first, last) => {
                 let place = |at: i64| if at < 0 { at.saturating_add(len as i64) } else { at };
@@ -51,39 +51,41 @@ impl Span {
                 if backwards { len - end..len - first } else { first..end }
             }
             Self::Scores(low, high) => {
-                let start = match low {
-                    Bound::Unbounded => 0,
-                    Bound::Included(low) => ordered.partition_point(|one| one.score() < *low),
-                    Bound::Excluded(low) => ordered.partition_point(|one| one.score() <= *low),
-                };
-                let end = match high {
-                    Bound::Unbounded => len,
-                    Bound::Included(high) => ordered.partition_point(|one| one.score() <= *high),
-                    Bound::Excluded(high) => ordered.partition_point(|one| one.score() < *high),
-                };
-                start..end
+                between(elements, low, high, |_, score, bound| score.cmp(bound))
             }
             Self::Names(low, high) => {
                 // With other scores, the members are not in the order of their names. The result
                 // must not depend on the shape of the tree, so only the lowest score counts.
-                let lowest = ordered.get(0).map_or(Score::default(), Element::score);
-                let is_below = |one: &Element, name: &[u8]| by_score(one, lowest, name).is_lt();
-                let is_up_to = |one: &Element, name: &[u8]| by_score(one, lowest, name).is_le();
-                let start = match low {
-                    Bound::Unbounded => 0,
-                    Bound::Included(low) => ordered.partition_point(|one| is_below(one, low)),
-                    Bound::Excluded(low) => ordered.partition_point(|one| is_up_to(one, low)),
-                };
-                let end = match high {
-                    Bound::Unbounded => len,
-                    Bound::Included(high) => ordered.partition_point(|one| is_up_to(one, high)),
-                    Bound::Excluded(high) => ordered.partition_point(|one| is_below(one, high)),
-                };
-                start..end
+                let lowest = elements.iter().next().map_or(Score::default(), |(_, score)| score);
+                between(elements, low, high, |name, score, bound| {
+                    (score, name).cmp(&(lowest, bound))
+                })
             }
         };
         places.start.min(places.end)..places.end
     }
+}
+
+/// The places of the members between two bounds. `order` compares a member with a bound.
+fn between<T>(
+    elements: &Elements,
+    low: &Bound<T>,
+    high: &Bound<T>,
+    order: impl Fn(&[u8], Score, &T) -> Ordering,
+) -> Range<usize> {
+    let below = |bound| elements.count_members(|name, score| order(name, score, bound).is_lt());
+    let up_to = |bound| elements.count_members(|name, score| order(name, score, bound).is_le());
+    let start = match low {
+        Bound::Unbounded => 0,
+        Bound::Included(low) => below(low),
+        Bound::Excluded(low) => up_to(low),
+    };
+    let end = match high {
+        Bound::Unbounded => elements.len(),
+        Bound::Included(high) => up_to(high),
+        Bound::Excluded(high) => below(high),
+    };
+    start..end
 }
 
 /// A read of a collection.
@@ -299,7 +301,7 @@ impl CollectionQuery {
             }
             Wanted::Rank { member, backwards } => {
                 let score = elements.score(member);
-                let rank = score.and_then(|score| elements.rank(score, member).ok());
+                let rank = score.and_then(|score| elements.place_of(member, score));
                 let rank = rank.map(|rank| if *backwards { len - 1 - rank } else { rank } as i64);
                 let elements = score.map(|score| (member.clone(), score)).into_iter().collect();
                 CollectionResult { numbers: vec![rank], elements }
@@ -328,6 +330,7 @@ impl CollectionQuery {
                 elements_of(found, most_bytes)?
             }
             Wanted::Scan { from, count } => {
+                let elements = elements.as_tree();
                 let members = &elements.items;
                 let hash_of = |one: &Element| one.scanned_hash(elements.value_type);
                 let hash = |at: usize| members.get(at).map(hash_of);

@@ -33,7 +33,7 @@ mod tree;
 
 pub(in crate::state) use self::{
     deadlines::DeadlineIndex,
-    orders::OrderQueue,
+    orders::{Marks, OrderQueue},
     record::Record,
     records::RecordMap,
     sequence::{Item, Sequence, Stretch, Sum},

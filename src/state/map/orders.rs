@@ -29,6 +29,18 @@ struct OrderLeaf {
     records: Vec<Record>,
 }
 
+/// The marks of a queue, which retain no records.
+pub(in crate::state) struct Marks(Vec<(OrderLeaf, usize)>);
+
+impl Marks {
+    /// The mark of the record with this order, which the queue had.
+    pub(in crate::state) fn get(&self, order: u64) -> u8 {
+        let after = self.0.partition_point(|(leaf, _)| leaf.first <= order);
+        let Some((leaf, len)) = self.0[..after].last() else { return 0 };
+        leaf.find_among(*len, order).map_or(0, |at| leaf.mark(at))
+    }
+}
+
 impl Dismantle for OrderQueue {
     fn dismantle(self: Box<Self>, rest: &mut dyn FnMut()) {
         self.0.dismantle(rest);
@@ -99,6 +111,21 @@ impl OrderQueue {
     pub(in crate::state) fn before(&self, order: u64) -> impl Iterator<Item = &Record> {
         let end = self.0.seek(order, |leaf| leaf.find(order).unwrap_or_else(|at| at));
         Range::new(self.0.end(false), end).rev().map(|(leaf, at)| &leaf.records[at])
+    }
+
+    /// The records from an order on, in ascending order.
+    pub(in crate::state) fn onwards(&self, order: u64) -> impl Iterator<Item = &Record> {
+        let start = self.0.seek(order, |leaf| leaf.find(order).unwrap_or_else(|at| at));
+        Range::new(start, self.0.end(true)).map(|(leaf, at)| &leaf.records[at])
+    }
+
+    pub(in crate::state) fn into_marks(self) -> Marks {
+        let marked = self.0.into_leaves().filter_map(|node| {
+            let leaf = node.as_leaf().filter(|leaf| leaf.low | leaf.high != 0)?;
+            let offsets = leaf.offsets.clone();
+            Some((OrderLeaf { offsets, records: Vec::new(), ..*leaf }, leaf.records.len()))
+        });
+        Marks(marked.collect())
     }
 
     #[cfg(test)]
@@ -211,7 +238,10 @@ impl OrderLeaf {
     }
 
     fn find(&self, order: u64) -> Result<usize, usize> {
-        let len = self.records.len();
+        self.find_among(self.records.len(), order)
+    }
+
+    fn find_among(&self, len: usize, order: u64) -> Result<usize, usize> {
         let Some(offset) = order.checked_sub(self.first) else {
             return Err(0);
         };

@@ -124,6 +124,13 @@ impl RecordMap {
         Records(Some(self.0.iter()))
     }
 
+    /// All records in key order. See [`Tree::into_leaves`].
+    pub(in crate::state) fn into_records(self) -> impl Iterator<Item = Record> {
+        self.0
+            .into_leaves()
+            .flat_map(|node| (0..LEAF_MAX).map_while(move |at| node.as_leaf()?.get(at).cloned()))
+    }
+
     /// The records that differ from those of an earlier copy, in key order: the old and the new
     /// one.
     pub(in crate::state) fn changes_since<'a>(

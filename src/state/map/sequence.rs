@@ -51,7 +51,7 @@ impl Sum {
         self.digest = self.digest.wrapping_add(other.digest);
     }
 
-    fn subtract(&mut self, other: Self) {
+    pub(in crate::state) fn subtract(&mut self, other: Self) {
         self.count -= other.count;
         self.items -= other.items;
         self.bytes -= other.bytes;

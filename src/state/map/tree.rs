@@ -175,6 +175,21 @@ impl<L: Leaf> Tree<L> {
         dismantle(self.root, rest);
     }
 
+    /// The leaves in order. The iterator lets go of each node as it passes, so a frozen copy
+    /// retains only what is still to come.
+    pub(super) fn into_leaves(self) -> impl Iterator<Item = Arc<Node<L>>> {
+        let mut rest = vec![self.root];
+        std::iter::from_fn(move || {
+            loop {
+                let node = rest.pop()?;
+                match &*node {
+                    Node::Leaf(_) => return Some(node),
+                    Node::Inner(inner) => rest.extend(inner.children.iter().rev().cloned()),
+                }
+            }
+        })
+    }
+
     /// Approximate bytes of the nodes copied since the last call. Frozen copies keep that much
     /// memory alive, besides records.
     pub(super) fn take_copied(&mut self) -> usize {
@@ -485,6 +500,10 @@ impl<L: Leaf> Branch for &Node<L> {
 }
 
 impl<L: Leaf> Node<L> {
+    pub(super) fn as_leaf(&self) -> Option<&L> {
+        if let Self::Leaf(leaf) = self { Some(leaf) } else { None }
+    }
+
     fn items(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len(),

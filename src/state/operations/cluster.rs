@@ -109,6 +109,7 @@ impl<'a> Alone<'a> for row::RaiseLevel<'a> {
         if level > machine.feature_level {
             assert!(level <= highest_level(), "feature level {level} is newer than this release");
             machine.feature_level = level;
+            machine.keyspaces.values_mut().for_each(|keyspace| keyspace.feature_level = level);
             hash.level(level);
         }
         Ok(Outcome::Done)

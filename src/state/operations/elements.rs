@@ -6,13 +6,14 @@ use super::{Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        CollectionResult, Edit, Elements, MAX_EDIT_ELEMENTS, ONE_ELEMENT_BYTES, Operation, Outcome,
-        Right, Take, ValueType,
-        apply::{Change, Forecast, Kept, check_type, counted, counted_key},
+        CollectionResult, Edit, Elements, End, MAX_EDIT_ELEMENTS, ONE_ELEMENT_BYTES, Operation,
+        Outcome, Right, Summary, Take, ValueType,
+        apply::{Change, Forecast, Kept, check_type},
         codec::{
             DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
             wire::{Reader, Writer},
         },
+        keyspace::Keyspace,
         limits::validate_elements,
         map::Record,
         operation::row,
@@ -82,6 +83,8 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
         let Self { key, value_type, edit, .. } = *self;
         forecast.grow_elements(key, edit.payload_bytes(), edit.count());
+        // Packed elements may become a tree.
+        forecast.growth += found.and_then(Record::summary).map_or(0, |summary| summary.saved());
         forecast.largest = forecast.largest.max(size);
         // A sum of scores may be no number.
         forecast.may_refuse |=
@@ -95,11 +98,12 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         let current = change.current(key);
         check_type(value_type, current.as_ref())?;
         let before = current.as_ref().and_then(|record| change.keyspace.elements(record));
-        let growth = |search| match edit.growth(value_type, before, search) {
-            growth if growth > 0 && current.is_none() => growth + counted_key(key),
-            growth => growth,
+        let summary = before.as_ref().map_or(Summary::empty(value_type), |all| all.summary());
+        let counted_before = change.bytes_of(current.as_ref());
+        let growth = |search| {
+            let (count, bytes) = edit.growth(before.as_deref(), search);
+            change.keyspace.bytes_with(key, &summary.plus(count, bytes)) - counted_before
         };
-        let counted_before = current.as_ref().map_or(0, counted);
         // Mostly there is so much room that the members need not be searched for.
         if !change.has_room_to_grow(growth(false), counted_before) {
             let growth = growth(true);
@@ -197,9 +201,16 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
                 Ok(result)
             });
         }
-        if target.is_none() {
+        if change.keyspace.counts_packed() {
+            // Making room may evict the other list, and a new one takes room again.
+            for _ in 0..1 + usize::from(target.is_some()) {
+                let growth = growth_of_move(change.keyspace, &source, take, to);
+                change.make_room_to_grow(growth, 0, Some(&source))?;
+            }
+        } else if target.is_none() {
             // The element itself takes no further room.
-            change.make_room_to_grow(counted_key(to) + Elements::LEAST_BYTES, 0, Some(&source))?;
+            let growth = Keyspace::counted(to.len() + Summary::BYTES) + Elements::LEAST_BYTES;
+            change.make_room_to_grow(growth, 0, Some(&source))?;
         }
         let target = change.current(to);
         change.at_one_revision(|change| {
@@ -214,4 +225,18 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
             Ok(taken)
         })
     }
+}
+
+/// By how many counted bytes two lists grow if an element moves from one to the other. It may leave
+/// a packed list, or make a tree of one.
+fn growth_of_move(keyspace: &Keyspace, source: &Record, take: &Take, to: &[u8]) -> u64 {
+    let Some(list) = keyspace.elements(source) else { return 0 };
+    let place = if take.from == Some(End::Last) { list.len() - 1 } else { 0 };
+    let (bytes, from) = (list.at(place).map_or(0, <[u8]>::len) as u64, list.summary());
+    let target = keyspace.get(to).and_then(Record::summary);
+    let target = target.unwrap_or(Summary::empty(ValueType::List));
+    let both = |from: Summary, target: Summary| {
+        keyspace.bytes_with(source.key(), &from) + keyspace.bytes_with(to, &target)
+    };
+    both(from.minus_one(bytes), target.plus(1, bytes)).saturating_sub(both(from, target))
 }

@@ -9,8 +9,8 @@ use crate::{
         CollectionResult, Elements, MAX_HASH_FIELDS, MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES,
         Operation, Outcome, Right, ValueType,
         apply::{
-            Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, check_type, counted,
-            is_small_delta, is_small_number,
+            Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, check_type, is_small_delta,
+            is_small_number,
         },
         codec::{
             DecodeError, flag,
@@ -247,7 +247,7 @@ impl Change<'_> {
         current: Record,
         edit: &HashEdit,
     ) -> Result<Outcome, Rejection> {
-        let Some(before) = self.keyspace.elements(&current) else {
+        let Some(before) = self.keyspace.tree(&current) else {
             return Err(Rejection::WrongType);
         };
         if let HashEdit::Set { fields, if_absent: true } = edit
@@ -256,7 +256,7 @@ impl Change<'_> {
             return Ok(Outcome::HashEdited { result: 0 });
         }
         let growth = edit.growth(before);
-        self.make_room_to_grow(growth, counted(&current), Some(&current))?;
+        self.make_room_to_grow(growth, self.keyspace.bytes_of(&current), Some(&current))?;
         // As in a packed hash, a write counts even if the value stays the same.
         let writes = !matches!(edit, HashEdit::Delete(_) | HashEdit::Put(_));
         let clock = self.clock;

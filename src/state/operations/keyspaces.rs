@@ -62,7 +62,7 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
         let id = machine.next_keyspace;
         machine.check_share(id, cap)?;
         // A new keyspace shrinks the share of "default", which must not evict keys.
-        let new = Keyspace::new(self.name, cap, *self.policy);
+        let new = Keyspace::new(self.name, cap, *self.policy, machine.feature_level);
         machine.try_to_share(false, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
         machine.note_creation(self.name, (cap, *self.policy), 0, hash);
         hash.keyspace(id, self.name.as_bytes());

@@ -1,11 +1,13 @@
 //! Relocate: moves or copies a key to another keyspace of the same shard, at one revision.
 
+use std::borrow::Cow;
+
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
     error::{Rejection, Result},
     state::{
         CollectionResult, Command, Operation, Outcome, Right, Touched,
-        apply::{Context, Shared, counted},
+        apply::{Context, Shared},
         codec::{
             DecodeError,
             wire::{Reader, Writer},
@@ -101,7 +103,7 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
     let source = context.keyspace;
     let mut change = context.change_of(source)?;
     let Some(record) = change.current(from) else { return Ok(Relocated::Skipped) };
-    let elements = change.keyspace.elements(&record).cloned();
+    let elements = change.keyspace.elements(&record).map(Cow::into_owned);
 
     let mut change = context.change_of(target)?;
     let replaced = change.current(to);
@@ -111,8 +113,8 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
     let deadline = record.deadline().map(UnixMillis);
     match elements {
         Some(elements) => {
-            let needed = counted(&record) + to.len() as u64 - from.len() as u64;
-            let before = replaced.as_ref().map_or(0, counted);
+            let needed = change.bytes_of(Some(&record)) + to.len() as u64 - from.len() as u64;
+            let before = change.bytes_of(replaced.as_ref());
             change.make_room_to_grow(needed.saturating_sub(before), before, replaced.as_ref())?;
             change.write_elements(to, elements, deadline);
         }

@@ -1,11 +1,13 @@
 //! Transfer: gives a key the value of another one.
 
+use std::borrow::Cow;
+
 use super::{Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Rejection, Result},
     state::{
         CollectionResult, Operation, Outcome, Policy, Right,
-        apply::{Change, Forecast, counted},
+        apply::{Change, Forecast},
         codec::{
             DecodeError,
             wire::{Reader, Writer},
@@ -63,14 +65,17 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
         if from == to {
             return Ok(Outcome::Collection(CollectionResult::number(1)));
         }
-        let elements = change.keyspace.elements(&source).cloned();
-        let needed = counted(&source) + to.len() as u64 - from.len() as u64;
+        let elements = change.keyspace.elements(&source).map(Cow::into_owned);
+        let counted = change.keyspace.bytes_of(&source);
+        let needed = counted + to.len() as u64 - from.len() as u64;
         // Without a policy that evicts, the replaced value is certainly still there.
         let replaced = match change.keyspace.policy {
-            Policy::NoEviction => change.current(to).as_ref().map_or(0, counted),
+            Policy::NoEviction => {
+                change.current(to).map_or(0, |old| change.keyspace.bytes_of(&old))
+            }
             _ => 0,
         };
-        let gone = replaced + if *copies { 0 } else { counted(&source) };
+        let gone = replaced + if *copies { 0 } else { counted };
         change.make_room_to_grow(needed.saturating_sub(gone), gone, Some(&source))?;
         let deadline = source.deadline().map(UnixMillis);
         change.at_one_revision(|change| {

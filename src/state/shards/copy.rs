@@ -12,8 +12,11 @@ use super::{
 use crate::{
     error::Rejection,
     state::{
-        Elements, Lease, Machine, Outcome, Policy, Summary, ValueType, elements::ElementEdit,
-        hash::EntryHash, keyspace::Keyspace, map::Record,
+        Elements, Lease, Machine, Outcome, Policy, ValueType,
+        elements::ElementEdit,
+        hash::EntryHash,
+        keyspace::{Keyspace, record_of},
+        map::Record,
     },
     time::UnixMillis,
 };
@@ -43,7 +46,8 @@ pub(super) struct CopyEnd {
     pub(super) freeze: u64,
     /// The keyspace has not changed since this revision.
     pub(super) unchanged_since: u64,
-    /// The copy must have as many keys and counted bytes.
+    /// The copy must have as many keys and bytes. The shards may differ in their feature levels, so
+    /// all collections count as trees.
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) evictions: u64,
@@ -129,7 +133,12 @@ impl Keyspace {
         // No key is without elements. The next batch brings more, and begins with none.
         if elements.is_empty() {
             self.remove(&head.key);
-        } else if self.store(head, elements.summary().encode(&mut Summary::buffer()))
+            return;
+        }
+        let deadline = head.deadline.map(|at| at.0);
+        let record = record_of(&head.key, &elements, head.version, deadline, head.order);
+        self.remove(&head.key);
+        if self.restore(record, head.mark)
             && let Some(place) = self.elements_mut(head.order)
         {
             *place = elements;
@@ -178,7 +187,7 @@ impl Machine {
                 }
             }
         }
-        let found = (copy.keys(), copy.bytes());
+        let found = (copy.keys(), copy.bytes_as_trees());
         hash.keyspace(id, &[found.0.to_le_bytes(), found.1.to_le_bytes()].concat());
         match end {
             // Without the copy, the decision leaves the keyspace at its source.
@@ -202,7 +211,8 @@ impl Machine {
         let &CopyBatch { keyspace: id, cap, policy, index, .. } = batch;
         let listed = table.listed.get_mut(&id).ok_or(Rejection::OutOfStep)?;
         (listed.cap, listed.policy) = (cap, policy);
-        let empty = || Keyspace::new(&listed.name, cap, policy);
+        let level = self.feature_level;
+        let empty = || Keyspace::new(&listed.name, cap, policy, level);
         if self.keyspaces.get(&id).is_none_or(|copy| copy.cap != cap) {
             self.check_share(id, cap)?;
             self.try_to_share(false, cap, |machine| {

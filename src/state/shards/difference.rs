@@ -3,6 +3,11 @@
 //!
 //! The cost of a difference grows with the changes, not with the keyspace. That holds for the
 //! elements of a collection, too. So a large queue can move while it is busy.
+//!
+//! A frozen copy retains all that clients replace. So the first round can pause. The next round
+//! brings the keys before the pause up to date, and goes on from there in a new frozen copy.
+
+use std::{borrow::Cow, ops::Bound};
 
 use bytes::Bytes;
 
@@ -31,7 +36,7 @@ pub struct Departing {
 impl Machine {
     /// A frozen copy of a keyspace that this shard has. It takes microseconds at any size.
     pub fn departing(&self, id: u32) -> Option<Departing> {
-        let frozen = self.shard_table()?.placement(id)?.frozen;
+        let frozen = self.shard_table().filter(|_| !self.is_unloaded())?.placement(id)?.frozen;
         Some(Departing {
             id,
             keyspace: self.visible(id)?.clone(),
@@ -66,7 +71,7 @@ impl Departing {
             freeze: *freeze,
             unchanged_since: unchanged_since.min(*freeze),
             keys: keyspace.keys(),
-            bytes: keyspace.bytes(),
+            bytes: keyspace.bytes_as_trees(),
             evictions: keyspace.evictions,
             expirations: keyspace.expirations,
         })
@@ -83,6 +88,8 @@ pub struct CopyRun {
     later_ms: i64,
     /// What the target has after these batches.
     sent: Option<Departing>,
+    /// After a pause: the target has only the keys up to this one.
+    paused_at: Option<Bytes>,
 }
 
 /// Gathers pieces into batches.
@@ -98,7 +105,7 @@ struct Batches<'a, F> {
 impl CopyRun {
     /// A run with a random id, to a shard whose clock is `later_ms` ahead.
     pub fn new(id: u64, later_ms: i64) -> Self {
-        Self { id, batches: 0, later_ms, sent: None }
+        Self { id, batches: 0, later_ms, sent: None, paused_at: None }
     }
 
     /// Sets how far the target's clock is ahead now. The keys that were sent keep their deadlines,
@@ -120,8 +127,28 @@ impl CopyRun {
     /// The first error of `send`. The run cannot go on then.
     pub fn catch_up<E>(
         &mut self,
+        now: Departing,
+        batch_bytes: usize,
+        send: impl FnMut(CopyBatch) -> Result<(), E>,
+    ) -> Result<Option<Departing>, E> {
+        self.catch_up_until(now, batch_bytes, |_| false, send)
+    }
+
+    /// Whether the target lacks keys that it has never had.
+    pub fn is_paused(&self) -> bool {
+        self.paused_at.is_some()
+    }
+
+    /// The same, but unless `now` is frozen, it pauses if `must_pause` says so. That is asked after
+    /// each key that the target gets for the first time, with the bytes of such keys in this round.
+    ///
+    /// # Errors
+    /// As [`Self::catch_up`].
+    pub fn catch_up_until<E>(
+        &mut self,
         mut now: Departing,
         batch_bytes: usize,
+        mut must_pause: impl FnMut(u64) -> bool,
         send: impl FnMut(CopyBatch) -> Result<(), E>,
     ) -> Result<Option<Departing>, E> {
         let before = self.sent.take();
@@ -131,9 +158,15 @@ impl CopyRun {
             now.keyspace = before.keyspace.clone();
         }
         let (pieces, most_bytes) = (Vec::new(), batch_bytes);
+        let paused_at = self.paused_at.take();
         let mut batches = Batches { run: self, now: &now, pieces, bytes: 0, most_bytes, send };
-        let empty = now.keyspace.beside();
-        batches.add_keys(before.as_ref().map_or(&empty, |before| &before.keyspace))?;
+        if let Some(before) = &before {
+            batches.add_changes(&before.keyspace, paused_at.as_deref())?;
+        }
+        if before.is_none() || paused_at.is_some() {
+            let must_pause = |bytes| now.frozen.is_none() && must_pause(bytes);
+            batches.run.paused_at = batches.add_keys_after(paused_at.as_deref(), must_pause)?;
+        }
         batches.add_claims(before.as_ref().map_or(&Leases::default(), |before| &before.claims))?;
         batches.add_sessions(before.as_ref().map(|before| &before.sessions))?;
         batches.send(now.end())?;
@@ -173,30 +206,53 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         deadline.map(|at| UnixMillis(at.saturating_add(self.run.later_ms)))
     }
 
-    fn add_keys(&mut self, before: &Keyspace) -> Result<(), E> {
-        let keyspace = &self.now.keyspace;
-        for (old, new) in keyspace.changes_since(before) {
-            let Some(new) = new else {
-                old.into_iter().try_for_each(|old| self.add(Piece::Gone(key_of(old))))?;
-                continue;
-            };
-            let head = KeyHead {
-                key: key_of(new),
-                value_type: new.value_type(),
-                version: new.version(),
-                deadline: self.later(new.deadline()),
-                order: new.order(),
-                // A keyspace with room has hardly any marks, and looking for one takes time.
-                mark: if keyspace.wants_hints() { keyspace.mark(new) } else { 0 },
-            };
-            match keyspace.elements(new) {
-                Some(new) => {
-                    self.add_elements(head, old.and_then(|old| before.elements(old)), new)?
-                }
-                None => self.add(Piece::Value(head, new.to_bytes()))?,
+    /// Adds the changes of all keys, or of those up to `last`.
+    fn add_changes(&mut self, before: &Keyspace, last: Option<&[u8]>) -> Result<(), E> {
+        for (old, new) in self.now.keyspace.changes_since(before) {
+            match (old, new) {
+                _ if old.or(new).zip(last).is_some_and(|(one, last)| one.key() > last) => break,
+                (old, Some(new)) => self.add_key(old.and_then(|old| before.elements(old)), new)?,
+                (Some(old), None) => self.add(Piece::Gone(key_of(old)))?,
+                (None, None) => {}
             }
         }
         Ok(())
+    }
+
+    /// Adds all keys, or those after one. Returns the last key if it pauses.
+    fn add_keys_after(
+        &mut self,
+        last: Option<&[u8]>,
+        mut must_pause: impl FnMut(u64) -> bool,
+    ) -> Result<Option<Bytes>, E> {
+        let (keyspace, mut bytes) = (&self.now.keyspace, 0);
+        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
+        for record in keyspace.range(start, Bound::Unbounded) {
+            self.add_key(None, record)?;
+            bytes += keyspace.bytes_of(record);
+            if must_pause(bytes) {
+                return Ok(Some(key_of(record)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds a key. `old` are the elements that the target has of it.
+    fn add_key(&mut self, old: Option<Cow<'_, Elements>>, new: &Record) -> Result<(), E> {
+        let keyspace = &self.now.keyspace;
+        let head = KeyHead {
+            key: key_of(new),
+            value_type: new.value_type(),
+            version: new.version(),
+            deadline: self.later(new.deadline()),
+            order: new.order(),
+            // A keyspace with room has hardly any marks, and looking for one takes time.
+            mark: if keyspace.wants_hints() { keyspace.mark(new) } else { 0 },
+        };
+        match keyspace.elements(new) {
+            Some(new) => self.add_elements(head, old.as_deref(), &new),
+            None => self.add(Piece::Value(head, new.to_bytes())),
+        }
     }
 
     fn add_elements(

@@ -75,11 +75,6 @@ impl Machine {
         }
     }
 
-    /// The counted bytes of a keyspace of this shard.
-    pub fn keyspace_bytes(&self, id: u32) -> u64 {
-        self.visible(id).map_or(0, |keyspace| keyspace.bytes())
-    }
-
     /// The keyspaces that are being copied to this shard, with their counted bytes.
     pub fn copies(&self) -> impl Iterator<Item = (u32, u64)> {
         let hidden = self.keyspaces.iter().filter(|(_, one)| one.standing == Standing::Hidden);

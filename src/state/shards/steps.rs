@@ -323,8 +323,9 @@ impl Machine {
         };
         listed.wanted = None;
         if has {
+            let level = self.feature_level;
             let empty = || {
-                let mut empty = Keyspace::new(&listed.name, listed.cap, listed.policy);
+                let mut empty = Keyspace::new(&listed.name, listed.cap, listed.policy, level);
                 empty.arrival = Arrival { since: at, at };
                 empty
             };

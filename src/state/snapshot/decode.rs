@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{
     BOOTS, CAUSE_BITS, CLAIMS, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
     HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IS_COLLECTION, IS_HASH, IS_OPEN,
-    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS,
-    STAGED, STATE, SnapshotError, VERSION, WATCH,
+    IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS,
+    SHARDS, STAGED, STATE, SnapshotError, VERSION, WATCH,
     section::{Section, chain},
 };
 use crate::{
@@ -60,6 +60,8 @@ pub struct SnapshotDecoder {
     last_claim: Bytes,
     /// Changes, with their keys, that lack their new record.
     changes: Vec<(Vec<u8>, KeyChange)>,
+    /// See [`Self::verifier`].
+    skips_data: bool,
     /// The first error. Later sections are ignored.
     failed: Option<SnapshotError>,
 }
@@ -68,6 +70,13 @@ impl SnapshotDecoder {
     /// Creates a decoder for a new snapshot.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a decoder that needs no memory for the data. It verifies all checksums, and that
+    /// this release knows all sections. But it reads only those that describe the state, and
+    /// returns an [unloaded](Machine::unload) one.
+    pub fn verifier() -> Self {
+        Self { skips_data: true, ..Self::default() }
     }
 
     /// Reads the next section.
@@ -95,10 +104,14 @@ impl SnapshotDecoder {
         if self.last != END {
             return Err(SnapshotError::Unfinished { sections: self.sections });
         }
-        match self.machine.violation() {
+        let mut machine = self.machine;
+        match machine.violation() {
             Some(violation) => Err(SnapshotError::Inconsistent(violation)),
+            None if self.skips_data => {
+                machine.unload();
+                Ok(machine)
+            }
             None => {
-                let mut machine = self.machine;
                 machine.distribute_cap();
                 Ok(machine)
             }
@@ -114,9 +127,11 @@ impl SnapshotDecoder {
         let known = version == VERSION && matches!(kind, HEADER..=SHARDS | END);
         if known {
             self.check_order(kind)?;
-            let mut reader = Reader::new(name(kind), payload);
-            self.take_known(kind, &mut reader)?;
-            reader.finish().map_err(|error| self.unreadable(error))?;
+            if !(self.skips_data && (SESSIONS..=STAGED).contains(&kind)) {
+                let mut reader = Reader::new(name(kind), payload);
+                self.take_known(kind, &mut reader)?;
+                reader.finish().map_err(|error| self.unreadable(error))?;
+            }
             self.last = kind;
         } else if required {
             return Err(SnapshotError::Unknown { section: place, kind, version });
@@ -283,9 +298,8 @@ impl SnapshotDecoder {
                 let expires = flags & HAS_DEADLINE != 0;
                 let deadline = if expires { Some(reader.signed()?) } else { None };
                 let value = reader.bytes()?;
-                let value_type = check_entry(reader, &key, &value, flags)?;
                 // Nobody asks for the place of an old record.
-                Some(Record::new(&key, &value, value_type, version, deadline, 0))
+                Some(record(reader, (&key, &value), flags, version, deadline, 0)?)
             };
             let change = KeyChange::new(at, keyspace, cause, before);
             self.changes.push((key.to_vec(), change));
@@ -327,14 +341,13 @@ impl SnapshotDecoder {
             let deadline = if expires { Some(reader.signed()?) } else { None };
             let order = reader.varint()?;
             let value = reader.bytes()?;
-            let value_type = check_entry(reader, &key, &value, flags)?;
             if (id, &key) <= (self.last_entry.0, &self.last_entry.1) {
                 return Err(reader.inconsistent("its keys are not in ascending order"));
             }
             if order >= keyspace.order.next {
                 return Err(reader.inconsistent("a key has an order that was not assigned yet"));
             }
-            let record = Record::new(&key, &value, value_type, version, deadline, order);
+            let record = record(reader, (&key, &value), flags, version, deadline, order)?;
             let announced = record.summary().map_or(0, |summary| summary.counted);
             self.element_bytes = self.element_bytes.saturating_add(announced);
             if self.element_bytes > MAX_ELEMENT_BYTES {
@@ -368,6 +381,7 @@ impl SnapshotDecoder {
             for _ in 0..reader.count(1)? {
                 elements.take_one(reader)?;
             }
+            keyspace.pack_if_complete(place.1);
         }
         Ok(())
     }
@@ -393,6 +407,9 @@ impl SnapshotDecoder {
             return Err(SnapshotError::Inconsistent(
                 "sections are missing, repeated or out of order",
             ));
+        }
+        if self.skips_data {
+            return Ok(());
         }
         if !self.machine.keyspaces.values().all(|one| one.order.ghost.is_complete()) {
             return Err(SnapshotError::Inconsistent("a ghost table lacks chunks"));
@@ -461,24 +478,35 @@ fn name(kind: u16) -> &'static str {
     }
 }
 
-/// Checks an entry, and returns the type of its value.
-fn check_entry(
+/// Checks an entry, and returns its record.
+fn record(
     reader: &Reader,
-    key: &[u8],
-    value: &[u8],
+    (key, value): (&[u8], &[u8]),
     flags: u8,
-) -> Result<ValueType, DecodeError> {
+    version: u64,
+    deadline: Option<i64>,
+    order: u64,
+) -> Result<Record, DecodeError> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
         return Err(reader.inconsistent("a key or a value exceeds its limit"));
     }
-    match flags & (IS_HASH | IS_COLLECTION) {
-        0 => Ok(ValueType::String),
-        IS_HASH if Fields::are_valid(value) => Ok(ValueType::Hash),
+    let value_type = match flags & IS_PACKED {
+        0 => ValueType::String,
+        IS_HASH if Fields::are_valid(value) => ValueType::Hash,
+        IS_HASH => return Err(reader.inconsistent("a hash is damaged")),
         IS_COLLECTION => Summary::decode(value)
             .map(|summary| summary.value_type)
-            .ok_or_else(|| reader.inconsistent("the summary of a collection is damaged")),
-        _ => Err(reader.inconsistent("a hash is damaged")),
-    }
+            .ok_or_else(|| reader.inconsistent("the summary of a collection is damaged"))?,
+        _ => {
+            let small = value.split_first().and_then(|(value_type, packed)| {
+                Some((Summary::of_packed(ValueType::of_elements(*value_type)?, packed)?, packed))
+            });
+            let (summary, packed) =
+                small.ok_or_else(|| reader.inconsistent("a small collection is damaged"))?;
+            return Ok(Record::with_elements(key, (&summary, packed), version, deadline, order));
+        }
+    };
+    Ok(Record::new(key, value, value_type, version, deadline, order))
 }
 
 fn take_change_position(reader: &mut Reader) -> Result<Position, DecodeError> {
@@ -510,7 +538,7 @@ fn take_keyspaces(
         if validate_keyspace_name(&name).is_err() || (id == 0) != (name == DEFAULT_KEYSPACE_NAME) {
             return Err(reader.inconsistent("a keyspace has an invalid name"));
         }
-        let mut keyspace = Keyspace::new(&name, 0, Policy::default());
+        let mut keyspace = Keyspace::new(&name, 0, Policy::default(), machine.feature_level);
         keyspace.dropped = reader.flags(DROPPED)? & DROPPED != 0;
         keyspace.cap = reader.varint()?;
         keyspace.policy = get_policy(reader)?;

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use super::{
     BOOTS, CAUSE_BITS, CLAIMS, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
     HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IS_COLLECTION, IS_HASH, IS_OPEN,
-    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SECTION_BYTES, SESSION,
-    SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
+    IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SECTION_BYTES,
+    SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
     section::{SectionWriter, chain},
 };
 use crate::{
@@ -22,59 +22,75 @@ use crate::{
     state::{
         LogPosition, Machine, ValueType,
         codec::{encode_membership, encode_table, put_boot, put_policy, wire::Writer},
-        keyspace::Keyspace,
-        map::Record,
+        collections::Collections,
+        ghost::Ghost,
+        history::History,
+        keyspace::{Keyspace, PACKED_LEVEL, Parts, unpack},
+        leases::Leases,
+        map::{Record, pairs},
         sessions::Session,
     },
 };
 
-/// An iterator over the encoded sections of a snapshot. Each is encoded when requested.
-pub struct Sections<'a> {
-    machine: &'a Machine,
+/// An iterator over the encoded sections of a snapshot. Each is encoded when requested, and the
+/// iterator retains only the data of later ones.
+pub struct Sections {
     /// All sections but the end marker.
-    parts: Box<dyn Iterator<Item = SectionWriter> + 'a>,
+    parts: Box<dyn Iterator<Item = SectionWriter>>,
+    /// The keys and the bytes of the state.
+    totals: [u64; 2],
     ended: bool,
     written: u64,
     chain: u32,
 }
 
-impl std::fmt::Debug for Sections<'_> {
+impl std::fmt::Debug for Sections {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Sections").field("written", &self.written).finish_non_exhaustive()
     }
 }
 
-impl<'a> Sections<'a> {
-    pub(super) fn new(machine: &'a Machine) -> Self {
-        let single = SINGLE_SECTIONS.iter().map(|(kind, put)| {
-            let mut section = SectionWriter::new(*kind, VERSION, 256);
-            put(machine, &mut section.out);
+impl Sections {
+    pub(super) fn new(machine: Machine) -> Self {
+        let single = SINGLE_SECTIONS.map(|(kind, put)| {
+            let mut section = SectionWriter::new(kind, VERSION, 256);
+            put(&machine, &mut section.out);
             section
         });
-        let keyspaces = || machine.keyspaces.iter();
+        let (totals, shards) = ([machine.keys(), machine.bytes()], shards(&machine));
+        let (sessions, staged) = (sessions(&machine), staged(&machine));
+        let packs = machine.feature_level >= PACKED_LEVEL;
+        let (mut of_entries, mut of_ghosts, mut of_elements) = (vec![], vec![], vec![]);
+        for (id, keyspace) in machine.keyspaces {
+            let small = if packs { Vec::new() } else { packed_records(&keyspace) };
+            let Parts { records, ghost, trees } = keyspace.into_parts();
+            of_entries.push(entries(id, records, packs));
+            of_ghosts.push(ghosts(id, ghost));
+            of_elements.push(elements(id, trees, small));
+        }
         let parts = single
-            .chain(sessions(machine))
-            .chain(changes(machine))
-            .chain(keyspaces().flat_map(|(id, keyspace)| entries(*id, keyspace)))
-            .chain(keyspaces().flat_map(|(id, keyspace)| ghosts(*id, keyspace)))
-            .chain(claims(machine))
-            .chain(keyspaces().flat_map(|(id, keyspace)| elements(*id, keyspace)))
-            .chain(staged(machine))
-            .chain(iter::once_with(|| shards(machine)).flatten());
-        Self { machine, parts: Box::new(parts), ended: false, written: 0, chain: 0 }
+            .into_iter()
+            .chain(sessions)
+            .chain(changes(machine.history))
+            .chain(of_entries.into_iter().flatten())
+            .chain(of_ghosts.into_iter().flatten())
+            .chain(claims(machine.claims))
+            .chain(of_elements.into_iter().flatten())
+            .chain(staged)
+            .chain(shards);
+        Self { parts: Box::new(parts), totals, ended: false, written: 0, chain: 0 }
     }
 
     fn end(&self) -> SectionWriter {
         let mut section = SectionWriter::new(END, VERSION, 64);
         section.out.varint(self.written);
-        section.out.varint(self.machine.keys());
-        section.out.varint(self.machine.bytes());
+        self.totals.into_iter().for_each(|total| section.out.varint(total));
         section.out.u32_le(self.chain);
         section
     }
 }
 
-impl Iterator for Sections<'_> {
+impl Iterator for Sections {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -92,7 +108,7 @@ impl Iterator for Sections<'_> {
     }
 }
 
-impl FusedIterator for Sections<'_> {}
+impl FusedIterator for Sections {}
 
 /// Writes the payload of a section that occurs once.
 type PutSingle = fn(&Machine, &mut Writer);
@@ -203,7 +219,7 @@ fn is_short<T>(section: &SectionWriter, _: &T) -> bool {
 }
 
 /// The session table, in one or more sections: each session, followed by its outcomes.
-fn sessions(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
+fn sessions(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
     let mut all = machine.sessions.all();
     if planted::has(Bug::SnapshotWithoutSessions) {
         all.clear();
@@ -241,19 +257,19 @@ fn sessions(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
 
 /// The history of changes, in one or more sections. The new record of a change is not written: it
 /// is the old one of the key's next change, or the present one.
-fn changes(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
+fn changes(history: History) -> impl Iterator<Item = SectionWriter> {
+    let floor = history.floor();
     let begin = move || {
-        let floor = machine.history.floor();
         let mut section = SectionWriter::new(WATCH, VERSION, 256);
         section.out.varint(floor.revision);
         section.out.varint(floor.changes.into());
         section
     };
-    pack(machine.history.iter(), true, begin, is_short, |out, change| {
+    pack(history.into_changes(), true, begin, is_short, |out, change| {
         out.varint(change.at.revision);
         out.varint(change.at.changes.into());
         out.varint(change.keyspace.into());
-        let flags = change.before.as_ref().map_or(0, |old| HAD_VALUE | type_flags(old));
+        let flags = change.before.as_ref().map_or(0, |old| HAD_VALUE | type_flags(old, true));
         out.u8(change.cause as u8 | flags << CAUSE_BITS);
         out.bytes(change.key());
         if let Some(old) = &change.before {
@@ -261,46 +277,73 @@ fn changes(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
             if let Some(deadline) = old.deadline() {
                 out.signed(deadline);
             }
-            out.bytes(old.value());
+            put_value(out, old, true);
         }
     })
 }
 
-/// What a reader must know to read a record.
-fn type_flags(record: &Record) -> u8 {
+/// What a reader must know to read a record, whose elements may be written with it.
+fn type_flags(record: &Record, packs: bool) -> u8 {
     let expires = if record.deadline().is_some() { HAS_DEADLINE } else { 0 };
     let kind = match record.value_type() {
         ValueType::String => 0,
         ValueType::Hash => IS_HASH,
+        _ if packs && record.packed().is_some() => IS_PACKED,
         _ => IS_COLLECTION,
     };
     expires | kind
 }
 
-/// The keys of a keyspace, in any number of sections.
-fn entries(id: u32, keyspace: &Keyspace) -> impl Iterator<Item = SectionWriter> + '_ {
+fn put_value(out: &mut Writer, record: &Record, packs: bool) {
+    let Some(packed) = record.packed().filter(|_| packs) else { return out.bytes(record.value()) };
+    out.varint(1 + packed.len() as u64);
+    out.u8(record.value_type() as u8);
+    out.raw(packed);
+}
+
+/// The keys of a keyspace with their marks, in any number of sections.
+fn entries(
+    id: u32,
+    records: impl Iterator<Item = (Record, u8)> + 'static,
+    packs: bool,
+) -> impl Iterator<Item = SectionWriter> {
     let begin = move || {
         let mut section = SectionWriter::new(ENTRIES, VERSION, SECTION_BYTES + 8 * 1024);
         section.out.varint(id.into());
         section
     };
-    pack(keyspace.iter(), false, begin, is_short, move |out, record| {
+    pack(records, false, begin, is_short, move |out, (record, mark)| {
         out.bytes(record.key());
         out.varint(record.version());
-        let mark = keyspace.mark(record);
-        out.u8(mark << MARK_SHIFT | type_flags(record));
+        out.u8(mark << MARK_SHIFT | type_flags(&record, packs));
         if let Some(deadline) = record.deadline() {
             out.signed(deadline);
         }
         out.varint(record.order());
-        out.bytes(record.value());
+        put_value(out, &record, packs);
     })
 }
 
-/// The elements of a keyspace's collections, in any number of sections. A collection takes as many
+/// The records with packed elements, by their order.
+fn packed_records(keyspace: &Keyspace) -> Vec<Record> {
+    let packed = keyspace.before(u64::MAX).filter(|record| record.packed().is_some());
+    let mut records: Vec<_> = packed.cloned().collect();
+    records.reverse();
+    records
+}
+
+/// The elements of trees and of some records, in any number of sections. A collection takes as many
 /// as it needs.
-fn elements(id: u32, keyspace: &Keyspace) -> impl Iterator<Item = SectionWriter> + '_ {
-    let mut collections = keyspace.all_elements().map(|(order, all)| (order, all, 0)).peekable();
+fn elements(
+    id: u32,
+    mut trees: Collections,
+    records: Vec<Record>,
+) -> impl Iterator<Item = SectionWriter> {
+    let trees = iter::from_fn(move || trees.pop_first());
+    let packed = records.into_iter().filter_map(|one| Some((one.order(), unpack(&one)?)));
+    let all = pairs(trees, packed, |one, other| one.0.cmp(&other.0));
+    let all = all.filter_map(|(tree, packed)| tree.or(packed));
+    let mut collections = all.map(|(order, all)| (order, all, 0)).peekable();
     let mut rest = None;
     iter::from_fn(move || {
         rest.as_ref().or_else(|| collections.peek())?;
@@ -320,8 +363,7 @@ fn elements(id: u32, keyspace: &Keyspace) -> impl Iterator<Item = SectionWriter>
 }
 
 /// The ghost table of a keyspace, with one section per chunk.
-fn ghosts(id: u32, keyspace: &Keyspace) -> impl Iterator<Item = SectionWriter> + '_ {
-    let ghost = &keyspace.order.ghost;
+fn ghosts(id: u32, ghost: Ghost) -> impl Iterator<Item = SectionWriter> {
     (0..ghost.chunks()).map(move |chunk| {
         let mut section = SectionWriter::new(GHOST, VERSION, 20 * 1024);
         section.out.varint(id.into());
@@ -332,9 +374,9 @@ fn ghosts(id: u32, keyspace: &Keyspace) -> impl Iterator<Item = SectionWriter> +
 }
 
 /// The locks and the rights to fill keys, in any number of sections.
-fn claims(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
+fn claims(claims: Leases) -> impl Iterator<Item = SectionWriter> {
     let begin = || SectionWriter::new(CLAIMS, VERSION, 256);
-    pack(machine.claims.iter(), false, begin, is_short, |out, claim| {
+    pack(claims.into_records(), false, begin, is_short, |out, claim| {
         out.bytes(claim.key());
         out.varint(claim.version());
         out.signed(claim.deadline().unwrap_or_default());
@@ -342,12 +384,13 @@ fn claims(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
 }
 
 /// The operations of transactions that are not complete, in any number of sections.
-fn staged(machine: &Machine) -> impl Iterator<Item = SectionWriter> + '_ {
+fn staged(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
     let begin = || SectionWriter::new(STAGED, VERSION, SECTION_BYTES);
-    pack(machine.staged.iter(), false, begin, is_short, |out, (id, deadline, operation)| {
+    let all: Vec<_> = machine.staged.iter().map(|(id, at, one)| (id, at, one.clone())).collect();
+    pack(all.into_iter(), false, begin, is_short, |out, (id, deadline, operation)| {
         out.varint(id);
         out.signed(deadline.0);
-        out.bytes(operation);
+        out.bytes(&operation);
     })
 }
 

@@ -15,14 +15,18 @@
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
 //! | 8 sessions, one or many | to the end: 1, id, idle ms, deadline (signed), floor; or 2, id, sequence, `bytes` of an outcome; a session before its outcomes, ids and sequences ascending |
-//! | 9 changes, one or many | floor (revision, changes), then to the end: revision, changes, keyspace, cause and flags (8: deadline, 16: had a value, 64: hash, 128: collection), key, \[version, \[deadline (signed)\], value\]; positions ascending |
-//! | 10 entries, none or many | keyspace, then to the end: key, version, flags (1: deadline, 2 and 4: marks, 8: hash, 16: collection), \[deadline (signed)\], order, value; keys ascending, keyspaces too |
+//! | 9 changes, one or many | floor (revision, changes), then to the end: revision, changes, keyspace, cause and flags (8: deadline, 16: had a value, 64: hash, 128: collection, both: packed), key, \[version, \[deadline (signed)\], value\]; positions ascending |
+//! | 10 entries, none or many | keyspace, then to the end: key, version, flags (1: deadline, 2 and 4: marks, 8: hash, 16: collection, both: packed), \[deadline (signed)\], order, value; keys ascending, keyspaces too |
 //! | 11 ghost, none or many | keyspace, chunk, then to the end fingerprints of 2 bytes; chunks ascending |
 //! | 12 claims, none or many | to the end: place, token, deadline (signed); places ascending |
 //! | 13 elements, none or many | keyspace, then to the end: order of the key, count, as many elements: \[score (8 bytes)\], `bytes`; orders ascending, and again if a collection goes on |
 //! | 14 staged operations, none or many | to the end: id of the transaction, deadline (signed), `bytes` of an operation; ids ascending |
 //! | 15 shards, only with a table | `bytes` of the table; count of closed sessions, their ids; for each keyspace of section 5: the revisions of its last change elsewhere, and of its arrival |
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
+//!
+//! The value of a collection is its summary, and section 13 has its elements. From feature level 4
+//! on, a small collection is *packed* instead: its value is its type (one byte) and its elements,
+//! in the form of section 13.
 //!
 //! Nodes that applied the same entries write the same bytes, and a restored node writes the same
 //! snapshot again. Snapshots are written and read one section at a time, about 248 KiB each and at
@@ -41,9 +45,7 @@ mod section;
 pub use decode::SnapshotDecoder;
 pub use encode::Sections;
 
-use super::{
-    DecodeError, Garbage, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership,
-};
+use super::{DecodeError, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership};
 
 /// A section of entries or sessions ends with the item that crosses this size.
 const SECTION_BYTES: usize = 248 * 1024;
@@ -84,6 +86,8 @@ const MARK_SHIFT: u8 = 1;
 const IS_HASH: u8 = 8;
 /// The value is a summary, which begins with its type.
 const IS_COLLECTION: u8 = 16;
+/// The value is the type of a small collection, and its elements.
+const IS_PACKED: u8 = IS_HASH | IS_COLLECTION;
 /// The flags of a change are above its cause. Besides those of an entry, one says that the key had
 /// a value before.
 const CAUSE_BITS: u8 = 3;
@@ -203,12 +207,12 @@ impl Frozen {
     }
 
     /// Encodes the snapshot, one section per item, from the header to the end marker.
-    pub fn sections(&self) -> Sections<'_> {
-        Sections::new(&self.machine)
+    pub fn sections(&self) -> Sections {
+        self.clone().into_sections()
     }
 
-    /// What only this copy keeps in memory, to be freed.
-    pub fn into_garbage(self) -> Garbage {
-        self.machine.into_garbage()
+    /// The same, but what is encoded is no longer retained.
+    pub fn into_sections(self) -> Sections {
+        Sections::new(self.machine)
     }
 }

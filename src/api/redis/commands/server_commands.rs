@@ -234,8 +234,9 @@ fn memory(arguments: &Arguments) -> Result<Plan, Reply> {
             let fixed = key.len() + ENTRY_OVERHEAD_BYTES as usize;
             Plan::read(key, move |found, _| {
                 found.map_or(Reply::Null, |found| {
-                    let elements = elements_of(&found).map_or(0, |summary| summary.counted);
-                    (found.value.len() + elements as usize + fixed).into()
+                    let (counted, saved) =
+                        elements_of(&found).map_or((0, 0), |all| (all.counted, all.saved()));
+                    (found.value.len() + counted as usize + fixed - saved as usize).into()
                 })
             })
         }

@@ -19,7 +19,8 @@
 //! # Invariants
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
 //! - A request has a permit for all that it keeps while it waits, beyond [`FEW_BYTES`].
-//! - At most one request uses more memory than its permit, and none more than `request_bytes`.
+//! - At most one request uses more memory than its permit, and only while the node has some left.
+//!   None uses more than `request_bytes`.
 //! - Long work ends at its deadline, and soon after its client has gone.
 
 pub mod budget;
@@ -49,6 +50,7 @@ use self::{
 use super::response_budget::SMALL_RESPONSE_BYTES;
 use crate::{
     error::{Error, Result},
+    memory::{self, Hold},
     net::Connection,
     service::{Ctx, ResponsePermit},
 };
@@ -170,6 +172,8 @@ impl WorkBudget {
         if !self.is_long() {
             return run(self);
         }
+        // It may read a frozen copy of the state.
+        let _hold = Hold::frozen();
         leave_runtime(|| {
             drop(self.next_slice());
             let done = run(self);
@@ -252,8 +256,16 @@ impl WorkBudget {
             None if bytes <= SHORT_BYTES => Ok(()),
             _ if bytes > self.request_bytes() => Err(self.fail(too_large(self.request_bytes()))),
             None => Err(self.restart(bytes)),
+            Some(_) if !self.finds_memory(bytes, more) => Err(self.fail(no_memory(bytes))),
             Some(_) => self.cover(bytes),
         }
+    }
+
+    /// Whether the node has memory for what exceeds the largest permit. Sending a reply copies a
+    /// part of it.
+    fn finds_memory(&self, bytes: usize, more: usize) -> bool {
+        self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit)
+            || memory::has_room_for((more + bytes / 4) as u64)
     }
 
     fn keep(&mut self) -> Result<()> {
@@ -459,6 +471,14 @@ fn busy() -> Error {
 pub(crate) fn too_long(limit: Duration) -> Error {
     Error::Invalid(format!(
         "the request takes longer than {limit:?}, so nothing was applied; ask for less at once"
+    ))
+}
+
+fn no_memory(bytes: usize) -> Error {
+    Error::ResourceExhausted(format!(
+        "the request needs {} MiB of memory or more, and the node has less free memory; nothing was \
+         applied; ask for less at once, or raise the node's memory limit",
+        bytes >> 20
     ))
 }
 

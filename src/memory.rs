@@ -1,0 +1,237 @@
+//! The memory of this process, and backpressure before it reaches its limit.
+//!
+//! # Purpose
+//! The data and the buffers have limits of their own (`cluster::memory_budget`). All other memory
+//! is one shared reserve, and is measured. Snapshots, backups, moves, scans and long requests read
+//! frozen copies, which retain what writes replace meanwhile. Each has a [`Hold`] while it does.
+//!
+//! # Rules
+//! - While memory [is short](is_short), background work does not rest, and scans lose their views.
+//! - Writes wait ([`backpressure`]) while memory is short and a hold is in the way.
+//! - The owner of a hold never waits for a write or for a client. So the wait always ends.
+//! - Each hold may retain [`LEAST_RETAINED_BYTES`]. So a series of holds cannot stop all writes.
+//!
+//! Nothing here has an effect before [`set_limit`]. Several nodes in one process have no limit.
+
+mod meter;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use self::meter::Meter;
+pub use self::meter::Usage;
+
+const MIB: u64 = 1 << 20;
+/// What a hold may retain in any case.
+const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
+/// How often waiting work looks at the memory again.
+pub const POLL: Duration = Duration::from_millis(2);
+
+/// The amounts at which a node acts, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Watermarks {
+    /// The memory limit.
+    pub limit: u64,
+    /// Memory is short above so much resident memory. The rest is for buffers, which fill while
+    /// writes wait.
+    pub resident: u64,
+    /// It is also short above so much [memory in use](Usage::used). Resident memory does not fall
+    /// when a snapshot frees single records, so this mark must usually come first.
+    pub used: u64,
+}
+
+impl Watermarks {
+    /// The watermarks for a memory limit.
+    pub fn of(limit: u64) -> Self {
+        let resident = limit.saturating_sub((limit / 16).max(32 * MIB));
+        Self { limit, resident, used: resident.saturating_sub(8 * MIB + limit / 24) }
+    }
+
+    fn is_short(&self, usage: Usage) -> bool {
+        usage.resident > self.resident || usage.used() > self.used
+    }
+
+    /// Whether a request may allocate more. It may take half of what is left above the mark.
+    fn has_room_for(&self, resident: u64, bytes: u64) -> bool {
+        resident.saturating_add(bytes) <= self.resident.midpoint(self.limit)
+    }
+}
+
+/// The holds of a process.
+#[derive(Debug, Default)]
+struct Holds {
+    /// The bytes that the state has released.
+    released: AtomicU64,
+    /// By the number of each hold: at which count of released bytes it is in the way.
+    all: Mutex<BTreeMap<u64, u64>>,
+    next: AtomicU64,
+}
+
+impl Holds {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin(&self, allowed: u64) -> u64 {
+        let number = self.next.fetch_add(1, Relaxed);
+        self.all().insert(number, self.released.load(Relaxed) + allowed);
+        number
+    }
+
+    /// Whether one of some holds retains more than it may in any case.
+    fn retain_much(&self, which: impl Fn(u64) -> bool) -> bool {
+        let released = self.released.load(Relaxed);
+        self.all().iter().any(|(number, most)| which(*number) && released >= *most)
+    }
+}
+
+#[derive(Debug)]
+struct Process {
+    marks: Watermarks,
+    meter: Meter,
+    holds: Holds,
+    /// For how many microseconds writes have waited.
+    waited_us: AtomicU64,
+}
+
+static PROCESS: OnceLock<Process> = OnceLock::new();
+
+/// Sets the memory limit of this process, once.
+pub fn set_limit(limit: u64) {
+    let (marks, meter) = (Watermarks::of(limit), Meter::new());
+    let (holds, waited_us) = Default::default();
+    PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us });
+}
+
+/// The watermarks, if this process has a limit.
+pub fn watermarks() -> Option<Watermarks> {
+    PROCESS.get().map(|process| process.marks)
+}
+
+/// The memory in use, at most some milliseconds ago.
+pub fn usage() -> Usage {
+    PROCESS.get().map_or_else(|| Meter::new().usage(), |process| process.meter.usage())
+}
+
+/// Whether the process is above a watermark.
+pub fn is_short() -> bool {
+    PROCESS.get().is_some_and(|Process { marks, meter, .. }| {
+        // The first reading is cheap, and enough for a node that is not full.
+        meter.resident() > marks.used && marks.is_short(meter.usage())
+    })
+}
+
+/// Whether a request may allocate so many more bytes.
+pub fn has_room_for(bytes: u64) -> bool {
+    PROCESS.get().is_none_or(|process| process.marks.has_room_for(process.meter.resident(), bytes))
+}
+
+/// Notes that the state has replaced or removed so many bytes, which holds may retain.
+pub fn note_released(bytes: u64) {
+    if let Some(process) = PROCESS.get() {
+        process.holds.released.fetch_add(bytes, Relaxed);
+    }
+}
+
+/// Whether the state must not grow now.
+pub fn must_wait() -> bool {
+    PROCESS.get().is_some_and(|process| process.holds.retain_much(|_| true)) && is_short()
+}
+
+/// Waits until the state may grow.
+pub async fn backpressure() {
+    while let Some(process) = PROCESS.get().filter(|_| must_wait()) {
+        let begun = Instant::now();
+        tokio::time::sleep(POLL).await;
+        process.waited_us.fetch_add(begun.elapsed().as_micros() as u64, Relaxed);
+    }
+}
+
+/// For how long writes have waited in [`backpressure`].
+pub fn waited() -> Duration {
+    Duration::from_micros(PROCESS.get().map_or(0, |process| process.waited_us.load(Relaxed)))
+}
+
+/// Work that retains memory, and will free it without a write.
+#[derive(Debug)]
+#[must_use]
+pub struct Hold(Option<u64>);
+
+impl Hold {
+    /// The work has a frozen copy of the state, which it has just taken.
+    pub fn frozen() -> Self {
+        Self(PROCESS.get().map(|process| process.holds.begin(LEAST_RETAINED_BYTES)))
+    }
+
+    /// The work has something to free already.
+    pub fn garbage() -> Self {
+        Self(PROCESS.get().map(|process| process.holds.begin(0)))
+    }
+
+    /// Whether writes wait because of this hold.
+    pub fn is_in_the_way(&self) -> bool {
+        self.among(|number| Some(number) == self.0) && is_short()
+    }
+
+    /// Whether this work must not allocate now, because others retain too much.
+    pub fn must_wait(&self) -> bool {
+        self.among(|number| Some(number) != self.0)
+            && watermarks().is_some_and(|marks| usage().used() > marks.used)
+    }
+
+    fn among(&self, which: impl Fn(u64) -> bool) -> bool {
+        PROCESS.get().is_some_and(|process| process.holds.retain_much(which))
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if let Some((process, number)) = PROCESS.get().zip(self.0) {
+            process.holds.all().remove(&number);
+        }
+    }
+}
+
+/// Whether a frozen copy that nobody waits for must go. It may retain so many bytes.
+pub fn must_drop(retained: u64) -> bool {
+    retained > LEAST_RETAINED_BYTES && is_short()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_hold_lets_some_writes_pass() {
+        let holds = Holds::default();
+        holds.released.store(100 * MIB, Relaxed);
+        let first = holds.begin(LEAST_RETAINED_BYTES);
+        holds.released.fetch_add(LEAST_RETAINED_BYTES - 1, Relaxed);
+        assert!(!holds.retain_much(|_| true));
+        holds.released.fetch_add(1, Relaxed);
+        holds.begin(LEAST_RETAINED_BYTES);
+        assert!(holds.retain_much(|_| true) && !holds.retain_much(|number| number != first));
+        holds.begin(0);
+        assert!(holds.retain_much(|number| number != first), "garbage is in the way at once");
+    }
+
+    #[test]
+    fn either_watermark_makes_memory_short() {
+        let marks = Watermarks::of(512 * MIB);
+        let is_short = |resident, gaps| {
+            marks.is_short(Usage { resident: resident * MIB, gaps: gaps * MIB, ..Usage::default() })
+        };
+        assert!(!is_short(480, 30) && is_short(481, 100) && is_short(460, 5));
+        assert!(
+            marks.has_room_for(400 * MIB, 96 * MIB) && !marks.has_room_for(400 * MIB, 97 * MIB)
+        );
+    }
+}

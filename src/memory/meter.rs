@@ -1,0 +1,115 @@
+//! Measures the memory of this process.
+
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use tikv_jemalloc_ctl::{epoch, stats};
+use tokio::time::Instant;
+
+/// For how long a reading is used again. That of the kernel takes some microseconds, and that of
+/// the allocator some tens.
+const KERNEL_AGE: Duration = Duration::from_millis(1);
+const HEAP_AGE: Duration = Duration::from_millis(4);
+
+/// The memory of a process, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// All that is in RAM. The other figures are parts of it.
+    pub resident: u64,
+    /// The code, and the allocator's tables.
+    pub program: u64,
+    /// Free space in pages that also have allocations, and so cannot go back to the system.
+    pub gaps: u64,
+    /// Free pages, which go back to the system soon.
+    pub spare: u64,
+}
+
+impl Usage {
+    /// The resident memory that new allocations cannot have. The allocator's own count would be too
+    /// high, because some large allocations are never touched.
+    pub fn used(&self) -> u64 {
+        self.resident.saturating_sub(self.gaps + self.spare)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Recent<T>(Mutex<Option<(Instant, T)>>);
+
+impl<T: Copy> Recent<T> {
+    fn get(&self, most_age: Duration, read: impl FnOnce() -> T) -> T {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(at, _)| at.elapsed() > most_age);
+        last.get_or_insert_with(|| (Instant::now(), read())).1
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Meter {
+    /// `None` on a system without it.
+    statm: Option<File>,
+    /// The resident bytes, and those of them that belong to files.
+    kernel: Recent<Option<[u64; 2]>>,
+    heap: Recent<Usage>,
+}
+
+impl Meter {
+    pub(super) fn new() -> Self {
+        let statm = File::open("/proc/self/statm").ok();
+        Self { statm, kernel: Recent::default(), heap: Recent::default() }
+    }
+
+    pub(super) fn resident(&self) -> u64 {
+        self.kernel().map_or_else(|| self.heap().resident, |[resident, _]| resident)
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let heap = self.heap();
+        let Some([resident, code]) = self.kernel() else { return heap };
+        Usage { resident, program: code + heap.program, ..heap }
+    }
+
+    /// The second and the third number of the file, which count pages: see proc_pid_statm(5).
+    fn kernel(&self) -> Option<[u64; 2]> {
+        self.kernel.get(KERNEL_AGE, || {
+            let mut text = [0; 128];
+            let length = self.statm.as_ref()?.read_at(&mut text, 0).ok()?;
+            let mut numbers = str::from_utf8(&text[..length]).ok()?.split(' ').skip(1);
+            let pages: [u64; 2] = [numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?];
+            Some(pages.map(|pages| pages * rustix::param::page_size() as u64))
+        })
+    }
+
+    fn heap(&self) -> Usage {
+        self.heap.get(HEAP_AGE, || {
+            // The allocator updates its statistics only on request.
+            let _ = epoch::advance();
+            let all = [
+                stats::resident::read(),
+                stats::metadata::read(),
+                stats::active::read(),
+                stats::allocated::read(),
+            ];
+            let [resident, program, active, allocated] = all.map(|bytes| bytes.unwrap_or(0) as u64);
+            let spare = resident.saturating_sub(program + active);
+            Usage { resident, program, gaps: active.saturating_sub(allocated), spare }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scattered_allocations_leave_gaps() {
+        let mut all: Vec<_> = (0..32 * 1024).map(|_| Some(vec![7_u8; 1024])).collect();
+        all.iter_mut().step_by(2).for_each(|one| *one = None);
+        let Usage { resident, gaps, .. } = Meter::new().usage();
+        assert!(resident >= 32 << 20 && gaps >= 8 << 20, "{resident}, {gaps}");
+        drop(std::hint::black_box(all));
+    }
+}

@@ -1,0 +1,101 @@
+//! Moves all records and elements to new allocations, slice by slice.
+//!
+//! The allocator returns a page to the system only when all that is in it was freed. After many
+//! small keys were deleted, each page may still have one of them. New allocations fill the gaps in
+//! the oldest pages first, so copying everything empties the others. The replicated state does not
+//! change, and each node does this on its own.
+
+use super::Keyspace;
+use crate::state::{Garbage, Machine, ValueType, garbage::Dismantle};
+
+/// A slice ends after so many bytes. Each allocation counts [`STEP_BYTES`] more.
+const SLICE_BYTES: usize = 256 * 1024;
+const STEP_BYTES: usize = 1024;
+/// A larger record has pages of its own.
+const SHARES_PAGES_BYTES: usize = 16 * 1024;
+
+/// How far a pass has come.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Defragmentation {
+    keyspace: u32,
+    order: u64,
+    /// The place of the next element of that key.
+    place: usize,
+}
+
+/// The old allocations of a slice.
+#[derive(Default)]
+pub(in crate::state) struct Moved {
+    old: Vec<Box<dyn Send + Sync>>,
+    bytes: usize,
+    steps: usize,
+}
+
+impl Moved {
+    pub(in crate::state) fn add(&mut self, old: impl Send + Sync + 'static, bytes: usize) {
+        self.old.push(Box::new(old));
+        self.bytes += bytes;
+        self.steps += 1;
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes + self.steps * STEP_BYTES >= SLICE_BYTES
+    }
+}
+
+impl Dismantle for Moved {
+    fn dismantle(self: Box<Self>, rest: &mut dyn FnMut()) {
+        drop(self);
+        rest();
+    }
+}
+
+impl Machine {
+    /// Moves the next slice, and returns the old allocations; `None` at the end of the pass.
+    /// Another thread must free them. This one would use them again for the next slice.
+    pub fn defragment(&mut self, pass: &mut Defragmentation) -> Option<Garbage> {
+        let (id, keyspace) = self.keyspaces.range_mut(pass.keyspace..).next()?;
+        if *id != pass.keyspace {
+            *pass = Defragmentation { keyspace: *id, ..Defragmentation::default() };
+        }
+        let mut moved = Moved::default();
+        if keyspace.defragment(pass, &mut moved).is_none() {
+            *pass = Defragmentation { keyspace: id.saturating_add(1), ..Default::default() };
+        }
+        let mut garbage = Garbage::default();
+        garbage.add(moved.bytes as u64, moved);
+        Some(garbage)
+    }
+}
+
+impl Keyspace {
+    /// `None` after the last key.
+    fn defragment(&mut self, pass: &mut Defragmentation, moved: &mut Moved) -> Option<()> {
+        while !moved.is_full() {
+            let queues = [&self.order.lasting, &self.order.expiring];
+            let next = queues.into_iter().filter_map(|one| one.records.onwards(pass.order).next());
+            let record = next.min_by_key(|record| record.order())?.clone();
+            if record.has_tree()
+                && let Some(tree) = self.collections.get_mut(record.order())
+            {
+                let before = moved.bytes;
+                while !moved.is_full() && tree.reallocate(pass.place, moved) {
+                    pass.place += 1;
+                }
+                self.released += tree.take_copied() + (moved.bytes - before) as u64;
+                if moved.is_full() {
+                    break;
+                }
+            }
+            (pass.order, pass.place) = (record.order() + 1, 0);
+            // Watches recognize the latest change of a large hash by the address of its record.
+            let bytes = record.requested_bytes();
+            if bytes <= SHARES_PAGES_BYTES && record.value_type() != ValueType::LargeHash {
+                moved.add(self.replace(record.reallocated(), 0), bytes);
+            } else {
+                moved.steps += 1;
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,74 @@
+//! Takes a frozen copy of a keyspace apart while it is written somewhere.
+//!
+//! A frozen copy retains every record that the state replaces. Taken apart, it retains only those
+//! that are still to be written.
+
+use super::{Keyspace, Order};
+use crate::state::{
+    Elements,
+    collections::Collections,
+    ghost::Ghost,
+    map::{Marks, Record},
+};
+
+/// What a snapshot has of a keyspace.
+pub(in crate::state) struct Parts<R> {
+    /// The records in key order, with their marks.
+    pub(in crate::state) records: R,
+    pub(in crate::state) ghost: Ghost,
+    pub(in crate::state) trees: Collections,
+}
+
+impl Keyspace {
+    pub(in crate::state) fn into_parts(self) -> Parts<impl Iterator<Item = (Record, u8)>> {
+        let Order { lasting, expiring, ghost, .. } = self.order;
+        let marks: [Marks; 2] = [lasting, expiring].map(|queue| queue.records.into_marks());
+        let records = self.map.into_records().map(move |record| {
+            let mark = marks[usize::from(record.deadline().is_some())].get(record.order());
+            (record, mark)
+        });
+        Parts { records, ghost, trees: self.collections }
+    }
+
+    /// The records in key order, with their elements.
+    pub(in crate::state) fn into_keys(self) -> impl Iterator<Item = (Record, Option<Elements>)> {
+        let mut trees = self.collections;
+        self.map.into_records().map(move |record| {
+            let tree = || record.has_tree().then(|| trees.remove(record.order())).flatten();
+            let elements = super::unpack(&record).or_else(tree);
+            (record, elements)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tikv_jemalloc_ctl::thread::{allocatedp, deallocatedp};
+
+    use super::*;
+    use crate::{
+        state::{FEATURE_LEVEL, Policy, ValueType},
+        time::UnixMillis,
+    };
+
+    #[test]
+    fn what_was_written_is_not_retained() {
+        const KEYS: usize = 2000;
+        let in_use =
+            || (1 << 40) + allocatedp::read().unwrap().get() - deallocatedp::read().unwrap().get();
+        let mut keyspace = Keyspace::new("k", 0, Policy::default(), FEATURE_LEVEL);
+        let write_all = |keyspace: &mut Keyspace| {
+            for key in (0..KEYS).map(usize::to_be_bytes) {
+                keyspace.put(&key, &[0; 4000], ValueType::String, 1, Some(UnixMillis(9)));
+            }
+        };
+        write_all(&mut keyspace);
+        let before = in_use();
+        let (mut records, mut keys) =
+            (keyspace.clone().into_parts().records, keyspace.clone().into_keys());
+        write_all(&mut keyspace);
+        assert!(in_use() > before + keyspace.bytes() * 9 / 10);
+        assert!(records.nth(KEYS * 9 / 10).is_some() && keys.nth(KEYS * 9 / 10).is_some());
+        assert!(in_use() < before + keyspace.bytes() / 5);
+    }
+}

@@ -1,0 +1,81 @@
+//! The bytes of keys: as the state counts them, and as the allocator does.
+
+use super::ENTRY_OVERHEAD_BYTES;
+use crate::state::{Summary, map::Record};
+
+/// About what a key takes in the map, the eviction queue and the ghost table.
+const INDEX_BYTES: u64 = 32;
+/// The same in the index of deadlines.
+const DEADLINE_INDEX_BYTES: u64 = 12;
+/// What an element of a tree requests from the allocator besides its own bytes, and how much
+/// rounding its counted bytes include.
+const ELEMENT_HEAD_BYTES: u64 = 32;
+const COUNTED_ROUNDING_BYTES: u64 = 16;
+
+/// The bytes of some keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    /// Their counted bytes if all collections were trees, as they count up to feature level 3.
+    pub(super) as_trees: u64,
+    /// See [`Summary::saved`].
+    pub(super) saved: u64,
+    /// About the memory that they really take. No rule of the state depends on it.
+    pub(super) allocated: u64,
+}
+
+impl Usage {
+    pub(super) fn of(record: &Record) -> Self {
+        let summary = record.summary();
+        let own = (record.key().len() + record.value().len()) as u64;
+        let indexes = INDEX_BYTES + record.deadline().map_or(0, |_| DEADLINE_INDEX_BYTES);
+        let tree = summary.filter(|_| record.has_tree()).map_or(0, allocated_by_tree);
+        Self {
+            as_trees: ENTRY_OVERHEAD_BYTES + own + summary.map_or(0, |summary| summary.counted),
+            saved: summary.map_or(0, |summary| summary.saved()),
+            allocated: size_class(record.requested_bytes() as u64) + indexes + tree,
+        }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.as_trees += other.as_trees;
+        self.saved += other.saved;
+        self.allocated += other.allocated;
+    }
+
+    pub(super) fn subtract(&mut self, other: Self) {
+        self.as_trees -= other.as_trees;
+        self.saved -= other.saved;
+        self.allocated -= other.allocated;
+    }
+}
+
+/// It takes all elements to have the same size, because a summary tells no more.
+fn allocated_by_tree(summary: Summary) -> u64 {
+    let average = summary.bytes().and_then(|bytes| bytes.checked_div(summary.count)).unwrap_or(0);
+    let requested = ELEMENT_HEAD_BYTES + average;
+    let rounding = (size_class(requested) - requested).saturating_sub(COUNTED_ROUNDING_BYTES);
+    summary.counted + summary.count * rounding
+}
+
+/// The memory that jemalloc gives for a request: four sizes for each doubling, in steps of at least
+/// 16 bytes and at most a page.
+fn size_class(bytes: u64) -> u64 {
+    let step = (bytes.next_power_of_two() / 8).clamp(16, 4096);
+    (bytes + step - 1) & !(step - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+    #[test]
+    fn size_classes_are_those_of_the_allocator() {
+        let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().unwrap();
+        for bytes in (33..20_000).step_by(7).chain([100_000, 1 << 20, (1 << 20) + 50]) {
+            let before = allocated.get();
+            let _buffer = std::hint::black_box(Vec::<u8>::with_capacity(bytes));
+            assert_eq!(allocated.get() - before, size_class(bytes as u64), "{bytes}");
+        }
+    }
+}

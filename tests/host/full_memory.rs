@@ -1,0 +1,197 @@
+//! Full nodes that clients overwrite at full speed stay below their memory limit, whatever else
+//! they do meanwhile. Each node runs in a control group if the machine has them. Its peak resident
+//! memory is checked in any case.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use larder::{cluster::memory_budget::MemoryBudget, proto::v1 as pb};
+use pb::batch_operation::Operation;
+use tokio::task::JoinSet;
+
+use super::{
+    cgroup::{Group, LIMIT, Version},
+    harness::{Cluster, Installation, Node, Options, Rpc, eventually, larder, only, said, within},
+};
+
+const MIB: u64 = 1 << 20;
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn usable() -> u64 {
+    MemoryBudget::of(LIMIT).entries
+}
+
+/// Gives each node the limit. The groups must outlive the nodes.
+fn limit<'a>(nodes: impl Iterator<Item = &'a mut Node>) -> Vec<Group> {
+    let confine = |node: &mut Node| {
+        node.args.extend(["--memory-limit".to_owned(), LIMIT.to_string()]);
+        let group = Group::make(Version::Two).or_else(|_| Group::make(Version::One)).ok()?;
+        node.wrapper = group.wrapper();
+        Some(group)
+    };
+    nodes.filter_map(confine).collect()
+}
+
+fn assert_below_limit<'a>(when: &str, nodes: impl Iterator<Item = &'a mut Node>) {
+    for node in nodes {
+        assert!(!node.ended(), "{when}: node {} has ended: {}", node.ordinal, node.output());
+        let most = node.most_resident_bytes();
+        println!("{when}: node {} had at most {} MiB", node.ordinal, most / MIB);
+        assert!(most < LIMIT, "{when}: node {} had {most} bytes", node.ordinal);
+    }
+}
+
+/// Values that do not compress, so that snapshots take their time.
+fn noise(bytes: usize) -> Bytes {
+    (0..bytes).map(|_| rand::random::<u8>()).collect()
+}
+
+fn set(keyspace: &str, key: String, value: Bytes) -> Operation {
+    let (keyspace, key) = (keyspace.into(), key.into());
+    Operation::Set(pb::SetRequest { keyspace, key, value, ..Default::default() })
+}
+
+/// Writers of as many keys as fill a node, who visit them in a scattered order again and again.
+struct Writers {
+    _tasks: JoinSet<()>,
+    /// Counted bytes.
+    written: Arc<AtomicU64>,
+}
+
+impl Writers {
+    fn start(client: &Rpc, keyspace: &'static str, value_bytes: usize, full: u64) -> Self {
+        let counted = value_bytes as u64 + 110;
+        let (keys, batch) = (full / counted, (MIB / counted).clamp(1, 1000));
+        let (next, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let (values, mut tasks) = (noise(batch as usize * value_bytes), JoinSet::new());
+        for _ in 0..4 {
+            let (mut client, values) = (client.clone(), values.clone());
+            let (next, written) = (next.clone(), written.clone());
+            tasks.spawn(async move {
+                loop {
+                    let first = next.fetch_add(batch, Relaxed);
+                    let one = |at: u64| {
+                        let key = format!("{value_bytes}-{}", (first + at) * 1_000_003 % keys);
+                        let start = at as usize * value_bytes;
+                        set(keyspace, key, values.slice(start..start + value_bytes))
+                    };
+                    match client.batch((0..batch).map(one).collect(), PATIENCE).await {
+                        Ok(_) => drop(written.fetch_add(batch * counted, Relaxed)),
+                        Err(_) => client.rotate(),
+                    }
+                }
+            });
+        }
+        Self { _tasks: tasks, written }
+    }
+
+    async fn write(&self, bytes: u64) {
+        let enough = self.written.load(Relaxed) + bytes;
+        eventually("the writers to go on", PATIENCE, async || {
+            let written = self.written.load(Relaxed);
+            if written >= enough { Ok(()) } else { Err(format!("{written} of {enough} bytes")) }
+        })
+        .await;
+    }
+}
+
+pub async fn snapshots_scans_a_backup_and_an_install() {
+    let mut cluster = Cluster::prepare(&Options::with("--snapshot-log-bytes", "16Mi"));
+    let _groups = limit(cluster.nodes.iter_mut());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let leader = cluster.leader().await;
+    let (client, late) = (cluster.client(leader), (leader + 1) % 3);
+    for value_bytes in [100, 2100, MIB as usize] {
+        let writers = Writers::start(&client, "", value_bytes, usable());
+        writers.write(usable()).await;
+        // Nobody reads these scans.
+        let mut scans = Vec::new();
+        for node in &cluster.nodes {
+            let scan = within(PATIENCE, pb::ScanRequest::default());
+            scans.push(only(node).cache().scan(scan).await.unwrap());
+        }
+        let (mut backup, file) = (larder(), cluster.folder("backups").join("backup"));
+        backup.args(["backup", "--endpoints", &cluster.nodes[leader].endpoint()]).arg(&file);
+        let backup = tokio::task::spawn_blocking(move || backup.output()).await.unwrap().unwrap();
+        assert!(backup.status.success(), "{}", said(&backup));
+        std::fs::remove_file(file).unwrap();
+        writers.write(usable() / 2).await;
+        assert_below_limit(&format!("values of {value_bytes} bytes"), cluster.nodes.iter_mut());
+    }
+
+    // A full follower misses so much that it needs a snapshot.
+    let writers = Writers::start(&client, "", 4000, usable());
+    cluster.nodes[late].kill();
+    writers.write(2 * usable()).await;
+    cluster.nodes[late].start();
+    eventually("the install of a snapshot", PATIENCE, async || {
+        let (_, metrics) = cluster.nodes[late].http("/metrics").await?;
+        let installs = r#"larder_snapshots_total{kind="installed"} "#;
+        let count = metrics.lines().find_map(|line| line.strip_prefix(installs));
+        count.filter(|count| *count != "0").map(drop).ok_or(format!("{count:?} so far"))
+    })
+    .await;
+    drop(writers);
+    cluster.converged().await;
+    assert_below_limit("an install", cluster.nodes.iter_mut());
+    assert!(cluster.status(late).await.unwrap().bytes > usable() * 9 / 10);
+    cluster.kill_all();
+}
+
+pub async fn a_move() {
+    let mut shards = Installation::prepare(&[1, 1], &[]);
+    let _groups = limit(shards.nodes_mut());
+    shards.start_all().await;
+    let (name, policy, cap_bytes) = ("moving", pb::Policy::AllKeys.into(), usable() / 8 * 7);
+    let create = pb::CreateKeyspaceRequest { name: name.into(), shard: 0, policy, cap_bytes };
+    shards.at(0).call(create).await.unwrap();
+    shards.settled(name, 0).await;
+    let writers = Writers::start(&shards.at(0), name, 4000, cap_bytes);
+    writers.write(cap_bytes).await;
+    shards.move_to(name, 1).await;
+    writers.write(cap_bytes / 4).await;
+    assert_below_limit("a move", shards.nodes_mut());
+    shards.shards.iter_mut().for_each(Cluster::kill_all);
+}
+
+/// Each page of the allocator keeps a few small values, and large ones cannot use the gaps.
+pub async fn large_values_follow_scattered_small_ones() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
+    let _groups = limit(cluster.nodes.iter_mut());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let client = cluster.client(0);
+    let (small, large) = (noise(450), noise(100_000));
+    let keys: Vec<u64> = (0..usable() / 560).collect();
+    let few_stay = |n: &&u64| !n.is_multiple_of(8);
+    for part in keys.chunks(1000) {
+        let all = part.iter().map(|n| set("", n.to_string(), small.clone()));
+        client.batch(all.collect(), PATIENCE).await.unwrap();
+    }
+    for part in keys.chunks(1000) {
+        let delete =
+            |n: &u64| pb::DeleteRequest { key: n.to_string().into(), ..Default::default() };
+        let most = part.iter().filter(few_stay).map(delete).map(Operation::Delete);
+        client.batch(most.collect(), PATIENCE).await.unwrap();
+    }
+    for n in 0..usable() * 8 / 10 / 1_000_000 {
+        let all = (0..10).map(|at| set("", format!("large-{n}-{at}"), large.clone()));
+        client.batch(all.collect(), PATIENCE).await.unwrap();
+    }
+    eventually("the gaps to go", PATIENCE, async || {
+        let memory = client.call(pb::GetLimitsRequest {}).await?.memory;
+        let gaps = memory.iter().find(|part| part.name == "gaps").unwrap().value;
+        if gaps < usable() / 4 { Ok(()) } else { Err(format!("{memory:?}")) }
+    })
+    .await;
+    assert_below_limit("gaps", cluster.nodes.iter_mut());
+    assert_eq!(client.get("800").await.unwrap(), Some(small));
+    cluster.kill_all();
+}
