@@ -8,8 +8,10 @@
 //! # Rules
 //! - While memory [is short](is_short), background work does not rest, and scans lose their views.
 //! - Writes wait ([`backpressure`]) while memory is short and a hold is in the way.
+//! - Clients can also fill the reserve, with replies that they do not read. While memory is short,
+//!   their connections buffer little, and once it is [exhausted](exhaustion), they are closed.
 //! - The owner of a hold never waits for a write or for a client. So the wait always ends.
-//! - Each hold may retain [`LEAST_RETAINED_BYTES`]. So a series of holds cannot stop all writes.
+//! - Each hold may retain 4 MiB. So a series of holds cannot stop all writes.
 //!
 //! Nothing here has an effect before [`set_limit`]. Several nodes in one process have no limit.
 
@@ -17,6 +19,8 @@ mod meter;
 
 use std::{
     collections::BTreeMap,
+    future::pending,
+    ops::Range,
     sync::{
         Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -32,6 +36,8 @@ pub use self::meter::Usage;
 const MIB: u64 = 1 << 20;
 /// What a hold may retain in any case.
 const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
+/// For how long a client that waits may keep memory that is exhausted.
+const PATIENCE_MS: Range<u64> = 50..250;
 /// How often waiting work looks at the memory again.
 pub const POLL: Duration = Duration::from_millis(2);
 
@@ -141,9 +147,26 @@ pub fn note_released(bytes: u64) {
     }
 }
 
+/// Whether some work retains memory that it will free.
+pub fn is_retained() -> bool {
+    PROCESS.get().is_some_and(|process| process.holds.retain_much(|_| true))
+}
+
 /// Whether the state must not grow now.
 pub fn must_wait() -> bool {
-    PROCESS.get().is_some_and(|process| process.holds.retain_much(|_| true)) && is_short()
+    is_retained() && is_short()
+}
+
+/// Returns if the memory in use is above both watermarks, but not before a client could have made
+/// progress. Callers look at different times, so only as many give up their memory as necessary.
+pub async fn exhaustion() {
+    let Some(Process { marks, meter, .. }) = PROCESS.get() else { return pending().await };
+    loop {
+        tokio::time::sleep(Duration::from_millis(rand::random_range(PATIENCE_MS))).await;
+        if meter.resident() > marks.resident && meter.usage().used() > marks.resident {
+            return;
+        }
+    }
 }
 
 /// Waits until the state may grow.
@@ -181,10 +204,9 @@ impl Hold {
         self.among(|number| Some(number) == self.0) && is_short()
     }
 
-    /// Whether this work must not allocate now, because others retain too much.
-    pub fn must_wait(&self) -> bool {
+    /// Whether other work retains memory that it will free.
+    pub fn others_retain(&self) -> bool {
         self.among(|number| Some(number) != self.0)
-            && watermarks().is_some_and(|marks| usage().used() > marks.used)
     }
 
     fn among(&self, which: impl Fn(u64) -> bool) -> bool {

@@ -402,6 +402,16 @@ impl Connection {
         self.aged.cancelled().await;
     }
 
+    /// Closes the connection if the node runs out of memory, and never returns. For a connection
+    /// whose replies wait: they may retain values that writes have replaced.
+    pub async fn give_way(&self) -> std::convert::Infallible {
+        if !self.is_link.load(Relaxed) {
+            crate::memory::exhaustion().await;
+            self.cut_off("its replies are unread or wait for memory, and the node has none left");
+        }
+        std::future::pending().await
+    }
+
     /// Closes the connection at once.
     pub fn cut_off(&self, why: &str) {
         self.log_closing(why);

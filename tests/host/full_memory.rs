@@ -13,7 +13,11 @@ use std::{
 use bytes::Bytes;
 use larder::{cluster::memory_budget::MemoryBudget, proto::v1 as pb};
 use pb::batch_operation::Operation;
-use tokio::task::JoinSet;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufStream},
+    net::TcpStream,
+    task::JoinSet,
+};
 
 use super::{
     cgroup::{Group, LIMIT, Version},
@@ -168,7 +172,7 @@ pub async fn large_values_follow_scattered_small_ones() {
     cluster.start_all();
     cluster.wait_ready().await;
     let client = cluster.client(0);
-    let (small, large) = (noise(450), noise(100_000));
+    let (small, large) = (noise(450), noise(2100));
     let keys: Vec<u64> = (0..usable() / 560).collect();
     let few_stay = |n: &&u64| !n.is_multiple_of(8);
     for part in keys.chunks(1000) {
@@ -181,8 +185,8 @@ pub async fn large_values_follow_scattered_small_ones() {
         let most = part.iter().filter(few_stay).map(delete).map(Operation::Delete);
         client.batch(most.collect(), PATIENCE).await.unwrap();
     }
-    for n in 0..usable() * 8 / 10 / 1_000_000 {
-        let all = (0..10).map(|at| set("", format!("large-{n}-{at}"), large.clone()));
+    for n in 0..usable() * 7 / 10 / 1_100_000 {
+        let all = (0..500).map(|at| set("", format!("large-{n}-{at}"), large.clone()));
         client.batch(all.collect(), PATIENCE).await.unwrap();
     }
     eventually("the gaps to go", PATIENCE, async || {
@@ -193,5 +197,49 @@ pub async fn large_values_follow_scattered_small_ones() {
     .await;
     assert_below_limit("gaps", cluster.nodes.iter_mut());
     assert_eq!(client.get("800").await.unwrap(), Some(small));
+    cluster.kill_all();
+}
+
+/// Sends a Redis command, and returns the first line of its reply.
+async fn ask(node: &Node, command: &str) -> String {
+    let mut redis = BufStream::new(TcpStream::connect(node.socket(3)).await.unwrap());
+    redis.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
+    redis.flush().await.unwrap();
+    let mut line = String::new();
+    redis.read_line(&mut line).await.unwrap();
+    line
+}
+
+pub async fn huge_replies_and_clients_that_never_read() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
+    let _groups = limit(cluster.nodes.iter_mut());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    for part in 0..280_u64 {
+        let members: String =
+            (part * 2000..(part + 1) * 2000).map(|n| format!(" {n} m{n}")).collect();
+        assert_eq!(ask(&cluster.nodes[0], &format!("ZADD scores{members}")).await, ":2000\r\n");
+    }
+    Writers::start(&cluster.client(0), "", 15_000, usable() / 2).write(usable() / 2).await;
+    for read in ["ZSCAN scores 0 COUNT 1000000", "ZRANGE scores 0 -1 WITHSCORES"] {
+        let reply = ask(&cluster.nodes[0], read).await;
+        assert!(reply.contains("ask for less at once"), "{reply}");
+    }
+    assert_eq!(ask(&cluster.nodes[0], "ZRANGE scores 1 100000").await, "*100000\r\n");
+    assert_below_limit("huge replies", cluster.nodes.iter_mut());
+
+    let (gets, mut clients): (String, _) =
+        ((0..600).map(|n| format!("GET 15000-{n}\r\n")).collect(), Vec::new());
+    for _ in 0..500 {
+        let mut client = TcpStream::connect(cluster.nodes[0].socket(3)).await.unwrap();
+        client.write_all(gets.as_bytes()).await.unwrap();
+        clients.push(client);
+    }
+    // Each has its first replies, or was closed.
+    for client in &clients {
+        client.readable().await.unwrap();
+    }
+    assert_eq!(ask(&cluster.nodes[0], "ZCARD scores").await, ":560000\r\n");
+    assert_below_limit("unread replies", cluster.nodes.iter_mut());
     cluster.kill_all();
 }

@@ -75,6 +75,9 @@ fn main() -> ExitCode {
         trial("full_memory::large_values_follow_scattered_small_ones", &None, || {
             block_on(full_memory::large_values_follow_scattered_small_ones())
         }),
+        trial("full_memory::huge_replies_and_clients_that_never_read", &None, || {
+            block_on(full_memory::huge_replies_and_clients_that_never_read())
+        }),
         trial("process_one::sigterm_stops_it_cleanly", &one, || {
             block_on(process_one::sigterm_stops_it_cleanly())
         }),

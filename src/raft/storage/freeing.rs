@@ -27,7 +27,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 const LONG_REST: u32 = 4 * Throttle::REST;
 
 /// Garbage, and the size of all entries that were applied before it.
-type Queued = (Garbage, u64);
+type Queued = (Garbage, u64, Hold);
 
 /// The thread's queue. The thread ends with it.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Freeing {
         if !garbage.is_empty() {
             self.backlog.fetch_add(weight(garbage.bytes()), Relaxed);
             // What the queue returns is freed here.
-            drop(self.queue.send((garbage, self.applied_bytes.load(Relaxed))));
+            drop(self.queue.send((garbage, self.applied_bytes.load(Relaxed), Hold::garbage())));
         }
     }
 }
@@ -82,8 +82,7 @@ fn rests(backlog: u64, arrived_bytes: u64) -> u32 {
 }
 
 fn run(queue: Receiver<Queued>, backlog: &AtomicU64, applied_bytes: &AtomicU64) {
-    for (garbage, before) in queue {
-        let _hold = Hold::garbage();
+    for (garbage, before, _hold) in queue {
         let times = || rests(backlog.load(Relaxed), applied_bytes.load(Relaxed) - before);
         let bytes = garbage.bytes();
         if bytes >= 2 * MANY_BYTES && times() == LONG_REST && !memory::is_short() {

@@ -10,6 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,
@@ -92,8 +93,10 @@ impl ResponseBudget {
         let _step = step("admission");
         let [mut shared, mut reserved] = [&self.free, &self.reserve]
             .map(|pool| Box::pin(Arc::clone(pool).acquire_many_owned(units as u32)));
+        let mut give_way = Box::pin(OptionFuture::from(connection.map(Connection::give_way)));
         loop {
             tokio::select! {
+                _ = &mut give_way, if connection.is_some() => {}
                 // The semaphores are never closed.
                 permit = &mut shared => return Some(ResponsePermit([permit.ok(), None])),
                 permit = &mut reserved, if is_small => {

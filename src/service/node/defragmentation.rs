@@ -59,7 +59,8 @@ fn pass(node: &Weak<Node>) {
     let (hold, mut pass, mut throttle) =
         (Hold::garbage(), Defragmentation::default(), Throttle::begin());
     while let Some(node) = node.upgrade() {
-        if !hold.must_wait() && !node.state().defragment(&mut pass) {
+        // Not all copies fit into gaps. Until the old ones are freed, they take more memory.
+        if !hold.others_retain() && !node.state().defragment(&mut pass) {
             return;
         }
         thread::sleep(LEAST_REST);

@@ -589,7 +589,7 @@ fn look_at(
 ) -> Result<Outcome> {
     // The cost counts each element twice.
     budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.1 / 2))?;
-    let result = budget::pick(cost, MAX_LOOK_BYTES, |most_bytes| {
+    let result = budget::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
         Ok(match (&found, &elements) {
             (Some(found), None) if found.value_type == ValueType::Hash => {
                 look.answer_packed(&found.value, most_bytes)

@@ -73,7 +73,9 @@ impl<'a> CheckedTxn<'a> {
     ) -> Result<CollectionResult> {
         self.allow(&Extent::key(key), Right::Read)?;
         let cost = self.txn.elements(key).ok().flatten().map(|all| query.cost(&all));
-        budget::pick(cost.unwrap_or_default(), most_bytes, |most| self.txn.query(key, query, most))
+        budget::pick(query.value_type, cost.unwrap_or_default(), most_bytes, |most| {
+            self.txn.query(key, query, most)
+        })
     }
 
     /// A frozen copy of the elements of a key, after the operations so far. `None` if the key is

@@ -24,6 +24,8 @@ use crate::{
 
 /// The most commands that wait at once.
 const MAX_COMMANDS: usize = 1024;
+/// The same while the node's memory is short.
+const FEW_COMMANDS: usize = 32;
 /// An idle client keeps room for so many operations.
 const KEPT_REQUESTS: usize = 32;
 /// The most bytes of values that one group of reads returns. A single value always fits.
@@ -60,7 +62,9 @@ impl Pipeline {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.commands.len() >= MAX_COMMANDS
+        let count = self.commands.len();
+        count >= MAX_COMMANDS
+            || count > 0 && count.is_multiple_of(FEW_COMMANDS) && crate::memory::is_short()
     }
 
     /// Whether a command has begun and is not done.

@@ -161,6 +161,7 @@ impl<'a> Wire<'a> {
         let may_read_usual = rest >= usual
             || usual <= IDLE_BYTES
             || admission.has_spare(MemoryPool::Requests)
+                && !crate::memory::is_short()
                 && admission.may_resize(many, MemoryPool::Requests, usual, connection);
         self.input.reserve(rest.max(if may_read_usual { usual } else { IDLE_BYTES }));
     }
@@ -275,7 +276,7 @@ impl<'a> Wire<'a> {
             return Ok(());
         }
         self.unread.get_or_insert_with(|| self.connection.wait());
-        let peer = Arc::clone(&self.peer);
+        let (peer, connection) = (Arc::clone(&self.peer), Arc::clone(&self.connection));
         loop {
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
             if has_budget && (self.output.len() < most || is_full && self.is_stuck) {
@@ -285,6 +286,7 @@ impl<'a> Wire<'a> {
             tokio::select! {
                 is_sent = self.progress(reads) => if is_sent? { return Ok(()) },
                 end = peer.killed() => return Err(end),
+                never = connection.give_way() => match never {},
                 () = sleep(PERMIT_TIMEOUT), if !has_budget => self.connection.cut_least_active(),
                 () = sleep(PERMIT_TIMEOUT), if has_budget && is_full => self.is_stuck = true,
             }

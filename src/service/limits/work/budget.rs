@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::{FEW_BYTES, ThreadTime, WorkBudget};
 use crate::{
     error::{Error, Rejection, Result},
-    state::CollectionResult,
+    state::{CollectionResult, ValueType},
 };
 
 /// Reading, copying or hashing so many bytes counts as a step.
@@ -166,6 +166,7 @@ pub fn sort_by<T>(
 /// exceed by far. So `answer` gets the bytes that it may copy, and runs again with more if it
 /// refuses.
 pub(crate) fn pick(
+    value_type: ValueType,
     (steps, estimate): (usize, usize),
     most_bytes: usize,
     mut answer: impl FnMut(usize) -> Result<CollectionResult>,
@@ -174,6 +175,17 @@ pub(crate) fn pick(
     step(steps)?;
     let mut allowed = estimate.max(FEW_BYTES).min(most_bytes);
     reserve(estimate.min(most_bytes))?;
+    // The reply is made after the last checkpoint. It has objects for each element and its score.
+    let objects = match value_type {
+        ValueType::SortedSet => 192,
+        ValueType::Hash => 96,
+        _ => 48,
+    };
+    // `answer` refuses a larger one before it allocates.
+    if estimate / 2 <= most_bytes {
+        let all = steps.saturating_mul(objects).saturating_add(estimate);
+        with(Ok(()), |work| work.expect(all))?;
+    }
     loop {
         match answer(allowed) {
             Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) if allowed < most_bytes => {

@@ -261,11 +261,17 @@ impl WorkBudget {
         }
     }
 
+    /// Checks only that the node has so many more bytes free. They count towards no limit.
+    fn expect(&mut self, more: usize) -> Result<()> {
+        let bytes = self.bytes().saturating_add(more);
+        if self.finds_memory(bytes, more) { Ok(()) } else { Err(self.fail(no_memory(bytes))) }
+    }
+
     /// Whether the node has memory for what exceeds the largest permit. Sending a reply copies a
     /// part of it.
     fn finds_memory(&self, bytes: usize, more: usize) -> bool {
         self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit)
-            || memory::has_room_for((more + bytes / 4) as u64)
+            || memory::has_room_for(more.saturating_add((bytes - more) / 4) as u64)
     }
 
     fn keep(&mut self) -> Result<()> {
@@ -475,11 +481,13 @@ pub(crate) fn too_long(limit: Duration) -> Error {
 }
 
 fn no_memory(bytes: usize) -> Error {
-    Error::ResourceExhausted(format!(
+    let why = format!(
         "the request needs {} MiB of memory or more, and the node has less free memory; nothing was \
          applied; ask for less at once, or raise the node's memory limit",
         bytes >> 20
-    ))
+    );
+    // Otherwise another attempt would fail, too.
+    if memory::is_retained() { Error::ResourceExhausted(why) } else { Error::Invalid(why) }
 }
 
 fn too_large(limit: usize) -> Error {

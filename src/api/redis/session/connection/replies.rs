@@ -2,7 +2,13 @@
 
 use super::Handler;
 use crate::{
-    api::redis::session::{ends::End, pacing, reply::Reply, wire::FEW_BYTES},
+    api::redis::session::{
+        ends::End,
+        pacing,
+        reply::Reply,
+        wire::{FEW_BYTES, IDLE_BYTES},
+    },
+    memory,
     service::{WorkBudget, offload},
 };
 
@@ -70,7 +76,11 @@ impl Handler<'_> {
 
     /// Sends the replies if there are many.
     pub(super) async fn send_many(&mut self) -> Result<(), End> {
-        if self.wire.output.len() >= FEW_BYTES { self.wire.send().await } else { Ok(()) }
+        match self.wire.output.len() {
+            FEW_BYTES.. => self.wire.send().await,
+            IDLE_BYTES.. if memory::is_short() => self.wire.send_all_but(IDLE_BYTES).await,
+            _ => Ok(()),
+        }
     }
 
     /// Whether messages may leave. While many replies wait, messages wait elsewhere, with their own
