@@ -6,36 +6,45 @@
 //! - **Messages** stay in the world for ever. Each can arrive at any time, in any order, repeatedly
 //!   or never. A deposed leader with an old view of its shard can say no more than that.
 //! - **A shard** can lose its data. It is then recovered from any earlier state, or founded again.
-//!   That state may include a decision that was never committed.
-//! - **Clients** write and delete one key, and read it from any shard at any time.
+//!   That state may include a step that was never committed: see [`Uncommitted`].
+//! - **Clients** write and delete keys, and read them from any shard at any time.
+//! - **Records** can be divided on any shard at any time, even during a move.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, ops::Range};
 
 use stateright::{Model, Property};
 
 use crate::{
     bugs::Bug,
     heal,
-    rules::{
-        Access, Answer, Batch, Claim, ClusterId, LOST_REVISIONS, News, Number, Owner, Partition,
-        Proposal, Records, Row, Sender, ShardId, Table,
-    },
+    judge::Promise,
+    rules::{Access, Answer, Batch, Claim, LOST_REVISIONS, News, Partition, Proposal, Sender},
+    shard::{KEYS, Shard, Values, WHOLE, cluster, covers, id, index},
 };
 
-/// The keyspace that moves.
-pub(crate) const PART: Partition = Partition { keyspace: 1, part: 0 };
-
-pub(crate) const TWO_OWNERS: &str = "never two shards that serve a keyspace";
+pub(crate) const TWO_OWNERS: &str = "never two shards that serve a key";
 pub(crate) const LOST: &str = "acknowledged writes are never lost";
 pub(crate) const OLD: &str = "linearizable reads never return an old value";
 pub(crate) const TWICE: &str = "a repeated write is never applied twice";
 pub(crate) const FELL: &str = "versions never fall";
-pub(crate) const STUCK: &str = "a keyspace can always be served, and moved, again";
+pub(crate) const STUCK: &str = "a key can always be served, and moved, again";
+
+/// What may happen to the keyspace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keyspace {
+    /// It moves as a whole. It has one key.
+    Ordinary,
+    /// It moves as a whole, is spread, and then its partitions move.
+    Spreading,
+    /// Only its partitions move. A shard that is founded has its row from the start.
+    Default,
+}
 
 /// What to explore.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moves {
     pub(crate) bug: Option<Bug>,
+    pub(crate) keyspace: Keyspace,
     pub(crate) shards: usize,
     pub(crate) writes: u8,
     /// The number of freezes.
@@ -44,78 +53,72 @@ pub(crate) struct Moves {
     pub(crate) runs: usize,
     /// The number of batches in each run.
     pub(crate) batches: usize,
-    /// The shard that can lose its data, and how often.
-    pub(crate) losses: (usize, u8),
+    /// The shards that can lose their data, in this order.
+    pub(crate) losses: &'static [usize],
     /// This shard begins at a far higher revision than the others.
     pub(crate) far: Option<usize>,
     /// Checks only this property.
     pub(crate) only: Option<&'static str>,
 }
 
-/// The records of the keyspace: one key, and the outcomes of writes in sessions.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Content {
-    /// The number of the write that set the key; 0 if the key does not exist.
-    value: u8,
-    /// One bit for each write.
-    outcomes: u8,
-}
-
+/// A leader that copies the keyspace, or a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Shard {
-    pub(crate) table: Table,
-    pub(crate) revision: u64,
-    /// The records of the keyspace, or of its copy.
-    pub(crate) content: Content,
-}
-
-/// A leader that copies the keyspace.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Run {
+struct Run {
     source: Sender,
-    /// The keyspace after each batch, and the freeze that completes the copy.
-    views: Vec<(Content, Option<u64>)>,
+    part: Partition,
+    /// The records after each batch. The last one after a freeze has its number, and the outcomes.
+    views: Vec<(Values, Option<(u64, u8)>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct World {
     pub(crate) shards: Vec<Shard>,
     writes: u8,
-    /// What the keyspace may contain. Only a shard that lost its data leaves several possibilities,
-    /// or none if it may contain anything.
-    latest: Vec<Content>,
-    /// The version of the last write.
-    version: u64,
-    version_fell: bool,
-    pub(crate) runs: Vec<Run>,
+    pub(crate) promises: [Promise; KEYS],
+    runs: Vec<Run>,
     proposals: BTreeSet<Proposal>,
+    /// The freezes so far. A spread can give one of them several proposals.
+    freezes: usize,
     news: BTreeSet<News>,
     claims: BTreeSet<(usize, Claim)>,
     answers: BTreeSet<Answer>,
-    /// An earlier state of the shard that can lose its data.
+    /// An earlier state of the shard that can lose its data next.
     survivor: Option<Shard>,
-    losses: u8,
+    losses: usize,
+}
+
+/// A step that one node appends, and that is never committed.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Uncommitted {
+    Decision(Proposal),
+    /// The records are divided, and the keyspace is spread.
+    Spread,
+    /// The records are divided, and the shard learns of a spread.
+    News(News),
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
-    Write(usize),
+    /// Shard and key.
+    Write(usize, usize),
     /// A leader begins to copy.
-    Begin(usize),
-    /// That leader looks at the keyspace again.
+    Begin(usize, Partition),
+    /// That leader looks at the records again.
     View(usize),
     /// A batch arrives: shard, run, index.
     Copy(usize, usize, usize),
     /// The shard drops its copy.
-    Drop(usize),
+    Drop(usize, Partition),
     /// Source and target.
-    Freeze(usize, usize),
+    Freeze(usize, usize, Partition),
     Decide(usize, Proposal),
     Learn(usize, News),
     /// The source ends a freeze by itself. Only some planted bugs do that.
-    Thaw(usize),
-    /// A node falls behind, after it appended a decision that is never committed.
-    Lag(Option<Proposal>),
+    Thaw(usize, Partition),
+    Divide(usize),
+    Spread(usize),
+    /// A node falls behind.
+    Lag(Option<Uncommitted>),
     /// That node alone survives.
     Recover,
     /// No node survives.
@@ -126,72 +129,26 @@ pub(crate) enum Action {
     Hear(usize, Answer),
 }
 
-pub(crate) fn id(shard: usize) -> ShardId {
-    ShardId::try_from(shard).expect("there are three shards")
-}
-
-pub(crate) fn index(shard: ShardId) -> usize {
-    shard as usize
-}
-
-fn cluster(shard: usize, life: u8) -> ClusterId {
-    let mut id = [0; 16];
-    (id[0], id[1]) = (shard as u8, life);
-    id
-}
-
-impl Shard {
-    pub(crate) fn access(&self) -> Access {
-        self.table.access(PART)
-    }
-
-    pub(crate) fn row(&self) -> Option<&Row> {
-        self.table.rows.get(&PART)
-    }
-
-    fn has(&self) -> bool {
-        self.row().is_some_and(|row| row.owner.shard == self.table.me.shard)
-    }
-
-    /// What this shard says about the keyspace.
-    pub(crate) fn news(&self) -> Option<News> {
-        let owner = self.row()?.owner;
-        Some(News { from: self.table.me, part: PART, owner })
-    }
-
-    /// What this shard asks the target of its move.
-    pub(crate) fn proposal(&self) -> Option<Proposal> {
-        let freeze = self.row()?.freeze?;
-        Some(Proposal { part: PART, source: self.table.me, freeze })
-    }
-
-    pub(crate) fn settle(&mut self, records: Records) {
-        if records == Records::Drop {
-            self.content = Content::default();
-        }
-    }
-}
-
 impl World {
     fn new(model: &Moves) -> Self {
-        let shards = (0..model.shards).map(|shard| {
-            let me = Sender { shard: id(shard), cluster: cluster(shard, 0) };
-            let mut table = Table::found(me, BTreeSet::new());
-            let others = (0..model.shards).filter(|other| *other != shard);
-            table.clusters = others.map(|other| (id(other), cluster(other, 0))).collect();
-            let owner = Owner { shard: 0, number: Number::default() };
-            table.rows = BTreeMap::from([(PART, Row { owner, freeze: None })]);
-            let revision = if model.far == Some(shard) { 2 * LOST_REVISIONS } else { 0 };
-            Shard { table, revision, content: Content::default() }
+        // A keyspace is spread with its data.
+        let value = if model.spreads() { u8::MAX } else { 0 };
+        let shards = (0..model.shards).map(|number| {
+            let mut shard = Shard::found(Sender { shard: id(number), cluster: cluster(number, 0) });
+            let others = (0..model.shards).filter(|other| *other != number);
+            shard.table.clusters = others.map(|other| (id(other), cluster(other, 0))).collect();
+            shard.list();
+            shard.revision = model.first_revision(number);
+            shard.values = [if number == 0 { value } else { 0 }; KEYS];
+            shard
         });
         Self {
             shards: shards.collect(),
             writes: 0,
-            latest: vec![Content::default()],
-            version: 0,
-            version_fell: false,
+            promises: std::array::from_fn(|_| Promise::new(value)),
             runs: Vec::new(),
             proposals: BTreeSet::new(),
+            freezes: 0,
             news: BTreeSet::new(),
             claims: BTreeSet::new(),
             answers: BTreeSet::new(),
@@ -200,35 +157,23 @@ impl World {
         }
     }
 
-    /// The row of a shard has changed. Others can hear of it from now on.
+    /// The rows of a shard have changed. Others can hear of it from now on.
     fn tell(&mut self, shard: usize) {
-        self.news.extend(self.shards[shard].news());
+        let shard = &self.shards[shard];
+        self.news.extend(shard.news());
+        self.proposals.extend(shard.parts().into_iter().filter_map(|part| shard.proposal(part)));
     }
 
     /// A shard begins a new life in this state.
     fn lose(&mut self, model: &Moves, mut state: Shard) {
-        let shard = model.losses.0;
+        let shard = model.losses[self.losses];
         self.losses += 1;
-        // If the shard is lost again, only messages may know its last decision.
-        let known = self.news.iter().map(|news| news.owner);
-        let rows = self.shards.iter().filter_map(|shard| Some(shard.row()?.owner));
-        let known: Vec<Owner> = known.chain(rows).collect();
-        let last = known.iter().map(|owner| owner.number.freeze).max();
-        let lost = known
-            .iter()
-            .find(|owner| index(owner.shard) == shard && Some(owner.number.freeze) == last);
-        if let Some(owner) = lost {
-            let was_owner = state.row().is_some_and(|row| row.owner == *owner);
-            let copied = state.table.copies.get(&PART).and_then(|copy| copy.complete);
-            let is_there = was_owner || !owner.number.stayed && copied == last;
-            if is_there && !self.latest.is_empty() {
-                // What the survivor lacks may be complete at the target of a move.
-                self.latest.push(state.content);
-                self.latest.sort_unstable();
-                self.latest.dedup();
-            } else {
-                self.latest.clear();
-            }
+        for key in model.keys() {
+            // If the shard is lost again, only messages may know its last decision.
+            let told = self.news.iter().flat_map(|news| &news.owners);
+            let told = told.filter(|(part, _)| covers(*part, key)).map(|(_, owner)| *owner);
+            let rows = self.shards.iter().filter_map(|shard| shard.owner(key));
+            self.promises[key].weaken(&state, key, &told.chain(rows).collect::<Vec<_>>());
         }
         let others = (0..model.shards).filter(|other| *other != shard).map(id).collect();
         let others = if model.bug == Some(Bug::ServesAtOnce) { BTreeSet::new() } else { others };
@@ -242,81 +187,45 @@ impl World {
 }
 
 impl Moves {
-    fn writes_at(&self, shard: &Shard) -> bool {
-        let access = shard.access();
-        access == Access::Here || self.bug == Some(Bug::FrozenWrites) && access == Access::Frozen
+    pub(crate) fn spreads(&self) -> bool {
+        self.keyspace != Keyspace::Ordinary
     }
 
-    fn reads_at(&self, shard: &Shard) -> bool {
-        let access = shard.access();
-        access == Access::Here || self.bug == Some(Bug::FrozenReads) && access == Access::Frozen
+    pub(crate) fn keys(&self) -> Range<usize> {
+        0..if self.spreads() { KEYS } else { 1 }
     }
 
-    fn has_one_owner(&self, world: &World) -> bool {
-        world.shards.iter().filter(|shard| self.writes_at(shard)).count() <= 1
+    pub(crate) fn may_move(&self, part: Partition) -> bool {
+        self.keyspace != Keyspace::Default || part != WHOLE
     }
 
-    /// Whether all these shards have one of the possible contents.
-    fn all_have(
-        &self,
-        world: &World,
-        which: fn(&Self, &Shard) -> bool,
-        equal: fn(Content, Content) -> bool,
-    ) -> bool {
-        world.latest.is_empty()
-            || world
-                .shards
-                .iter()
-                .filter(|shard| which(self, shard))
-                .all(|shard| world.latest.iter().any(|latest| equal(*latest, shard.content)))
+    fn first_revision(&self, shard: usize) -> u64 {
+        if self.far == Some(shard) { 2 * LOST_REVISIONS } else { 0 }
     }
 
-    fn keeps_writes(&self, world: &World) -> bool {
-        self.all_have(world, Self::writes_at, |a, b| a.value == b.value)
-    }
-
-    fn reads_are_new(&self, world: &World) -> bool {
-        self.all_have(world, Self::reads_at, |a, b| a.value == b.value)
-    }
-
-    fn knows_outcomes(&self, world: &World) -> bool {
-        self.all_have(world, Self::writes_at, |a, b| a.outcomes == b.outcomes)
-    }
-
-    /// Whether nothing is wrong so far. The model does not look beyond a violation.
-    pub(crate) fn is_sound(&self, world: &World) -> bool {
-        !world.version_fell
-            && self.has_one_owner(world)
-            && self.reads_are_new(world)
-            && self.knows_outcomes(world)
-    }
-
-    fn write(&self, world: &mut World, shard: usize) -> bool {
-        if !self.writes_at(&world.shards[shard]) {
+    fn write(&self, world: &mut World, shard: usize, key: usize) -> bool {
+        if !self.writes_at(&world.shards[shard], key) {
             return false;
         }
         world.writes += 1;
         let state = &mut world.shards[shard];
         state.revision += 1;
-        // Every second write deletes the key.
-        state.content.value = if world.writes % 2 == 1 { world.writes } else { 0 };
-        state.content.outcomes |= 1 << world.writes;
-        world.version_fell |= state.revision <= world.version;
-        world.version = state.revision;
-        world.latest = vec![state.content];
+        // Every second write deletes its key.
+        state.values[key] = if world.writes % 2 == 1 { world.writes } else { 0 };
+        state.outcomes |= 1 << world.writes;
+        world.promises[key].acknowledge(state, key);
         true
     }
 
-    /// A leader takes a view of the keyspace, and sends what is new in it.
+    /// A leader takes a view of the records, and sends what is new in it.
     fn view(&self, world: &mut World, run: usize) -> bool {
-        let source = world.runs[run].source;
+        let Run { source, part, views } = &mut world.runs[run];
         let shard = &world.shards[index(source.shard)];
-        if shard.table.me != source || !shard.has() {
+        if shard.table.me != *source || !shard.has(*part) {
             return false;
         }
-        let complete = shard.row().and_then(|row| row.freeze).map(|freeze| freeze.number);
-        let view = (shard.content, complete);
-        let views = &mut world.runs[run].views;
+        let complete = shard.proposal(*part).map(|one| (one.freeze.number, shard.outcomes));
+        let view = (shard.view(*part), complete);
         if views.last() == Some(&view) {
             return false;
         }
@@ -325,89 +234,82 @@ impl Moves {
     }
 
     fn copy(&self, world: &mut World, shard: usize, run: usize, index: usize) -> bool {
-        let views = &world.runs[run].views;
-        let (view, complete) = views[index];
-        let before = index.checked_sub(1).map_or(Content::default(), |before| views[before].0);
-        let batch = Batch { part: PART, run: run as u64, index: index as u64, complete };
+        let Run { part, ref views, .. } = world.runs[run];
+        let (view, last) = views[index];
+        let before = index.checked_sub(1).map_or([0; KEYS], |before| views[before].0);
+        let complete = last.map(|(freeze, _)| freeze);
+        let batch = Batch { part, run: run as u64, index: index as u64, complete };
         let state = &mut world.shards[shard];
         if !Bug::copy(self.bug, &mut state.table, batch) {
             return false;
         }
         if index == 0 && self.bug != Some(Bug::CopyNotEmptied) {
-            state.content = Content::default();
+            state.clear(part);
         }
-        // A batch has only what differs.
-        if view.value != before.value {
-            state.content.value = view.value;
-        }
-        if complete.is_some() && self.bug != Some(Bug::OutcomesStay) {
-            state.content.outcomes = view.outcomes;
+        state.store(part, before, view);
+        match (last, self.bug) {
+            (None, _) | (_, Some(Bug::OutcomesStay)) => {}
+            (Some((_, outcomes)), Some(Bug::OutcomesReplaced)) => state.outcomes = outcomes,
+            (Some((_, outcomes)), _) => state.outcomes |= outcomes,
         }
         true
     }
 
+    fn lag(&self, world: &mut World, step: Option<Uncommitted>) -> bool {
+        let mut survivor = world.shards[self.losses[world.losses]].clone();
+        let was_spread = survivor.is_spread();
+        let lags = match step {
+            None => true,
+            Some(Uncommitted::Decision(proposal)) => Bug::decide(self.bug, &mut survivor, proposal),
+            Some(Uncommitted::Spread) => {
+                survivor.divide();
+                Bug::spread(self.bug, &mut survivor)
+            }
+            Some(Uncommitted::News(news)) => {
+                survivor.divide();
+                Bug::learn(self.bug, &mut survivor, news) && survivor.is_spread() != was_spread
+            }
+        };
+        world.survivor = Some(survivor);
+        lags
+    }
+
     /// Applies an action. Returns `false` if it changes nothing.
-    pub(crate) fn apply(&self, world: &mut World, action: Action) -> bool {
-        match action {
-            Action::Write(shard) => return self.write(world, shard),
-            Action::Begin(shard) => {
+    fn apply(&self, world: &mut World, action: Action) -> bool {
+        let (shard, changed) = match action {
+            Action::Write(shard, key) => return self.write(world, shard, key),
+            Action::Begin(shard, part) => {
                 let source = world.shards[shard].table.me;
-                world.runs.push(Run { source, views: Vec::new() });
+                world.runs.push(Run { source, part, views: Vec::new() });
                 return self.view(world, world.runs.len() - 1);
             }
             Action::View(run) => return self.view(world, run),
             Action::Copy(shard, run, index) => return self.copy(world, shard, run, index),
-            Action::Drop(shard) => {
-                let state = &mut world.shards[shard];
-                if !state.table.copies.contains_key(&PART) || !Bug::drop_copy(self.bug, state) {
-                    return false;
-                }
-                if self.bug != Some(Bug::CopyNotEmptied) {
-                    state.content = Content::default();
-                }
+            Action::Drop(shard, part) => {
+                return Bug::drop_copy(self.bug, &mut world.shards[shard], part);
             }
-            Action::Freeze(shard, target) => {
+            Action::Freeze(shard, target, part) => {
                 // The target named its revision when the copy began.
-                let far = if self.far == Some(target) { 2 * LOST_REVISIONS } else { 0 };
-                if !Bug::freeze(self.bug, &mut world.shards[shard], id(target), far) {
-                    return false;
-                }
-                world.proposals.extend(world.shards[shard].proposal());
+                let (state, far) = (&mut world.shards[shard], self.first_revision(target));
+                let frozen = Bug::freeze(self.bug, state, part, id(target), far);
+                world.proposals.extend(state.proposal(part));
+                world.freezes += 1;
+                return frozen;
             }
-            Action::Decide(shard, proposal) => {
-                if !Bug::decide(self.bug, &mut world.shards[shard], proposal) {
-                    return false;
-                }
-                world.tell(shard);
-            }
-            Action::Learn(shard, news) => {
-                if !Bug::learn(self.bug, &mut world.shards[shard], news) {
-                    return false;
-                }
-                world.tell(shard);
-            }
-            Action::Thaw(shard) => {
-                if !Bug::thaw(self.bug, &mut world.shards, shard) {
-                    return false;
-                }
-                world.tell(shard);
-            }
-            Action::Lag(proposal) => {
-                let mut survivor = world.shards[self.losses.0].clone();
-                if let Some(proposal) = proposal
-                    && !Bug::decide(self.bug, &mut survivor, proposal)
-                {
-                    return false;
-                }
-                world.survivor = Some(survivor);
-            }
+            Action::Divide(shard) => return world.shards[shard].divide(),
+            Action::Lag(step) => return self.lag(world, step),
             Action::Recover => {
                 let Some(survivor) = world.survivor.take() else { return false };
                 world.lose(self, survivor);
+                return true;
             }
             Action::FoundAgain => {
-                let table = Table::found(world.shards[self.losses.0].table.me, BTreeSet::new());
-                world.lose(self, Shard { table, revision: 0, content: Content::default() });
+                let mut shard = Shard::found(world.shards[self.losses[world.losses]].table.me);
+                if self.keyspace == Keyspace::Default {
+                    shard.list();
+                }
+                world.lose(self, shard);
+                return true;
             }
             Action::Claim(shard, to) => {
                 let (from, to_table) = (&world.shards[shard].table, &world.shards[to].table);
@@ -420,21 +322,57 @@ impl Moves {
             }
             Action::Admit(shard, claim) => {
                 let state = &mut world.shards[shard];
-                if !Bug::admit(self.bug, state, claim) {
-                    return false;
-                }
-                return world
-                    .answers
-                    .insert(state.table.answer(claim.from.cluster, state.revision));
+                return Bug::admit(self.bug, state, claim)
+                    && world
+                        .answers
+                        .insert(state.table.answer(claim.from.cluster, state.revision));
             }
+            Action::Decide(shard, proposal) => {
+                (shard, Bug::decide(self.bug, &mut world.shards[shard], proposal))
+            }
+            Action::Learn(shard, news) => {
+                (shard, Bug::learn(self.bug, &mut world.shards[shard], news))
+            }
+            Action::Thaw(shard, part) => {
+                (shard, Bug::thaw(self.bug, &mut world.shards, shard, part))
+            }
+            Action::Spread(shard) => (shard, Bug::spread(self.bug, &mut world.shards[shard])),
             Action::Hear(shard, answer) => {
-                if !Bug::hear(self.bug, &mut world.shards[shard], answer) {
-                    return false;
-                }
-                world.tell(shard);
+                (shard, Bug::hear(self.bug, &mut world.shards[shard], answer))
             }
+        };
+        if changed {
+            world.tell(shard);
         }
-        true
+        changed
+    }
+
+    fn actions_of(&self, world: &World, shard: usize, actions: &mut Vec<Action>) {
+        let others = (0..self.shards).filter(|other| *other != shard);
+        if world.writes < self.writes {
+            actions.extend(self.keys().map(|key| Action::Write(shard, key)));
+        }
+        for part in world.shards[shard].parts().into_iter().filter(|part| self.may_move(*part)) {
+            if world.runs.len() < self.runs {
+                actions.push(Action::Begin(shard, part));
+            }
+            if world.freezes < self.freezes {
+                actions.extend(others.clone().map(|target| Action::Freeze(shard, target, part)));
+            }
+            actions.extend([Action::Drop(shard, part), Action::Thaw(shard, part)]);
+        }
+        for (run, views) in world.runs.iter().enumerate() {
+            actions.extend((0..views.views.len()).map(|index| Action::Copy(shard, run, index)));
+        }
+        actions.extend(world.proposals.iter().map(|one| Action::Decide(shard, *one)));
+        actions.extend(world.news.iter().map(|news| Action::Learn(shard, news.clone())));
+        if self.spreads() {
+            actions.extend([Action::Divide(shard), Action::Spread(shard)]);
+        }
+        if world.losses > 0 {
+            actions.extend(others.map(|to| Action::Claim(shard, to)));
+            actions.extend(world.answers.iter().map(|one| Action::Hear(shard, one.clone())));
+        }
     }
 }
 
@@ -450,40 +388,25 @@ impl Model for Moves {
         if !self.is_sound(world) {
             return;
         }
-        for shard in 0..self.shards {
-            let others = (0..self.shards).filter(|other| *other != shard);
-            if world.writes < self.writes {
-                actions.push(Action::Write(shard));
-            }
-            if world.runs.len() < self.runs {
-                actions.push(Action::Begin(shard));
-            }
-            if world.proposals.len() < self.freezes {
-                actions.extend(others.clone().map(|target| Action::Freeze(shard, target)));
-            }
-            for (run, views) in world.runs.iter().enumerate() {
-                let batches = 0..views.views.len();
-                actions.extend(batches.map(|index| Action::Copy(shard, run, index)));
-            }
-            actions.push(Action::Drop(shard));
-            actions.extend(world.proposals.iter().map(|one| Action::Decide(shard, *one)));
-            actions.extend(world.news.iter().map(|news| Action::Learn(shard, *news)));
-            actions.push(Action::Thaw(shard));
-            if world.losses > 0 {
-                actions.extend(others.map(|to| Action::Claim(shard, to)));
-                actions.extend(world.answers.iter().map(|a| Action::Hear(shard, a.clone())));
-            }
-        }
+        (0..self.shards).for_each(|shard| self.actions_of(world, shard, actions));
         actions.extend(world.claims.iter().map(|(to, claim)| Action::Admit(*to, *claim)));
         let runs = world.runs.iter().enumerate();
         let runs = runs.filter(|(_, run)| run.views.len() < self.batches);
         actions.extend(runs.map(|(run, _)| Action::View(run)));
-        if world.losses < self.losses.1 {
+        let Some(next) = self.losses.get(world.losses) else { return };
+        // If all shards are lost at once, nobody knows that there was a keyspace.
+        let mut others = world.shards.iter().filter(|shard| shard.table.me.shard != id(*next));
+        if others.all(|shard| shard.table.unheard.is_empty()) {
             actions.extend([Action::Recover, Action::FoundAgain]);
-            if world.survivor.is_none() {
-                actions.push(Action::Lag(None));
-                actions.extend(world.proposals.iter().map(|one| Action::Lag(Some(*one))));
+        }
+        if world.survivor.is_none() {
+            let mut steps: Vec<_> =
+                world.proposals.iter().copied().map(Uncommitted::Decision).collect();
+            if self.spreads() {
+                steps.push(Uncommitted::Spread);
+                steps.extend(world.news.iter().cloned().map(Uncommitted::News));
             }
+            actions.extend(steps.into_iter().map(Some).chain([None]).map(Action::Lag));
         }
     }
 
@@ -498,23 +421,29 @@ impl Model for Moves {
             Property::always(LOST, Self::keeps_writes),
             Property::always(OLD, Self::reads_are_new),
             Property::always(TWICE, Self::knows_outcomes),
-            Property::always(FELL, |_, world: &World| !world.version_fell),
+            Property::always(FELL, Self::versions_rise),
             Property::always(STUCK, heal::heals),
-            Property::sometimes("a keyspace leaves", |model: &Self, world: &World| {
-                world.shards[1].access() == Access::Here && world.writes == model.writes
-            }),
         ];
-        if self.freezes > 1 {
-            all.push(Property::sometimes("a keyspace returns", |_, world: &World| {
-                let row = world.shards[0].row();
-                world.shards[0].access() == Access::Here
-                    && row
-                        .is_some_and(|row| !row.owner.number.stayed && row.owner.number.freeze > 0)
+        if self.runs > 0 {
+            all.push(Property::sometimes("a key leaves", |model: &Self, world: &World| {
+                world.shards[1].access(0) == Access::Here && world.writes == model.writes
             }));
         }
-        if self.losses.1 > 0 {
+        if self.freezes > 1 && self.runs > 1 {
+            all.push(Property::sometimes("a key returns", |_, world: &World| {
+                let number = world.shards[0].owner(0).map(|owner| owner.number);
+                world.shards[0].access(0) == Access::Here
+                    && number.is_some_and(|number| !number.stayed && number.freeze > 0)
+            }));
+        }
+        if self.spreads() && self.runs > 0 {
+            all.push(Property::sometimes("two shards serve the keyspace", |_, world: &World| {
+                (0..KEYS).all(|key| world.shards[key].access(key) == Access::Here)
+            }));
+        }
+        if !self.losses.is_empty() {
             all.push(Property::sometimes("a new cluster serves", |model: &Self, world: &World| {
-                world.losses > 0 && world.shards[model.losses.0].access() == Access::Here
+                world.losses > 0 && world.shards[model.losses[0]].access(0) == Access::Here
             }));
         }
         all.retain(|property| self.only.is_none_or(|only| property.name == only));

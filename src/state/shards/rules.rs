@@ -27,6 +27,17 @@
 //! log. Such a shard is a new cluster. It serves, copies, freezes and decides nothing until every
 //! other shard has admitted it ([`Table::admit`]), and it has heard what they know
 //! ([`Table::hear`]). From then on, the other shards refuse what the lost cluster sent.
+//!
+//! # A spread keyspace
+//! [`Table::spread`] replaces the row of a keyspace by an equal row for each partition. Each
+//! partition then moves by the rules above. A table that hears of a partition does the same to its
+//! own row and copy. News of the whole keyspace is news of each partition. So a spread changes no
+//! owner and no number, and needs no order among the shards. It is never undone.
+//!
+//! Batches and proposals are refused unless both shards have the same form of rows.
+//!
+//! The caller has one duty: a step that spreads a table must not be applied while the shard holds
+//! undivided records of the keyspace ([`Table::holds`]). A partition would move without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,15 +54,20 @@ pub(crate) type ClusterId = [u8; 16];
 /// for four months.
 pub(crate) const LOST_REVISIONS: u64 = 1 << 40;
 
-/// What a row of the table is about.
-///
-/// A keyspace has one part, with the number 0, until it can be spread over several shards.
+/// What a row of the table is about: a whole keyspace, or a partition of a spread one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Partition {
     /// The keyspace.
     pub(crate) keyspace: u32,
-    /// The number of the part.
-    pub(crate) part: u8,
+    /// The number of the partition; `None` for the whole keyspace.
+    pub(crate) part: Option<u8>,
+}
+
+impl Partition {
+    /// The row of a keyspace that is not spread.
+    pub(crate) const fn whole(keyspace: u32) -> Self {
+        Self { keyspace, part: None }
+    }
 }
 
 /// Orders the owners of a keyspace. The highest number counts.
@@ -145,15 +161,13 @@ pub(crate) struct Proposal {
     pub(crate) freeze: Freeze,
 }
 
-/// A row of another shard's table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Rows of another shard's table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct News {
-    /// The shard that has this row.
+    /// The shard that has these rows.
     pub(crate) from: Sender,
-    /// The keyspace.
-    pub(crate) part: Partition,
-    /// Its owner.
-    pub(crate) owner: Owner,
+    /// Of each keyspace, all rows or none.
+    pub(crate) owners: Vec<(Partition, Owner)>,
 }
 
 /// A new cluster reports to another shard.
@@ -225,6 +239,9 @@ pub(crate) enum Refusal {
     /// A keyspace cannot move to the shard that has it.
     #[error("the target is not another shard")]
     WrongTarget,
+    /// One shard must learn of the spread from the other.
+    #[error("only one of the two shards knows that the keyspace is spread")]
+    OtherForm,
     /// The table has the answer.
     #[error("this shard knows a decision with this number or a higher one")]
     Decided,
@@ -296,12 +313,14 @@ impl Table {
     /// two leaders may divide it at different keys.
     ///
     /// # Errors
-    /// If the shard has the keyspace, even a frozen one, or if another batch is the next one. Also
-    /// if this is a new cluster that waits: its survivor's copy may be the only one that is left.
+    /// If the shard has the keyspace, even a frozen one, if another batch is the next one, or if
+    /// the rows have another form. Also if this is a new cluster that waits: its survivor's copy
+    /// may be the only one that is left.
     pub(crate) fn copy(&mut self, batch: &Batch) -> Result<(), Refusal> {
         if !self.unheard.is_empty() {
             return Err(Refusal::Closed);
         }
+        self.check_form(batch.part)?;
         if self.has(batch.part) {
             return Err(Refusal::Owned);
         }
@@ -345,12 +364,9 @@ impl Table {
         target_revision: u64,
         revision: &mut u64,
     ) -> Result<Freeze, Refusal> {
-        match self.access(part) {
-            Access::Here if target == self.me.shard => return Err(Refusal::WrongTarget),
-            Access::Here => {}
-            Access::Frozen => return Err(Refusal::Frozen),
-            Access::At(_) | Access::Unknown => return Err(Refusal::NotOwned),
-            Access::Closed => return Err(Refusal::Closed),
+        self.check_served(part)?;
+        if target == self.me.shard {
+            return Err(Refusal::WrongTarget);
         }
         *revision = target_revision.max(*revision) + 1;
         let freeze = Freeze { number: *revision, target };
@@ -365,7 +381,8 @@ impl Table {
     /// be whether this shard has the keyspace now, because that may have moved on.
     ///
     /// # Errors
-    /// If the move is decided, if another shard decides it, or if the source lost its data since.
+    /// If the move is decided, if another shard decides it, if the source lost its data since, or
+    /// if the rows have another form.
     pub(crate) fn decide(
         &mut self,
         proposal: &Proposal,
@@ -376,6 +393,7 @@ impl Table {
             return Err(Refusal::Closed);
         }
         self.check(source)?;
+        self.check_form(part)?;
         if freeze.target != self.me.shard {
             return Err(Refusal::WrongTarget);
         }
@@ -396,15 +414,41 @@ impl Table {
         Ok(Records::Adopt)
     }
 
-    /// Takes over what another shard knows about a keyspace. This ends a freeze.
+    /// Gives each partition from 0 to `last` the row of the keyspace.
+    ///
+    /// # Errors
+    /// If the shard does not serve the whole keyspace.
+    #[allow(dead_code, reason = "only the model checker spreads keyspaces")]
+    pub(crate) fn spread(&mut self, keyspace: u32, last: u8) -> Result<(), Refusal> {
+        let whole = Partition::whole(keyspace);
+        self.check_form(whole)?;
+        self.check_served(whole)?;
+        self.split(keyspace, (0..=last).map(|part| Partition { keyspace, part: Some(part) }));
+        Ok(())
+    }
+
+    /// Whether the keyspace has a row for each partition.
+    pub(crate) fn is_spread(&self, keyspace: u32) -> bool {
+        self.rows.contains_key(&Partition { keyspace, part: Some(0) })
+    }
+
+    /// Whether the shard has any part of a keyspace, or a copy of one.
+    #[allow(dead_code, reason = "only the model checker spreads keyspaces")]
+    pub(crate) fn holds(&self, keyspace: u32) -> bool {
+        self.parts(keyspace).any(|part| self.has(part) || self.copies.contains_key(&part))
+    }
+
+    /// Takes over what another shard knows about keyspaces. This ends a freeze.
     ///
     /// A new keyspace comes the same way: shard 0 names its first owner, with the number 0.
     ///
+    /// Returns what happens to the records of each keyspace whose owner was news.
+    ///
     /// # Errors
-    /// If this shard knows as much, or if the sender lost its data since.
-    pub(crate) fn learn(&mut self, news: &News) -> Result<Records, Refusal> {
+    /// If the sender lost its data since.
+    pub(crate) fn learn(&mut self, news: &News) -> Result<Vec<(Partition, Records)>, Refusal> {
         self.check(news.from)?;
-        self.take_over(news.part, news.owner)
+        Ok(self.take_over_all(&news.owners))
     }
 
     /// Admits the new cluster of another shard. From now on, this shard refuses the cluster that it
@@ -463,10 +507,38 @@ impl Table {
         self.clusters.insert(from.shard, from.cluster);
         self.unheard.remove(&from.shard);
         *revision = theirs.max(*revision);
-        let news = owners
-            .iter()
-            .filter_map(|(part, owner)| Some((*part, self.take_over(*part, *owner).ok()?)));
-        Ok(news.collect())
+        Ok(self.take_over_all(owners))
+    }
+
+    /// The rows of a keyspace.
+    fn parts(&self, keyspace: u32) -> impl Iterator<Item = Partition> {
+        let all = Partition::whole(keyspace)..=Partition { keyspace, part: Some(u8::MAX) };
+        self.rows.range(all).map(|(part, _)| *part)
+    }
+
+    /// Gives each of these partitions the row and the copy of the whole keyspace, if there are any.
+    fn split(&mut self, keyspace: u32, parts: impl Iterator<Item = Partition> + Clone) {
+        let whole = Partition::whole(keyspace);
+        if let Some(row) = self.rows.remove(&whole) {
+            self.rows.extend(parts.clone().map(|part| (part, row.clone())));
+        }
+        if let Some(copy) = self.copies.remove(&whole) {
+            self.copies.extend(parts.map(|part| (part, copy.clone())));
+        }
+    }
+
+    fn check_form(&self, part: Partition) -> Result<(), Refusal> {
+        let fits = self.is_spread(part.keyspace) == part.part.is_some();
+        if fits { Ok(()) } else { Err(Refusal::OtherForm) }
+    }
+
+    fn check_served(&self, part: Partition) -> Result<(), Refusal> {
+        match self.access(part) {
+            Access::Here => Ok(()),
+            Access::Frozen => Err(Refusal::Frozen),
+            Access::At(_) | Access::Unknown => Err(Refusal::NotOwned),
+            Access::Closed => Err(Refusal::Closed),
+        }
     }
 
     fn has(&self, part: Partition) -> bool {
@@ -483,14 +555,32 @@ impl Table {
         if known == Some(sender.cluster) { Ok(()) } else { Err(Refusal::OtherCluster(known)) }
     }
 
-    fn take_over(&mut self, part: Partition, owner: Owner) -> Result<Records, Refusal> {
+    fn take_over_all(&mut self, owners: &[(Partition, Owner)]) -> Vec<(Partition, Records)> {
+        let mut news = Vec::new();
+        for &(told, owner) in owners {
+            let keyspace = told.keyspace;
+            if told.part.is_some() {
+                let all = owners.iter().map(|(part, _)| *part);
+                self.split(keyspace, all.filter(|part| part.keyspace == keyspace));
+            }
+            let is_about_all = told.part.is_none() && self.is_spread(keyspace);
+            let parts = if is_about_all { self.parts(keyspace).collect() } else { vec![told] };
+            for part in parts {
+                news.extend(self.take_over(part, owner).map(|records| (part, records)));
+            }
+        }
+        news
+    }
+
+    /// Returns `None` if this shard knows as much.
+    fn take_over(&mut self, part: Partition, owner: Owner) -> Option<Records> {
         if self.rows.get(&part).is_some_and(|row| row.owner.number >= owner.number) {
-            return Err(Refusal::Decided);
+            return None;
         }
         let (had, has) = (self.has(part), owner.shard == self.me.shard);
         self.rows.insert(part, Row { owner, freeze: None });
         if had == has {
-            return Ok(Records::Keep);
+            return Some(Records::Keep);
         }
         // A survivor may lack the decision and still have the complete copy, while the source has
         // dropped its records. If the shard froze the keyspace since, it stayed, with a later
@@ -500,6 +590,6 @@ impl Table {
             && copied.is_some_and(|freeze| {
                 freeze == owner.number.freeze || owner.number.stayed && freeze < owner.number.freeze
             });
-        Ok(if adopts { Records::Adopt } else { Records::Drop })
+        Some(if adopts { Records::Adopt } else { Records::Drop })
     }
 }

@@ -160,9 +160,7 @@ impl ShardTable {
             let answer = Answer { from, to, owners: owners.clone(), revision: told.revision };
             self.rules.hear(&answer, revision)?
         } else {
-            let learn =
-                |&(part, owner)| Some((part, self.rules.learn(&News { from, part, owner }).ok()?));
-            owners.iter().filter_map(learn).collect()
+            self.rules.learn(&News { from, owners: owners.clone() })?
         };
         for (part, owner) in owners {
             let Some(theirs) = told.listed.get(&part.keyspace) else { continue };

@@ -62,9 +62,9 @@ impl Placement<'_> {
     }
 }
 
-/// The row of a keyspace. It has only one part so far.
+/// The row of a keyspace.
 pub(super) fn part(keyspace: u32) -> Partition {
-    Partition { keyspace, part: 0 }
+    Partition::whole(keyspace)
 }
 
 impl ShardTable {
