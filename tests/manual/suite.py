@@ -47,7 +47,8 @@ trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
 aws() { if [ "$3" = - ]; then cat > s3; else cat s3; fi; }
 until_it_says() {
     local words=$1 && shift
-    env --default-signal=INT "$@" > said 2>&1 &
+    : > said # Here, not in the background: grep must not find the words of the previous command.
+    env --default-signal=INT "$@" >> said 2>&1 &
     until grep -q -- "$words" said; do kill -0 $! || { cat said; return 1; }; sleep 0.05; done
 }
 larder() {
