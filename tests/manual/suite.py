@@ -43,7 +43,8 @@ PLACEHOLDERS = {
 #: A reader waits for a server before the next line, and ends what runs for ever with Ctrl-C.
 SHELL = r"""
 set -e -o pipefail
-trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
+# The next test needs the ports of these jobs.
+trap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT
 aws() { if [ "$3" = - ]; then cat > s3; else cat s3; fi; }
 until_it_says() {
     local words=$1 && shift
