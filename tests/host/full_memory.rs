@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use larder::{cluster::memory_budget::MemoryBudget, proto::v1 as pb};
+use larder::{cluster::memory_budget::MemoryBudget, memory::Watermarks, proto::v1 as pb};
 use pb::batch_operation::Operation;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufStream},
@@ -196,6 +196,9 @@ pub async fn large_values_follow_scattered_small_ones() {
     })
     .await;
     assert_below_limit("gaps", cluster.nodes.iter_mut());
+    // A pass that keeps both copies of the large values exceeds the limit only now and then.
+    let (most, mark) = (cluster.nodes[0].most_resident_bytes(), Watermarks::of(LIMIT).resident);
+    assert!(most < mark.midpoint(LIMIT), "the node had {most} bytes");
     assert_eq!(client.get("800").await.unwrap(), Some(small));
     cluster.kill_all();
 }

@@ -107,6 +107,9 @@ proptest! {
         let large = [ValueType::Set, ValueType::SortedSet, ValueType::List];
         apply(&mut one, 0, large.map(|of| add(&format!("{of:?}"), of, 300)).into());
         apply(&mut one, 0, before);
+        // The history shrinks to a few changes.
+        apply_one(&mut one, Operation::SetBudget(1 << 20));
+        apply(&mut one, 0, vec![set("filler", ""); 1000]);
         let (mut other, mut pass, mut moved) = (one.clone(), Defragmentation::default(), 0);
         let mut meanwhile = meanwhile.chunks(10);
         while let Some(old) = one.defragment(&mut pass) {
@@ -153,4 +156,18 @@ fn a_state_without_its_keys_answers_no_query() {
     for query in [get, Query::Scan { keyspace: 0 }, Query::Everything, Query::Keyspaces] {
         assert!(matches!(machine.read(&query).found, Found::Refused(Rejection::NotOpen)));
     }
+}
+
+#[test]
+fn defragmentation_copies_no_record_that_the_history_shares() {
+    let moved = |machine: &mut Machine| {
+        let mut pass = Defragmentation::default();
+        std::iter::from_fn(|| machine.defragment(&mut pass)).map(|old| old.bytes()).sum::<u64>()
+    };
+    let (mut machine, value) = (machine(PACKED_LEVEL), "v".repeat(2000));
+    apply_one(&mut machine, Operation::SetBudget(1 << 20));
+    apply(&mut machine, 0, (0..100).map(|n| set(&n.to_string(), &value)).collect());
+    assert_eq!(moved(&mut machine), 0);
+    apply(&mut machine, 0, vec![set("filler", ""); 1000]);
+    assert!(moved(&mut machine) > 100 * 2000);
 }

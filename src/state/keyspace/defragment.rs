@@ -21,6 +21,9 @@ pub struct Defragmentation {
     order: u64,
     /// The place of the next element of that key.
     place: usize,
+    /// The history shares the records from this version on, and does not count them. A copy would
+    /// take their memory twice.
+    in_history: u64,
 }
 
 /// The old allocations of a slice.
@@ -59,6 +62,7 @@ impl Machine {
             *pass = Defragmentation { keyspace: *id, ..Defragmentation::default() };
         }
         let mut moved = Moved::default();
+        pass.in_history = self.history.floor().revision;
         if keyspace.defragment(pass, &mut moved).is_none() {
             *pass = Defragmentation { keyspace: id.saturating_add(1), ..Default::default() };
         }
@@ -90,7 +94,9 @@ impl Keyspace {
             (pass.order, pass.place) = (record.order() + 1, 0);
             // Watches recognize the latest change of a large hash by the address of its record.
             let bytes = record.requested_bytes();
-            if bytes <= SHARES_PAGES_BYTES && record.value_type() != ValueType::LargeHash {
+            let is_shared =
+                record.value_type() == ValueType::LargeHash || record.version() >= pass.in_history;
+            if bytes <= SHARES_PAGES_BYTES && !is_shared {
                 moved.add(self.replace(record.reallocated(), 0), bytes);
             } else {
                 moved.steps += 1;
