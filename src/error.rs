@@ -134,6 +134,18 @@ pub enum Rejection {
         /// The shard, as far as this one knows.
         shard: u32,
     },
+    /// No single shard serves all partitions that the request needs. The node splits it.
+    #[error("partitions of the keyspace are moving between shards; nothing was applied; try again")]
+    Apart {
+        /// One that this shard does not serve.
+        partition: u8,
+    },
+    /// A spread keyspace has the request's keys in several hash slots. The text says which.
+    #[error(
+        "{0}, and the keyspace is spread; nothing was applied; give keys that are used together \
+         the same hash tag, as in {{user7}}:a and {{user7}}:b"
+    )]
+    CrossSlot(Box<str>),
     /// The keyspace waits for the end of its move, and so does the node with the request.
     #[error(
         "the keyspace is moving to another shard, which has not taken it over yet; nothing was \
@@ -182,6 +194,8 @@ pub enum Bounded {
     SessionBytes,
     /// Keyspaces.
     Keyspaces,
+    /// Keyspaces that are spread.
+    Spread,
     /// The total size of all locks and rights to fill a key, in bytes.
     ClaimBytes,
 }
@@ -203,6 +217,9 @@ impl fmt::Display for Bounded {
                  was applied; acknowledge some writes, or close a session"
             }
             Self::Keyspaces => "keyspaces exist, which is the limit; nothing was applied; drop one",
+            Self::Spread => {
+                "keyspaces are spread, which is the limit; nothing was applied; drop one"
+            }
             Self::ClaimBytes => {
                 "bytes are used by locks and fill leases, which is the limit; nothing was applied; \
                  try again when some have ended"
@@ -218,6 +235,7 @@ impl Rejection {
             self,
             Self::NotOpen
                 | Self::Elsewhere { .. }
+                | Self::Apart { .. }
                 | Self::Frozen
                 | Self::AwaitingShards
                 | Self::OutOfStep
@@ -247,9 +265,12 @@ impl Rejection {
             Self::Held => "HELD",
             Self::NotHeld => "NOT_HELD",
             Self::TooLate => "TOO_LATE",
-            Self::Elsewhere { .. } | Self::Frozen | Self::AwaitingShards | Self::OutOfStep => {
-                "UNAVAILABLE"
-            }
+            Self::CrossSlot(_) => "CROSS_SLOT",
+            Self::Elsewhere { .. }
+            | Self::Apart { .. }
+            | Self::Frozen
+            | Self::AwaitingShards
+            | Self::OutOfStep => "UNAVAILABLE",
         }
     }
 }
@@ -337,6 +358,14 @@ impl Error {
     pub fn elsewhere(&self) -> Option<u32> {
         match self {
             Self::Rejected(Rejection::Elsewhere { shard }) => Some(*shard),
+            _ => None,
+        }
+    }
+
+    /// The partition that needs a request of its own, if that is why the request was refused.
+    pub fn apart(&self) -> Option<u8> {
+        match self {
+            Self::Rejected(Rejection::Apart { partition }) => Some(*partition),
             _ => None,
         }
     }

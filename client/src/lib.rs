@@ -80,6 +80,8 @@ pub mod net;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]
+pub mod slots;
+#[doc(hidden)]
 pub mod terms;
 #[doc(hidden)]
 pub mod text;

@@ -25,7 +25,7 @@ pub(super) use self::{
 use super::{
     Applied, Cause, Command, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Machine, Operation, Outcome,
     Txn, WriteNumber, codec, hash::EntryHash, history::History, keyspace::Keyspace, leases::Leases,
-    map::Record, sessions::Known,
+    map::Record, partition, sessions::Known,
 };
 use crate::{
     error::Rejection,
@@ -105,7 +105,9 @@ impl Change<'_> {
             true => before,
             false => before.map(Record::without_elements),
         };
-        self.history.note(*self.revision, self.id, cause, before, after);
+        let keyed = after.as_ref().or(before.as_ref()).filter(|_| self.keyspace.is_divided());
+        let place = (self.id, keyed.map(|record| partition(record.key())));
+        self.history.note(*self.revision, place, cause, before, after);
     }
 }
 
@@ -127,8 +129,7 @@ impl Machine {
         }
         // Before the session, which must not keep this refusal as the outcome.
         if self.shards.is_some()
-            && command.operation.has_placement()
-            && let Err(rejection) = self.check_placement_of_write(command.keyspace)
+            && let Err(rejection) = self.check_applicable(command.keyspace, &command.operation)
         {
             return self.applied(Outcome::Rejected(rejection));
         }
@@ -168,7 +169,13 @@ impl Machine {
     ) -> Outcome {
         let operation = match operation {
             Operation::Txn(txn) if txn.staged.is_some() => match self.unstage(txn) {
-                Some(txn) => Operation::Txn(txn),
+                Some(txn) => {
+                    let whole = Operation::Txn(txn);
+                    if let Err(rejection) = self.check_applicable(keyspace, &whole) {
+                        return Outcome::Rejected(rejection);
+                    }
+                    whole
+                }
                 // They have ended, so its node must try again.
                 None => return Outcome::Txn { succeeded: false, results: Vec::new() },
             },
@@ -189,7 +196,7 @@ impl Machine {
         Some(Txn { then, staged: None, ..txn })
     }
 
-    fn change<'a>(
+    pub(super) fn change<'a>(
         &'a mut self,
         id: u32,
         answer_limit: usize,

@@ -7,9 +7,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Answer, Elements, Found, MAX_VALUE_BYTES, Machine, Position, ValueType,
+    Answer, Elements, Found, MAX_VALUE_BYTES, Machine, PartitionSet, Position, ValueType,
     garbage::Dismantle,
     history::{KeyChange, WatchedRange},
+    keyspace::Place,
+    shards::partitions_at,
 };
 use crate::time::UnixMillis;
 
@@ -29,6 +31,7 @@ const SHOWN_HASH_BYTES: u64 = 4 * MAX_VALUE_BYTES as u64;
 #[derive(Debug)]
 pub(super) struct Departure {
     keyspace: u32,
+    place: Place,
     /// It has all changes after this position, up to the freeze at `end`.
     floor: Position,
     end: Position,
@@ -77,20 +80,21 @@ fn page<'a>(
 impl Machine {
     /// Some of the changes in these ranges after a position, in order.
     pub(super) fn changes(&self, ranges: &[WatchedRange], after: Option<Position>) -> Found {
-        let arrival = |range: &WatchedRange| self.visible(range.keyspace).map(|one| one.arrival);
-        if ranges.iter().any(|range| arrival(range).is_none()) {
+        if ranges.iter().any(|range| self.visible(range.keyspace).is_none()) {
             return Found::NoKeyspace;
         }
+        let places = || ranges.iter().flat_map(|range| self.places_of(range));
+        let arrival = |(id, place)| self.visible(id).map(|one| one.arrival_at(place));
         // After a freeze, the revisions of the target count.
-        let now = ranges.iter().filter_map(|range| self.freeze_of(range.keyspace)).min();
+        let now = places().filter_map(|(id, place)| self.freeze_of(id, place)).min();
         let now = Position::after(now.unwrap_or(self.revision));
         let mut position = after.unwrap_or(now);
-        let arrivals = || ranges.iter().filter_map(arrival).filter(|arrival| arrival.at > 0);
+        let arrivals = || places().filter_map(arrival).filter(|arrival| arrival.at > 0);
         if let Some(late) = arrivals().find(|arrival| position < Position::after(arrival.since)) {
             return Found::Compacted { oldest: late.at };
         }
         if let Some(first) = arrivals().map(|arrival| arrival.at).min()
-            && arrivals().count() == ranges.len()
+            && arrivals().count() == places().count()
         {
             position = position.max(Position::after(first));
         }
@@ -100,22 +104,33 @@ impl Machine {
         }
     }
 
-    /// The same for a keyspace that has left this shard, or is frozen here. `None` if this node has
-    /// nothing that follows the position.
+    /// The keyspace of a range, or the partitions that it needs of a spread one.
+    fn places_of(&self, range: &WatchedRange) -> impl Iterator<Item = (u32, Place)> + use<> {
+        let (id, is_spread) = (range.keyspace, self.partition_map(range.keyspace).is_some());
+        let needed = if is_spread { range.needed_partitions() } else { PartitionSet::EMPTY };
+        let places = needed.iter().map(Some).chain((!is_spread).then_some(None));
+        places.map(move |place| (id, place))
+    }
+
+    /// The same for a keyspace or a partition that has left this shard, or is frozen here. `None`
+    /// if this node has nothing that follows the position.
     pub fn last_changes(&self, ranges: &[WatchedRange], after: Position) -> Option<Answer> {
-        let id = ranges.first()?.keyspace;
-        if ranges.iter().any(|range| range.keyspace != id) {
+        let mut places = ranges.iter().flat_map(|range| self.places_of(range));
+        let (id, place) = places.next()?;
+        if places.any(|other| other != (id, place)) {
             return None;
         }
-        let follows =
-            |one: &&Arc<Departure>| one.keyspace == id && (one.floor..one.end).contains(&after);
+        let follows = |one: &&Arc<Departure>| {
+            let has_place = one.place.is_none() || one.place == place;
+            one.keyspace == id && has_place && (one.floor..one.end).contains(&after)
+        };
         let found = match self.departures.iter().find(follows) {
             Some(departure) => {
                 let Departure { changes, hashes, end, .. } = &**departure;
                 let since = changes[changes.partition_point(|one| one.at <= after)..].iter();
                 page(since, (after, *end), ranges, |one| hashes.get(&one.at).cloned())
             }
-            None => self.freeze_of(id).map(|_| self.changes(ranges, Some(after)))?,
+            None => self.freeze_of(id, place).map(|_| self.changes(ranges, Some(after)))?,
         };
         match found {
             Found::Changes { position, .. } if position > after => {
@@ -126,8 +141,8 @@ impl Machine {
     }
 
     /// The revision at which a keyspace of this shard was frozen.
-    fn freeze_of(&self, keyspace: u32) -> Option<u64> {
-        self.shard_table()?.placement(keyspace)?.frozen.map(|(number, _)| number)
+    fn freeze_of(&self, keyspace: u32, place: Place) -> Option<u64> {
+        self.shard_table()?.freeze(keyspace, place).map(|(number, _)| number)
     }
 
     /// The fields of a large hash, if this change of it is the latest.
@@ -142,12 +157,15 @@ impl Machine {
     }
 
     /// Keeps the last changes of a keyspace that is about to be discarded, if it is frozen.
-    pub(super) fn keep_departure(&mut self, id: u32) {
-        let Some((freeze, keyspace)) = self.freeze_of(id).zip(self.visible(id)) else { return };
-        let (arrival, floor) = (keyspace.arrival, self.history.floor());
+    pub(super) fn keep_departure(&mut self, id: u32, place: Place) {
+        let Some((freeze, keyspace)) = self.freeze_of(id, place).zip(self.visible(id)) else {
+            return;
+        };
+        let (arrival, floor) = (keyspace.arrival_at(place), self.history.floor());
         let has_all = arrival.at > 0 && floor <= Position::after(arrival.at);
         let mut departure = Departure {
             keyspace: id,
+            place,
             floor: if has_all { Position::after(arrival.since) } else { floor },
             end: Position::after(freeze),
             changes: Vec::new(),
@@ -155,7 +173,8 @@ impl Machine {
             bytes: 0,
             until: UnixMillis(self.clock.0.saturating_add(DEPARTURE_MS)),
         };
-        for change in self.history.iter().rev().filter(|change| change.keyspace == id) {
+        let partitions = partitions_at(place);
+        for change in self.history.iter().rev().filter(|change| change.concerns(id, partitions)) {
             let (mut change, mut fields) = (change.clone(), self.present_fields(change));
             if let Some(large) = fields.take_if(|all| all.summary().counted > SHOWN_HASH_BYTES) {
                 change = change.without_fields(&large);

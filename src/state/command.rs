@@ -377,6 +377,13 @@ pub enum Query {
         /// The keyspace's id.
         keyspace: u32,
     },
+    /// The same of some partitions, if the keyspace is spread and has the slot rule.
+    Partitions {
+        /// The keyspace's id.
+        keyspace: u32,
+        /// `None` for all that the shard serves.
+        partitions: Option<super::PartitionSet>,
+    },
     /// Changes in some ranges of keys.
     Changes {
         /// The ranges.

@@ -51,12 +51,7 @@ impl Change<'_> {
 
     /// Removes the key with the earliest deadline if it has expired.
     fn expire_first(&mut self) -> bool {
-        let clock = self.clock;
-        let Some(record) =
-            self.keyspace.first_deadline().filter(|first| is_due(first, clock)).cloned()
-        else {
-            return false;
-        };
+        let Some(record) = self.keyspace.first_due(self.clock).cloned() else { return false };
         self.expire(&record);
         true
     }
@@ -119,11 +114,13 @@ impl Change<'_> {
         spared: Option<&Record>,
     ) -> Result<(), Rejection> {
         let bound = self.bound(cap) - growth;
-        let order = spared.map(Record::order);
+        // Orders are unique only within a partition.
+        let is_spared = |record: &Record| {
+            spared.is_some_and(|one| one.order() == record.order() && one.key() == record.key())
+        };
         // A write that does not fit must not evict anything.
-        let enough = growth == 0
-            || self.keyspace.can_shrink(bound, spared)
-                && self.shrink(bound, |record| Some(record.order()) == order);
+        let enough =
+            growth == 0 || self.keyspace.can_shrink(bound, spared) && self.shrink(bound, is_spared);
         if enough { Ok(()) } else { Err(Rejection::NoRoom { needed, cap }) }
     }
 
@@ -155,7 +152,7 @@ impl Change<'_> {
     /// Removes expired keys, then victims of the policy, until at most `to` bytes are left. Skips
     /// spared keys. Returns `false` if the rest is still too large. The work is bounded by the size
     /// of one command.
-    fn shrink(&mut self, to: u64, spared: impl Fn(&Record) -> bool + Copy) -> bool {
+    pub(super) fn shrink(&mut self, to: u64, spared: impl Fn(&Record) -> bool + Copy) -> bool {
         while self.keyspace.bytes() > to && self.expire_first() {}
         if self.keyspace.policy == Policy::VolatileTtl {
             // One pass: the spared keys may come first.
@@ -173,10 +170,6 @@ impl Change<'_> {
         }
         true
     }
-}
-
-pub(super) fn is_due(record: &Record, clock: UnixMillis) -> bool {
-    record.deadline().is_some_and(|deadline| deadline <= clock.0)
 }
 
 /// The most that the caps of all keyspaces may add up to.
@@ -200,12 +193,13 @@ impl Machine {
         self.sessions.is_due(now)
             || self.staged.is_due(now)
             || self.claims.is_due(now)
+            || self.has_keys_to_divide()
             || self.keyspaces.values().filter(|one| one.dropped || may_change(one)).any(
                 |keyspace| {
                     keyspace.dropped
                         || is_over(keyspace)
-                        || keyspace.first_deadline().is_some_and(|first| is_due(first, now))
-                        || keyspace.first_field_deadline().is_some_and(|first| is_due(first, now))
+                        || keyspace.first_due(now).is_some()
+                        || keyspace.first_due_field(now).is_some()
                 },
             )
     }
@@ -215,6 +209,7 @@ impl Machine {
         if !self.is_due(self.clock) {
             return;
         }
+        self.divide_and_spread(hash);
         let has_small_ticks = self.feature_level >= 3;
         let mut steps = if idle && !has_small_ticks { TICK_REMOVALS } else { ENTRY_REMOVALS };
         while steps > 0

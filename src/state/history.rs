@@ -22,10 +22,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Elements, Extent, MAX_HISTORY_BYTES, Position, Summary, ValueType, Versioned,
+    Elements, Extent, MAX_HISTORY_BYTES, PartitionSet, Position, Summary, ValueType, Versioned,
     garbage::Dismantle,
     keyspace::{Keyspace, versioned},
     map::Record,
+    partition,
 };
 
 /// Changes in a chunk. A chunk that a frozen copy shares is copied before it changes.
@@ -52,7 +53,7 @@ pub enum Cause {
     /// It made room for others.
     Evicted = 4,
     /// All keys of the keyspace were deleted at once. Such a change has no key, and the history has
-    /// no earlier change of the keyspace.
+    /// no earlier change of these keys. In a spread keyspace, they may be those of some partitions.
     Cleared = 5,
 }
 
@@ -77,6 +78,8 @@ pub struct KeyChange {
     pub(super) after: Option<Record>,
     /// Its bytes in the history. Reading them from `before` would wait for its memory.
     counted: u32,
+    /// The partition of its key if that is known, for the same reason.
+    partition: Option<u8>,
 }
 
 impl KeyChange {
@@ -85,7 +88,7 @@ impl KeyChange {
         let old = |old: &Record| Keyspace::counted(old.own_bytes());
         let counted = CHANGE_BYTES + before.as_ref().map_or(0, old);
         let counted = u32::try_from(counted).expect("a record has far less than 4 GiB");
-        Self { at, keyspace, cause, before, after: None, counted }
+        Self { at, keyspace, cause, before, after: None, counted, partition: None }
     }
 
     /// The position after this change.
@@ -139,8 +142,19 @@ impl KeyChange {
         self.counted.into()
     }
 
+    /// Whether it may concern one of these partitions of a keyspace.
+    pub(super) fn concerns(&self, keyspace: u32, partitions: PartitionSet) -> bool {
+        self.keyspace == keyspace
+            && (partitions == PartitionSet::ALL
+                || self.cause == Cause::Cleared
+                || partitions.has(self.partition.unwrap_or_else(|| partition(self.key()))))
+    }
+
     /// Whether a watch of these keys reports it.
     pub(super) fn is_in(&self, range: &WatchedRange) -> bool {
+        if range.partitions.is_some_and(|only| !self.concerns(range.keyspace, only)) {
+            return false;
+        }
         match self.cause {
             Cause::Cleared => range.keyspace == self.keyspace,
             _ => range.has(self.keyspace, self.key()),
@@ -159,6 +173,9 @@ pub struct WatchedRange {
     pub start: Bytes,
     /// The end of the range, exclusive.
     pub end: Bytes,
+    /// Only keys in these partitions. Without them, a range in a spread keyspace must be in one
+    /// slot.
+    pub partitions: Option<PartitionSet>,
 }
 
 impl WatchedRange {
@@ -236,7 +253,7 @@ impl History {
     pub(super) fn note(
         &mut self,
         revision: u64,
-        keyspace: u32,
+        (keyspace, partition): (u32, Option<u8>),
         cause: Cause,
         before: Option<Record>,
         after: Option<Record>,
@@ -244,7 +261,7 @@ impl History {
         let last = self.chunks.back().and_then(|chunk| chunk.back());
         let same = last.filter(|last| last.at.revision == revision);
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
-        let change = KeyChange { after, ..KeyChange::new(at, keyspace, cause, before) };
+        let change = KeyChange { after, partition, ..KeyChange::new(at, keyspace, cause, before) };
         let most = self.most.unwrap_or(MAX_HISTORY_BYTES);
         let is_large = change.payload() > LARGE_BYTES;
         self.excess += if self.bytes > most && is_large { change.counted() } else { 0 };
@@ -326,14 +343,22 @@ impl History {
         }
     }
 
-    /// Forgets the changes of a keyspace that was dropped or cleared. Returns them, because freeing
-    /// them takes a while.
-    pub(super) fn forget(&mut self, keyspace: u32) -> Vec<Chunk> {
+    /// Forgets the changes of a keyspace, or of some of its partitions, that were dropped or
+    /// cleared. Returns them, because freeing them takes a while.
+    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) -> Vec<Chunk> {
+        let is_all = partitions == PartitionSet::ALL;
+        if !is_all {
+            // What was shed must not outlast the later changes that were to push it out.
+            self.trim(self.most.unwrap_or(MAX_HISTORY_BYTES));
+        }
+        let goes = |change: &KeyChange| {
+            change.concerns(keyspace, partitions) && (is_all || change.cause != Cause::Cleared)
+        };
         // Clients wait meanwhile. So the changes of mixed chunks go into those that were emptied,
         // which is much faster than new memory.
         let (mut gone, mut emptied) = (VecDeque::new(), Vec::new());
         for mut chunk in std::mem::take(&mut self.chunks) {
-            let theirs = chunk.iter().filter(|change| change.keyspace == keyspace);
+            let theirs = chunk.iter().filter(|change| goes(change));
             let (count, bytes) =
                 theirs.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.counted()));
             self.len -= count;
@@ -344,8 +369,7 @@ impl History {
                 gone.push_back(chunk);
             } else {
                 for change in Arc::make_mut(&mut chunk).drain(..) {
-                    let row =
-                        if change.keyspace == keyspace { &mut gone } else { &mut self.chunks };
+                    let row = if goes(&change) { &mut gone } else { &mut self.chunks };
                     if row.back().is_none_or(|last| last.len() >= CHUNK) {
                         row.push_back(emptied.pop().unwrap_or_default());
                     }
@@ -358,9 +382,10 @@ impl History {
         gone.into_iter().chain(emptied).collect()
     }
 
-    /// The revision of a keyspace's last change, if that is still here.
-    pub(super) fn last_change_of(&self, keyspace: u32) -> Option<u64> {
-        self.iter().rfind(|change| change.keyspace == keyspace).map(|change| change.at.revision)
+    /// The revision of the last change in some partitions, if that is still here.
+    pub(super) fn last_change_of(&self, keyspace: u32, partitions: PartitionSet) -> Option<u64> {
+        let last = self.iter().rfind(|change| change.concerns(keyspace, partitions));
+        last.map(|change| change.at.revision)
     }
 
     /// The changes after a position; `None` if some of them are no longer here.
@@ -401,14 +426,14 @@ mod tests {
         let large = || Some(value.clone());
         let has_value = |change: &KeyChange| change.payload() as u64 > MIB;
         let mut history = History::default();
-        history.note(1, 0, Cause::Set, large(), large());
-        history.note(2, 1, Cause::Set, large(), large());
+        history.note(1, (0, None), Cause::Set, large(), large());
+        history.note(2, (1, None), Cause::Set, large(), large());
         // A transaction that is taken back, and then single writes.
-        (0..1000).for_each(|_| history.note(3, 0, Cause::Touched, large(), large()));
+        (0..1000).for_each(|_| history.note(3, (0, None), Cause::Touched, large(), large()));
         assert!(history.iter().filter(|change| has_value(change)).count() < 100);
         history.truncate(2);
         assert!(history.iter().all(has_value));
-        (3..1000).for_each(|at| history.note(at, 0, Cause::Touched, large(), large()));
+        (3..1000).for_each(|at| history.note(at, (0, None), Cause::Touched, large(), large()));
         assert!(history.iter().filter(|change| has_value(change)).count() < 100);
         assert!(history.iter().all(|change| change.key() == b"key"));
         assert!(history.iter().any(|change| change.keyspace == 1 && has_value(change)));
@@ -423,8 +448,8 @@ mod tests {
         let keyspace = |revision: u64| u32::from(revision % 500 > 150 && revision % 3 < 2);
         let keyspace = |revision| if revision > 2000 { 1 } else { keyspace(revision) };
         let mut history = History::default();
-        (1..2200).for_each(|at| history.note(at, keyspace(at), Cause::Deleted, None, None));
-        let (frozen, gone) = (history.clone(), history.forget(1));
+        (1..2200).for_each(|at| history.note(at, (keyspace(at), None), Cause::Deleted, None, None));
+        let (frozen, gone) = (history.clone(), history.forget(1, PartitionSet::ALL));
         let kept = history.since(Position::after(400)).unwrap().map(|change| change.at.revision);
         assert!(kept.eq((401..2200).filter(|at| keyspace(*at) == 0)));
         assert_eq!(history.violation(2200), None);

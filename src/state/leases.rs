@@ -17,9 +17,10 @@
 use std::ops::Bound;
 
 use super::{
-    MAX_KEY_BYTES, ValueType,
+    MAX_KEY_BYTES, PartitionSet, ValueType,
     keyspace::{Keyspace, is_live},
     map::{DeadlineIndex, Record, RecordMap},
+    partition,
     view::after_prefix,
 };
 use crate::time::UnixMillis;
@@ -84,6 +85,17 @@ impl Place {
     fn of_lock(&self, token: u64) -> Vec<u8> {
         [&self.0[..], &token.to_be_bytes()].concat()
     }
+}
+
+/// Whether the claim at a place belongs to one of these partitions of a keyspace.
+pub(super) fn is_claim_of(place: &[u8], keyspace: u32, partitions: PartitionSet) -> bool {
+    let Some(rest) = place.strip_prefix(&keyspace.to_be_bytes()) else { return false };
+    let name = match rest {
+        [kind, name @ ..] if *kind == LeaseKind::Fill as u8 => name,
+        [_, _, _, name @ .., _, _, _, _, _, _, _, _] => name,
+        _ => rest,
+    };
+    partitions.has(partition(name))
 }
 
 impl Leases {
@@ -202,19 +214,20 @@ impl Leases {
     pub(super) fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,
-        keyspace: u32,
+        (keyspace, partitions): (u32, PartitionSet),
     ) -> impl Iterator<Item = (Option<&'a Record>, Option<&'a Record>)> {
         self.map.changes_since(&earlier.map).filter(move |(old, new)| {
-            old.or(*new).is_some_and(|claim| claim.key().starts_with(&keyspace.to_be_bytes()))
+            old.or(*new).is_some_and(|claim| is_claim_of(claim.key(), keyspace, partitions))
         })
     }
 
-    /// Removes all claims of a keyspace.
-    pub(super) fn forget(&mut self, keyspace: u32) {
+    /// Removes all claims in some partitions of a keyspace.
+    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) {
         let start = keyspace.to_be_bytes();
         let all = self.map.range(Bound::Included(&start), Bound::Unbounded);
+        let own = all.take_while(|one| one.key().starts_with(&start));
         let own: Vec<Record> =
-            all.take_while(|one| one.key().starts_with(&start)).cloned().collect();
+            own.filter(|one| is_claim_of(one.key(), keyspace, partitions)).cloned().collect();
         for claim in own {
             self.take(claim.key());
         }

@@ -147,6 +147,7 @@ impl Query {
             }
             Self::Claim { name, .. } => validate_key(name),
             Self::Scan { .. }
+            | Self::Partitions { .. }
             | Self::Changes { .. }
             | Self::Keyspaces
             | Self::Limits

@@ -15,12 +15,12 @@ use super::{
     hash::{EntryHash, EntryKind},
     highest_level,
     history::History,
-    keyspace::{Keyspace, MAX_ORDER, Standing, versioned},
+    keyspace::{Keyspace, Standing, versioned},
     leases::{AllLeases, Leases},
     sessions::Sessions,
     staged::Staged,
 };
-use crate::{error::Rejection, time::UnixMillis};
+use crate::time::UnixMillis;
 
 /// The replicated state. Nodes that applied the same entries hold the same state and write
 /// identical snapshots.
@@ -64,6 +64,8 @@ pub struct Machine {
     pub(super) staged: Staged,
     /// `None` if this is the only shard, and always was.
     pub(super) shards: Option<Arc<ShardTable>>,
+    /// Derived from that table, for each keyspace that is spread.
+    pub(super) partition_maps: BTreeMap<u32, Arc<super::PartitionMap>>,
     pub(super) retired: BTreeSet<u64>,
     pub(super) boots: BTreeMap<String, BootRecord>,
     /// Derived: bytes released by removed keyspaces since [`Self::take_released`].
@@ -103,6 +105,7 @@ impl Machine {
             claims: Leases::default(),
             staged: Staged::default(),
             shards: None,
+            partition_maps: BTreeMap::new(),
             retired: BTreeSet::new(),
             boots: BTreeMap::new(),
             released: 0,
@@ -233,7 +236,7 @@ impl Machine {
 
     /// Answers a query from the applied state.
     pub fn read(&self, query: &Query) -> Answer {
-        if let Err(rejection) = self.check_placement_of(query) {
+        if let Err(rejection) = self.check_query(query) {
             let found = Found::Refused(rejection);
             return Answer { revision: self.revision, clock: self.clock, found };
         }
@@ -242,6 +245,13 @@ impl Machine {
             Query::Claim { keyspace, kind, name } => self.claim(*keyspace, *kind, name),
             Query::Scan { keyspace } => match self.view(*keyspace) {
                 Some(view) => Found::View(Box::new(view)),
+                None => Found::NoKeyspace,
+            },
+            Query::Partitions { keyspace, partitions } => match self.view(*keyspace) {
+                Some(view) => Found::View(Box::new(match partitions {
+                    Some(only) if view.has_slot_rule() => view.within(*only),
+                    _ => view,
+                })),
                 None => Found::NoKeyspace,
             },
             Query::Changes { ranges, after } => self.changes(ranges, *after),
@@ -258,40 +268,12 @@ impl Machine {
         Answer { revision: self.revision, clock: self.clock, found }
     }
 
-    /// Checks that this shard serves all keyspaces that a query reads.
-    fn check_placement_of(&self, query: &Query) -> Result<(), Rejection> {
-        if self.is_unloaded {
-            return Err(Rejection::NotOpen);
-        }
-        let Some(table) = self.shard_table() else { return Ok(()) };
-        match query {
-            Query::Get { keyspace, .. }
-            | Query::Claim { keyspace, .. }
-            | Query::Scan { keyspace } => self.check_placement(*keyspace),
-            Query::Changes { ranges, after } => {
-                ranges.iter().try_for_each(|range| match self.check_placement(range.keyspace) {
-                    // A watch gets the last changes, so that it can go on at the target.
-                    Err(Rejection::Frozen) if after.is_some() => Ok(()),
-                    checked => checked,
-                })
-            }
-            Query::Everything if !table.unheard().is_empty() => Err(Rejection::AwaitingShards),
-            Query::Everything if table.placements().any(|one| one.frozen.is_some()) => {
-                Err(Rejection::Frozen)
-            }
-            Query::Everything
-            | Query::Keyspaces
-            | Query::Limits
-            | Query::Sessions
-            | Query::Claims => Ok(()),
-        }
-    }
-
     /// A frozen view of a keyspace that exists.
     fn view(&self, id: u32) -> Option<View> {
         self.visible(id).map(|keyspace| View {
             id,
             keyspace: keyspace.clone(),
+            slot_rule: self.partition_map(id).map(|map| map.has_slot_rule()),
             claims: self.claims.clone(),
             feature_level: self.feature_level,
             revision: self.revision,
@@ -306,7 +288,7 @@ impl Machine {
         let values = keys.iter().enumerate().map(|(place, key)| {
             let record = keyspace.live(key, self.clock)?;
             elements.extend(keyspace.elements(record).map(|found| (place, found.into_owned())));
-            access_hints.extend(Keyspace::hint(id, record).filter(|_| wants_hints));
+            access_hints.extend(wants_hints.then(|| keyspace.hint(id, record)).flatten());
             Some(versioned(record))
         });
         Found::Values { values: values.collect(), elements, access_hints }
@@ -384,17 +366,20 @@ impl Machine {
     /// All keyspaces of this shard, sorted by name.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
         let visible = self.keyspaces.iter().filter(|(_, keyspace)| keyspace.is_visible());
-        let info = |(id, keyspace): (&u32, &Keyspace)| KeyspaceInfo {
-            id: *id,
-            name: keyspace.name.to_string(),
-            cap: keyspace.cap,
-            effective_cap: keyspace.effective_cap.unwrap_or(0),
-            policy: keyspace.policy,
-            keys: keyspace.keys(),
-            expiring: keyspace.expiring(),
-            bytes: keyspace.bytes(),
-            evictions: keyspace.evictions,
-            expirations: keyspace.expirations,
+        let info = |(id, keyspace): (&u32, &Keyspace)| {
+            let (keys, expiring, bytes) = keyspace.owned();
+            KeyspaceInfo {
+                id: *id,
+                name: keyspace.name.to_string(),
+                cap: keyspace.cap,
+                effective_cap: keyspace.effective_cap.unwrap_or(0),
+                policy: keyspace.policy,
+                keys,
+                expiring,
+                bytes,
+                evictions: keyspace.evictions,
+                expirations: keyspace.expirations,
+            }
         };
         let mut all: Vec<_> = visible.map(info).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -492,7 +477,7 @@ impl Machine {
     /// The same without the copies of keyspaces that move here.
     pub fn own_keys(&self) -> u64 {
         let own = self.keyspaces.values().filter(|one| one.standing != Standing::Hidden);
-        own.map(Keyspace::keys).sum()
+        own.map(|keyspace| keyspace.owned().0).sum()
     }
 
     /// Counted bytes of all entries: keys, values and
@@ -580,7 +565,7 @@ impl Machine {
         if !self.keyspaces.values().all(Keyspace::has_true_summaries) {
             return Some("the elements of a key do not match its record");
         }
-        if self.keyspaces.values().any(|keyspace| keyspace.order.next > MAX_ORDER) {
+        if self.keyspaces.values().any(Keyspace::has_used_up_orders) {
             return Some("a keyspace has used up its orders");
         }
         if let Some(violation) = self.violation_of_shards() {

@@ -22,7 +22,8 @@
 //! `limits`, `sizes`, `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
 //! `staged` (large transactions), `eviction` (expiry and eviction), `keyspace`, `ghost` and `map`
 //! (keys and their eviction order), `sessions` (exactly-once writes), `leases` (locks), `history`
-//! and `changes` (for watches), `view`, `optimistic_txn`, `victims`, `shards`, `codec`, `snapshot`.
+//! and `changes` (for watches), `view`, `optimistic_txn`, `victims`, `partitions`, `shards`, `codec`,
+//! `snapshot`.
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf
@@ -53,6 +54,7 @@ mod membership;
 mod operation;
 mod operations;
 mod optimistic_txn;
+mod partitions;
 mod sessions;
 mod shards;
 mod sizes;
@@ -88,8 +90,11 @@ pub use operations::{
     Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields, hash_of_key,
 };
 pub use optimistic_txn::OptimisticTxn;
-pub use shards::{CopyBatch, CopyRun, Departing, Outlook, Placement, ShardStep, ShardTable};
+pub use partitions::*;
+pub use shards::{
+    CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable, layout,
+};
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};
 pub use stream::{EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry};
 pub use touches::{Extent, Right, Touched};
-pub use view::{OwnedEntry, Range, View, ViewEntry};
+pub use view::{OwnedEntry, Range, ScanCursor, View, ViewEntry};

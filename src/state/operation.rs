@@ -355,6 +355,17 @@ operations! { $
         /// revision in its outcome.
         up_to: u64,
     };
+    /// The same in some partitions of a spread keyspace.
+    Alone, level 4, number 36: DeleteSliceOf {
+        /// The partitions.
+        partitions: state::PartitionSet,
+        /// As in [`Operation::DeleteSlice`].
+        prefix: Bytes,
+        /// As there.
+        after: Bytes,
+        /// As there.
+        up_to: u64,
+    };
     /// Open a session for exactly-once writes.
     Alone, level 1, number 10: OpenSession {
         /// The new session's id: a random number that is not 0.
@@ -400,7 +411,7 @@ operations! { $
     /// A step by which shards agree on who has each keyspace.
     Alone, level 3, number 33: Step(step: state::ShardStep);
     /// A part of a keyspace that moves to this shard.
-    Alone, level 3, number 34: Copy(batch: Box<state::CopyBatch>);
+    Alone, level 3, number 34 | 37: Copy(batch: Box<state::CopyBatch>);
     /// Make this cluster a shard, or say where the shards are now. Only the leader proposes this,
     /// and that of a new cluster does so before [`Operation::Open`].
     Leaders, level 3, number 32: SetShards {
@@ -436,7 +447,7 @@ impl Operation {
     }
 
     /// Whether the operation belongs to the keyspace of its command, and so to the shard that has
-    /// this keyspace. Sessions and new keyspaces belong to "default", and so to shard 0.
+    /// this keyspace. Sessions and new keyspaces belong to shard 0.
     pub fn has_placement(&self) -> bool {
         !self.is_leaders_own()
             && !matches!(
@@ -543,7 +554,7 @@ impl Operation {
         ask!(self, row =>
             keys: row.level_in_table().max(row.level_of_parts()),
             groups: row.level(),
-            alone: row.level_in_table(),
+            alone: row.level_in_table().max(row.level_of_parts()),
         )
     }
 

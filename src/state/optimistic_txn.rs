@@ -102,6 +102,12 @@ impl OptimisticTxn {
         })
     }
 
+    /// The partitions that it may use, and whether the keyspace has the slot rule; `None` unless
+    /// the keyspace is spread.
+    pub fn spread(&self) -> Option<(super::PartitionSet, bool)> {
+        Some((self.before.partitions()?, self.before.has_slot_rule()))
+    }
+
     /// Whether the read set and the write set are so small that several may be in flight.
     pub fn is_small(&self) -> bool {
         self.read_set.len().max(self.write_set.len()) < MANY_WRITES
@@ -456,7 +462,7 @@ impl View {
         // Nobody sees the copy's hash and history.
         let mut hash = EntryHash::new(0, LogPosition::default(), EntryKind::Commands);
         let mut history = History::default();
-        let Self { id, keyspace, claims, feature_level, revision, clock } = self;
+        let Self { id, keyspace, claims, feature_level, revision, clock, .. } = self;
         let claimed = claims.bytes();
         let done = run(&mut Change {
             id: *id,

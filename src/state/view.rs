@@ -3,7 +3,7 @@
 use std::{borrow::Cow, ops::Bound};
 
 use super::{
-    Elements, ValueType, Versioned,
+    Elements, PartitionSet, ValueType, Versioned,
     keyspace::{Keyspace, is_live, versioned},
     leases::Leases,
 };
@@ -16,6 +16,8 @@ use crate::time::UnixMillis;
 pub struct View {
     pub(super) id: u32,
     pub(super) keyspace: Keyspace,
+    /// Set if the keyspace is spread.
+    pub(super) slot_rule: Option<bool>,
     pub(super) claims: Leases,
     pub(super) feature_level: u32,
     pub(super) revision: u64,
@@ -43,8 +45,26 @@ impl View {
     /// The same view without its keys.
     pub(super) fn without_keys(&self) -> Self {
         let claims = self.claims.clone();
-        let Self { id, feature_level, revision, clock, .. } = *self;
-        Self { id, keyspace: self.keyspace.beside(), claims, feature_level, revision, clock }
+        Self { keyspace: self.keyspace.beside(), claims, ..*self }
+    }
+
+    /// The partitions that it has; `None` unless the keyspace is spread.
+    pub fn partitions(&self) -> Option<PartitionSet> {
+        self.slot_rule.map(|_| self.keyspace.scope())
+    }
+
+    /// Whether what must be atomic needs keys of one slot.
+    pub fn has_slot_rule(&self) -> bool {
+        self.slot_rule == Some(true)
+    }
+
+    /// The same view without the keys of other partitions, if the keyspace is spread.
+    #[must_use]
+    pub fn within(mut self, partitions: PartitionSet) -> Self {
+        if let Some(scope) = self.partitions() {
+            self.keyspace.set_scope(scope & partitions);
+        }
+        self
     }
 
     /// The revision at which the view was taken.
@@ -64,7 +84,7 @@ impl View {
 
     /// The number of keys. Expired ones count until the state removes them.
     pub fn keys(&self) -> u64 {
-        self.keyspace.keys()
+        self.keyspace.keys_in_scope()
     }
 
     /// Any key, each with the same probability. `random` returns a number below its argument.
@@ -82,7 +102,8 @@ impl View {
         self.keyspace.elements(entry.0)
     }
 
-    /// All keys in key order. The iterator retains only those that are still to come.
+    /// All keys, in key order within each partition. The iterator retains only those that are
+    /// still to come.
     pub fn into_entries(self) -> impl Iterator<Item = OwnedEntry> {
         let clock = self.clock;
         let live = self.keyspace.into_keys().filter(move |(record, _)| is_live(record, clock));
@@ -121,12 +142,62 @@ impl View {
         found.into_iter().flatten().filter(move |record| is_live(record, clock)).map(ViewEntry)
     }
 
-    /// The keys that have been in the keyspace for the longest time come last. Their order never
-    /// changes and is the same on every node, so a scan can go on after the last order that it saw:
-    /// it finds each key that was there all the time exactly once.
-    pub fn before(&self, order: u64) -> impl Iterator<Item = ViewEntry<'_>> {
-        let clock = self.clock;
-        self.keyspace.before(order).filter(move |record| is_live(record, clock)).map(ViewEntry)
+    /// The keys after a cursor, each with the cursor after it. Those that have been in their
+    /// partition for the longest time come last there. That order is the same on every node and
+    /// shard, so a scan finds each key that was there all the time: exactly once, unless the keyspace
+    /// was being divided.
+    pub fn after(&self, cursor: ScanCursor) -> impl Iterator<Item = (ViewEntry<'_>, ScanCursor)> {
+        let (clock, (from, order)) = (self.clock, cursor.position());
+        let places = self.keyspace.places(self.keyspace.scope()).filter(move |one| *one >= from);
+        places.flat_map(move |place| {
+            let before = if place == from && order > 0 { order } else { u64::MAX };
+            let live = self.keyspace.before(place, before).filter(move |one| is_live(one, clock));
+            live.map(move |record| (ViewEntry(record), ScanCursor::after(place, record.order())))
+        })
+    }
+}
+
+/// The position of a scan that goes by the age of keys. 0 is its beginning.
+///
+/// Among undivided keys it is an order. In a partition it is 2^52 + 256 × order + partition, which
+/// JavaScript can hold.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ScanCursor(pub u64);
+
+impl ScanCursor {
+    const IN_PARTITION: u64 = 1 << 52;
+
+    /// The beginning of a partition.
+    pub fn at(partition: u8) -> Self {
+        Self(Self::IN_PARTITION + u64::from(partition))
+    }
+
+    /// The partition in which the scan goes on.
+    pub fn partition(self) -> u8 {
+        self.position().0.unwrap_or(0)
+    }
+
+    /// Whether the scan has seen no key of that partition.
+    pub fn is_at_beginning(self) -> bool {
+        self.position().1 == 0
+    }
+
+    /// No key is older than that with the order 0, so the next place follows it.
+    fn after(place: Option<u8>, order: u64) -> Self {
+        match (place, order) {
+            (None, 0) => Self::at(0),
+            (None, _) => Self(order),
+            (Some(u8::MAX), 0) => Self(0),
+            (Some(partition), 0) => Self::at(partition + 1),
+            (Some(partition), _) => Self(Self::at(partition).0 + (order << 8)),
+        }
+    }
+
+    fn position(self) -> (Option<u8>, u64) {
+        match self.0 >> 52 {
+            1 => (Some(self.0 as u8), (self.0 - Self::IN_PARTITION) >> 8),
+            _ => (None, self.0),
+        }
     }
 }
 
@@ -175,7 +246,7 @@ impl<'a> ViewEntry<'a> {
         self.0.key()
     }
 
-    /// The key's place among all keys of its keyspace, by the time when it was added.
+    /// The key's place among all keys of its partition, by the time when it was added.
     pub fn order(&self) -> u64 {
         self.0.order()
     }

@@ -89,7 +89,7 @@ impl Shards {
 
     /// The same, but it pauses after so many bytes of keys that the target has never had.
     fn copy_at_most(&mut self, new_bytes: u64, batch_bytes: usize) -> usize {
-        let (now, mut batches) = (self.machines[0].departing(KEYSPACE).unwrap(), Vec::new());
+        let (now, mut batches) = (self.machines[0].departing(KEYSPACE, None).unwrap(), Vec::new());
         let send = |batch| {
             batches.push(batch);
             Ok::<_, ()>(())
@@ -102,13 +102,25 @@ impl Shards {
 
     fn freeze(&mut self) {
         let target_revision = self.machines[1].revision();
-        self.step(0, ShardStep::Freeze { keyspace: KEYSPACE, target: 1, target_revision });
+        self.step(
+            0,
+            ShardStep::Freeze { keyspace: KEYSPACE, partition: None, target: 1, target_revision },
+        );
     }
 
     fn decide(&mut self) {
         let placement = self.machines[0].shard_table().unwrap().placement(KEYSPACE).unwrap();
         let (number, _) = placement.frozen.unwrap();
-        self.step(1, ShardStep::Decide { keyspace: KEYSPACE, number, shard: 0, cluster: [1; 16] });
+        self.step(
+            1,
+            ShardStep::Decide {
+                keyspace: KEYSPACE,
+                partition: None,
+                number,
+                shard: 0,
+                cluster: [1; 16],
+            },
+        );
         self.learn(0);
         self.machines.iter().for_each(Machine::check_invariants);
     }
@@ -277,7 +289,7 @@ fn version_1_of_a_move_is_written_and_read() {
         ShardStep::KeepSessions(vec![(9, 500)]),
         ShardStep::ForgetSessions(vec![9, 10]),
         ShardStep::Create { name: "far".into(), cap: 5, policy: Policy::Volatile, shard: 1 },
-        ShardStep::DropCopy { keyspace: KEYSPACE, run: 7 },
+        ShardStep::DropCopy { keyspace: KEYSPACE, partition: None, run: 7 },
         ShardStep::Withdraw,
     ] {
         shards.apply(1, Command::new(Operation::Step(step)));

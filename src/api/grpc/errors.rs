@@ -40,6 +40,7 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         Rejection::NotOpen
         | Rejection::TooLate
         | Rejection::Elsewhere { .. }
+        | Rejection::Apart { .. }
         | Rejection::Frozen
         | Rejection::AwaitingShards
         | Rejection::OutOfStep => Code::Unavailable,
@@ -48,6 +49,7 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         Rejection::SessionExists | Rejection::SessionExpired => Code::Aborted,
         Rejection::NoRoom { .. } | Rejection::TooMany { .. } => Code::ResourceExhausted,
         Rejection::ConditionFailed { .. }
+        | Rejection::CrossSlot(_)
         | Rejection::NotANumber
         | Rejection::OutOfRange
         | Rejection::WrongType

@@ -56,6 +56,7 @@ fn rejected(rejection: &Rejection) -> Reply {
     match rejection {
         Rejection::NotOpen => Reply::Error(format!("LOADING {rejection}")),
         _ if rejection.passes() => Reply::Error(format!("TRYAGAIN {rejection}")),
+        Rejection::CrossSlot(_) => Reply::Error(format!("CROSSSLOT {rejection}")),
         Rejection::NotANumber => Reply::error(NOT_AN_INTEGER),
         Rejection::WrongType => Reply::error(WRONG_TYPE),
         Rejection::OutOfRange => Reply::error("ERR increment or decrement would overflow"),

@@ -19,7 +19,7 @@
 //! - `messages`: Pub/Sub, keyspace notifications and client-side caching.
 //! - `node` has what all clients share, and `errors` the replies to errors.
 //! - Clients of Redis Cluster: `topology` knows where they reach the members, and sends them to the
-//!   leader. `slots` has the slot of each key.
+//!   leader.
 //!
 //! # Invariants
 //! * Commands of a connection take effect in their order.
@@ -37,7 +37,6 @@ mod remote;
 mod scripting;
 mod server;
 mod session;
-mod slots;
 mod topology;
 mod values;
 

@@ -31,13 +31,12 @@ use super::{
     commands::{arguments::Arguments, command::Command, table},
     node::Node,
     session::{client::Client, reply::Reply},
-    slots::slot,
 };
 use crate::{
     error::NodeRef,
     net::HostPort,
     service::{ClusterView, Consistency},
-    state::DEFAULT_KEYSPACE_NAME,
+    state::{DEFAULT_KEYSPACE_NAME, slot},
 };
 
 /// The word with which a member asks another one for its address.

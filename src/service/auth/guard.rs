@@ -112,7 +112,7 @@ impl Guard {
                 self.check(ctx, range.keyspace, [range.extent()], Right::Read)
             }),
             // The caller checks what it reads of the view: see `check_right`.
-            Query::Scan { keyspace } => {
+            Query::Scan { keyspace } | Query::Partitions { keyspace, .. } => {
                 let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
                 self.check_name(names.get(keyspace).map_or("", |name| &**name), ctx)
             }

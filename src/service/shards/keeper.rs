@@ -257,7 +257,9 @@ fn steps_after(own: &ShardTable, told: ShardTable) -> Vec<ShardStep> {
         told.placement(keyspace).is_some_and(|one| one.shard == shard && one.target() != Some(me))
     };
     let copies = own.placements().filter(|one| is_given_up(one.id) && own.unheard().is_empty());
-    let drop = |keyspace| Some(ShardStep::DropCopy { keyspace, run: own.copy_run(keyspace)? });
+    let drop = |keyspace| {
+        Some(ShardStep::DropCopy { keyspace, partition: None, run: own.copy_run(keyspace, None)? })
+    };
     let drops: Vec<_> = copies.filter_map(|one| drop(one.id)).collect();
     let learn = is_news(own, &told).then(|| ShardStep::Learn(Box::new(told)));
     learn.into_iter().chain(drops).collect()

@@ -191,8 +191,11 @@ impl Shards {
         }
         let late = copy.compare_clocks().await?;
         let frozen_at = Instant::now();
-        self.step(ShardStep::Freeze { keyspace, target, target_revision: copy.revision }, STEP)
-            .await?;
+        self.step(
+            ShardStep::Freeze { keyspace, partition: None, target, target_revision: copy.revision },
+            STEP,
+        )
+        .await?;
         // A key that has just expired here must not come back there.
         let expired_there = Instant::now() + late;
         let Some((_, Some(number))) = self.destination(keyspace) else {
@@ -223,7 +226,8 @@ impl Shards {
     /// Has the target decide a move, and learns the decision.
     async fn decide(&self, keyspace: u32, number: u64, target: u32) -> Result<()> {
         let cluster = self.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
-        let step = ShardStep::Decide { keyspace, number, shard: self.number, cluster };
+        let step =
+            ShardStep::Decide { keyspace, partition: None, number, shard: self.number, cluster };
         match self.step_on(target, step, STEP).await {
             // It may have decided before.
             Ok(_) | Err(Error::Rejected(Rejection::OutOfStep)) => {}
@@ -254,7 +258,7 @@ impl Copying<'_> {
         let (hold, released) = (Hold::frozen(), self.node.state().released());
         let (now, budget) = {
             let machine = self.node.state().read();
-            (machine.departing(self.keyspace), machine.limits().budget)
+            (machine.departing(self.keyspace, None), machine.limits().budget)
         };
         let most = *released.borrow() + budget / RETAINED_PART;
         let must_pause =

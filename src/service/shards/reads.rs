@@ -318,7 +318,7 @@ impl Shards {
 
 fn read_changes(ranges: &[WatchedRange], keys_only: bool, at: Option<Position>) -> pb::ReadChanges {
     let range = |range: &WatchedRange| {
-        let WatchedRange { keyspace, prefix, start, end } = range.clone();
+        let WatchedRange { keyspace, prefix, start, end, .. } = range.clone();
         pb::Range { keyspace, prefix, start, end }
     };
     let after = at.map(|at| pb::Position { revision: at.revision, changes: at.changes });
@@ -328,7 +328,7 @@ fn read_changes(ranges: &[WatchedRange], keys_only: bool, at: Option<Position>) 
 fn ranges_of(read: &pb::ReadChanges) -> Arc<[WatchedRange]> {
     let range = |range: &pb::Range| {
         let pb::Range { keyspace, prefix, start, end } = range.clone();
-        WatchedRange { keyspace, prefix, start, end }
+        WatchedRange { keyspace, prefix, start, end, partitions: None }
     };
     read.ranges.iter().map(range).collect()
 }

@@ -10,7 +10,7 @@ use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
     service::{Cache, Consistency, Ctx, Frontend, TxnResult, frontend::NO_KEYSPACE},
-    state::Query,
+    state::{PartitionSet, Query},
 };
 
 /// The pause when shards name each other, until one of them has learned the news.
@@ -45,7 +45,11 @@ impl Shards {
     pub(super) fn serves(&self, keyspace: u32) -> Result<(), Rejection> {
         let machine = self.host.node().ok_or(Rejection::NotOpen)?.state().read();
         // A new cluster has no table at first, and would take itself for the only one.
-        if machine.is_open() { machine.check_placement(keyspace) } else { Err(Rejection::NotOpen) }
+        if machine.is_open() {
+            machine.check_placement(keyspace, || PartitionSet::ALL)
+        } else {
+            Err(Rejection::NotOpen)
+        }
     }
 
     /// Waits until this node has applied all that its shard has acknowledged.

@@ -165,7 +165,16 @@ impl Shards {
 /// All keyspaces, with "default". Its settings are only on shard 0.
 fn all_placements(table: &ShardTable) -> impl Iterator<Item = Placement<'_>> {
     let (name, policy) = (DEFAULT_KEYSPACE_NAME, Default::default());
-    let first = Placement { id: 0, name, cap: 0, policy, shard: 0, wanted: None, frozen: None };
+    let first = Placement {
+        id: 0,
+        partition: None,
+        name,
+        cap: 0,
+        policy,
+        shard: 0,
+        wanted: None,
+        frozen: None,
+    };
     std::iter::once(first).chain(table.placements())
 }
 

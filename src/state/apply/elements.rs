@@ -7,7 +7,7 @@ use crate::{
     error::Rejection,
     state::{
         Cause, CollectionQuery, CollectionResult, Elements, Outcome, Summary, ValueType,
-        eviction::is_due, map::Record,
+        map::Record,
     },
     time::UnixMillis,
 };
@@ -16,7 +16,7 @@ impl Change<'_> {
     /// Removes fields whose time has come from the hash that has the first of them. Returns how
     /// many, and at most `most` unless all fields go.
     pub(in crate::state) fn expire_fields(&mut self, most: usize) -> usize {
-        let due = self.keyspace.first_field_deadline().filter(|first| is_due(first, self.clock));
+        let due = self.keyspace.first_due_field(self.clock);
         let hash = due.and_then(|due| self.keyspace.get(due.key())).cloned();
         let Some((hash, fields)) =
             hash.and_then(|hash| Some((hash.clone(), self.keyspace.tree(&hash)?)))

@@ -55,6 +55,8 @@ const ELSEWHERE: u8 = 21;
 const FROZEN: u8 = 22;
 const UNHEARD: u8 = 23;
 const OUT_OF_STEP: u8 = 24;
+const APART: u8 = 25;
+const CROSS_SLOT: u8 = 26;
 
 const HAS_PREVIOUS: u8 = 1;
 const EXISTED: u8 = 2;
@@ -298,6 +300,11 @@ fn put_rejection(out: &mut Writer, rejection: &Rejection) {
             out.u8(ELSEWHERE);
             out.varint((*shard).into());
         }
+        Rejection::Apart { partition } => out.raw(&[APART, *partition]),
+        Rejection::CrossSlot(which) => {
+            out.u8(CROSS_SLOT);
+            out.bytes(which.as_bytes());
+        }
         Rejection::Frozen => out.u8(FROZEN),
         Rejection::AwaitingShards => out.u8(UNHEARD),
         Rejection::OutOfStep => out.u8(OUT_OF_STEP),
@@ -330,6 +337,7 @@ fn put_rejection(out: &mut Writer, rejection: &Rejection) {
                 Bounded::SessionBytes => 3,
                 Bounded::Keyspaces => 4,
                 Bounded::ClaimBytes => 5,
+                Bounded::Spread => 6,
             });
             out.varint(*limit);
         }
@@ -372,6 +380,8 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
         NOT_HELD => Ok(Rejection::NotHeld),
         TOO_LATE => Ok(Rejection::TooLate),
         ELSEWHERE => Ok(Rejection::Elsewhere { shard: reader.varint_u32()? }),
+        APART => Ok(Rejection::Apart { partition: reader.u8()? }),
+        CROSS_SLOT => Ok(Rejection::CrossSlot(reader.text()?.into())),
         FROZEN => Ok(Rejection::Frozen),
         UNHEARD => Ok(Rejection::AwaitingShards),
         OUT_OF_STEP => Ok(Rejection::OutOfStep),
@@ -395,6 +405,7 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
                 3 => Bounded::SessionBytes,
                 4 => Bounded::Keyspaces,
                 5 => Bounded::ClaimBytes,
+                6 => Bounded::Spread,
                 tag => return Err(reader.unknown("bound", tag.into())),
             };
             Ok(Rejection::TooMany { what, limit: reader.varint()? })

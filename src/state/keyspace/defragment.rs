@@ -5,7 +5,7 @@
 //! the oldest pages first, so copying everything empties the others. The replicated state does not
 //! change, and each node does this on its own.
 
-use super::Keyspace;
+use super::{Keyspace, Place, Trees};
 use crate::state::{Garbage, Machine, ValueType, garbage::Dismantle};
 
 /// A slice ends after so many bytes. Each allocation counts [`STEP_BYTES`] more.
@@ -18,6 +18,7 @@ const SHARES_PAGES_BYTES: usize = 16 * 1024;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Defragmentation {
     keyspace: u32,
+    trees: Place,
     order: u64,
     /// The place of the next element of that key.
     place: usize,
@@ -75,8 +76,22 @@ impl Machine {
 impl Keyspace {
     /// `None` after the last key.
     fn defragment(&mut self, pass: &mut Defragmentation, moved: &mut Moved) -> Option<()> {
+        while self.trees(pass.trees).is_none()
+            || self.edit(pass.trees, |trees| trees.defragment(pass, moved)).is_none()
+        {
+            let next = pass.trees.map_or(Some(0), |number| number.checked_add(1));
+            let trees = Some(next.filter(|_| self.is_divided())?);
+            *pass = Defragmentation { trees, order: 0, place: 0, ..*pass };
+        }
+        Some(())
+    }
+}
+
+impl Trees {
+    /// `None` after the last key.
+    fn defragment(&mut self, pass: &mut Defragmentation, moved: &mut Moved) -> Option<()> {
         while !moved.is_full() {
-            let queues = [&self.order.lasting, &self.order.expiring];
+            let queues = [&self.lasting, &self.expiring];
             let next = queues.into_iter().filter_map(|one| one.records.onwards(pass.order).next());
             let record = next.min_by_key(|record| record.order())?.clone();
             if record.has_tree()

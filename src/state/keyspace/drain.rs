@@ -3,40 +3,53 @@
 //! A frozen copy retains every record that the state replaces. Taken apart, it retains only those
 //! that are still to be written.
 
-use super::{Keyspace, Order};
+use super::{Keyspace, Place, Trees};
 use crate::state::{
     Elements,
     collections::Collections,
-    ghost::Ghost,
     map::{Marks, Record},
 };
 
-/// What a snapshot has of a keyspace.
+/// What a snapshot has of the trees at one place.
 pub(in crate::state) struct Parts<R> {
+    pub(in crate::state) place: Place,
     /// The records in key order, with their marks.
     pub(in crate::state) records: R,
-    pub(in crate::state) ghost: Ghost,
     pub(in crate::state) trees: Collections,
 }
 
 impl Keyspace {
-    pub(in crate::state) fn into_parts(self) -> Parts<impl Iterator<Item = (Record, u8)>> {
-        let Order { lasting, expiring, ghost, .. } = self.order;
-        let marks: [Marks; 2] = [lasting, expiring].map(|queue| queue.records.into_marks());
-        let records = self.map.into_records().map(move |record| {
-            let mark = marks[usize::from(record.deadline().is_some())].get(record.order());
-            (record, mark)
-        });
-        Parts { records, ghost, trees: self.collections }
+    fn into_trees(mut self) -> Vec<(Place, Trees)> {
+        let partitions = self.take_partitions();
+        [(None, self.whole)].into_iter().chain(partitions).collect()
     }
 
-    /// The records in key order, with their elements.
+    pub(in crate::state) fn into_parts(self) -> Vec<Parts<impl Iterator<Item = (Record, u8)>>> {
+        let parts = |(place, trees): (Place, Trees)| {
+            let queues = [trees.lasting, trees.expiring];
+            let marks: [Marks; 2] = queues.map(|queue| queue.records.into_marks());
+            let records = trees.map.into_records().map(move |record| {
+                let mark = marks[usize::from(record.deadline().is_some())].get(record.order());
+                (record, mark)
+            });
+            Parts { place, records, trees: trees.collections }
+        };
+        self.into_trees().into_iter().map(parts).collect()
+    }
+
+    /// The records of the scope with their elements, partition by partition in key order.
     pub(in crate::state) fn into_keys(self) -> impl Iterator<Item = (Record, Option<Elements>)> {
-        let mut trees = self.collections;
-        self.map.into_records().map(move |record| {
-            let tree = || record.has_tree().then(|| trees.remove(record.order())).flatten();
-            let elements = super::unpack(&record).or_else(tree);
-            (record, elements)
+        let scope = self.scope();
+        let all = self.into_trees().into_iter();
+        let all = all.filter(|(place, _)| place.is_none_or(|number| scope.has(number)));
+        // The queues and indexes would retain all records.
+        let all: Vec<_> = all.map(|(_, trees)| (trees.map, trees.collections)).collect();
+        all.into_iter().flat_map(|(map, mut trees)| {
+            map.into_records().map(move |record| {
+                let tree = || record.has_tree().then(|| trees.remove(record.order())).flatten();
+                let elements = super::unpack(&record).or_else(tree);
+                (record, elements)
+            })
         })
     }
 }
@@ -65,7 +78,7 @@ mod tests {
         write_all(&mut keyspace);
         let before = in_use();
         let (mut records, mut keys) =
-            (keyspace.clone().into_parts().records, keyspace.clone().into_keys());
+            (keyspace.clone().into_parts().remove(0).records, keyspace.clone().into_keys());
         write_all(&mut keyspace);
         assert!(in_use() > before + keyspace.bytes() * 9 / 10);
         assert!(records.nth(KEYS * 9 / 10).is_some() && keys.nth(KEYS * 9 / 10).is_some());

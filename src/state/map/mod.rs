@@ -35,7 +35,7 @@ pub(in crate::state) use self::{
     deadlines::DeadlineIndex,
     orders::{Marks, OrderQueue},
     record::Record,
-    records::RecordMap,
+    records::{RecordMap, Records},
     sequence::{Item, Sequence, Stretch, Sum},
     shared::pairs,
 };

@@ -110,6 +110,7 @@ impl<'a> Alone<'a> for row::RaiseLevel<'a> {
             assert!(level <= highest_level(), "feature level {level} is newer than this release");
             machine.feature_level = level;
             machine.keyspaces.values_mut().for_each(|keyspace| keyspace.feature_level = level);
+            machine.follow_table();
             hash.level(level);
         }
         Ok(Outcome::Done)

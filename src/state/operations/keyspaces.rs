@@ -9,7 +9,7 @@ use crate::{
     error::{Error, Rejection, Result},
     state::{
         Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, MAX_KEYSPACES, Machine,
-        Operation, Outcome, Right, Touched,
+        Operation, Outcome, PartitionSet, Right, Touched,
         apply::{Change, Context, Shared},
         codec::{
             DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
@@ -21,6 +21,7 @@ use crate::{
         limits::validate_keyspace_name,
         map::Record,
         operation::row,
+        partition,
         touches::Extent,
         view::after_prefix,
     },
@@ -122,6 +123,7 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
                 keyspace.policy = policy.unwrap_or(keyspace.policy);
             }
         })?;
+        machine.note_settings(id, hash);
         machine.hash_keyspace(id, hash);
         Ok(Outcome::Done)
     }
@@ -154,7 +156,7 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
         let Context { machine, keyspace: id, hash, .. } = context;
         let keyspace = machine.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
         keyspace.ok_or(Rejection::NoKeyspace)?.dropped = true;
-        let changes = machine.history.forget(id);
+        let changes = machine.history.forget(id, PartitionSet::ALL);
         machine.garbage.add(0, changes);
         hash.keyspace(id, b"dropped");
         machine.note_drop(id, hash);
@@ -199,22 +201,11 @@ impl<'a> Alone<'a> for row::DeleteSlice<'a> {
     const COST: usize = DELETE_SLICE;
 
     fn facts(&self) -> AloneFacts<'a> {
-        AloneFacts {
-            touches: Touched::Data(Extent::prefix(self.prefix), Right::Write),
-            table_change: TableChange::None,
-            payload_bytes: self.prefix.len() + self.after.len(),
-        }
+        facts_of_slice(self.prefix, self.after)
     }
 
     fn check(&self, _: &Command) -> Result<()> {
-        let longest = self.prefix.len().max(self.after.len());
-        if longest <= MAX_KEY_BYTES {
-            return Ok(());
-        }
-        Err(Error::Invalid(format!(
-            "the prefix has {longest} bytes and the limit is {MAX_KEY_BYTES}, the longest key; use \
-             a shorter prefix"
-        )))
+        check_slice(self.prefix, self.after)
     }
 
     fn put(&self, out: &mut Writer) {
@@ -236,7 +227,73 @@ impl<'a> Alone<'a> for row::DeleteSlice<'a> {
     }
 }
 
+impl<'a> Alone<'a> for row::DeleteSliceOf<'a> {
+    const COST: usize = DELETE_SLICE;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        facts_of_slice(self.prefix, self.after)
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        check_slice(self.prefix, self.after)
+    }
+
+    /// The partitions (32 bytes), and the fields of a slice.
+    fn put(&self, out: &mut Writer) {
+        out.raw(&self.partitions.to_bytes());
+        out.varint(*self.up_to);
+        out.bytes(self.prefix);
+        out.bytes(self.after);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        Ok(Operation::DeleteSliceOf {
+            partitions: PartitionSet::from_bytes(&reader.array::<32>()?).unwrap_or_default(),
+            up_to: reader.varint()?,
+            prefix: reader.bytes()?,
+            after: reader.bytes()?,
+        })
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        // Only a survivor can have forgotten that the keyspace is spread.
+        context.machine.partition_map(context.keyspace).ok_or(Rejection::OutOfStep)?;
+        let mut change = context.change()?;
+        let served = change.keyspace.scope();
+        change.keyspace.set_scope(served & *self.partitions);
+        let outcome = change.delete_slice(self.prefix, self.after, *self.up_to);
+        change.keyspace.set_scope(served);
+        Ok(outcome)
+    }
+}
+
+fn facts_of_slice<'a>(prefix: &'a [u8], after: &[u8]) -> AloneFacts<'a> {
+    AloneFacts {
+        touches: Touched::Data(Extent::prefix(prefix), Right::Write),
+        table_change: TableChange::None,
+        payload_bytes: prefix.len() + after.len(),
+    }
+}
+
+fn check_slice(prefix: &[u8], after: &[u8]) -> Result<()> {
+    let longest = prefix.len().max(after.len());
+    if longest <= MAX_KEY_BYTES {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the prefix has {longest} bytes and the limit is {MAX_KEY_BYTES}, the longest key; use a \
+         shorter prefix"
+    )))
+}
+
 impl Change<'_> {
+    /// Ends the right to fill a key, if the key is in the scope.
+    fn end_fill_in_scope(&mut self, key: &[u8]) {
+        if self.keyspace.scope().has(partition(key)) {
+            self.claims.end_fill(self.id, key);
+        }
+    }
+
     /// Deletes one slice of the keys with a prefix, and ends the rights to fill such keys. All
     /// deletions share one revision.
     fn delete_slice(&mut self, prefix: &[u8], after: &[u8], up_to: u64) -> Outcome {
@@ -261,7 +318,7 @@ impl Change<'_> {
         let next = next.map(Bytes::copy_from_slice);
         let is_within = |key: &[u8]| next.as_ref().is_none_or(|next| *key <= **next);
         for key in fills.iter().filter(|key| is_within(key)) {
-            self.claims.end_fill(self.id, key);
+            self.end_fill_in_scope(key);
         }
         self.shared = Shared::Coming;
         let mut deleted = 0;
@@ -280,7 +337,7 @@ impl Change<'_> {
     /// Whether all keys should go at once. Watches report few keys one by one.
     fn can_clear(&self) -> bool {
         self.feature_level >= 3
-            && self.keyspace.keys() > DELETE_SLICE as u64
+            && self.keyspace.keys_in_scope() > DELETE_SLICE as u64
             && self.claims.fills(self.id, b"", Bound::Unbounded).nth(DELETE_SLICE).is_none()
     }
 
@@ -289,13 +346,14 @@ impl Change<'_> {
         let fills = self.claims.fills(self.id, b"", Bound::Unbounded);
         let fills: Vec<Bytes> = fills.map(Bytes::copy_from_slice).collect();
         for key in &fills {
-            self.claims.end_fill(self.id, key);
+            self.end_fill_in_scope(key);
         }
-        let deleted = self.keyspace.keys() - self.keyspace.count_expired(self.clock);
+        let deleted = self.keyspace.keys_in_scope() - self.keyspace.count_expired(self.clock);
         let revision = self.revise();
-        self.keyspace.clear();
+        let scope = self.keyspace.scope();
+        self.keyspace.clear_partitions(scope);
         self.hash.cleared(self.id, revision);
-        let changes = self.history.forget(self.id);
+        let changes = self.history.forget(self.id, scope);
         self.keyspace.free(changes);
         self.note(Cause::Cleared, None, None);
         deleted

@@ -217,6 +217,11 @@ pub(super) trait Alone<'a>: Sized {
         0
     }
 
+    /// The feature level of its parts, if they need a later one than the table has.
+    fn level_of_parts(&self) -> u32 {
+        1
+    }
+
     /// What follows at once from its fields.
     fn facts(&self) -> AloneFacts<'a>;
 

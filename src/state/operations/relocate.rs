@@ -6,7 +6,7 @@ use super::{Alone, AloneFacts, TableChange};
 use crate::{
     error::{Rejection, Result},
     state::{
-        CollectionResult, Command, Operation, Outcome, Right, Touched,
+        CollectionResult, Command, Operation, Outcome, PartitionSet, Right, Touched,
         apply::{Context, Shared},
         codec::{
             DecodeError,
@@ -95,7 +95,7 @@ impl<'a> Alone<'a> for row::Relocate<'a> {
 fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocated, Rejection> {
     let row::Relocate { from, keyspace: &target, to, how: &how, .. } = *row;
     // A rejection would send the request to the shard of the target.
-    match context.machine.check_placement(target) {
+    match context.machine.check_placement(target, || PartitionSet::of_key(to)) {
         Ok(()) if context.machine.visible(target).is_some() => {}
         Err(Rejection::Frozen | Rejection::AwaitingShards) => return Ok(Relocated::Frozen),
         _ => return Ok(Relocated::Elsewhere),

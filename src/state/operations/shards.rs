@@ -5,7 +5,7 @@ use super::{Alone, AloneFacts};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Command, MAX_KEYSPACES, Operation, Outcome,
+        Command, MAX_KEYSPACES, Operation, Outcome, SPREAD_LEVEL,
         apply::Context,
         codec::{
             DecodeError,
@@ -53,6 +53,10 @@ impl<'a> Alone<'a> for row::SetShards<'a> {
 impl<'a> Alone<'a> for row::Step<'a> {
     const COST: usize = 64;
 
+    fn level_of_parts(&self) -> u32 {
+        if self.step.concerns_partitions() { SPREAD_LEVEL } else { 1 }
+    }
+
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -78,6 +82,14 @@ impl<'a> Alone<'a> for row::Copy<'a> {
     /// The writes of clients fit into the same entry.
     const COST: usize = 256;
 
+    fn form(&self) -> usize {
+        self.batch.partition().is_some().into()
+    }
+
+    fn level_of_parts(&self) -> u32 {
+        self.batch.partition().map_or(1, |_| SPREAD_LEVEL)
+    }
+
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(self.batch.bytes())
     }
@@ -91,8 +103,8 @@ impl<'a> Alone<'a> for row::Copy<'a> {
         put_batch(out, self.batch);
     }
 
-    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
-        get_batch(reader).map(|batch| Operation::Copy(Box::new(batch)))
+    fn get(reader: &mut Reader, form: usize) -> Result<Operation, DecodeError> {
+        get_batch(reader, form == 1).map(|batch| Operation::Copy(Box::new(batch)))
     }
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {

@@ -6,9 +6,10 @@
 //! | record | content |
 //! |---|---|
 //! | table | version (1), shard, cluster, \[installation\], next keyspace, revision, addresses, clusters (count; shard, id), unheard (count; shard), keyspaces (count; id, name, cap, policy, owner, number, stayed, \[wanted\], \[freeze, target\], \[run, batches, \[complete\]\]) |
+//! | table with partitions | version (2), the same, and after a keyspace's policy: \[revision, splits multi, \[gathers at\]\]. With that, the rest of the keyspace comes 256 times. In the end: \[revision, active shards\], dividing (count; id, splits multi) |
 //! | addresses | count; shard, count of texts, texts |
-//! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions; then the fields of [`ShardStep`] in their order |
-//! | batch | the fields of [`CopyBatch`] in their order |
+//! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions, 12 divide, 13 set spread, 14 set active; then the fields of [`ShardStep`] in their order. For a partition, 15 and its number come first |
+//! | batch | the fields of [`CopyBatch`] in their order, but the partition first |
 //! | piece | 1 value, 2 elements, 3 gone, 4 claim, 5 session, 6 outcome; then its fields |
 //! | head of a key | key, type, version, \[deadline (signed)\], order, mark |
 //! | edit | 1 put, 2 remove, 3 insert, 4 cut; then its fields |
@@ -21,22 +22,24 @@ use bytes::Bytes;
 
 use super::{
     copy::{CopyBatch, CopyEnd, KeyHead, Piece},
-    rules::{Freeze, Number, Owner, Progress, Row, Sender, Table},
+    partitions_at,
+    rules::{Freeze, Number, Owner, Partition, Progress, Row, Sender, Table},
     steps::ShardStep,
-    table::{Listed, ShardTable, part},
+    table::{Listed, ShardTable, SpreadSettings, part},
 };
 use crate::{
     state::{
-        DecodeError, Field, Fields, Lease, MAX_KEY_BYTES, MAX_KEYSPACES, MAX_RAISED_REVISION,
-        MAX_SHARD_ADDRESSES, MAX_SHARDS, MAX_VALUE_BYTES, ONE_ELEMENT_BYTES, Score, ValueType,
+        DEFAULT_KEYSPACE_NAME, DecodeError, Field, Fields, Lease, MAX_KEY_BYTES, MAX_KEYSPACES,
+        MAX_RAISED_REVISION, MAX_SHARD_ADDRESSES, MAX_SHARDS, MAX_VALUE_BYTES, ONE_ELEMENT_BYTES,
+        PartitionSet, Score, ValueType,
         codec::{
             decode_applied, get_policy, put_policy,
             wire::{Reader, Writer},
         },
         elements::ElementEdit,
         keyspace::{MARK_MAX, MAX_ORDER},
-        leases::MAX_PLACE_BYTES,
-        validate_keyspace_name,
+        leases::{MAX_PLACE_BYTES, is_claim_of},
+        partition, validate_keyspace_name,
     },
     time::UnixMillis,
 };
@@ -44,6 +47,10 @@ use crate::{
 type Read<T> = Result<T, DecodeError>;
 
 const VERSION: u8 = 1;
+/// Only a table that needs it has this version, so earlier releases read all others.
+const WITH_PARTITIONS: u8 = 2;
+/// The next byte is the partition of the step that follows.
+const OF_PARTITION: u8 = 15;
 /// The longest DNS name with a port.
 const MAX_ADDRESS_BYTES: usize = 260;
 
@@ -135,7 +142,8 @@ pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32,
 /// Encodes a table of shards.
 pub fn encode_table(table: &ShardTable) -> Bytes {
     let (mut out, rules) = (Writer::default(), &table.rules);
-    out.u8(VERSION);
+    let has_partitions = table.concerns_partitions();
+    out.u8(if has_partitions { WITH_PARTITIONS } else { VERSION });
     out.varint(rules.me.shard.into());
     out.raw(&rules.me.cluster);
     put_maybe(&mut out, table.installation, |out, id| out.raw(&id));
@@ -146,20 +154,36 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
         out.raw(cluster);
     });
     put_all(&mut out, &rules.unheard, |out, shard| out.varint((*shard).into()));
-    put_all(&mut out, table.listed.iter().zip(rules.rows.values()), |out, ((id, listed), row)| {
+    put_all(&mut out, &table.listed, |out, (id, listed)| {
         out.varint((*id).into());
         out.bytes(listed.name.as_bytes());
         out.varint(listed.cap);
         put_policy(out, listed.policy);
-        put_numbers(out, &[row.owner.shard.into(), row.owner.number.freeze]);
-        out.u8(row.owner.number.stayed.into());
-        put_maybe(out, listed.wanted, |out, shard| out.varint(shard.into()));
-        put_maybe(out, row.freeze, |out, one| put_numbers(out, &[one.number, one.target.into()]));
-        put_maybe(out, rules.copies.get(&part(*id)), |out, copy| {
-            put_numbers(out, &[copy.run, copy.batches]);
-            put_maybe(out, copy.complete, Writer::varint);
-        });
+        if has_partitions {
+            put_maybe(out, listed.spread, |out, spread| {
+                put_numbers(out, &[spread.revision, spread.splits_multi.into()]);
+                put_maybe(out, spread.gathers_at, |out, shard| out.varint(shard.into()));
+            });
+        }
+        for (of, row) in rules.rows.range(part(*id, None)..=part(*id, Some(u8::MAX))) {
+            put_numbers(out, &[row.owner.shard.into(), row.owner.number.freeze]);
+            out.u8(row.owner.number.stayed.into());
+            put_maybe(out, listed.wanted, |out, shard| out.varint(shard.into()));
+            put_maybe(out, row.freeze, |out, one| {
+                put_numbers(out, &[one.number, one.target.into()]);
+            });
+            put_maybe(out, rules.copies.get(of), |out, copy| {
+                put_numbers(out, &[copy.run, copy.batches]);
+                put_maybe(out, copy.complete, Writer::varint);
+            });
+        }
     });
+    if has_partitions {
+        put_maybe(&mut out, table.active, |out, (at, count)| put_numbers(out, &[at, count.into()]));
+        put_all(&mut out, &table.dividing, |out, (id, splits_multi)| {
+            put_numbers(out, &[(*id).into(), (*splits_multi).into()]);
+        });
+    }
     out.finish()
 }
 
@@ -168,8 +192,9 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
 /// # Errors
 /// If the bytes are not exactly one table of a known version.
 pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
+    let has_partitions = bytes.first() == Some(&WITH_PARTITIONS);
     let reader = &mut Reader::new("table of shards", bytes);
-    reader.version(VERSION)?;
+    reader.version(if has_partitions { WITH_PARTITIONS } else { VERSION })?;
     let me = Sender { shard: get_shard(reader)?, cluster: reader.array()? };
     let mut table = ShardTable {
         rules: Table::found(me, BTreeSet::new()),
@@ -178,33 +203,82 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
         revision: get_revision(reader)?,
         addresses: get_addresses(reader)?,
         listed: BTreeMap::new(),
+        dividing: BTreeMap::new(),
+        active: None,
     };
     table.rules.clusters = get_by_shard(reader, Reader::array)?;
     table.rules.unheard = get_by_shard(reader, |_| Ok(()))?.into_keys().collect();
     for _ in 0..reader.count(1)? {
         let (id, name) = (reader.varint_u32()?, get_name(reader)?);
-        let last = table.listed.last_key_value().map_or(0, |(last, _)| *last);
-        let fits = last < id && id < table.next_keyspace && table.listed.len() < 2 * MAX_KEYSPACES;
-        require(reader, fits, "a keyspace is out of order")?;
-        let (cap, policy, shard) = (reader.varint()?, get_policy(reader)?, get_shard(reader)?);
-        let number = Number { freeze: get_revision(reader)?, stayed: get_flag(reader)? };
-        let wanted = get_maybe(reader, get_shard)?;
-        let freeze = get_maybe(reader, |reader| {
-            Ok(Freeze { number: get_revision(reader)?, target: get_shard(reader)? })
-        })?;
-        let copy = get_maybe(reader, |reader| {
-            let (run, batches) = (reader.varint()?, reader.varint()?);
-            Ok(Progress { run, batches, complete: get_maybe(reader, Reader::varint)? })
-        })?;
-        table.listed.insert(id, Listed { name, cap, policy, wanted });
-        table.rules.rows.insert(part(id), Row { owner: Owner { shard, number }, freeze });
-        table.rules.copies.extend(copy.map(|copy| (part(id), copy)));
+        let last = table.listed.last_key_value().map(|(last, _)| *last);
+        let fits = last < Some(id) && id < table.next_keyspace;
+        require(
+            reader,
+            fits && table.listed.len() < 2 * MAX_KEYSPACES,
+            "a keyspace is out of order",
+        )?;
+        let (cap, policy) = (reader.varint()?, get_policy(reader)?);
+        let spread = if has_partitions { get_maybe(reader, get_spread)? } else { None };
+        let is_default = name == DEFAULT_KEYSPACE_NAME && cap == 0 && spread.is_some();
+        require(reader, id != 0 || is_default, "the default keyspace has other settings")?;
+        let wanted = match spread {
+            None => get_row(reader, &mut table.rules, part(id, None))?,
+            Some(_) => PartitionSet::ALL.iter().try_fold(None, |_, number| {
+                let wanted = get_row(reader, &mut table.rules, part(id, Some(number)))?;
+                require(reader, wanted.is_none(), "a partition has a wish").map(|()| None)
+            })?,
+        };
+        table.listed.insert(id, Listed { name, cap, policy, wanted, spread });
+    }
+    if has_partitions {
+        table.active = get_maybe(reader, |one| Ok((get_revision(one)?, get_count(one)?)))?;
+        let dividing = get_all(reader, |one| Ok((one.varint_u32()?, get_flag(one)?)))?;
+        let is_sorted = dividing.is_sorted_by(|one, next| one.0 < next.0);
+        table.dividing = dividing.into_iter().collect();
+        let fits = is_sorted && table.concerns_partitions();
+        require(reader, fits, "its partitions are out of order, or it has none")?;
     }
     require(reader, reader.left() == 0, "bytes follow its end").map(|()| table)
 }
 
+fn get_spread(reader: &mut Reader) -> Read<SpreadSettings> {
+    let (revision, splits_multi) = (get_revision(reader)?, get_flag(reader)?);
+    Ok(SpreadSettings { revision, splits_multi, gathers_at: get_maybe(reader, get_shard)? })
+}
+
+fn get_count(reader: &mut Reader) -> Read<u32> {
+    let count = reader.varint_u32()?;
+    require(reader, (1..=MAX_SHARDS).contains(&count), "no such number of shards").map(|()| count)
+}
+
+/// Reads a row and its copy. Returns the shard to which it should move.
+fn get_row(reader: &mut Reader, rules: &mut Table, of: Partition) -> Read<Option<u32>> {
+    let shard = get_shard(reader)?;
+    let number = Number { freeze: get_revision(reader)?, stayed: get_flag(reader)? };
+    let wanted = get_maybe(reader, get_shard)?;
+    let freeze = get_maybe(reader, |reader| {
+        Ok(Freeze { number: get_revision(reader)?, target: get_shard(reader)? })
+    })?;
+    let copy = get_maybe(reader, |reader| {
+        let (run, batches) = (reader.varint()?, reader.varint()?);
+        Ok(Progress { run, batches, complete: get_maybe(reader, Reader::varint)? })
+    })?;
+    rules.rows.insert(of, Row { owner: Owner { shard, number }, freeze });
+    rules.copies.extend(copy.map(|copy| (of, copy)));
+    Ok(wanted)
+}
+
 pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
+    step.partition().into_iter().for_each(|number| out.raw(&[OF_PARTITION, number]));
     match step {
+        &ShardStep::Divide { keyspace, splits_multi } => {
+            put_numbers(out, &[12, keyspace.into(), splits_multi.into()]);
+        }
+        &ShardStep::SetSpread { keyspace, splits_multi, gathers_at } => {
+            put_numbers(out, &[13, keyspace.into(), splits_multi.into()]);
+            put_maybe(out, gathers_at, |out, shard| out.varint(shard.into()));
+        }
+        &ShardStep::SetActive(shards) => put_numbers(out, &[14, shards.into()]),
         ShardStep::Admit { shard, cluster, replaces } => {
             put_numbers(out, &[1, (*shard).into()]);
             out.raw(cluster);
@@ -226,14 +300,14 @@ pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
             put_numbers(out, &[5, keyspace.into()]);
             put_maybe(out, target, |out, shard| out.varint(shard.into()));
         }
-        &ShardStep::Freeze { keyspace, target, target_revision } => {
+        &ShardStep::Freeze { keyspace, target, target_revision, .. } => {
             put_numbers(out, &[6, keyspace.into(), target.into(), target_revision]);
         }
-        &ShardStep::Decide { keyspace, number, shard, cluster } => {
+        &ShardStep::Decide { keyspace, number, shard, cluster, .. } => {
             put_numbers(out, &[7, keyspace.into(), number, shard.into()]);
             out.raw(&cluster);
         }
-        &ShardStep::DropCopy { keyspace, run } => put_numbers(out, &[8, keyspace.into(), run]),
+        &ShardStep::DropCopy { keyspace, run, .. } => put_numbers(out, &[8, keyspace.into(), run]),
         &ShardStep::AdoptSession { session, idle_ms } => put_numbers(out, &[9, session, idle_ms]),
         ShardStep::ForgetSessions(sessions) => {
             out.u8(10);
@@ -247,7 +321,12 @@ pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
 }
 
 pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
-    Ok(match reader.u8()? {
+    let (partition, tag) = match reader.u8()? {
+        OF_PARTITION => (Some(reader.u8()?), reader.u8()?),
+        tag => (None, tag),
+    };
+    require(reader, partition.is_none() || (6..=8).contains(&tag), "the step has no partition")?;
+    Ok(match tag {
         1 => ShardStep::Admit {
             shard: get_shard(reader)?,
             cluster: reader.array()?,
@@ -266,25 +345,37 @@ pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
             target: get_maybe(reader, get_shard)?,
         },
         6 => ShardStep::Freeze {
+            partition,
             keyspace: reader.varint_u32()?,
             target: get_shard(reader)?,
             target_revision: get_revision(reader)?,
         },
         7 => ShardStep::Decide {
+            partition,
             keyspace: reader.varint_u32()?,
             number: get_revision(reader)?,
             shard: get_shard(reader)?,
             cluster: reader.array()?,
         },
-        8 => ShardStep::DropCopy { keyspace: reader.varint_u32()?, run: reader.varint()? },
+        8 => {
+            ShardStep::DropCopy { partition, keyspace: reader.varint_u32()?, run: reader.varint()? }
+        }
         9 => ShardStep::AdoptSession { session: reader.varint()?, idle_ms: reader.varint()? },
         10 => ShardStep::ForgetSessions(get_all(reader, Reader::varint)?),
         11 => ShardStep::KeepSessions(get_all(reader, |one| Ok((one.varint()?, one.varint()?)))?),
+        12 => ShardStep::Divide { keyspace: reader.varint_u32()?, splits_multi: get_flag(reader)? },
+        13 => ShardStep::SetSpread {
+            keyspace: reader.varint_u32()?,
+            splits_multi: get_flag(reader)?,
+            gathers_at: get_maybe(reader, get_shard)?,
+        },
+        14 => ShardStep::SetActive(get_count(reader)?),
         tag => return Err(reader.unknown("step", tag.into())),
     })
 }
 
 pub(in crate::state) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
+    batch.partition.into_iter().for_each(|number| out.u8(number));
     put_numbers(out, &[batch.keyspace.into(), batch.run, batch.index, batch.revision, batch.cap]);
     put_policy(out, batch.policy);
     out.varint(batch.next_order);
@@ -295,8 +386,9 @@ pub(in crate::state) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
     });
 }
 
-pub(in crate::state) fn get_batch(reader: &mut Reader) -> Read<CopyBatch> {
+pub(in crate::state) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBatch> {
     let batch = CopyBatch {
+        partition: has_partition.then(|| reader.u8()).transpose()?,
         keyspace: reader.varint_u32()?,
         run: reader.varint()?,
         index: get_revision(reader)?,
@@ -317,15 +409,17 @@ pub(in crate::state) fn get_batch(reader: &mut Reader) -> Read<CopyBatch> {
         })?,
     };
     let is_version = |version| (1..=batch.revision).contains(&version);
+    let is_key = |key: &[u8]| batch.partition.is_none_or(|number| number == partition(key));
     let belongs = |piece: &Piece| match piece {
         Piece::Value(head, _) | Piece::Elements(head, ..) => {
-            is_version(head.version) && head.order < batch.next_order
+            is_version(head.version) && head.order < batch.next_order && is_key(&head.key)
         }
         Piece::Claim(place, claim) => {
-            place.starts_with(&batch.keyspace.to_be_bytes())
+            is_claim_of(place, batch.keyspace, partitions_at(batch.partition))
                 && claim.is_none_or(|claim| is_version(claim.token))
         }
-        Piece::Gone(_) | Piece::Session(..) | Piece::Outcome(..) => true,
+        Piece::Gone(key) => is_key(key),
+        Piece::Session(..) | Piece::Outcome(..) => true,
     };
     let fits = batch.next_order <= MAX_ORDER && batch.pieces.iter().all(belongs);
     require(reader, fits, "a piece does not belong to its copy").map(|()| batch)

@@ -25,6 +25,8 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyBatch {
     pub(super) keyspace: u32,
+    /// Its partition, if it is spread.
+    pub(super) partition: Option<u8>,
     /// See [`Batch`].
     pub(super) run: u64,
     pub(super) index: u64,
@@ -107,6 +109,11 @@ pub(super) fn bytes_of_edit(edit: &ElementEdit) -> usize {
 }
 
 impl CopyBatch {
+    /// The partition to which it belongs, if its keyspace is spread.
+    pub fn partition(&self) -> Option<u8> {
+        self.partition
+    }
+
     /// About its size in the log.
     pub fn bytes(&self) -> usize {
         self.pieces.iter().map(Piece::bytes).sum()
@@ -120,7 +127,7 @@ impl Keyspace {
         let KeyHead { key, value_type, version, deadline, order, mark } = head;
         self.remove(key);
         let deadline = deadline.map(|at| at.0);
-        self.restore(Record::new(key, value, *value_type, *version, deadline, *order), *mark)
+        self.restore(Record::new(key, value, *value_type, *version, deadline, *order), *mark, None)
     }
 
     fn store_edits(&mut self, head: &KeyHead, is_new: bool, edits: &[ElementEdit]) {
@@ -138,11 +145,7 @@ impl Keyspace {
         let deadline = head.deadline.map(|at| at.0);
         let record = record_of(&head.key, &elements, head.version, deadline, head.order);
         self.remove(&head.key);
-        if self.restore(record, head.mark)
-            && let Some(place) = self.elements_mut(head.order)
-        {
-            *place = elements;
-        }
+        self.restore(record, head.mark, Some(elements));
     }
 }
 
@@ -153,25 +156,24 @@ impl Machine {
         batch: &CopyBatch,
         hash: &mut EntryHash,
     ) -> Result<Outcome, Rejection> {
-        let &CopyBatch { keyspace: id, run, index, end, .. } = batch;
-        let mut table = self.draft_table()?;
-        let progress = table.rules.copies.get(&part(id));
+        let &CopyBatch { keyspace: id, partition, run, index, end, .. } = batch;
+        let (mut table, of) = (self.draft_table()?, part(id, partition));
+        let progress = table.rules.copies.get(&of);
         if progress
             .is_some_and(|copy| copy.run == run && copy.batches.checked_sub(1) == Some(index))
         {
             return Ok(Outcome::Done);
         }
-        table.rules.copy(&Batch {
-            part: part(id),
-            run,
-            index,
-            complete: end.map(|end| end.freeze),
-        })?;
-        self.reserve(&mut table, batch)?;
+        table.rules.copy(&Batch { part: of, run, index, complete: end.map(|end| end.freeze) })?;
+        let bytes_before = self.keyspaces.get(&id).map_or(0, Keyspace::bytes);
+        match partition {
+            None => self.reserve(&mut table, batch)?,
+            Some(_) => self.reserve_for_partition(&table, batch)?,
+        }
         self.revision = self.revision.max(batch.revision);
         let Self { keyspaces, claims, sessions, clock, .. } = self;
         let copy = keyspaces.get_mut(&id).ok_or(Rejection::OutOfStep)?;
-        copy.order.next = copy.order.next.max(batch.next_order);
+        copy.edit(partition, |trees| trees.next = trees.next.max(batch.next_order));
         for piece in &batch.pieces {
             match piece {
                 Piece::Value(head, value) => _ = copy.store(head, value),
@@ -187,29 +189,76 @@ impl Machine {
                 }
             }
         }
-        let found = (copy.keys(), copy.bytes_as_trees());
+        let found = copy.counts_at(partition);
         hash.keyspace(id, &[found.0.to_le_bytes(), found.1.to_le_bytes()].concat());
         match end {
             // Without the copy, the decision leaves the keyspace at its source.
             Some(end) if (end.keys, end.bytes) != found => {
-                table.rules.copies.remove(&part(id));
-                self.discard_keyspace(id);
+                table.rules.copies.remove(&of);
+                self.discard(of);
+                self.discard_if_unused(&table, id);
             }
             Some(end) => {
-                (copy.evictions, copy.expirations) = (end.evictions, end.expirations);
-                copy.arrival.since = end.unchanged_since;
+                if partition.is_none() {
+                    (copy.evictions, copy.expirations) = (end.evictions, end.expirations);
+                }
+                copy.change_arrival(partition, |arrival| arrival.since = end.unchanged_since);
             }
             None => {}
         }
         self.keep_table(table, hash);
+        // The partitions that are served here make room, as for a write.
+        if partition.is_some()
+            && let Ok(mut change) = self.change(id, 0, hash)
+            && let Some(cap) = change.keyspace.effective_cap
+        {
+            change.shrink(cap.max(bytes_before), |_| false);
+        }
         Ok(Outcome::Done)
+    }
+
+    /// Checks that there is room for a batch of a partition, whose copy counts towards the cap of
+    /// its keyspace. The first batch of a run begins an empty copy.
+    fn reserve_for_partition(
+        &mut self,
+        table: &ShardTable,
+        batch: &CopyBatch,
+    ) -> Result<(), Rejection> {
+        let id = batch.keyspace;
+        let listed = table.listed.get(&id).ok_or(Rejection::OutOfStep)?;
+        if let Some(keyspace) = self.keyspaces.get(&id) {
+            let is_key = |piece: &&Piece| matches!(piece, Piece::Value(..) | Piece::Elements(..));
+            let keys = batch.pieces.iter().filter(is_key);
+            let needed: u64 = keys.map(|piece| Keyspace::counted(piece.bytes())).sum();
+            let cap = keyspace.effective_cap.unwrap_or(u64::MAX);
+            let can_evict = keyspace.policy != Policy::NoEviction
+                && cap.checked_sub(needed).is_some_and(|to| keyspace.can_shrink(to, None));
+            if needed > 0 && keyspace.bytes() + needed > cap && !can_evict {
+                return Err(Rejection::NoRoom { needed, cap });
+            }
+        } else {
+            let mut new =
+                Keyspace::new(&listed.name, listed.cap, listed.policy, self.feature_level);
+            new.divide();
+            self.check_share(id, listed.cap)?;
+            self.try_to_share(false, listed.cap, |machine| {
+                drop(machine.keyspaces.insert(id, new))
+            })?;
+        }
+        if batch.index == 0 {
+            self.discard(part(id, batch.partition));
+        }
+        Ok(())
     }
 
     /// Gives the copy its part of the cap, as a new keyspace gets it. The first batch of a run
     /// begins an empty copy.
     fn reserve(&mut self, table: &mut ShardTable, batch: &CopyBatch) -> Result<(), Rejection> {
         let &CopyBatch { keyspace: id, cap, policy, index, .. } = batch;
-        let listed = table.listed.get_mut(&id).ok_or(Rejection::OutOfStep)?;
+        // This shard has heard that the keyspace is spread, so the run is an old one.
+        let is_dividing = table.is_dividing(id);
+        let listed = table.listed.get_mut(&id).filter(|_| !is_dividing);
+        let listed = listed.ok_or(Rejection::OutOfStep)?;
         (listed.cap, listed.policy) = (cap, policy);
         let level = self.feature_level;
         let empty = || Keyspace::new(&listed.name, cap, policy, level);

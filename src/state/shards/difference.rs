@@ -11,7 +11,10 @@ use std::{borrow::Cow, ops::Bound};
 
 use bytes::Bytes;
 
-use super::copy::{CopyBatch, CopyEnd, KeyHead, Piece, bytes_of_edit};
+use super::{
+    copy::{CopyBatch, CopyEnd, KeyHead, Piece, bytes_of_edit},
+    partitions_at,
+};
 use crate::{
     planted::{self, Bug},
     state::{
@@ -25,6 +28,8 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct Departing {
     id: u32,
+    /// If it is set, `keyspace` is only this partition.
+    partition: Option<u8>,
     keyspace: Keyspace,
     claims: Leases,
     sessions: Sessions,
@@ -34,12 +39,19 @@ pub struct Departing {
 }
 
 impl Machine {
-    /// A frozen copy of a keyspace that this shard has. It takes microseconds at any size.
-    pub fn departing(&self, id: u32) -> Option<Departing> {
-        let frozen = self.shard_table().filter(|_| !self.is_unloaded())?.placement(id)?.frozen;
+    /// A frozen copy of a keyspace or a partition that this shard has. It takes microseconds at any
+    /// size.
+    pub fn departing(&self, id: u32, partition: Option<u8>) -> Option<Departing> {
+        let table = self.shard_table().filter(|table| table.has(id, partition))?;
+        let frozen = table.placement_at(id, partition)?.frozen;
+        let keyspace = self.visible(id).filter(|_| !self.is_unloaded())?;
         Some(Departing {
             id,
-            keyspace: self.visible(id)?.clone(),
+            partition,
+            keyspace: match partition {
+                Some(number) => keyspace.partition_alone(number),
+                None => (!keyspace.is_divided()).then(|| keyspace.clone())?,
+            },
             claims: self.claims.clone(),
             sessions: self.sessions.clone(),
             revision: self.revision,
@@ -65,7 +77,7 @@ impl Departing {
 
     fn end(&self) -> Option<CopyEnd> {
         let ((freeze, history), keyspace) = (self.frozen.as_ref()?, &self.keyspace);
-        let last = history.last_change_of(self.id);
+        let last = history.last_change_of(self.id, partitions_at(self.partition));
         let unchanged_since = last.unwrap_or(history.floor().revision.max(keyspace.arrival.since));
         Some(CopyEnd {
             freeze: *freeze,
@@ -179,15 +191,16 @@ impl CopyRun {
 
 impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
     fn send(&mut self, end: Option<CopyEnd>) -> Result<(), E> {
-        let Departing { id, keyspace, revision, .. } = self.now;
+        let Departing { id, partition, keyspace, revision, .. } = self.now;
         let batch = CopyBatch {
             keyspace: *id,
+            partition: *partition,
             run: self.run.id,
             index: self.run.batches,
             revision: *revision,
             cap: keyspace.cap,
             policy: keyspace.policy,
-            next_order: keyspace.order.next,
+            next_order: keyspace.whole.next,
             pieces: std::mem::take(&mut self.pieces),
             end,
         };
@@ -279,8 +292,8 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
     }
 
     fn add_claims(&mut self, before: &Leases) -> Result<(), E> {
-        let Departing { id, claims, .. } = self.now;
-        for (old, new) in claims.changes_since(before, *id) {
+        let Departing { id, partition, claims, .. } = self.now;
+        for (old, new) in claims.changes_since(before, (*id, partitions_at(*partition))) {
             let claim = new.and_then(|new| {
                 Some(Lease { token: new.version(), deadline: self.later(new.deadline())? })
             });

@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `rules` | who has a keyspace, and how that changes. `tests/shard_model` explores this file |
 //! | `table` | what a shard knows, and tells the others |
+//! | `placement` | whether this shard serves a request |
+//! | `spread`, `layout` | how a keyspace gets partitions; where each should be |
 //! | `steps` | the commands that change the table, and what they do to the keyspaces |
 //! | `copy` | the batches in which a keyspace travels, and how the target stores them |
 //! | `difference` | how the source makes them |
@@ -17,27 +19,40 @@
 //! 1. Shard 0 gives each keyspace its id, and all shards use that.
 //! 2. A shard that has seen an id and has no row for it knows that the keyspace was dropped.
 //! 3. The state has a keyspace exactly if the table says that it is here, or is being copied here.
-//!    "default" is everywhere, but hidden except on shard 0. It has no row, and never moves.
+//!    "default" is everywhere, but hidden except on shard 0. It has no row, and never moves, until
+//!    it is spread.
+//! 4. A spread keyspace has no undivided keys, and keys only in the partitions that are here.
 
 pub(super) mod codec;
 mod copy;
 mod difference;
+mod layout;
 mod outlook;
+mod placement;
 mod rules;
+mod spread;
 mod steps;
 mod table;
 
 pub use copy::CopyBatch;
 pub use difference::{CopyRun, Departing};
+pub use layout::layout;
 pub use outlook::Outlook;
+pub use placement::PartitionMap;
 pub use steps::ShardStep;
 pub use table::{Placement, ShardTable};
 
-use super::{Machine, keyspace::Standing};
-use crate::{
-    error::Rejection,
-    planted::{self, Bug},
+use std::sync::Arc;
+
+use super::{
+    Machine, PartitionSet,
+    keyspace::{Place, Standing},
 };
+
+/// One partition, or all of a keyspace that is not spread.
+pub(super) fn partitions_at(place: Place) -> PartitionSet {
+    place.map_or(PartitionSet::ALL, PartitionSet::of)
+}
 
 impl Machine {
     /// What this shard knows of all shards; `None` if it is the only one, and always was. Its
@@ -59,37 +74,44 @@ impl Machine {
         Some(table)
     }
 
-    /// Checks that this shard serves a keyspace now. One that it does not know passes.
-    ///
-    /// # Errors
-    /// `Elsewhere`, `Frozen` or `AwaitingShards`.
-    pub fn check_placement(&self, keyspace: u32) -> Result<(), Rejection> {
-        self.shard_table().map_or(Ok(()), |table| table.check_placement(keyspace))
-    }
-
-    /// The same for a write.
-    pub(super) fn check_placement_of_write(&self, keyspace: u32) -> Result<(), Rejection> {
-        match self.check_placement(keyspace) {
-            Err(Rejection::Frozen) if planted::has(Bug::FrozenWrites) => Ok(()),
-            checked => checked,
-        }
-    }
-
-    /// The keyspaces that are being copied to this shard, with their counted bytes.
+    /// The keyspaces that are being copied to this shard, with the counted bytes of their copies.
     pub fn copies(&self) -> impl Iterator<Item = (u32, u64)> {
-        let hidden = self.keyspaces.iter().filter(|(_, one)| one.standing == Standing::Hidden);
-        hidden.filter(|(id, _)| **id != 0).map(|(id, copy)| (*id, copy.bytes()))
+        self.keyspaces.iter().filter_map(|(id, one)| {
+            let table = self.shard_table()?;
+            let mut copies = table.copies().filter(|(of, ..)| of == id).peekable();
+            copies.peek()?;
+            let bytes = match table.is_spread(*id) {
+                true => copies.map(|(_, place, _)| one.bytes_at(place)).sum(),
+                false => one.bytes(),
+            };
+            Some((*id, bytes))
+        })
+    }
+
+    /// The counted bytes of a partition on this shard.
+    pub fn bytes_of_partition(&self, keyspace: u32, partition: u8) -> u64 {
+        self.keyspaces.get(&keyspace).map_or(0, |one| one.bytes_at(Some(partition)))
     }
 
     /// Sets all that follows from the table.
     pub(super) fn follow_table(&mut self) {
-        let Some(table) = &self.shards else { return };
+        let Some(table) = self.shards.clone() else { return };
         self.sessions.follow_first_shard(table.shard() != 0);
-        for (id, keyspace) in &mut self.keyspaces {
-            keyspace.standing = match table.check_placement(*id) {
-                Ok(()) => Standing::Served,
-                Err(_) if table.has(*id) => Standing::Held,
-                Err(_) => Standing::Hidden,
+        let map = |id: &u32| Some((*id, Arc::new(table.partition_map(*id)?)));
+        self.partition_maps = table.listed.keys().filter_map(map).collect();
+        for id in self.keyspaces.keys().copied().collect::<Vec<_>>() {
+            let is_served = self.check_placement(id, || PartitionSet::ALL).is_ok();
+            let Some(keyspace) = self.keyspaces.get_mut(&id) else { continue };
+            keyspace.standing = match self.partition_maps.get(&id).zip(table.listed.get(&id)) {
+                Some((map, listed)) => {
+                    (keyspace.cap, keyspace.policy) = (listed.cap, listed.policy);
+                    keyspace.set_scope(map.served);
+                    keyspace.set_owned(map.owned);
+                    if map.owned.is_empty() { Standing::Hidden } else { Standing::Served }
+                }
+                None if is_served => Standing::Served,
+                None if table.has(id, None) => Standing::Held,
+                None => Standing::Hidden,
             };
         }
     }
@@ -97,10 +119,21 @@ impl Machine {
     /// The first broken invariant of this module.
     pub(super) fn violation_of_shards(&self) -> Option<&'static str> {
         let table = self.shard_table()?;
-        let here =
-            table.listed.keys().filter(|id| table.has(**id) || table.copy_run(**id).is_some());
+        let here = table.listed.keys().filter(|id| **id != 0 && table.rules.holds(**id));
         let present = self.keyspaces.iter().filter(|(id, one)| **id != 0 && !one.dropped);
-        let fits = here.eq(present.map(|(id, _)| id)) && table.next_keyspace == self.next_keyspace;
-        (!fits).then_some("the keyspaces do not match the table of shards")
+        if !here.eq(present.map(|(id, _)| id)) || table.next_keyspace != self.next_keyspace {
+            return Some("the keyspaces do not match the table of shards");
+        }
+        let has_stray_keys = |id: u32| {
+            let Some(keyspace) = self.keyspaces.get(&id) else { return false };
+            let is_here = |place| table.has(id, place) || table.copy_run(id, place).is_some();
+            let mut others = keyspace.places(PartitionSet::ALL).filter(|place| !is_here(*place));
+            !keyspace.is_divided()
+                || keyspace.is_dividing()
+                || others.any(|place| keyspace.counts_at(place).0 > 0)
+        };
+        self.spread_keyspaces()
+            .any(has_stray_keys)
+            .then_some("a key is in no partition of this shard")
     }
 }

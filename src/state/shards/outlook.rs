@@ -3,20 +3,21 @@
 //! They may know that a keyspace has come to this shard, of which this cluster has no data. The
 //! keyspace then begins empty, and an operator must be told.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::{
+    partitions_at,
     rules::{LOST_REVISIONS, Records},
     table::ShardTable,
 };
-use crate::state::{DEFAULT_KEYSPACE_NAME, Machine};
+use crate::state::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet};
 
 /// What a cluster will have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outlook {
     /// The number of keys that it will serve.
     pub keys: u64,
-    /// The names of its keyspaces of which it has no data.
+    /// The names of its keyspaces of which it has no data, at least in some partitions.
     pub empty: Vec<String>,
 }
 
@@ -35,29 +36,31 @@ impl Machine {
             return Outlook { keys: self.keys(), empty: Vec::new() };
         };
         let (me, is_new) = (table.rules.me, table.installation.is_none());
-        let mut kept: BTreeSet<u32> = self.keyspaces.keys().copied().collect();
+        let mut kept: BTreeMap<u32, _> =
+            self.keyspaces.keys().map(|id| (*id, PartitionSet::ALL)).collect();
         table.begin_again(me.cluster);
         for mut told in told.iter().cloned() {
             // The two shards admit each other first.
             told.rules.clusters.insert(me.shard, me.cluster);
             table.rules.clusters.insert(told.shard(), told.cluster());
-            for (id, records) in table.learn(&told, &mut 0).unwrap_or_default() {
+            for (of, records) in table.learn(&told, &mut 0).unwrap_or_default() {
                 if records == Records::Drop {
-                    kept.remove(&id);
+                    kept.entry(of.keyspace).and_modify(|kept| *kept -= partitions_at(of.part));
                 }
             }
         }
         if is_new && table.installation.is_some_and(|first| first != me.cluster) {
             kept.remove(&0);
         }
-        let all = table.placements().map(|one| (one.id, one.name));
-        let own = [(0, DEFAULT_KEYSPACE_NAME)].into_iter().chain(all);
+        let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
         let mut outlook = Outlook::default();
-        for (id, name) in own.filter(|(id, _)| table.has(*id)) {
-            match self.keyspaces.get(&id).filter(|_| kept.contains(&id)) {
-                Some(keyspace) => outlook.keys += keyspace.keys(),
-                None => outlook.empty.push(name.to_owned()),
+        for (id, name) in [(0, DEFAULT_KEYSPACE_NAME)].into_iter().chain(all) {
+            let (owned, kept) = (table.owned(id), kept.get(&id).copied().unwrap_or_default());
+            if let Some(keyspace) = self.keyspaces.get(&id).filter(|_| !(owned & kept).is_empty()) {
+                let keys = keyspace.places(owned & kept).map(|place| keyspace.counts_at(place).0);
+                outlook.keys += keys.sum::<u64>();
             }
+            outlook.empty.extend((!(owned - kept).is_empty()).then(|| name.to_owned()));
         }
         outlook
     }

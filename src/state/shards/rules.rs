@@ -418,7 +418,6 @@ impl Table {
     ///
     /// # Errors
     /// If the shard does not serve the whole keyspace.
-    #[allow(dead_code, reason = "only the model checker spreads keyspaces")]
     pub(crate) fn spread(&mut self, keyspace: u32, last: u8) -> Result<(), Refusal> {
         let whole = Partition::whole(keyspace);
         self.check_form(whole)?;
@@ -433,7 +432,6 @@ impl Table {
     }
 
     /// Whether the shard has any part of a keyspace, or a copy of one.
-    #[allow(dead_code, reason = "only the model checker spreads keyspaces")]
     pub(crate) fn holds(&self, keyspace: u32) -> bool {
         self.parts(keyspace).any(|part| self.has(part) || self.copies.contains_key(&part))
     }
@@ -511,7 +509,7 @@ impl Table {
     }
 
     /// The rows of a keyspace.
-    fn parts(&self, keyspace: u32) -> impl Iterator<Item = Partition> {
+    pub(crate) fn parts(&self, keyspace: u32) -> impl Iterator<Item = Partition> {
         let all = Partition::whole(keyspace)..=Partition { keyspace, part: Some(u8::MAX) };
         self.rows.range(all).map(|(part, _)| *part)
     }

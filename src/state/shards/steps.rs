@@ -10,13 +10,16 @@ use std::{
 
 use super::{
     codec::encode_table,
-    rules::{self, Answer, Freeze, News, Number, Owner, Proposal, Records, Row, Sender, Table},
+    partitions_at,
+    rules::{
+        self, Answer, Freeze, News, Number, Owner, Partition, Proposal, Records, Row, Sender, Table,
+    },
     table::{Listed, ShardTable, part},
 };
 use crate::{
     error::{Bounded, Rejection},
     state::{
-        MAX_KEYSPACES, Machine, Outcome, Policy, Position,
+        MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
         hash::EntryHash,
         history::History,
         keyspace::{Arrival, Keyspace},
@@ -62,6 +65,8 @@ pub enum ShardStep {
     Freeze {
         /// The keyspace.
         keyspace: u32,
+        /// Its partition, if it is spread.
+        partition: Option<u8>,
         /// The shard to which it should move.
         target: u32,
         /// A recent revision of that shard.
@@ -71,6 +76,8 @@ pub enum ShardStep {
     Decide {
         /// The keyspace.
         keyspace: u32,
+        /// Its partition, if it is spread.
+        partition: Option<u8>,
         /// The number of its freeze.
         number: u64,
         /// The source.
@@ -82,6 +89,8 @@ pub enum ShardStep {
     DropCopy {
         /// The keyspace.
         keyspace: u32,
+        /// Its partition, if it is spread.
+        partition: Option<u8>,
         /// The run to which the copy belongs.
         run: u64,
     },
@@ -96,6 +105,45 @@ pub enum ShardStep {
     ForgetSessions(Vec<u64>),
     /// Keep sessions that are used on other shards open, each for so many milliseconds.
     KeepSessions(Vec<(u64, u64)>),
+    /// Begin to spread a keyspace of this shard.
+    Divide {
+        /// The keyspace.
+        keyspace: u32,
+        /// See [`PartitionMap::splits_multi`](super::PartitionMap::splits_multi).
+        splits_multi: bool,
+    },
+    /// Change the settings of a spread keyspace, on the shard with its partition 0.
+    SetSpread {
+        /// The keyspace.
+        keyspace: u32,
+        /// As before.
+        splits_multi: bool,
+        /// The shard to which all partitions should move; `None` to spread them again.
+        gathers_at: Option<u32>,
+    },
+    /// Say how many shards should have data. Only shard 0 does.
+    SetActive(u32),
+}
+
+impl ShardStep {
+    /// The partition of a step of a move.
+    pub(super) fn partition(&self) -> Option<u8> {
+        match self {
+            Self::Freeze { partition, .. }
+            | Self::Decide { partition, .. }
+            | Self::DropCopy { partition, .. } => *partition,
+            _ => None,
+        }
+    }
+
+    /// Whether it needs [`SPREAD_LEVEL`](crate::state::SPREAD_LEVEL).
+    pub(in crate::state) fn concerns_partitions(&self) -> bool {
+        match self {
+            Self::Divide { .. } | Self::SetSpread { .. } | Self::SetActive(_) => true,
+            Self::Learn(told) => told.concerns_partitions(),
+            _ => self.partition().is_some(),
+        }
+    }
 }
 
 impl From<rules::Refusal> for Rejection {
@@ -116,22 +164,20 @@ impl ShardTable {
 
     fn list(&mut self, id: u32, name: &str, (cap, policy): (u64, Policy), shard: u32) {
         let owner = Owner { shard, number: Number::default() };
-        self.rules.rows.insert(part(id), Row { owner, freeze: None });
-        self.listed.insert(id, Listed { name: name.to_owned(), cap, policy, wanted: None });
+        self.rules.rows.insert(part(id, None), Row { owner, freeze: None });
+        let name = name.to_owned();
+        self.listed.insert(id, Listed { name, cap, policy, wanted: None, spread: None });
     }
 
     fn unlist(&mut self, id: u32) {
         self.listed.remove(&id);
-        self.rules.rows.remove(&part(id));
-        self.rules.copies.remove(&part(id));
+        self.dividing.remove(&id);
+        self.rules.rows.retain(|of, _| of.keyspace != id);
+        self.rules.copies.retain(|of, _| of.keyspace != id);
     }
 
-    /// Takes over what another shard knows. Returns what happens to the records of keyspaces.
-    pub(super) fn learn(
-        &mut self,
-        told: &Self,
-        revision: &mut u64,
-    ) -> Result<Vec<(u32, Records)>, Rejection> {
+    /// Checks that this shard may learn a table.
+    fn check_teller(&self, told: &Self) -> Result<(), Rejection> {
         let (from, me) = (told.rules.me, self.rules.me);
         let hears = self.unheard().contains(&from.shard);
         let is_foreign = self.installation.zip(told.installation).is_some_and(|(a, b)| a != b);
@@ -144,16 +190,30 @@ impl ShardTable {
         if is_foreign || !may_learn || from.shard == me.shard {
             return Err(Rejection::OutOfStep);
         }
+        Ok(())
+    }
+
+    /// Takes over what another shard knows. Returns what happens to the records of keyspaces.
+    pub(super) fn learn(
+        &mut self,
+        told: &Self,
+        revision: &mut u64,
+    ) -> Result<Vec<(Partition, Records)>, Rejection> {
+        self.check_teller(told)?;
+        let (from, me) = (told.rules.me, self.rules.me);
+        let hears = self.unheard().contains(&from.shard);
         // A survivor of shard 0 may have given an id to a keyspace that was never committed.
         let is_other = |id: &u32, name: &str| {
             told.listed.get(id).map_or(told.has_seen(*id), |theirs| hears && theirs.name != name)
         };
-        let gone = self.listed.iter().filter(|(id, listed)| is_other(id, &listed.name));
+        let gone =
+            self.listed.iter().filter(|(id, listed)| **id != 0 && is_other(id, &listed.name));
         let gone: BTreeSet<u32> = gone.map(|(id, _)| *id).collect();
-        let exists = |id: u32| self.listed.contains_key(&id) || !self.has_seen(id);
+        let exists = |id: u32| id == 0 || self.listed.contains_key(&id) || !self.has_seen(id);
         let owners = told.rules.rows.iter().filter(|(part, _)| exists(part.keyspace));
         let owners: Vec<_> = owners.map(|(part, row)| (*part, row.owner)).collect();
         gone.iter().for_each(|id| self.unlist(*id));
+        told.spread_keyspaces().for_each(|id| self.give_default_a_row(id));
 
         let news = if hears {
             let to = told.cluster_of(me.shard).ok_or(Rejection::OutOfStep)?;
@@ -162,16 +222,15 @@ impl ShardTable {
         } else {
             self.rules.learn(&News { from, owners: owners.clone() })?
         };
-        for (part, owner) in owners {
-            let Some(theirs) = told.listed.get(&part.keyspace) else { continue };
-            let new = Listed { wanted: None, ..theirs.clone() };
-            let listed = self.listed.entry(part.keyspace).or_insert(new);
-            if owner.shard == from.shard
-                && self.rules.rows.get(&part).is_some_and(|row| row.owner == owner)
-            {
-                (listed.cap, listed.policy) = (theirs.cap, theirs.policy);
+        for id in owners.iter().map(|(part, _)| part.keyspace).collect::<BTreeSet<_>>() {
+            let Some(theirs) = told.listed.get(&id) else { continue };
+            let own = self.listed.get(&id);
+            if own.is_none() || self.lacks_settings_of(told, id) {
+                let wanted = own.and_then(|own| own.wanted).filter(|_| theirs.spread.is_none());
+                self.listed.insert(id, Listed { wanted, ..theirs.clone() });
             }
         }
+        self.active = self.active.max(told.active);
         self.next_keyspace = self.next_keyspace.max(told.next_keyspace);
         self.installation = self.installation.or(told.installation);
         for shard in self.used_shards() {
@@ -179,8 +238,7 @@ impl ShardTable {
                 self.addresses.entry(shard).or_insert_with(|| addresses.clone());
             }
         }
-        let news = news.into_iter().map(|(part, records)| (part.keyspace, records));
-        Ok(gone.into_iter().map(|id| (id, Records::Drop)).chain(news).collect())
+        Ok(gone.into_iter().map(|id| (part(id, None), Records::Drop)).chain(news).collect())
     }
 }
 
@@ -234,6 +292,8 @@ impl Machine {
             installation: None,
             addresses: BTreeMap::new(),
             listed: BTreeMap::new(),
+            dividing: BTreeMap::new(),
+            active: None,
             next_keyspace: self.next_keyspace,
             revision: 0,
         };
@@ -255,7 +315,7 @@ impl Machine {
 
     /// Checks that this state may create a keyspace.
     pub(in crate::state) fn check_creation(&self, name: &str) -> Result<(), Rejection> {
-        self.check_placement(0)?;
+        self.check_first()?;
         let table = self.shard_table();
         if table.is_some_and(|table| !table.unheard().is_empty()) {
             return Err(Rejection::AwaitingShards);
@@ -263,7 +323,7 @@ impl Machine {
         if self.keyspace_id(name).is_some() {
             return Err(Rejection::KeyspaceExists);
         }
-        let listed = table.map_or(0, |table| table.listed.len() + 1);
+        let listed = table.map_or(0, |table| table.listed.range(1..).count() + 1);
         if self.keyspaces.len().max(listed) >= MAX_KEYSPACES {
             return Err(Rejection::TooMany {
                 what: Bounded::Keyspaces,
@@ -305,30 +365,62 @@ impl Machine {
         gone.clear();
         self.released += gone.take_released();
         self.garbage.append(gone.take_garbage());
-        self.garbage.add(0, self.history.forget(id));
-        self.claims.forget(id);
+        self.garbage.add(0, self.history.forget(id, PartitionSet::ALL));
+        self.claims.forget(id, PartitionSet::ALL);
     }
 
-    /// Does to the records of a keyspace what the rules say.
-    fn settle(&mut self, table: &mut ShardTable, id: u32, records: Records) {
-        let (has, at) = (table.has(id), self.revision);
-        if records == Records::Drop {
-            self.keep_departure(id);
+    /// The same for a keyspace or one of its partitions.
+    pub(super) fn discard(&mut self, Partition { keyspace: id, part: place }: Partition) {
+        let Some(number) = place else { return self.discard_keyspace(id) };
+        let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
+        // A copy has no changes, and the walk through the history takes a while.
+        if self.partition_maps.get(&id).is_none_or(|map| map.owned.has(number)) {
+            self.garbage.add(0, self.history.forget(id, partitions_at(place)));
+        }
+        keyspace.discard_partition(number);
+        self.claims.forget(id, partitions_at(place));
+    }
+
+    /// Removes a spread keyspace of which nothing is left here, so that it takes no part of the cap.
+    pub(super) fn discard_if_unused(&mut self, table: &ShardTable, id: u32) {
+        if id != 0 && !table.rules.holds(id) {
             self.discard_keyspace(id);
         }
+    }
+
+    /// Fails the large transactions that began before a partition came, left or was frozen. They
+    /// name what they have read only by hashes.
+    fn fence(&mut self, of: Partition) {
+        if let Some(keyspace) = self.keyspaces.get_mut(&of.keyspace).filter(|_| of.part.is_some()) {
+            keyspace.arrival.since = self.revision;
+        }
+    }
+
+    /// Does to the records of a keyspace or a partition what the rules say.
+    fn settle(&mut self, table: &mut ShardTable, of: Partition, records: Records) {
+        let (id, at) = (of.keyspace, self.revision);
+        if records == Records::Drop {
+            self.keep_departure(id, of.part);
+            self.discard(of);
+        }
+        let has = table.has(id, of.part);
         let Some(listed) = table.listed.get_mut(&id).filter(|_| records != Records::Keep) else {
             return;
         };
         listed.wanted = None;
         if has {
-            let level = self.feature_level;
-            let empty = || {
-                let mut empty = Keyspace::new(&listed.name, listed.cap, listed.policy, level);
-                empty.arrival = Arrival { since: at, at };
-                empty
-            };
-            self.keyspaces.entry(id).or_insert_with(empty).arrival.at = at;
+            let (level, is_empty) = (self.feature_level, records == Records::Drop);
+            let is_empty = is_empty || !self.keyspaces.contains_key(&id);
+            let empty = || Keyspace::new(&listed.name, listed.cap, listed.policy, level);
+            let keyspace = self.keyspaces.entry(id).or_insert_with(empty);
+            if of.part.is_some() {
+                keyspace.divide();
+            }
+            keyspace.change_arrival(of.part, |arrival| {
+                *arrival = Arrival { since: if is_empty { at } else { arrival.since }, at };
+            });
         }
+        self.fence(of);
     }
 
     /// Applies a step.
@@ -348,7 +440,36 @@ impl Machine {
                 let claim = rules::Claim { from: Sender { shard, cluster }, replaces };
                 table.rules.admit(&claim, &mut revision)?;
             }
-            ShardStep::Learn(told) => changed = table.learn(told, &mut revision)?,
+            ShardStep::Learn(told) => {
+                table.check_teller(told)?;
+                if self.divide_before(&mut table, told) {
+                    self.keep_table(table, hash);
+                    return Ok(Outcome::Done);
+                }
+                changed = table.learn(told, &mut revision)?;
+                for id in told.spread_keyspaces() {
+                    if table.is_spread(id) && self.partition_map(id).is_none() {
+                        self.note_spread(&mut table, id);
+                    }
+                }
+            }
+            &ShardStep::Divide { keyspace, splits_multi } => {
+                self.begin_spread(&mut table, keyspace, splits_multi)?;
+            }
+            &ShardStep::SetSpread { keyspace, splits_multi, gathers_at } => {
+                self.check_placement(keyspace, || PartitionSet::of(0))?;
+                Self::change_spread(&mut table, keyspace, &mut revision, |spread| {
+                    (spread.splits_multi, spread.gathers_at) = (splits_multi, gathers_at);
+                })?;
+            }
+            &ShardStep::SetActive(shards) => {
+                self.check_first()?;
+                if !table.unheard().is_empty() {
+                    return Err(Rejection::AwaitingShards);
+                }
+                revision = table.active.map_or(0, |(last, _)| last).max(revision) + 1;
+                table.active = Some((revision, shards));
+            }
             ShardStep::Withdraw => table.begin_again(table.cluster()),
             ShardStep::Create { name, cap, policy, shard } => {
                 self.check_creation(name)?;
@@ -359,6 +480,9 @@ impl Machine {
                 return Ok(Outcome::KeyspaceCreated { id });
             }
             &ShardStep::Want { keyspace, target } => {
+                if table.is_spread(keyspace) || table.is_dividing(keyspace) && target.is_some() {
+                    return Err(Rejection::OutOfStep);
+                }
                 match table.check_placement(keyspace) {
                     Err(Rejection::Frozen) if target.is_none() => {}
                     checked => checked?,
@@ -370,28 +494,32 @@ impl Machine {
                 }
                 listed.wanted = target;
             }
-            &ShardStep::Freeze { keyspace, target, target_revision } => {
-                if table.placement(keyspace).is_none_or(|one| one.wanted != Some(target)) {
+            &ShardStep::Freeze { keyspace, partition, target, target_revision } => {
+                let placement = table.placement_at(keyspace, partition);
+                if placement.is_none_or(|one| one.wanted != Some(target)) {
                     return Err(Rejection::OutOfStep);
                 }
-                table.rules.freeze(part(keyspace), target, target_revision, &mut revision)?;
+                let of = part(keyspace, partition);
+                table.rules.freeze(of, target, target_revision, &mut revision)?;
+                self.revision = revision;
+                self.fence(of);
             }
-            &ShardStep::Decide { keyspace, number, shard, cluster } => {
+            &ShardStep::Decide { keyspace, partition, number, shard, cluster } => {
                 table.listed.get(&keyspace).ok_or(Rejection::OutOfStep)?;
                 let (source, freeze) =
                     (Sender { shard, cluster }, Freeze { number, target: table.shard() });
-                let proposal = Proposal { part: part(keyspace), source, freeze };
-                let had = table.has(keyspace);
+                let proposal = Proposal { part: part(keyspace, partition), source, freeze };
+                let had = table.has(keyspace, partition);
                 let records = table.rules.decide(&proposal, &mut revision)?;
                 // A keyspace can be frozen elsewhere before this shard has learned that it left.
-                changed.push((keyspace, if had { Records::Drop } else { records }));
+                changed.push((proposal.part, if had { Records::Drop } else { records }));
             }
-            &ShardStep::DropCopy { keyspace, run } => {
-                if table.copy_run(keyspace) != Some(run) {
+            &ShardStep::DropCopy { keyspace, partition, run } => {
+                if table.copy_run(keyspace, partition) != Some(run) {
                     return Err(Rejection::OutOfStep);
                 }
-                table.rules.drop_copy(part(keyspace))?;
-                changed.push((keyspace, Records::Drop));
+                table.rules.drop_copy(part(keyspace, partition))?;
+                changed.push((part(keyspace, partition), Records::Drop));
             }
             ShardStep::AdoptSession { .. }
             | ShardStep::ForgetSessions(_)
@@ -402,9 +530,10 @@ impl Machine {
         if hears_of_a_loss && self.feature_level >= 4 {
             self.history = History::from(Position::after(revision));
         }
-        for (id, records) in changed {
-            self.settle(&mut table, id, records);
+        for (of, records) in changed {
+            self.settle(&mut table, of, records);
         }
+        table.spread_keyspaces().for_each(|id| self.discard_if_unused(&table, id));
         self.keep_table(table, hash);
         Ok(Outcome::Done)
     }

@@ -2,23 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rules::{Access, ClusterId, Partition, Table};
+use super::{
+    layout,
+    rules::{Access, ClusterId, Number, Owner, Partition, Row, Table},
+};
 use crate::{
     error::Rejection,
-    state::{DEFAULT_KEYSPACE_NAME, Policy},
+    state::{DEFAULT_KEYSPACE_NAME, PartitionSet, Policy},
 };
 
 /// What a shard knows of all shards and keyspaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardTable {
-    /// The owners. It has a row for each listed keyspace.
+    /// The owners. It has a row for each listed keyspace, or for each of its partitions.
     pub(super) rules: Table,
     /// The id of the first cluster of shard 0; `None` until a new cluster has heard it.
     pub(super) installation: Option<ClusterId>,
     /// Client addresses of all shards, including this one.
     pub(super) addresses: BTreeMap<u32, Vec<String>>,
-    /// All keyspaces but "default", by id.
+    /// All keyspaces by id, but "default" only if it is spread.
     pub(super) listed: BTreeMap<u32, Listed>,
+    /// The keyspaces that this shard divides, each with [`SpreadSettings::splits_multi`].
+    pub(super) dividing: BTreeMap<u32, bool>,
+    /// The revision at which shard 0 has last said how many shards are active, and that number.
+    pub(super) active: Option<(u64, u32)>,
     /// This shard has seen all lower ids.
     pub(super) next_keyspace: u32,
     /// The state's revision when the table was told; 0 in the state itself.
@@ -34,13 +41,27 @@ pub(super) struct Listed {
     pub(super) policy: Policy,
     /// The shard to which it should move. Only its owner knows.
     pub(super) wanted: Option<u32>,
+    pub(super) spread: Option<SpreadSettings>,
 }
 
-/// Where a keyspace is, as one shard knows it.
+/// What a spread keyspace has besides. The owner of partition 0 changes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SpreadSettings {
+    /// Of the last change, also of the cap or the policy. The highest one counts.
+    pub(super) revision: u64,
+    /// See [`PartitionMap::splits_multi`](super::PartitionMap::splits_multi).
+    pub(super) splits_multi: bool,
+    /// The shard to which all partitions should move.
+    pub(super) gathers_at: Option<u32>,
+}
+
+/// Where a keyspace or a partition is, as one shard knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Placement<'a> {
     /// Its id.
     pub id: u32,
+    /// The number of the partition; `None` for a keyspace that is not spread.
+    pub partition: Option<u8>,
     /// Its name.
     pub name: &'a str,
     /// Its cap in bytes; 0 for none.
@@ -49,7 +70,7 @@ pub struct Placement<'a> {
     pub policy: Policy,
     /// The shard that has it.
     pub shard: u32,
-    /// The shard to which it should move. Only its owner knows.
+    /// The shard to which it should move. Of a whole keyspace, only the owner knows.
     pub wanted: Option<u32>,
     /// The number of its freeze, and the shard that decides. Only its owner knows.
     pub frozen: Option<(u64, u32)>,
@@ -62,9 +83,9 @@ impl Placement<'_> {
     }
 }
 
-/// The row of a keyspace.
-pub(super) fn part(keyspace: u32) -> Partition {
-    Partition::whole(keyspace)
+/// The row of a whole keyspace, or of a partition.
+pub(super) fn part(keyspace: u32, part: Option<u8>) -> Partition {
+    Partition { keyspace, part }
 }
 
 impl ShardTable {
@@ -108,23 +129,90 @@ impl ShardTable {
         keyspace < self.next_keyspace
     }
 
-    /// Where a keyspace is; `None` for "default", and for one that does not exist.
+    /// Where a keyspace is; `None` for "default", for a spread one, and for one that does not exist.
     pub fn placement(&self, id: u32) -> Option<Placement<'_>> {
-        let (Listed { name, cap, policy, wanted }, row) =
-            (self.listed.get(&id)?, self.rules.rows.get(&part(id))?);
-        let frozen = row.freeze.map(|freeze| (freeze.number, freeze.target));
-        let (cap, policy, wanted, shard) = (*cap, *policy, *wanted, row.owner.shard);
-        Some(Placement { id, name, cap, policy, shard, wanted, frozen })
+        self.placement_at(id, None)
     }
 
-    /// All keyspaces but "default", by id.
+    /// The same, or where a partition of a spread keyspace is.
+    pub fn placement_at(&self, id: u32, partition: Option<u8>) -> Option<Placement<'_>> {
+        let (Listed { name, cap, policy, wanted, spread }, row) =
+            (self.listed.get(&id)?, self.rules.rows.get(&part(id, partition))?);
+        let frozen = row.freeze.map(|freeze| (freeze.number, freeze.target));
+        let (cap, policy, shard) = (*cap, *policy, row.owner.shard);
+        let wanted = match spread.zip(partition) {
+            None => *wanted,
+            Some((spread, number)) => {
+                let by_layout = |(_, shards)| layout(shards)[usize::from(number)].into();
+                // A shard that is drained gathers nothing.
+                let gathers_at = spread.gathers_at.filter(|shard| self.is_active(*shard));
+                gathers_at.or(self.active.map(by_layout)).filter(|wanted| *wanted != shard)
+            }
+        };
+        Some(Placement { id, partition, name, cap, policy, shard, wanted, frozen })
+    }
+
+    /// All keyspaces that are not spread but "default", by id.
     pub fn placements(&self) -> impl Iterator<Item = Placement<'_>> {
         self.listed.keys().filter_map(|id| self.placement(*id))
     }
 
-    /// The run to which this shard's copy of a keyspace belongs.
-    pub fn copy_run(&self, keyspace: u32) -> Option<u64> {
-        self.rules.copies.get(&part(keyspace)).map(|copy| copy.run)
+    /// The same, and all partitions of the others.
+    pub fn all_placements(&self) -> impl Iterator<Item = Placement<'_>> {
+        self.rules.rows.keys().filter_map(|row| self.placement_at(row.keyspace, row.part))
+    }
+
+    /// Whether a keyspace has a row for each partition.
+    pub fn is_spread(&self, id: u32) -> bool {
+        self.rules.is_spread(id)
+    }
+
+    /// The keyspaces that have.
+    pub fn spread_keyspaces(&self) -> impl Iterator<Item = u32> {
+        self.listed.iter().filter(|(_, listed)| listed.spread.is_some()).map(|(id, _)| *id)
+    }
+
+    /// Whether this shard divides a keyspace.
+    pub fn is_dividing(&self, id: u32) -> bool {
+        self.dividing.contains_key(&id)
+    }
+
+    /// The shard on which an operator gathers a spread keyspace.
+    pub fn gathers_at(&self, id: u32) -> Option<u32> {
+        self.listed.get(&id)?.spread?.gathers_at
+    }
+
+    /// How many shards should have data; `None` until shard 0 has said so.
+    pub fn active_shards(&self) -> Option<u32> {
+        self.active.map(|(_, shards)| shards)
+    }
+
+    /// Whether a shard should have data. The others are drained.
+    pub fn is_active(&self, shard: u32) -> bool {
+        self.active_shards().is_none_or(|shards| shard < shards)
+    }
+
+    /// Whether it has anything that needs [`SPREAD_LEVEL`](crate::state::SPREAD_LEVEL).
+    pub(super) fn concerns_partitions(&self) -> bool {
+        self.active.is_some()
+            || !self.dividing.is_empty()
+            || self.spread_keyspaces().next().is_some()
+    }
+
+    /// The run to which this shard's copy of a keyspace or a partition belongs.
+    pub fn copy_run(&self, keyspace: u32, partition: Option<u8>) -> Option<u64> {
+        self.rules.copies.get(&part(keyspace, partition)).map(|copy| copy.run)
+    }
+
+    /// All copies on this shard: the keyspace, the partition, and the run.
+    pub fn copies(&self) -> impl Iterator<Item = (u32, Option<u8>, u64)> {
+        self.rules.copies.iter().map(|(of, copy)| (of.keyspace, of.part, copy.run))
+    }
+
+    /// The number of a freeze on this shard, and the shard that decides.
+    pub fn freeze(&self, keyspace: u32, partition: Option<u8>) -> Option<(u64, u32)> {
+        let freeze = self.rules.rows.get(&part(keyspace, partition))?.freeze?;
+        Some((freeze.number, freeze.target))
     }
 
     pub(in crate::state) fn id_of(&self, name: &str) -> Option<u32> {
@@ -132,19 +220,38 @@ impl ShardTable {
         listed.map(|(id, _)| *id).or((name == DEFAULT_KEYSPACE_NAME).then_some(0))
     }
 
-    /// Whether this shard has a keyspace, even a frozen one.
-    pub(super) fn has(&self, keyspace: u32) -> bool {
-        self.owner(keyspace) == Some(self.shard())
+    /// Whether this shard has a keyspace or a partition, even a frozen one.
+    pub(super) fn has(&self, keyspace: u32, partition: Option<u8>) -> bool {
+        self.owner(keyspace, partition) == Some(self.shard())
     }
 
-    fn owner(&self, keyspace: u32) -> Option<u32> {
-        let row = self.rules.rows.get(&part(keyspace));
-        row.map(|row| row.owner.shard).or((keyspace == 0).then_some(0))
+    /// The partitions that this shard has; all or none of a keyspace that is not spread.
+    pub(super) fn owned(&self, keyspace: u32) -> PartitionSet {
+        let is_spread = self.is_spread(keyspace);
+        PartitionSet::ALL
+            .iter()
+            .filter(|one| self.has(keyspace, is_spread.then_some(*one)))
+            .collect()
     }
 
+    fn owner(&self, keyspace: u32, partition: Option<u8>) -> Option<u32> {
+        let row = self.rules.rows.get(&part(keyspace, partition));
+        let is_resident = || keyspace == 0 && partition.is_none() && !self.is_spread(0);
+        row.map(|row| row.owner.shard).or_else(|| is_resident().then_some(0))
+    }
+
+    /// Gives "default" the row that the rules spread, if that is this keyspace.
+    pub(super) fn give_default_a_row(&mut self, id: u32) {
+        if id == 0 && !self.is_spread(0) {
+            let owner = Owner { shard: 0, number: Number::default() };
+            self.rules.rows.insert(part(0, None), Row { owner, freeze: None });
+        }
+    }
+
+    /// For a keyspace that is not spread.
     pub(super) fn check_placement(&self, keyspace: u32) -> Result<(), Rejection> {
         // Even a cluster that waits may pass a request on: the other shard knows what it has.
-        match (self.owner(keyspace), self.rules.access(part(keyspace))) {
+        match (self.owner(keyspace, None), self.rules.access(Partition::whole(keyspace))) {
             (Some(shard), _) if shard != self.shard() => Err(Rejection::Elsewhere { shard }),
             _ if keyspace == 0 => Ok(()),
             (_, Access::Frozen) => Err(Rejection::Frozen),
@@ -153,22 +260,39 @@ impl ShardTable {
         }
     }
 
+    /// Whether another shard has later settings of a keyspace.
+    pub(super) fn lacks_settings_of(&self, told: &Self, id: u32) -> bool {
+        let (Some(own), Some(theirs)) = (self.listed.get(&id), told.listed.get(&id)) else {
+            return false;
+        };
+        let owner = |table: &Self| table.rules.rows.get(&part(id, None)).map(|row| row.owner);
+        match (own.spread, theirs.spread) {
+            (own, Some(theirs)) => own.is_none_or(|own| own.revision < theirs.revision),
+            (Some(_), None) => false,
+            (None, None) => {
+                (own.cap, own.policy) != (theirs.cap, theirs.policy)
+                    && owner(self) == owner(told)
+                    && told.has(id, None)
+            }
+        }
+    }
+
     /// Whether this table would change if the shard learned another one.
     pub fn lacks_news_of(&self, told: &Self) -> bool {
-        let differs = |(id, listed): (&u32, &Listed)| {
-            let (Some(theirs), Some(their_row)) =
-                (told.listed.get(id), told.rules.rows.get(&part(*id)))
-            else {
-                return told.has_seen(*id);
-            };
-            let owner = self.rules.rows.get(&part(*id)).map(|row| row.owner);
-            let has_other_settings = (listed.cap, listed.policy) != (theirs.cap, theirs.policy);
-            owner.is_none_or(|owner| {
-                owner.number < their_row.owner.number
-                    || has_other_settings && owner == their_row.owner && told.has(*id)
-            })
+        let is_later = |(of, own): (&Partition, &Row)| {
+            let rows = &told.rules.rows;
+            let theirs = rows.get(of).or_else(|| rows.get(&part(of.keyspace, None)));
+            theirs.is_some_and(|theirs| own.owner.number < theirs.owner.number)
         };
-        self.next_keyspace < told.next_keyspace || self.listed.iter().any(differs)
+        let differs = |id: &u32| match told.listed.contains_key(id) {
+            true => self.lacks_settings_of(told, *id),
+            false => *id != 0 && told.has_seen(*id),
+        };
+        self.next_keyspace < told.next_keyspace
+            || self.active < told.active
+            || told.is_spread(0) && !self.is_spread(0)
+            || self.listed.keys().any(differs)
+            || self.rules.rows.iter().any(is_later)
     }
 
     /// The addresses after a leader has proposed those of its settings. A shard that has a
@@ -179,9 +303,9 @@ impl ShardTable {
         kept.chain(set).map(|(shard, addresses)| (*shard, addresses.clone())).collect()
     }
 
-    /// Shard 0, this shard, and those that have a keyspace or are about to get one.
-    pub(super) fn used_shards(&self) -> BTreeSet<u32> {
-        let used = self.placements().flat_map(|one| [Some(one.shard), one.target()]);
+    /// Shard 0, this shard, and those that have data or are about to get some.
+    pub fn used_shards(&self) -> BTreeSet<u32> {
+        let used = self.all_placements().flat_map(|one| [Some(one.shard), one.target()]);
         used.flatten().chain([0, self.shard()]).collect()
     }
 }

@@ -3,27 +3,29 @@
 use bytes::Bytes;
 
 use super::{
-    BOOTS, CAUSE_BITS, CLAIMS, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
-    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IS_COLLECTION, IS_HASH, IS_OPEN,
-    IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS,
-    SHARDS, STAGED, STATE, SnapshotError, VERSION, WATCH,
+    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
+    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IN_PARTITION, IS_COLLECTION,
+    IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED,
+    SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, VERSION, WATCH,
     section::{Section, chain},
 };
 use crate::{
     state::{
         Cause, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange, Lease, LogPosition,
         MAX_KEY_BYTES, MAX_KEYSPACES, MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_VALUE_BYTES, Machine,
-        Policy, Position, Summary, ValueType,
+        PartitionSet, Policy, Position, SPREAD_LEVEL, Summary, ValueType,
         codec::decode_txn_operation,
         codec::{
-            decode_applied, decode_membership, decode_table, get_boot, get_policy, wire::Reader,
+            decode_applied, decode_membership, decode_table, flag, get_boot, get_policy,
+            wire::Reader,
         },
         ghost::Ghost,
         highest_level,
         history::History,
-        keyspace::{Arrival, Keyspace, MARK_MAX, MAX_ORDER},
+        keyspace::{Arrival, Keyspace, MARK_MAX, MAX_ORDER, Place},
         leases::MAX_PLACE_BYTES,
         map::Record,
+        partition,
         sessions::{MAX_CLOSED, Session},
         validate_keyspace_name,
     },
@@ -48,14 +50,14 @@ pub struct SnapshotDecoder {
     announced: BTreeMap<u32, (u64, u64)>,
     /// The bytes of elements that the summaries of all entries so far announce.
     element_bytes: u64,
-    /// The keyspace and the key of the last entry.
-    last_entry: (u32, Bytes),
+    /// The keyspace, the place and the key of the last entry.
+    last_entry: (u32, Place, Bytes),
     /// The last session and outcome.
     last_session: Option<(u64, u64)>,
     /// The keyspace and the chunk of the last ghost section.
     last_ghost: Option<(u32, u64)>,
     /// The keyspace and the order of the key whose elements came last.
-    last_elements: Option<(u32, u64)>,
+    last_elements: Option<(u32, Place, u64)>,
     /// The place of the last claim.
     last_claim: Bytes,
     /// Changes, with their keys, that lack their new record.
@@ -336,15 +338,18 @@ impl SnapshotDecoder {
             let key = reader.bytes()?;
             let version = reader.varint()?;
             let known = MARK_MAX << MARK_SHIFT | HAS_DEADLINE | IS_HASH | IS_COLLECTION;
-            let flags = reader.flags(known)?;
+            let flags = reader.flags(known | flag(keyspace.is_divided(), IN_PARTITION))?;
             let expires = flags & HAS_DEADLINE != 0;
             let deadline = if expires { Some(reader.signed()?) } else { None };
             let order = reader.varint()?;
             let value = reader.bytes()?;
-            if (id, &key) <= (self.last_entry.0, &self.last_entry.1) {
+            let place = (flags & IN_PARTITION != 0).then(|| partition(&key));
+            if (id, place, &key) <= (self.last_entry.0, self.last_entry.1, &self.last_entry.2)
+                || place.is_some() && keyspace.get(&key).is_some()
+            {
                 return Err(reader.inconsistent("its keys are not in ascending order"));
             }
-            if order >= keyspace.order.next {
+            if keyspace.trees(place).is_none_or(|trees| order >= trees.next) {
                 return Err(reader.inconsistent("a key has an order that was not assigned yet"));
             }
             let record = record(reader, (&key, &value), flags, version, deadline, order)?;
@@ -353,10 +358,11 @@ impl SnapshotDecoder {
             if self.element_bytes > MAX_ELEMENT_BYTES {
                 return Err(reader.inconsistent("its collections are larger than any memory"));
             }
-            if !keyspace.restore(record, flags >> MARK_SHIFT & MARK_MAX) {
+            if !keyspace.edit(place, |trees| trees.restore(record, flags >> MARK_SHIFT & MARK_MAX))
+            {
                 return Err(reader.inconsistent("two keys have the same order"));
             }
-            self.last_entry = (id, key);
+            self.last_entry = (id, place, key);
         }
         Ok(())
     }
@@ -366,22 +372,27 @@ impl SnapshotDecoder {
         let Some(keyspace) = self.machine.keyspaces.get_mut(&id) else {
             return Err(reader.inconsistent("its keyspace does not exist"));
         };
+        let trees = if keyspace.is_divided() { reader.varint()?.checked_sub(1) } else { None };
+        let Ok(trees) = trees.map(u8::try_from).transpose() else {
+            return Err(reader.inconsistent("its partition does not exist"));
+        };
         if reader.left() == 0 {
             return Err(reader.inconsistent("it is empty"));
         }
         while reader.left() > 0 {
-            let place = (id, reader.varint()?);
+            let place = (id, trees, reader.varint()?);
             if self.last_elements.is_some_and(|last| last > place) {
                 return Err(reader.inconsistent("its keys are not in ascending order"));
             }
             self.last_elements = Some(place);
-            let Some(elements) = keyspace.elements_mut(place.1) else {
-                return Err(reader.inconsistent("its key has no elements"));
-            };
-            for _ in 0..reader.count(1)? {
-                elements.take_one(reader)?;
-            }
-            keyspace.pack_if_complete(place.1);
+            keyspace.edit(trees, |trees| {
+                let Some(elements) = trees.elements_mut(place.2) else {
+                    return Err(reader.inconsistent("its key has no elements"));
+                };
+                (0..reader.count(1)?).try_for_each(|_| elements.take_one(reader))?;
+                trees.pack_if_complete(place.2);
+                Ok(())
+            })?;
         }
         Ok(())
     }
@@ -395,7 +406,7 @@ impl SnapshotDecoder {
         let Some(keyspace) = self.machine.keyspaces.get_mut(&place.0) else {
             return Err(reader.inconsistent("its keyspace does not exist"));
         };
-        keyspace.order.ghost.decode_chunk(place.1 as usize, reader)
+        keyspace.ghost.decode_chunk(place.1 as usize, reader)
     }
 
     fn take_end(&mut self, reader: &mut Reader) -> Result<(), SnapshotError> {
@@ -411,7 +422,7 @@ impl SnapshotDecoder {
         if self.skips_data {
             return Ok(());
         }
-        if !self.machine.keyspaces.values().all(|one| one.order.ghost.is_complete()) {
+        if !self.machine.keyspaces.values().all(|one| one.ghost.is_complete()) {
             return Err(SnapshotError::Inconsistent("a ghost table lacks chunks"));
         }
         self.complete_changes()?;
@@ -539,13 +550,14 @@ fn take_keyspaces(
             return Err(reader.inconsistent("a keyspace has an invalid name"));
         }
         let mut keyspace = Keyspace::new(&name, 0, Policy::default(), machine.feature_level);
-        keyspace.dropped = reader.flags(DROPPED)? & DROPPED != 0;
+        let flags = reader.flags(DROPPED | flag(machine.feature_level >= SPREAD_LEVEL, DIVIDED))?;
+        keyspace.dropped = flags & DROPPED != 0;
         keyspace.cap = reader.varint()?;
         keyspace.policy = get_policy(reader)?;
         announced.insert(id, (reader.varint()?, reader.varint()?));
         keyspace.evictions = reader.varint()?;
         keyspace.expirations = reader.varint()?;
-        let order = &mut keyspace.order;
+        let order = &mut keyspace.whole;
         order.next = reader.varint()?;
         if order.next > MAX_ORDER {
             return Err(reader.inconsistent("a keyspace has used up its orders"));
@@ -554,14 +566,32 @@ fn take_keyspaces(
         order.expiring.hand = reader.varint()?;
         order.turn = reader.varint()?;
         let ghost = Ghost::begin(reader.varint()?);
-        order.ghost =
+        keyspace.ghost =
             ghost.ok_or_else(|| reader.inconsistent("a keyspace has too many ghost buckets"))?;
+        if flags & DIVIDED != 0 {
+            take_partitions(&mut keyspace, reader)?;
+        }
         if machine.keyspaces.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return Err(reader.inconsistent("its ids are not in ascending order"));
         }
         machine.keyspaces.insert(id, keyspace);
     }
     Ok(announced)
+}
+
+fn take_partitions(keyspace: &mut Keyspace, reader: &mut Reader) -> Result<(), DecodeError> {
+    keyspace.divide();
+    PartitionSet::ALL.iter().try_for_each(|number| {
+        keyspace.edit(Some(number), |trees| {
+            (trees.next, trees.lasting.hand) = (reader.varint()?, reader.varint()?);
+            (trees.expiring.hand, trees.turn) = (reader.varint()?, reader.varint()?);
+            trees.arrival = Arrival { since: reader.varint()?, at: reader.varint()? };
+            match trees.next > MAX_ORDER {
+                true => Err(reader.inconsistent("a partition has used up its orders")),
+                false => Ok(()),
+            }
+        })
+    })
 }
 
 fn take_boots(machine: &mut Machine, reader: &mut Reader) -> Result<(), DecodeError> {

@@ -11,21 +11,21 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    BOOTS, CAUSE_BITS, CLAIMS, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
-    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IS_COLLECTION, IS_HASH, IS_OPEN,
-    IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SECTION_BYTES,
-    SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
+    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
+    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IN_PARTITION, IS_COLLECTION,
+    IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED,
+    SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
     section::{SectionWriter, chain},
 };
 use crate::{
     planted::{self, Bug},
     state::{
-        LogPosition, Machine, ValueType,
-        codec::{encode_membership, encode_table, put_boot, put_policy, wire::Writer},
+        LogPosition, Machine, PartitionSet, ValueType,
+        codec::{encode_membership, encode_table, flag, put_boot, put_policy, wire::Writer},
         collections::Collections,
         ghost::Ghost,
         history::History,
-        keyspace::{Keyspace, PACKED_LEVEL, Parts, unpack},
+        keyspace::{Keyspace, PACKED_LEVEL, Parts, Place, Trees, unpack},
         leases::Leases,
         map::{Record, pairs},
         sessions::Session,
@@ -61,12 +61,15 @@ impl Sections {
         let (sessions, staged) = (sessions(&machine), staged(&machine));
         let packs = machine.feature_level >= PACKED_LEVEL;
         let (mut of_entries, mut of_ghosts, mut of_elements) = (vec![], vec![], vec![]);
-        for (id, keyspace) in machine.keyspaces {
-            let small = if packs { Vec::new() } else { packed_records(&keyspace) };
-            let Parts { records, ghost, trees } = keyspace.into_parts();
-            of_entries.push(entries(id, records, packs));
-            of_ghosts.push(ghosts(id, ghost));
-            of_elements.push(elements(id, trees, small));
+        for (id, mut keyspace) in machine.keyspaces {
+            let mut small = if packs { Vec::new() } else { packed_records(&keyspace) };
+            let is_divided = keyspace.is_divided();
+            of_ghosts.push(ghosts(id, std::mem::take(&mut keyspace.ghost)));
+            for Parts { place, records, trees } in keyspace.into_parts() {
+                of_entries.push(entries((id, place), records, packs));
+                let place = is_divided.then(|| place.map_or(0, |number| 1 + u64::from(number)));
+                of_elements.push(elements((id, place), trees, std::mem::take(&mut small)));
+            }
         }
         let parts = single
             .into_iter()
@@ -160,10 +163,10 @@ fn put_keyspaces(machine: &Machine, out: &mut Writer) {
     for (id, keyspace) in &machine.keyspaces {
         out.varint((*id).into());
         out.bytes(keyspace.name.as_bytes());
-        out.u8(if keyspace.dropped { DROPPED } else { 0 });
+        out.u8(flag(keyspace.dropped, DROPPED) | flag(keyspace.is_divided(), DIVIDED));
         out.varint(keyspace.cap);
         put_policy(out, keyspace.policy);
-        let order = &keyspace.order;
+        let order = &keyspace.whole;
         for number in [
             keyspace.keys(),
             keyspace.bytes(),
@@ -173,9 +176,17 @@ fn put_keyspaces(machine: &Machine, out: &mut Writer) {
             order.lasting.hand,
             order.expiring.hand,
             order.turn,
-            order.ghost.buckets(),
+            keyspace.ghost.buckets(),
         ] {
             out.varint(number);
+        }
+        let new = keyspace.new_trees();
+        for place in keyspace.places(PartitionSet::ALL).skip(1) {
+            let Trees { next, lasting, expiring, turn, arrival, .. } =
+                keyspace.trees(place).unwrap_or(&new);
+            for number in [*next, lasting.hand, expiring.hand, *turn, arrival.since, arrival.at] {
+                out.varint(number);
+            }
         }
     }
 }
@@ -303,7 +314,7 @@ fn put_value(out: &mut Writer, record: &Record, packs: bool) {
 
 /// The keys of a keyspace with their marks, in any number of sections.
 fn entries(
-    id: u32,
+    (id, place): (u32, Place),
     records: impl Iterator<Item = (Record, u8)> + 'static,
     packs: bool,
 ) -> impl Iterator<Item = SectionWriter> {
@@ -315,7 +326,8 @@ fn entries(
     pack(records, false, begin, is_short, move |out, (record, mark)| {
         out.bytes(record.key());
         out.varint(record.version());
-        out.u8(mark << MARK_SHIFT | type_flags(&record, packs));
+        let flags = flag(place.is_some(), IN_PARTITION) | type_flags(&record, packs);
+        out.u8(mark << MARK_SHIFT | flags);
         if let Some(deadline) = record.deadline() {
             out.signed(deadline);
         }
@@ -326,7 +338,7 @@ fn entries(
 
 /// The records with packed elements, by their order.
 fn packed_records(keyspace: &Keyspace) -> Vec<Record> {
-    let packed = keyspace.before(u64::MAX).filter(|record| record.packed().is_some());
+    let packed = keyspace.before(None, u64::MAX).filter(|record| record.packed().is_some());
     let mut records: Vec<_> = packed.cloned().collect();
     records.reverse();
     records
@@ -335,7 +347,7 @@ fn packed_records(keyspace: &Keyspace) -> Vec<Record> {
 /// The elements of trees and of some records, in any number of sections. A collection takes as many
 /// as it needs.
 fn elements(
-    id: u32,
+    (id, place): (u32, Option<u64>),
     mut trees: Collections,
     records: Vec<Record>,
 ) -> impl Iterator<Item = SectionWriter> {
@@ -349,6 +361,7 @@ fn elements(
         rest.as_ref().or_else(|| collections.peek())?;
         let mut section = SectionWriter::new(ELEMENTS, VERSION, SECTION_BYTES + 8 * 1024);
         section.out.varint(id.into());
+        place.into_iter().for_each(|place| section.out.varint(place));
         while section.len() < SECTION_BYTES
             && let Some((order, all, from)) = rest.take().or_else(|| collections.next())
         {

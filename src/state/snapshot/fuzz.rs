@@ -58,7 +58,7 @@ fn after_evictions() -> Machine {
     apply(&mut machine, Command::new(set(1)));
     let staged = encode_txn_operation(&TxnOperation::Write(set(2)));
     apply(&mut machine, Command::new(Operation::Stage { id: 1, operations: vec![staged] }));
-    machine.keyspaces.values_mut().for_each(|keyspace| keyspace.order.ghost.put(7, 8));
+    machine.keyspaces.values_mut().for_each(|keyspace| keyspace.ghost.put(7, 8));
     machine
 }
 

@@ -11,15 +11,15 @@
 //! | 2 position | flags (1: last applied, 2: membership entry), \[term, index\], \[term, index\], `bytes` of a membership |
 //! | 3 state | clock (signed), revision, flags (1: open), state hash (8 bytes) |
 //! | 4 limits | memory cap (0: none), budget of the members (0: none) |
-//! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped), cap, policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets |
+//! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided), cap, policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets, \[for each of 256 partitions: next order, both hands, turn, the two revisions of its arrival\] |
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
 //! | 8 sessions, one or many | to the end: 1, id, idle ms, deadline (signed), floor; or 2, id, sequence, `bytes` of an outcome; a session before its outcomes, ids and sequences ascending |
 //! | 9 changes, one or many | floor (revision, changes), then to the end: revision, changes, keyspace, cause and flags (8: deadline, 16: had a value, 64: hash, 128: collection, both: packed), key, \[version, \[deadline (signed)\], value\]; positions ascending |
-//! | 10 entries, none or many | keyspace, then to the end: key, version, flags (1: deadline, 2 and 4: marks, 8: hash, 16: collection, both: packed), \[deadline (signed)\], order, value; keys ascending, keyspaces too |
+//! | 10 entries, none or many | keyspace, then to the end: key, version, flags (1: deadline, 2 and 4: marks, 8: hash, 16: collection, both: packed, 32: in its partition), \[deadline (signed)\], order, value; ascending by keyspace, partition and key |
 //! | 11 ghost, none or many | keyspace, chunk, then to the end fingerprints of 2 bytes; chunks ascending |
 //! | 12 claims, none or many | to the end: place, token, deadline (signed); places ascending |
-//! | 13 elements, none or many | keyspace, then to the end: order of the key, count, as many elements: \[score (8 bytes)\], `bytes`; orders ascending, and again if a collection goes on |
+//! | 13 elements, none or many | keyspace, \[if it is divided: 0, or 1 + partition\], then to the end: order of the key, count, as many elements: \[score (8 bytes)\], `bytes`; orders ascending, and again if a collection goes on |
 //! | 14 staged operations, none or many | to the end: id of the transaction, deadline (signed), `bytes` of an operation; ids ascending |
 //! | 15 shards, only with a table | `bytes` of the table; count of closed sessions, their ids; for each keyspace of section 5: the revisions of its last change elsewhere, and of its arrival |
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
@@ -88,11 +88,13 @@ const IS_HASH: u8 = 8;
 const IS_COLLECTION: u8 = 16;
 /// The value is the type of a small collection, and its elements.
 const IS_PACKED: u8 = IS_HASH | IS_COLLECTION;
+const IN_PARTITION: u8 = 32;
 /// The flags of a change are above its cause. Besides those of an entry, one says that the key had
 /// a value before.
 const CAUSE_BITS: u8 = 3;
 const HAD_VALUE: u8 = 2;
 const DROPPED: u8 = 1;
+const DIVIDED: u8 = 2;
 const SESSION: u8 = 1;
 const OUTCOME: u8 = 2;
 

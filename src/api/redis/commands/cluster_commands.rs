@@ -10,11 +10,11 @@ use super::{
 use crate::{
     api::redis::{
         session::{client::Client, reply::Reply},
-        slots::{SLOTS, slot},
         topology::{ClusterNode, Port, Topology},
     },
     net::HostPort,
     service::ClusterView,
+    state::{SLOTS, slot},
 };
 
 /// The commands of this file.

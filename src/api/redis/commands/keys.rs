@@ -15,8 +15,8 @@ use crate::{
     },
     service::{ValuePart, budget},
     state::{
-        Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Range, Right, Ttl, TxnOperation,
-        ValueType, View, ViewEntry, validate_key,
+        Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Range, Right, ScanCursor, Ttl,
+        TxnOperation, ValueType, View, ViewEntry, validate_key,
     },
 };
 
@@ -205,7 +205,7 @@ fn all_keys(view: &View, pattern: &Pattern) -> Result<Reply, Reply> {
 
 /// The options of SCAN.
 struct Scan {
-    /// Keys of this order and above were visited.
+    /// See [`ScanCursor`].
     cursor: u64,
     pattern: Pattern,
     count: usize,
@@ -248,13 +248,12 @@ impl Scan {
             }
         }
         budget::step(self.count)?;
-        let before = if self.cursor == 0 { u64::MAX } else { self.cursor };
-        let mut entries = view.before(before).peekable();
+        let mut entries = view.after(ScanCursor(self.cursor)).peekable();
         let (mut visited, mut cursor) = (Vec::new(), 0);
-        while let Some(entry) = entries.next() {
+        while let Some((entry, after)) = entries.next() {
             visited.push(entry);
             if visited.len() == self.count {
-                cursor = entries.peek().map_or(0, |_| entry.order());
+                cursor = entries.peek().map_or(0, |_| after.0);
                 break;
             }
         }

@@ -1,0 +1,98 @@
+//! The records of several maps, in key order.
+
+use std::{cmp::Reverse, collections::BinaryHeap, ops::Bound};
+
+use crate::state::map::{Record, RecordMap, Records};
+
+/// A range of keys, from either end.
+pub(super) enum Merged<'a> {
+    One(Records<'a>),
+    Many(Box<Many<'a>>),
+}
+
+/// No key is in two of the maps.
+pub(super) struct Many<'a> {
+    maps: Vec<&'a RecordMap>,
+    bounds: [Bound<Vec<u8>>; 2],
+    /// Each end begins when it is first asked.
+    front: Option<End<'a, Reverse<&'a [u8]>>>,
+    back: Option<End<'a, &'a [u8]>>,
+    /// The last key from each end.
+    taken: [Option<&'a [u8]>; 2],
+}
+
+/// One end of all ranges. `K` puts the next key at the top of the heap.
+struct End<'a, K> {
+    ranges: Vec<(Records<'a>, Option<&'a Record>)>,
+    heap: BinaryHeap<(K, usize)>,
+    step: fn(&mut Records<'a>) -> Option<&'a Record>,
+    key: fn(&'a [u8]) -> K,
+}
+
+impl<'a, K: Ord> End<'a, K> {
+    fn new(
+        (maps, [start, end]): (&[&'a RecordMap], &[Bound<Vec<u8>>; 2]),
+        step: fn(&mut Records<'a>) -> Option<&'a Record>,
+        key: fn(&'a [u8]) -> K,
+    ) -> Self {
+        let [start, end] = [start, end].map(|bound| bound.as_ref().map(Vec::as_slice));
+        let ranges = maps.iter().map(|map| (map.range(start, end), None)).collect();
+        let mut new = Self { ranges, heap: BinaryHeap::new(), step, key };
+        (0..maps.len()).for_each(|at| _ = new.advance(at));
+        new
+    }
+
+    /// Takes the waiting record of a range, and lets the next one wait.
+    fn advance(&mut self, at: usize) -> Option<&'a Record> {
+        let (range, waiting) = &mut self.ranges[at];
+        let next = (self.step)(range);
+        self.heap.extend(next.map(|next| ((self.key)(next.key()), at)));
+        std::mem::replace(waiting, next)
+    }
+
+    fn next(&mut self) -> Option<&'a Record> {
+        let (_, at) = self.heap.pop()?;
+        self.advance(at)
+    }
+}
+
+impl<'a> Merged<'a> {
+    pub(super) fn of(
+        maps: impl Iterator<Item = &'a RecordMap>,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+    ) -> Self {
+        let maps = maps.filter(|map| map.len() > 0).collect();
+        let bounds = [start, end].map(|bound| bound.map(<[u8]>::to_vec));
+        Self::Many(Box::new(Many { maps, bounds, front: None, back: None, taken: [None; 2] }))
+    }
+}
+
+impl<'a> Iterator for Merged<'a> {
+    type Item = &'a Record;
+
+    fn next(&mut self) -> Option<&'a Record> {
+        let Many { maps, bounds, front, taken, .. } = match self {
+            Self::One(records) => return records.next(),
+            Self::Many(many) => &mut **many,
+        };
+        let front = front.get_or_insert_with(|| End::new((maps, bounds), Records::next, Reverse));
+        let next = front.next().filter(|next| taken[1].is_none_or(|back| next.key() < back))?;
+        taken[0] = Some(next.key());
+        Some(next)
+    }
+}
+
+impl DoubleEndedIterator for Merged<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let Many { maps, bounds, back, taken, .. } = match self {
+            Self::One(records) => return records.next_back(),
+            Self::Many(many) => &mut **many,
+        };
+        let back =
+            back.get_or_insert_with(|| End::new((maps, bounds), Records::next_back, |key| key));
+        let next = back.next().filter(|next| taken[0].is_none_or(|front| next.key() > front))?;
+        taken[1] = Some(next.key());
+        Some(next)
+    }
+}

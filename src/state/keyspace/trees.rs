@@ -1,0 +1,330 @@
+//! The trees with the keys of a whole keyspace, or of one of its partitions.
+
+use super::{Arrival, Keyspace, MARK_MAX, SURELY_SPARED, usage::Usage};
+use crate::state::{
+    Elements, Garbage, Summary, ValueType,
+    collections::Collections,
+    map::{DeadlineIndex, OrderQueue, Record, RecordMap},
+};
+
+/// The hand passes at most this many times 64 keys for one victim. Then it evicts the next key,
+/// whatever its mark.
+const SWEEP_CHUNKS: usize = 256;
+/// The hand needs one round per mark until all keys that are not spared have none.
+const ROUNDS: usize = MARK_MAX as usize + 1;
+/// How many spared keys the hand may meet before it gives up. This is replicated state: a change
+/// needs a new feature level.
+pub(super) const MAX_SPARED: usize = SURELY_SPARED * ROUNDS;
+
+/// Keys with their values. A clone is a cheap, frozen copy.
+///
+/// # Invariants
+/// 1. `usage` is the sum over all keys, and `expiring_usage` over those with a deadline.
+/// 2. Each record of the map is in exactly one queue: `expiring` if it has a deadline, else
+///    `lasting`. Records with a deadline are also in `deadlines`. The queues and the index hold no
+///    other records.
+/// 3. Orders are unique and below `next`.
+/// 4. Each summary is true. The elements are in the record if they are small, else in
+///    `collections`, which has no others.
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct Trees {
+    pub(super) map: RecordMap,
+    pub(super) deadlines: DeadlineIndex,
+    /// The hashes whose fields expire, by the first field to do so.
+    pub(super) field_deadlines: DeadlineIndex,
+    pub(super) collections: Collections,
+    pub(in crate::state) lasting: Queue,
+    pub(in crate::state) expiring: Queue,
+    /// The order of the next new key.
+    pub(in crate::state) next: u64,
+    /// Chooses the queue if both may give a victim. Each eviction adds the length of the expiring
+    /// queue; when the sum reaches the length of both, the expiring queue gives the victim.
+    pub(in crate::state) turn: u64,
+    /// Only for a partition.
+    pub(in crate::state) arrival: Arrival,
+    pub(super) usage: Usage,
+    pub(super) expiring_usage: Usage,
+    /// Derived: counted bytes of the entries replaced or removed since [`Self::take_released`].
+    pub(super) released: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct Queue {
+    pub(super) records: OrderQueue,
+    pub(in crate::state) hand: u64,
+}
+
+impl Queue {
+    fn victim(&mut self, spared: impl Fn(&Record) -> bool, most_spared: usize) -> Option<Record> {
+        for _ in 0..=most_spared {
+            let (order, victim) = self.records.sweep(self.hand, SWEEP_CHUNKS)?;
+            self.hand = order + 1;
+            if !spared(&victim) {
+                return Some(victim);
+            }
+        }
+        None
+    }
+}
+
+impl Trees {
+    /// Bytes that frozen copies may keep alive because of changes since the last call.
+    pub(super) fn take_released(&mut self) -> u64 {
+        let copied = self.map.take_copied()
+            + self.collections.take_copied()
+            + self.deadlines.take_copied()
+            + self.field_deadlines.take_copied()
+            + self.lasting.records.take_copied()
+            + self.expiring.records.take_copied();
+        std::mem::take(&mut self.released) + copied as u64
+    }
+
+    /// The records with an order below `order`, from the highest order down.
+    pub(super) fn before(&self, order: u64) -> impl Iterator<Item = &Record> {
+        let [mut lasting, mut expiring] =
+            [&self.lasting, &self.expiring].map(|queue| queue.records.before(order).peekable());
+        std::iter::from_fn(move || match (lasting.peek(), expiring.peek()) {
+            (Some(one), Some(other)) if one.order() < other.order() => expiring.next(),
+            (None, _) => expiring.next(),
+            (Some(_), _) => lasting.next(),
+        })
+    }
+
+    /// The record with this order, and its mark.
+    pub(super) fn by_order(&self, order: u64) -> Option<(&Record, u8)> {
+        self.lasting.records.get(order).or_else(|| self.expiring.records.get(order))
+    }
+
+    /// Raises the mark of a key that was read. Returns whether it is here.
+    pub(super) fn touched(&mut self, order: u64) -> bool {
+        for queue in [&mut self.lasting, &mut self.expiring] {
+            if let Some((_, mark)) = queue.records.get(order) {
+                if mark < MARK_MAX {
+                    queue.records.set_mark(order, mark + 1);
+                }
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The elements of the key with this order, to add those from a snapshot.
+    pub(in crate::state) fn elements_mut(&mut self, order: u64) -> Option<&mut Elements> {
+        if self.collections.get(order).is_none() {
+            let (record, _) = self.by_order(order).filter(|(one, _)| one.has_tree())?;
+            self.collections.put(order, Elements::new(record.value_type()));
+        }
+        self.collections.get_mut(order)
+    }
+
+    /// Moves these elements into their record if they are small, and all have come.
+    pub(in crate::state) fn pack_if_complete(&mut self, order: u64) {
+        let Some(((record, _), elements)) = self.by_order(order).zip(self.collections.get(order))
+        else {
+            return;
+        };
+        if record.summary().is_some_and(|all| all.is_small() && all == elements.summary()) {
+            let (version, deadline) = (record.version(), record.deadline());
+            self.replace(super::record_of(record.key(), elements, version, deadline, order), 0);
+            self.collections.remove(order);
+        }
+    }
+
+    /// Whether the summary of each record is that of its elements.
+    pub(super) fn has_true_summaries(&self) -> bool {
+        let mut trees = 0;
+        let is_true = |record: &Record| {
+            let elements = self.collections.get(record.order()).filter(|one| !one.is_empty());
+            let summary = elements.map(Elements::summary);
+            summary.is_some_and(|summary| !summary.is_small() && record.summary() == Some(summary))
+        };
+        self.map.iter().filter(|record| record.has_tree()).inspect(|_| trees += 1).all(is_true)
+            && trees == self.collections.len()
+    }
+
+    /// Inserts a record from elsewhere. Returns `false` if its key or its order is taken.
+    pub(in crate::state) fn restore(&mut self, record: Record, mark: u8) -> bool {
+        let taken = self.map.get(record.key()).is_some() || self.by_order(record.order()).is_some();
+        if !taken {
+            self.insert_new(record, mark);
+        }
+        !taken
+    }
+
+    pub(super) fn insert_new(&mut self, record: Record, mark: u8) {
+        self.count_usage(&record, Usage::add);
+        if record.deadline().is_some() {
+            self.deadlines.insert(record.clone());
+            self.expiring.records.insert(record.clone(), mark);
+        } else {
+            self.lasting.records.insert(record.clone(), mark);
+        }
+        if let Some(first) = first_field(&record) {
+            self.field_deadlines.insert(first);
+        }
+        self.map.insert(record);
+    }
+
+    fn count_usage(&mut self, record: &Record, change: impl Fn(&mut Usage, Usage)) {
+        let usage = Usage::of(record);
+        change(&mut self.usage, usage);
+        if record.deadline().is_some() {
+            change(&mut self.expiring_usage, usage);
+        }
+    }
+
+    /// Replaces the record with the same key and order, and raises its mark by `marks`.
+    pub(super) fn replace(&mut self, record: Record, marks: u8) -> Record {
+        let order = record.order();
+        let expires = record.deadline().is_some();
+        let old = self.map.insert(record.clone()).expect("the replaced record exists");
+        self.count_usage(&record, Usage::add);
+        self.count_usage(&old, Usage::subtract);
+        self.released += Keyspace::counted(old.own_bytes());
+        if old.deadline().is_some() {
+            self.deadlines.remove(&old);
+        }
+        if expires {
+            self.deadlines.insert(record.clone());
+        }
+        let (old_first, first) = (first_field(&old), first_field(&record));
+        if old_first.as_ref().and_then(Record::deadline)
+            != first.as_ref().and_then(Record::deadline)
+        {
+            if let Some(old) = &old_first {
+                self.field_deadlines.remove(old);
+            }
+            if let Some(first) = first {
+                self.field_deadlines.insert(first);
+            }
+        }
+        let Self { lasting, expiring, .. } = self;
+        let (old_queue, other) =
+            if old.deadline().is_some() { (expiring, lasting) } else { (lasting, expiring) };
+        if old.deadline().is_some() == expires {
+            old_queue.records.replace(record, marks);
+        } else {
+            let mark = old_queue.records.remove(order).map_or(0, |(_, mark)| mark);
+            other.records.insert(record, (mark + marks).min(MARK_MAX));
+        }
+        old
+    }
+
+    /// Removes a key. Returns its record, its mark, and its elements if they are a tree.
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<(Record, u8, Option<Elements>)> {
+        let removed = self.map.remove(key)?;
+        let tree = removed.has_tree().then(|| self.collections.remove(removed.order())).flatten();
+        if let Some(first) = first_field(&removed) {
+            self.field_deadlines.remove(&first);
+        }
+        self.count_usage(&removed, Usage::subtract);
+        let queue = if removed.deadline().is_some() {
+            self.deadlines.remove(&removed);
+            &mut self.expiring
+        } else {
+            &mut self.lasting
+        };
+        let mark = queue.records.remove(removed.order()).map_or(0, |(_, mark)| mark);
+        Some((removed, mark, tree))
+    }
+
+    /// Removes all keys at once, which count so many bytes. Freeing them takes a while.
+    pub(super) fn clear(&mut self, bytes: u64) -> Garbage {
+        self.released = self.take_released() + bytes;
+        let mut garbage = Garbage::default();
+        garbage.add(bytes, std::mem::take(&mut self.map));
+        garbage.add(0, std::mem::take(&mut self.deadlines));
+        garbage.add(0, std::mem::take(&mut self.field_deadlines));
+        garbage.add(0, std::mem::take(&mut self.collections));
+        garbage.add(0, std::mem::take(&mut self.lasting.records));
+        garbage.add(0, std::mem::take(&mut self.expiring.records));
+        (self.usage, self.expiring_usage) = Default::default();
+        garbage
+    }
+
+    /// So many spared keys the hand meets at most before it finds any other one.
+    pub(super) fn most_spared(&self) -> usize {
+        MAX_SPARED.min(self.map.len() * ROUNDS)
+    }
+
+    /// The next key to evict by SIEVE, skipping up to `most` spared ones.
+    pub(super) fn victim(
+        &mut self,
+        needs_deadline: bool,
+        spared: impl Fn(&Record) -> bool + Copy,
+        most: usize,
+    ) -> Option<Record> {
+        let Self { lasting, expiring, turn, .. } = self;
+        if needs_deadline {
+            return expiring.victim(spared, most);
+        }
+        let (few, all) = (expiring.records.len() as u64, self.map.len() as u64);
+        *turn = turn.saturating_add(few);
+        if *turn >= all {
+            *turn = turn.saturating_sub(all);
+            expiring.victim(spared, most).or_else(|| lasting.victim(spared, most))
+        } else {
+            lasting.victim(spared, most).or_else(|| expiring.victim(spared, most))
+        }
+    }
+
+    /// Panics if an invariant is broken.
+    pub(super) fn check_invariants(&self) {
+        self.map.check_invariants();
+        assert!(self.has_true_summaries(), "a key's record and its elements do not match");
+        self.collections.iter().for_each(|(_, elements)| elements.check_invariants());
+        for (record, packed) in self.map.iter().filter_map(|one| Some((one, one.packed()?))) {
+            let summary = Summary::of_packed(record.value_type(), packed);
+            assert_eq!(summary, record.summary(), "packed elements do not match their summary");
+        }
+        self.deadlines.check_invariants();
+        self.field_deadlines.check_invariants();
+        let mut first_fields: Vec<_> = self.map.iter().filter_map(first_field).collect();
+        first_fields.sort_by_key(Record::deadline);
+        let place = |record: &Record| (record.deadline(), record.key().to_vec());
+        assert!(
+            self.field_deadlines.iter().map(place).eq(first_fields.iter().map(place)),
+            "the index of the fields that expire does not match the hashes"
+        );
+        self.lasting.records.check_invariants();
+        self.expiring.records.check_invariants();
+        let expiring = || self.map.iter().filter(|record| record.deadline().is_some());
+        let mut sums = [Usage::default(); 2];
+        self.map.iter().for_each(|record| sums[0].add(Usage::of(record)));
+        expiring().for_each(|record| sums[1].add(Usage::of(record)));
+        assert_eq!(sums, [self.usage, self.expiring_usage], "the keyspace counts the wrong bytes");
+        let expiring = expiring().count();
+        assert_eq!(
+            expiring,
+            self.deadlines.len(),
+            "the deadline index does not match the keys with a deadline"
+        );
+        assert_eq!(
+            expiring,
+            self.expiring.records.len(),
+            "the expiring queue does not match the keys with a deadline"
+        );
+        assert_eq!(
+            self.map.len() - expiring,
+            self.lasting.records.len(),
+            "the lasting queue does not match the keys without a deadline"
+        );
+        for record in self.map.iter() {
+            let queue = if record.deadline().is_some() { &self.expiring } else { &self.lasting };
+            let queued = queue.records.get(record.order()).map(|(record, _)| record);
+            assert!(
+                queued.is_some_and(|queued| queued.key() == record.key()
+                    && queued.version() == record.version()
+                    && queued.deadline() == record.deadline()),
+                "a key's entry in the eviction queue is outdated or belongs to another key"
+            );
+            assert!(record.order() < self.next, "a key has an order that was not assigned yet");
+        }
+    }
+}
+
+/// The place of a hash in the index of the fields that expire.
+fn first_field(record: &Record) -> Option<Record> {
+    let first = record.summary()?.soonest?.0;
+    Some(Record::new(record.key(), b"", ValueType::String, 0, Some(first), record.order()))
+}

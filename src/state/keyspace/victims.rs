@@ -1,0 +1,90 @@
+//! Which key of a keyspace is evicted next.
+//!
+//! In a divided keyspace, a partition gives the victim with a probability in proportion to its
+//! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
+
+use super::{Keyspace, hash, trees::MAX_SPARED};
+use crate::state::{Policy, map::Record};
+
+impl Keyspace {
+    pub(in crate::state) fn has_victims(&self) -> bool {
+        self.evictable() > 0
+    }
+
+    /// The number of keys that the policy may evict.
+    fn evictable(&self) -> u64 {
+        match self.policy {
+            Policy::NoEviction => 0,
+            Policy::AllKeys => self.sums_in_scope().keys,
+            Policy::Volatile | Policy::VolatileTtl => self.sums_in_scope().expiring,
+        }
+    }
+
+    /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without
+    /// eviction only expired keys can go, which this does not count: it returns `true`.
+    pub(in crate::state) fn can_shrink(&self, to: u64, spared: Option<&Record>) -> bool {
+        let sums = self.sums_in_scope();
+        let (evictable, spared) = match self.policy {
+            Policy::NoEviction => return true,
+            Policy::AllKeys => (sums.usage, spared),
+            Policy::Volatile | Policy::VolatileTtl => {
+                (sums.expiring_usage, spared.filter(|record| record.deadline().is_some()))
+            }
+        };
+        self.bytes() - self.count(evictable) + spared.map_or(0, |one| self.bytes_of(one)) <= to
+    }
+
+    /// The next key to evict, skipping spared ones. If more than
+    /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go. The
+    /// key stays until [`Self::evict`] removes it.
+    pub(in crate::state) fn victim(
+        &mut self,
+        spared: impl Fn(&Record) -> bool + Copy,
+    ) -> Option<Record> {
+        let needs_deadline = match self.policy {
+            Policy::NoEviction => return None,
+            Policy::VolatileTtl => return self.by_deadline().find(|one| !spared(one)).cloned(),
+            Policy::Volatile => true,
+            Policy::AllKeys => false,
+        };
+        if !self.is_divided() {
+            return self.whole.victim(needs_deadline, spared, MAX_SPARED);
+        }
+        let nth = hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())?;
+        let (chosen, all) = (self.place_of_nth(nth, needs_deadline), self.places(self.scope()));
+        // The others count only if all keys of the chosen one are spared.
+        let later = all.clone().filter(|place| *place > chosen);
+        [chosen].into_iter().chain(later).chain(all.filter(|place| *place < chosen)).find_map(
+            |place| {
+                let most = self.trees(place)?.most_spared();
+                self.edit(place, |trees| trees.victim(needs_deadline, spared, most))
+            },
+        )
+    }
+
+    /// The keys with the nearest deadlines that have this many bytes together, without spared ones.
+    /// All of them if that is not enough.
+    pub(in crate::state) fn next_to_expire(
+        &self,
+        bytes: u64,
+        spared: impl Fn(&Record) -> bool,
+    ) -> Vec<Record> {
+        if bytes == 0 {
+            return Vec::new();
+        }
+        let (mut found, mut records) = (0, self.by_deadline().filter(|record| !spared(record)));
+        let next = || {
+            let next = records.next().filter(|_| found < bytes)?;
+            found += self.bytes_of(next);
+            Some(next.clone())
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    /// Removes a victim and remembers its fingerprint.
+    pub(in crate::state) fn evict(&mut self, victim: &Record) {
+        self.ghost.put(hash(victim.key()), self.keys());
+        self.remove(victim.key());
+        self.evictions += 1;
+    }
+}

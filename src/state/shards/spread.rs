@@ -1,0 +1,145 @@
+//! How a keyspace is spread, and the settings that all its shards share.
+//!
+//! 1. [`ShardStep::Divide`](super::ShardStep::Divide) lets new keys go to their partitions. Each
+//!    entry of the log transfers some older ones. Clients and other shards notice nothing.
+//! 2. The entry that transfers the last key gives each partition a row. The slot rule begins, and
+//!    partitions may move.
+//!
+//! A shard that hears of a spread while it holds undivided keys of the keyspace, which a survivor
+//! or an abandoned copy can, divides them before it learns.
+
+use super::table::{Listed, ShardTable, SpreadSettings};
+use crate::{
+    error::{Bounded, Rejection},
+    state::{
+        MAX_SPREAD, Machine, PartitionSet,
+        hash::EntryHash,
+        keyspace::{Arrival, Keyspace, Standing},
+    },
+};
+
+/// The most keys that an entry transfers to their partitions, for each keyspace.
+const DIVIDED_KEYS: usize = 1024;
+
+impl Machine {
+    /// Begins to spread a keyspace of this shard.
+    pub(super) fn begin_spread(
+        &mut self,
+        table: &mut ShardTable,
+        id: u32,
+        splits_multi: bool,
+    ) -> Result<(), Rejection> {
+        if table.is_spread(id) {
+            return Ok(());
+        }
+        self.check_placement(id, || PartitionSet::ALL)?;
+        if table.placement(id).is_some_and(|one| one.target().is_some()) {
+            return Err(Rejection::OutOfStep);
+        }
+        let others = table.dividing.keys().filter(|other| **other != id).count();
+        if others + self.partition_maps.len() >= MAX_SPREAD {
+            return Err(Rejection::TooMany { what: Bounded::Spread, limit: MAX_SPREAD as u64 });
+        }
+        let keyspace = self.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
+        keyspace.ok_or(Rejection::NoKeyspace)?.divide();
+        table.dividing.insert(id, splits_multi);
+        Ok(())
+    }
+
+    /// Begins to divide the keys that keep this shard from learning a table. Returns whether there
+    /// are any.
+    pub(super) fn divide_before(&mut self, table: &mut ShardTable, told: &ShardTable) -> bool {
+        let mut has_any = false;
+        for (id, spread) in told.listed.iter().filter_map(|(id, one)| Some((id, one.spread?))) {
+            let keyspace =
+                self.keyspaces.get_mut(id).filter(|_| table.rules.holds(*id) || *id == 0);
+            if let Some(keyspace) = keyspace.filter(|one| !one.has_no_undivided_keys()) {
+                keyspace.divide();
+                table.dividing.insert(*id, spread.splits_multi);
+                has_any = true;
+            }
+        }
+        has_any
+    }
+
+    /// Gives each partition the arrival of its keyspace, which has just got its rows.
+    pub(super) fn note_spread(&mut self, table: &mut ShardTable, id: u32) {
+        table.dividing.remove(&id);
+        let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
+        keyspace.divide();
+        let whole = keyspace.arrival;
+        for number in PartitionSet::ALL.iter().filter(|_| whole != Arrival::default()) {
+            keyspace.change_arrival(Some(number), |arrival| *arrival = whole);
+        }
+    }
+
+    /// How many keys of a keyspace are still undivided; `None` unless it is being spread.
+    pub fn undivided_keys(&self, id: u32) -> Option<u64> {
+        self.shard_table()?.dividing.get(&id)?;
+        self.keyspaces.get(&id).map(|keyspace| keyspace.counts_at(None).0)
+    }
+
+    /// The keyspaces with which the next entry goes on.
+    fn to_divide(&self) -> impl Iterator<Item = u32> {
+        let may_go_on = |one: &Keyspace| {
+            one.is_dividing() || one.is_divided() && one.standing == Standing::Served
+        };
+        let all = self.shard_table().into_iter().flat_map(|table| table.dividing.keys().copied());
+        all.filter(move |id| self.keyspaces.get(id).is_some_and(may_go_on))
+    }
+
+    pub(in crate::state) fn has_keys_to_divide(&self) -> bool {
+        self.to_divide().next().is_some()
+    }
+
+    /// Does an entry's part of each spread.
+    pub(in crate::state) fn divide_and_spread(&mut self, hash: &mut EntryHash) {
+        for id in self.to_divide().collect::<Vec<_>>() {
+            let Some(keyspace) = self.keyspaces.get_mut(&id) else { continue };
+            keyspace.divide_some(DIVIDED_KEYS);
+            if keyspace.is_dividing() || keyspace.standing != Standing::Served {
+                continue;
+            }
+            let (name, cap, policy) = (keyspace.name.to_string(), keyspace.cap, keyspace.policy);
+            let Ok(mut table) = self.draft_table() else { continue };
+            table.give_default_a_row(id);
+            if table.rules.spread(id, u8::MAX).is_ok() {
+                let splits_multi = table.dividing.get(&id) == Some(&true);
+                let spread = Some(SpreadSettings { revision: 0, splits_multi, gathers_at: None });
+                table.listed.insert(id, Listed { name, cap, policy, wanted: None, spread });
+                self.note_spread(&mut table, id);
+                self.keep_table(table, hash);
+            }
+        }
+    }
+
+    /// Changes the settings of a spread keyspace. All other shards learn them.
+    pub(super) fn change_spread(
+        table: &mut ShardTable,
+        id: u32,
+        revision: &mut u64,
+        change: impl FnOnce(&mut SpreadSettings),
+    ) -> Result<(), Rejection> {
+        let spread = table.listed.get_mut(&id).and_then(|listed| listed.spread.as_mut());
+        let spread = spread.ok_or(Rejection::OutOfStep)?;
+        change(spread);
+        *revision = spread.revision.max(*revision) + 1;
+        spread.revision = *revision;
+        Ok(())
+    }
+
+    /// Lets the other shards learn the cap and the policy of a keyspace, if it is spread.
+    pub(in crate::state) fn note_settings(&mut self, id: u32, hash: &mut EntryHash) {
+        let Some(keyspace) = self.keyspaces.get(&id).filter(|_| self.partition_map(id).is_some())
+        else {
+            return;
+        };
+        let Ok(mut table) = self.draft_table() else { return };
+        if let Some(listed) = table.listed.get_mut(&id) {
+            (listed.cap, listed.policy) = (keyspace.cap, keyspace.policy);
+        }
+        if Self::change_spread(&mut table, id, &mut self.revision, |_| ()).is_ok() {
+            self.keep_table(table, hash);
+        }
+    }
+}
