@@ -19,5 +19,6 @@ mod packed;
 mod relocate;
 mod scripts;
 mod snapshot;
+mod spread;
 mod staged;
 mod support;
