@@ -10,9 +10,10 @@ use tonic::body::Body;
 
 use super::{
     Routed, Shards,
+    changes::changes_answer,
     frames::Outbox,
     inbound::{CALL_BYTES, Inbound, InboundCall},
-    reads::{changes_answer, group_of, read_answer},
+    reads::{group_of, read_answer},
     unreadable,
     wire::{encode, reply},
 };

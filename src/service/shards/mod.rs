@@ -7,7 +7,7 @@
 //! | file | its job |
 //! |---|---|
 //! | `routed`, `routing` | the cache above all shards; where a keyspace is, and how to get there |
-//! | `reads` | reads and watches of keyspaces that are elsewhere |
+//! | `reads`, `changes` | reads and watches of keyspaces that are elsewhere |
 //! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
 //! | `frames`, `wire` | the bytes of calls |
 //! | `inbound`, `answers` | which calls a node has room for; what it does with one |
@@ -25,6 +25,7 @@
 //! - A write is sent again only if it had no effect.
 
 mod answers;
+mod changes;
 mod commands;
 mod frames;
 #[cfg(any(test, fuzzing))]

@@ -173,6 +173,7 @@ impl Client {
             names_written: tracking.is_active(),
             work: Some(wanted),
             offered_bytes: 0,
+            partitions: Bytes::new(),
             is_monitored: channels.is_monitored(),
         });
         let repeat = if writes { Repeat::Never } else { Repeat::Safe };

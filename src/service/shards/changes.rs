@@ -1,0 +1,157 @@
+//! Changes of keyspaces that are on other shards: both ends of each call.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
+
+use super::{
+    Repeat, Shards,
+    keeper::STEP,
+    unreadable,
+    wire::{decode, encode},
+};
+use crate::{
+    error::{Error, Result},
+    proto::link::{self as pb, call::Request},
+    service::{Changes, Ctx, Frontend, wrong_answer},
+    state::{
+        Answer, Found, PartitionSet, Position, WatchedRange,
+        codec::{decode_changes, encode_changes},
+    },
+    time::UnixMillis,
+};
+
+impl Shards {
+    /// Asks another shard for the changes after a position, or for its present one. It waits so
+    /// long for the first change. `None` if the keyspaces have come here.
+    pub(crate) async fn changes_elsewhere(
+        &self,
+        shard: u32,
+        (ranges, keys_only): (&[WatchedRange], bool),
+        after: Option<(Position, Duration)>,
+        ctx: Ctx,
+    ) -> Result<Option<Changes>> {
+        let shards: BTreeSet<u32> = ranges.iter().map(|one| self.shard_of(one.keyspace)).collect();
+        if shards.len() > 1 {
+            return Err(Error::Invalid(
+                "the keyspaces of the watch are on several shards, whose changes have no common \
+                 order; watch those of each shard in a call of its own"
+                    .into(),
+            ));
+        }
+        let wait = after.map_or(Duration::ZERO, |(_, wait)| wait);
+        let read = read_changes(ranges, keys_only, after.map(|(position, _)| position));
+        let request =
+            Request::Changes(pb::ReadChanges { wait_ms: wait.as_millis() as u64, ..read });
+        let ctx = Ctx { timeout: ctx.timeout + wait, ..ctx };
+        match self.forward(shard, &request, Repeat::Safe, ctx).await? {
+            Some(answer) => changes_in(answer)?.map(Some).ok_or_else(wrong_answer),
+            None => Ok(None),
+        }
+    }
+
+    /// The changes after a position that a keyspace had on an earlier shard; `None` if no shard has
+    /// kept them.
+    pub(crate) async fn last_changes(
+        &self,
+        (ranges, keys_only): (&[WatchedRange], bool),
+        after: Position,
+    ) -> Option<Changes> {
+        if let Some(changes) = self.own_last_changes(ranges, after) {
+            return Some(changes);
+        }
+        let request = &Request::LastChanges(read_changes(ranges, keys_only, Some(after)));
+        let ask = |shard| self.call(shard, request, Repeat::Safe, STEP);
+        let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if let Ok(Some(changes)) = answer.and_then(changes_in) {
+                return Some(changes);
+            }
+        }
+        None
+    }
+
+    /// The same for another node, which may know of a freeze that this one has not applied yet.
+    pub(super) async fn last_changes_for(
+        &self,
+        read: &pb::ReadChanges,
+        ctx: Ctx,
+    ) -> Result<Option<Changes>> {
+        let after = position_of(read.after.unwrap_or_default());
+        let own = || self.own_last_changes(&ranges_of(read), after);
+        match own() {
+            None => self.catch_up(ctx).await.map(|()| own()),
+            found => Ok(found),
+        }
+    }
+
+    fn own_last_changes(&self, ranges: &[WatchedRange], after: Position) -> Option<Changes> {
+        let answer = self.host.node()?.state().read().last_changes(ranges, after)?;
+        let Answer { revision, clock, found } = answer;
+        let Found::Changes { changes, hashes, position, .. } = found else { return None };
+        Some(Changes { changes, hashes, position, revision, clock })
+    }
+}
+
+fn read_changes(ranges: &[WatchedRange], keys_only: bool, at: Option<Position>) -> pb::ReadChanges {
+    let range = |range: &WatchedRange| {
+        let WatchedRange { keyspace, prefix, start, end, partitions } = range.clone();
+        let partitions = partitions.map(|set| set.to_bytes().to_vec().into()).unwrap_or_default();
+        pb::Range { keyspace, prefix, start, end, partitions }
+    };
+    let after = at.map(|at| pb::Position { revision: at.revision, changes: at.changes });
+    pb::ReadChanges { ranges: ranges.iter().map(range).collect(), after, wait_ms: 0, keys_only }
+}
+
+fn ranges_of(read: &pb::ReadChanges) -> Arc<[WatchedRange]> {
+    let range = |range: &pb::Range| {
+        let pb::Range { keyspace, prefix, start, end, partitions } = range.clone();
+        let partitions = PartitionSet::from_bytes(&partitions);
+        WatchedRange { keyspace, prefix, start, end, partitions }
+    };
+    read.ranges.iter().map(range).collect()
+}
+
+/// The changes in an answer; `None` if it has no position.
+fn changes_in(answer: Bytes) -> Result<Option<Changes>> {
+    let pb::ChangesAnswer { revision, clock_ms, changes, position } = decode(answer)?;
+    let Some(position) = position.map(position_of) else { return Ok(None) };
+    let (changes, clock) = (decode_changes(changes).map_err(unreadable)?, UnixMillis(clock_ms));
+    Ok(Some(Changes { changes, hashes: Default::default(), position, revision, clock }))
+}
+
+fn position_of(position: pb::Position) -> Position {
+    Position { revision: position.revision, changes: position.changes }
+}
+
+impl Frontend {
+    /// The changes that another node asks for.
+    pub(super) async fn changes_for(&self, read: &pb::ReadChanges, ctx: Ctx) -> Result<Changes> {
+        let ranges = ranges_of(read);
+        match read.after.map(position_of) {
+            Some(after) => {
+                let wait = Duration::from_millis(read.wait_ms).min(ctx.timeout);
+                self.resume_watch(ranges, after, wait, ctx).next().await
+            }
+            None => self.present_position(&ranges, ctx).await,
+        }
+    }
+}
+
+/// The answer with these changes.
+pub(super) fn changes_answer(found: &Changes, keys_only: bool) -> Bytes {
+    let Changes {
+        changes,
+        hashes,
+        position: Position { revision: at, changes: count },
+        revision,
+        clock,
+    } = found;
+    encode(&pb::ChangesAnswer {
+        revision: *revision,
+        clock_ms: clock.0,
+        changes: encode_changes(changes, hashes, keys_only),
+        position: Some(pb::Position { revision: *at, changes: *count }),
+    })
+}
