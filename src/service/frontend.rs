@@ -100,13 +100,14 @@ impl Frontend {
     }
 
     /// Has the leader of a keyspace's shard run transactions in its next batch. `is_checked` says
-    /// that they need [`CHECKED_LEVEL`] whatever the caller's role is.
+    /// that they need [`CHECKED_LEVEL`] whatever the caller's role is. If the keyspace is spread,
+    /// the shard is that of the partition.
     ///
     /// # Errors
     /// As [`Cache::run_on_leader`].
     pub async fn run_on_leader(
         &self,
-        keyspace: &KeyspaceName,
+        (keyspace, partition): (&KeyspaceName, u8),
         commands: Bytes,
         is_checked: bool,
         ctx: Ctx,
@@ -114,7 +115,7 @@ impl Frontend {
         let is_checked = is_checked || !self.cache.allows_all(ctx);
         if let Some(shards) = self.shards() {
             let id = self.keyspace(keyspace, ctx).await?;
-            let elsewhere = shards.run_elsewhere(id, &commands, is_checked, ctx);
+            let elsewhere = shards.run_elsewhere((id, partition), &commands, is_checked, ctx);
             if let Some(ran) = Box::pin(elsewhere).await? {
                 return Ok(ran);
             }
@@ -145,8 +146,18 @@ impl Frontend {
     /// the state keeps its first outcome.
     ///
     /// # Errors
-    /// As [`Cache::write`], and [`Rejection::NoKeyspace`].
+    /// As [`Cache::write`], [`Rejection::NoKeyspace`], and [`Rejection::CrossSlot`].
     pub async fn write(&self, write: Write, ctx: Ctx) -> Result<(u32, Applied)> {
+        self.check_slots(&write.keyspace, &write.operation, ctx)?;
+        self.write_in_any_slots(write, ctx).await
+    }
+
+    /// The same for a caller that has applied the slot rule.
+    pub(crate) async fn write_in_any_slots(
+        &self,
+        write: Write,
+        ctx: Ctx,
+    ) -> Result<(u32, Applied)> {
         let begun = Instant::now();
         let cache = &self.cache;
         let Write { keyspace: name, session, operation } = write;
@@ -296,9 +307,9 @@ impl Frontend {
         self.cache.date_ahead_ms()
     }
 
-    /// The same for the shard of a keyspace.
-    pub fn date_ahead_ms_of(&self, keyspace: &KeyspaceName) -> i64 {
-        let elsewhere = self.shards().and_then(|shards| shards.date_ahead_ms(keyspace.other()));
+    /// The same for the shard of a key.
+    pub fn date_ahead_ms_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> i64 {
+        let elsewhere = self.shards().and_then(|shards| shards.date_ahead_ms(keyspace, key));
         elsewhere.unwrap_or_else(|| self.date_ahead_ms())
     }
 

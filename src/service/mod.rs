@@ -85,14 +85,15 @@ pub use replication::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
 pub use request::{KeyspaceName, Read, Request, ValuePart, Write};
 #[cfg(any(test, fuzzing))]
 pub(crate) use shards::fuzz;
-pub(crate) use shards::route;
 pub use shards::{
     Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, RecoveryPlan, Repeat, Routed, RunRedis,
     ShardOptions, ShardStatus, Shards, consistency_of, freshness,
 };
+pub(crate) use shards::{Pieces, route};
 pub use txn::batch::{CHECKED_LEVEL, EXPENSIVE, QueuedTxn, RunTxn, Step, is_expensive};
 pub use txn::checked::CheckedTxn;
 pub use txn::large::stage;
+pub use txn::reach::Reach;
 
 /// What a request carries besides its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,6 +190,11 @@ pub trait Cache: Send + Sync + 'static {
         ctx.role == RoleId::NODE
     }
 
+    /// Whether the caller has any right in a keyspace.
+    fn sees(&self, _keyspace: &str, ctx: Ctx) -> bool {
+        self.allows_all(ctx)
+    }
+
     /// The number of a keyspace.
     ///
     /// If this node does not know the name, it first catches up with the leader. So every node
@@ -203,6 +209,11 @@ pub trait Cache: Send + Sync + 'static {
     /// [`Rejection::Elsewhere`](crate::error::Rejection::Elsewhere) if another shard has the
     /// keyspace.
     fn shards(&self) -> Option<&Arc<Shards>> {
+        None
+    }
+
+    /// The same even if there is only one shard, which may have spread keyspaces too.
+    fn installation(&self) -> Option<&Arc<Shards>> {
         None
     }
 

@@ -206,6 +206,10 @@ impl Cache for Guard {
         self.access.allows_all(ctx.role)
     }
 
+    fn sees(&self, keyspace: &str, ctx: Ctx) -> bool {
+        self.access.sees(ctx.role, keyspace)
+    }
+
     async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32> {
         self.check_name(name, ctx)?;
         let id = self.cache.keyspace(name, ctx).await?;
@@ -219,6 +223,10 @@ impl Cache for Guard {
 
     fn shards(&self) -> Option<&Arc<Shards>> {
         self.cache.shards()
+    }
+
+    fn installation(&self) -> Option<&Arc<Shards>> {
+        self.cache.installation()
     }
 
     fn now(&self) -> Option<UnixMillis> {

@@ -166,8 +166,11 @@ impl Table {
     }
 }
 
+/// Whether another shard may have the claims of a keyspace.
 fn is_elsewhere(cache: &dyn Cache, keyspace: u32) -> bool {
-    cache.shards().is_some_and(|shards| shards.shard_of(keyspace) != shards.number())
+    cache.shards().is_some_and(|shards| {
+        shards.partition_map(keyspace).is_some() || shards.shard_of(keyspace) != shards.number()
+    })
 }
 
 /// Asks this node's own state, whatever the caller's rights.

@@ -10,8 +10,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::{
+    error::Error,
     service::{
-        Consistency,
+        BatchResult, Completed, Consistency,
         request::{KeyspaceName, Read, Request, ValuePart, Write},
     },
     state::{
@@ -39,8 +40,13 @@ pub struct RequestBatch {
 
 #[derive(Debug)]
 pub(crate) enum Operations {
-    Reads { consistency: Consistency, reads: Vec<KeyRead> },
+    Reads {
+        consistency: Consistency,
+        reads: Vec<KeyRead>,
+    },
     Writes(Writes),
+    /// Another shard has executed them, while earlier requests were deferred.
+    Done(Box<BatchResult>),
 }
 
 /// A key to read, and which of its elements, or else how much of its value.
@@ -137,10 +143,33 @@ impl RequestBatch {
     pub fn results(&self) -> usize {
         match &self.operations {
             Operations::Reads { reads, .. } => reads.len(),
+            Operations::Done(done) => done.results.len(),
             Operations::Writes(writes) => match &writes.operations[..] {
                 [TxnOperation::Write(Operation::Batch(operations))] => operations.len(),
                 operations => operations.len(),
             },
+        }
+    }
+
+    /// Each request in a group of its own.
+    pub(super) fn singly(self) -> VecDeque<Self> {
+        let Self { keyspace, operations } = self;
+        match operations {
+            Operations::Writes(writes) => writes.singly(&keyspace),
+            Operations::Reads { consistency, reads } => {
+                let one = |read| Operations::Reads { consistency, reads: vec![read] };
+                let group = |operations| Self { keyspace: keyspace.clone(), operations };
+                reads.into_iter().map(one).map(group).collect()
+            }
+            Operations::Done(_) => [Self { keyspace, operations }].into(),
+        }
+    }
+
+    /// The results of a group that is not executed after all.
+    pub fn refuse(self, error: &Error) -> Vec<Completed> {
+        match self.operations {
+            Operations::Done(done) => done.results,
+            _ => (0..self.results()).map(|_| Completed::failed(error.clone())).collect(),
         }
     }
 
@@ -274,6 +303,27 @@ impl Writes {
         let mut levels = self.operations.iter().map(TxnOperation::level);
         let first = levels.next();
         levels.any(|level| Some(level) != first)
+    }
+
+    /// How many of the operations are Takes.
+    pub(super) fn takes(&self) -> usize {
+        let is_take = |one: &&_| matches!(one, TxnOperation::Write(Operation::Take { .. }));
+        self.operations.iter().filter(is_take).count()
+    }
+
+    /// The operations at these places.
+    pub(super) fn at(&self, places: &[usize]) -> Self {
+        let mut some = Self::new(self.session);
+        for place in places {
+            match self.operations[*place].clone() {
+                TxnOperation::Write(operation) => some.push(operation),
+                TxnOperation::Get(key) => some.push_read(key, None, self.reads.unwrap_or_default()),
+                TxnOperation::Query(key, look) => {
+                    some.push_read(key, Some(look), self.reads.unwrap_or_default());
+                }
+            }
+        }
+        Self { take_room: self.take_room, ..some }
     }
 
     /// Each operation in a group of its own.

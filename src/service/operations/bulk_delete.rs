@@ -2,7 +2,9 @@
 //!
 //! The deletion is not atomic: if a slice fails, the earlier ones stay deleted, and the error says
 //! how many keys are gone. Keys written after the first slice are kept, so the deletion ends even
-//! while others write.
+//! while others write. The shards of a spread keyspace delete at the same time.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -11,10 +13,10 @@ use crate::{
     error::{Error, Result},
     service::{
         Ctx,
-        frontend::{Frontend, wrong_outcome},
+        frontend::{Frontend, accepted, wrong_outcome},
         request::{KeyspaceName, Write},
     },
-    state::{Applied, Command, Operation, Outcome},
+    state::{Applied, Command, Operation, Outcome, PartitionSet},
     time::UnixMillis,
 };
 
@@ -41,44 +43,59 @@ impl Frontend {
         prefix: Bytes,
         ctx: Ctx,
     ) -> Result<BulkDeleted> {
+        let (begun, deleted) = (Instant::now(), AtomicU64::new(0));
+        let is_spread = self.partition_map(&keyspace).is_some();
+        let partitions =
+            if is_spread { PartitionSet::of_prefix(&prefix) } else { PartitionSet::ALL };
+        let run =
+            |piece| self.delete_slices(&keyspace, (piece, &prefix), &deleted, ctx.remaining(begun));
+        let pieces = self.split(&keyspace, partitions, run).await;
+        let deleted = deleted.into_inner();
+        let errors = pieces.iter().filter_map(|(_, done)| done.as_ref().err());
+        if let Some(error) = errors.max_by_key(|error| error.applied() != Some(false)) {
+            return Err(interrupted(deleted, error));
+        }
+        let highest = pieces.into_iter().filter_map(|(_, done)| done.ok()).max();
+        let (revision, clock) = highest.unwrap_or_default();
+        Ok(BulkDeleted { revision, clock, deleted })
+    }
+
+    /// Deletes the keys of some partitions, and counts them. Returns the last revision.
+    async fn delete_slices(
+        &self,
+        keyspace: &KeyspaceName,
+        (partitions, prefix): (PartitionSet, &Bytes),
+        deleted: &AtomicU64,
+        ctx: Ctx,
+    ) -> Result<(u64, UnixMillis)> {
         let begun = Instant::now();
-        let slice = |after, up_to| Operation::DeleteSlice { prefix: prefix.clone(), after, up_to };
-        let first = Write { keyspace, session: None, operation: slice(Bytes::new(), 0) };
-        let (keyspace, mut applied) = self.write(first, ctx).await?;
-        let mut deleted = 0;
+        let slice = |after, up_to| match (partitions, prefix.clone()) {
+            (PartitionSet::ALL, prefix) => Operation::DeleteSlice { prefix, after, up_to },
+            (_, prefix) => Operation::DeleteSliceOf { partitions, prefix, after, up_to },
+        };
+        let (keyspace, operation) = (keyspace.clone(), slice(Bytes::new(), 0));
+        let (keyspace, mut applied) =
+            self.write(Write { keyspace, session: None, operation }, ctx).await?;
         loop {
-            let Applied { revision, clock, outcome } = applied;
-            let (after, up_to) = match outcome {
-                Outcome::SliceDeleted { deleted: more, next, up_to } => {
-                    deleted += more;
-                    match next {
-                        Some(next) => (next, up_to),
-                        None => return Ok(BulkDeleted { revision, clock, deleted }),
-                    }
-                }
-                Outcome::Rejected(rejection) => {
-                    return Err(interrupted(deleted, &rejection.into()));
-                }
-                _ => return Err(wrong_outcome(None)),
+            let Applied { revision, clock, outcome } = accepted(applied)?;
+            let Outcome::SliceDeleted { deleted: more, next, up_to } = outcome else {
+                return Err(wrong_outcome(None));
             };
+            deleted.fetch_add(more, Relaxed);
+            let Some(after) = next else { return Ok((revision, clock)) };
             let ctx = ctx.remaining(begun);
             if ctx.timeout.is_zero() {
-                let error = Error::DeadlineExceeded("more keys remain".into());
-                return Err(interrupted(deleted, &error));
+                return Err(Error::DeadlineExceeded("more keys remain".into()));
             }
             let command = Command { keyspace, ..Command::new(slice(after, up_to)) };
-            applied = self
-                .cache
-                .write(command, ctx)
-                .await
-                .map_err(|error| interrupted(deleted, &error))?;
+            applied = self.cache.write(command, ctx).await?;
         }
     }
 }
 
 /// The error for a slice that failed after `deleted` keys were deleted.
 fn interrupted(deleted: u64, error: &Error) -> Error {
-    if deleted == 0 && error.applied() == Some(false) {
+    if deleted == 0 {
         return error.clone();
     }
     Error::OutcomeUnknown(format!(

@@ -73,9 +73,27 @@ pub struct BatchResult {
     /// Groups that are still to be executed, for the remaining requests: see [`Overflow::Defer`],
     /// and [`WorkBudget::must_wait`].
     pub deferred: VecDeque<RequestBatch>,
+    /// If several shards had the requests: the revision of each one's shard, also for deferred
+    /// writes. `revision` is then the highest.
+    pub revisions: Vec<u64>,
 }
 
 impl BatchResult {
+    /// The results of one shard.
+    pub(crate) fn new(revision: u64, clock: UnixMillis, results: Vec<Completed>) -> Self {
+        Self { revision, clock, results, deferred: VecDeque::new(), revisions: Vec::new() }
+    }
+
+    /// Nothing was executed, and these groups have the same requests.
+    pub(super) fn deferring(deferred: VecDeque<RequestBatch>) -> Self {
+        Self { deferred, ..Self::new(0, UnixMillis::default(), Vec::new()) }
+    }
+
+    /// The revision of the shard that had the request at this place.
+    pub fn revision_at(&self, place: usize) -> u64 {
+        self.revisions.get(place).copied().unwrap_or(self.revision)
+    }
+
     /// What the values and the elements in the results take in memory.
     pub fn memory_bytes(&self) -> usize {
         self.results.iter().map(Completed::memory_bytes).sum()
@@ -115,8 +133,24 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
+        if self.shards().is_none() {
+            return self.execute_whole(group, value_bytes, overflow, work, ctx).await;
+        }
+        Box::pin(self.execute_on_shards(group, (value_bytes, overflow), work, ctx)).await
+    }
+
+    /// The same for a group that one shard has.
+    pub(super) async fn execute_whole(
+        &self,
+        group: RequestBatch,
+        value_bytes: &mut usize,
+        overflow: Overflow,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<BatchResult> {
         let RequestBatch { keyspace, operations } = group;
         match operations {
+            Operations::Done(done) => Ok(*done),
             Operations::Writes(writes) => {
                 // Reads would otherwise copy the larger future of a write.
                 Box::pin(self.execute_writes(keyspace, writes, value_bytes, overflow, ctx)).await
@@ -159,7 +193,7 @@ impl Frontend {
                     operations: Operations::Reads { consistency, reads: rest.to_vec() },
                 });
                 let deferred = deferred.into_iter().collect();
-                Ok(BatchResult { revision, clock, results, deferred })
+                Ok(BatchResult { deferred, ..BatchResult::new(revision, clock, results) })
             }
         }
     }
@@ -167,7 +201,7 @@ impl Frontend {
     /// Executes a group, and waits itself if a read takes long.
     ///
     /// # Errors
-    /// As [`Self::execute`], and if the node has too much other work.
+    /// As [`Self::execute`], `CrossSlot`, and if the node has too much other work.
     pub async fn execute_in_turn(
         self: &Arc<Self>,
         group: RequestBatch,
@@ -176,6 +210,16 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
+        if let Operations::Writes(writes) = &group.operations
+            && let Err(refusal) = writes.operations.iter().try_for_each(|one| match one {
+                TxnOperation::Write(write) => self.check_slots(&group.keyspace, write, ctx),
+                TxnOperation::Get(_) | TxnOperation::Query(..) => Ok(()),
+            })
+        {
+            let is_alone = writes.operations.len() == 1;
+            let singly = || BatchResult::deferring(writes.clone().singly(&group.keyspace));
+            return if is_alone { Err(refusal) } else { Ok(singly()) };
+        }
         let mut done = self.execute(group, value_bytes, overflow, work, ctx).await?;
         if !done.results.is_empty() || !work.must_wait() {
             return Ok(done);
@@ -319,12 +363,8 @@ impl Frontend {
             if outcome.is_err() && budget::must_wait() {
                 break;
             }
-            let bytes = match (&outcome, overflow) {
-                (Ok(Outcome::Collection(result)), Overflow::Defer) => result.memory_bytes(),
-                (Ok(outcome), Overflow::Defer) => outcome.memory_bytes(),
-                (Ok(outcome), Overflow::Refuse) => outcome.value_bytes(),
-                (Err(_), _) => 0,
-            };
+            let done = Completed { outcome, ttl_clock };
+            let (bytes, outcome) = (done.counted_bytes(overflow), done.outcome);
             let outcome = match (overflow, look) {
                 _ if bytes <= *value_bytes => outcome,
                 (Overflow::Defer, Some(_)) if !is_next => outcome,
@@ -357,7 +397,7 @@ impl Frontend {
         // With reads, the command may be refused as a whole because of its size.
         let apart = writes.reads.map(|_| writes.clone());
         let mixed = writes.are_of_several_levels().then(|| writes.clone());
-        let takes = writes.operations.iter().any(is_take).then(|| writes.clone());
+        let takes = (writes.takes() > 0).then(|| writes.clone());
         let Writes { session, operations, take_room, .. } = writes;
         let mut operations = without(operations, &refused);
         for operation in &mut operations {
@@ -370,19 +410,15 @@ impl Frontend {
         let (operation, count) = as_command(operations, in_place);
         let is_expected = operation.expected_outcome();
         let write = Write { keyspace: keyspace.clone(), session, operation };
-        let written = self.write(write, ctx).await;
+        let written = self.write_in_any_slots(write, ctx).await;
         // A full disk refuses only the writes.
         if let (Err(Error::ResourceExhausted(_)), Some(writes)) = (&written, &apart) {
-            let ((revision, clock), deferred) =
-                (Default::default(), writes.clone().apart(&keyspace));
-            return Ok(BatchResult { revision, clock, results: Vec::new(), deferred });
+            return Ok(BatchResult::deferring(writes.clone().apart(&keyspace)));
         }
         let (id, applied) = match (written, mixed) {
             // The cluster refuses only some of them, until its upgrade is finished.
             (Err(Error::Unimplemented(_)), Some(writes)) => {
-                let (revision, clock) = Default::default();
-                let deferred = writes.singly(&keyspace);
-                return Ok(BatchResult { revision, clock, results: Vec::new(), deferred });
+                return Ok(BatchResult::deferring(writes.singly(&keyspace)));
             }
             (written, _) => written?,
         };
@@ -390,7 +426,7 @@ impl Frontend {
         if let Some(writes) = apart {
             if is_too_large(&applied.outcome) {
                 let deferred = writes.apart(&keyspace);
-                return Ok(BatchResult { revision, clock, results: Vec::new(), deferred });
+                return Ok(BatchResult { revision, clock, ..BatchResult::deferring(deferred) });
             }
             self.note_reads(id, writes, ctx).await;
         }
@@ -408,18 +444,17 @@ impl Frontend {
             _ => return Err(wrong_outcome(session)),
         };
         let results = outcomes.into_iter().map(|outcome| {
-            let bytes = outcome.value_bytes();
             let outcome = match outcome {
                 Outcome::Rejected(rejection) => {
                     let error = rejection.into();
                     self.count_refusal(&error);
                     Err(error)
                 }
-                Outcome::Got(_) if in_place && bytes > *value_bytes => Err(too_many_values()),
                 outcome => Ok(outcome),
             };
-            *value_bytes = value_bytes.saturating_sub(outcome.as_ref().map_or(0, |_| bytes));
-            Completed { outcome, ttl_clock: clock }
+            let mut done = Completed { outcome, ttl_clock: clock };
+            done.take_from(value_bytes, overflow);
+            done
         });
         let mut results: Vec<_> = results.collect();
         let mut deferred = VecDeque::new();
@@ -443,7 +478,7 @@ impl Frontend {
         } else {
             results = merge(results, refused);
         }
-        Ok(BatchResult { revision, clock, results, deferred })
+        Ok(BatchResult { deferred, ..BatchResult::new(revision, clock, results) })
     }
 
     /// Counts the reads of a command, and lets eviction know which keys were used.
@@ -502,8 +537,15 @@ impl Frontend {
                         point = Some((done.revision, done.clock));
                     }
                     used += done.results.iter().map(Completed::answer_bytes).sum::<usize>();
+                    // A later write must not overtake one that a shard may still apply.
+                    let errors = done.results.iter().filter_map(|one| one.outcome.as_ref().err());
+                    let unknown =
+                        errors.filter(|error| error.applied().is_none()).map(skipped).next();
                     results.extend(done.results);
                     done.deferred.into_iter().rev().for_each(|group| groups.push_front(group));
+                    if let Some(error) = unknown {
+                        results.extend(groups.drain(..).flat_map(|group| group.refuse(&error)));
+                    }
                 }
                 Err(
                     error @ (Error::Rejected(_)
@@ -515,11 +557,9 @@ impl Frontend {
                 }
                 Err(error) if point.is_none() => return Err(error),
                 Err(error) => {
-                    let rest = groups.iter().map(RequestBatch::results).sum();
-                    let skipped = repeat_n(skipped(&error), rest);
-                    let failed = repeat_n(error, count).chain(skipped);
-                    results.extend(failed.map(Completed::failed));
-                    break;
+                    let skipped = skipped(&error);
+                    results.extend(repeat_n(error, count).map(Completed::failed));
+                    results.extend(groups.drain(..).flat_map(|group| group.refuse(&skipped)));
                 }
             }
         }
@@ -546,6 +586,27 @@ impl Completed {
         }
     }
 
+    /// What the outcome takes of the `value_bytes` of [`Frontend::execute`].
+    pub(super) fn counted_bytes(&self, overflow: Overflow) -> usize {
+        match (&self.outcome, overflow) {
+            (Ok(Outcome::Collection(result)), Overflow::Defer) => result.memory_bytes(),
+            (Ok(outcome), Overflow::Defer) => outcome.memory_bytes(),
+            (Ok(outcome), Overflow::Refuse) => outcome.value_bytes(),
+            (Err(_), _) => 0,
+        }
+    }
+
+    /// Subtracts the values of a result among writes. Only a read fails if they have no room.
+    pub(super) fn take_from(&mut self, value_bytes: &mut usize, overflow: Overflow) {
+        let bytes = self.counted_bytes(Overflow::Refuse);
+        let is_read = matches!(self.outcome, Ok(Outcome::Got(_)));
+        if is_read && overflow == Overflow::Refuse && bytes > *value_bytes {
+            self.outcome = Err(too_many_values());
+        } else {
+            *value_bytes = value_bytes.saturating_sub(bytes);
+        }
+    }
+
     /// How many elements, numbers and results the outcome has.
     pub fn items(&self) -> usize {
         fn of(outcome: &Outcome) -> usize {
@@ -563,7 +624,8 @@ impl Completed {
         self.outcome.as_ref().map_or(0, Outcome::value_bytes) + self.items() * ELEMENT_FRAME_BYTES
     }
 
-    fn failed(error: Error) -> Self {
+    /// A request that has this error.
+    pub fn failed(error: Error) -> Self {
         Self { outcome: Err(error), ttl_clock: UnixMillis::default() }
     }
 
@@ -599,10 +661,6 @@ fn look_at(
         }?)
     })?;
     budget::keep().map(|()| Outcome::Collection(result))
-}
-
-fn is_take(operation: &TxnOperation) -> bool {
-    matches!(operation, TxnOperation::Write(Operation::Take { .. }))
 }
 
 /// The error of a read for which the answer to its batch has no room.

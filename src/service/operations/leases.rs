@@ -109,7 +109,7 @@ impl Frontend {
                 }
                 // This node's state has all that the first read had.
                 consistency = Polling::FRESH;
-                polling.wait_for_change(left.timeout.min(self.longest_pause(id))).await;
+                polling.wait_for_change(left.timeout.min(self.longest_pause(id, &key))).await;
                 continue;
             }
             let version = value.as_ref().map_or(0, |value| value.version);
@@ -134,9 +134,11 @@ impl Frontend {
         }
     }
 
-    fn longest_pause(&self, keyspace: u32) -> Duration {
+    fn longest_pause(&self, keyspace: u32, name: &[u8]) -> Duration {
         match self.shards() {
-            Some(shards) if shards.shard_of(keyspace) != shards.number() => ELSEWHERE_PAUSE,
+            Some(shards) if shards.shard_of_key(keyspace, name) != shards.number() => {
+                ELSEWHERE_PAUSE
+            }
             _ => LONGEST_PAUSE,
         }
     }
@@ -216,7 +218,9 @@ impl Frontend {
                 }
                 kept = now;
             }
-            polling.wait_for_change((end - now).min(keep_after).min(self.longest_pause(id))).await;
+            polling
+                .wait_for_change((end - now).min(keep_after).min(self.longest_pause(id, &name)))
+                .await;
         }
     }
 

@@ -8,4 +8,5 @@ pub(super) mod leases;
 pub(super) mod polling;
 pub(super) mod scan;
 pub(super) mod scan_views;
+mod scatter;
 pub(super) mod watch;

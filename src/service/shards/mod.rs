@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `routed`, `routing` | the cache above all shards; where a keyspace is, and how to get there |
 //! | `reads`, `changes` | reads and watches of keyspaces that are elsewhere |
+//! | `split`, `slot_rule` | requests with keys of several shards; those that are refused |
 //! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
 //! | `frames`, `wire` | the bytes of calls |
 //! | `inbound`, `answers` | which calls a node has room for; what it does with one |
@@ -43,6 +44,8 @@ mod reports;
 mod routed;
 mod routing;
 mod sessions;
+mod slot_rule;
+mod split;
 mod status;
 mod wire;
 
@@ -63,17 +66,18 @@ pub use messages::RunRedis;
 pub(crate) use reads::ReadAnywhere;
 pub use routed::Routed;
 pub(crate) use routing::route;
+pub(crate) use split::Pieces;
 pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
 pub use wire::{consistency_of, freshness};
 
-use self::{inbound::Capacity, links::Links, reports::Heard};
-use super::{DeferredCache, ResponseBudget};
+use self::{inbound::Capacity, links::Links, reports::Heard, slot_rule::CrossSlots};
+use super::{DeferredCache, KeyspaceName, ResponseBudget};
 use crate::{
     error::{Error, Result},
     history::History,
     net::{DialTls, Resolver},
     raft::{Node, PeerHost, Relay},
-    state::{MAX_SHARDS, ShardTable},
+    state::{MAX_SHARDS, PartitionMap, ShardTable},
 };
 
 /// What a node is told about shards.
@@ -112,6 +116,7 @@ pub struct Shards {
     probed: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
     /// Why moves do not go on, by keyspace.
     obstacles: Mutex<BTreeMap<u32, String>>,
+    cross_slots: CrossSlots,
     /// Published messages for the nodes of other shards.
     relay: Relay,
     run_redis: OnceLock<RunRedis>,
@@ -138,6 +143,7 @@ impl Shards {
             learned: Default::default(),
             probed: Default::default(),
             obstacles: Mutex::default(),
+            cross_slots: CrossSlots::default(),
             relay: Relay::default(),
             run_redis: OnceLock::new(),
             history,
@@ -198,6 +204,23 @@ impl Shards {
         self.with_table(|table| table.placement(keyspace).map(|one| one.shard))
             .flatten()
             .unwrap_or(0)
+    }
+
+    /// The same for a key, also if the keyspace is spread.
+    pub fn shard_of_key(&self, keyspace: u32, key: &[u8]) -> u32 {
+        let map = self.partition_map(keyspace);
+        map.map_or_else(|| self.shard_of(keyspace), |map| map.owner_of_key(key))
+    }
+
+    /// Where the partitions of a keyspace are, as far as this node knows; `None` unless it is
+    /// spread.
+    pub fn partition_map(&self, keyspace: u32) -> Option<Arc<PartitionMap>> {
+        self.host.node()?.state().read().partition_map(keyspace).cloned()
+    }
+
+    /// The id of a keyspace that this node knows. It checks no rights.
+    fn id_of(&self, keyspace: &KeyspaceName) -> Option<u32> {
+        keyspace.other().map_or(Some(0), |name| self.host.node()?.state().read().keyspace_id(name))
     }
 }
 

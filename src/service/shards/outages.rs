@@ -89,9 +89,10 @@ impl Shards {
     }
 
     /// Checks that the target of a frozen keyspace has not been down for long.
-    pub(super) async fn check_target(&self, keyspace: u32) -> Result<()> {
+    pub(super) async fn check_target(&self, keyspace: u32, partition: Option<u8>) -> Result<()> {
         let moving = self.with_table(|table| {
-            let placement = table.placement(keyspace)?;
+            let partition = table.is_spread(keyspace).then(|| partition.unwrap_or(0));
+            let placement = table.placement_at(keyspace, partition)?;
             Some((placement.name.to_owned(), placement.target()?))
         });
         let Some((name, target)) = moving.flatten() else { return Ok(()) };

@@ -8,7 +8,7 @@ use super::{
     wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
 };
 use crate::{
-    error::{Error, Result},
+    error::Result,
     proto::link::{self as pb, call::Request},
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, RequestBatch,
@@ -85,8 +85,10 @@ fn done_of(answer: pb::ReadAnswer) -> (BatchResult, usize) {
     let pb::ReadAnswer { revision, clock_ms, ttl_clock_ms, results, value_bytes, .. } = answer;
     let (clock, ttl_clock) = (UnixMillis(clock_ms), UnixMillis(ttl_clock_ms));
     let result = |one| Completed { outcome: result_of(one).and_then(decode_outcome), ttl_clock };
-    let (results, deferred) = (results.into_iter().map(result).collect(), Default::default());
-    (BatchResult { revision, clock, results, deferred }, value_bytes as usize)
+    (
+        BatchResult::new(revision, clock, results.into_iter().map(result).collect()),
+        value_bytes as usize,
+    )
 }
 
 fn heads_in((_, answer): (u32, Answer)) -> Result<Vec<Option<Versioned>>> {

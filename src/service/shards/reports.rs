@@ -269,11 +269,14 @@ impl Shards {
         Ok(least..=most)
     }
 
-    /// How far the date is ahead of the clock of a keyspace's shard; `None` if that is this one.
-    pub fn date_ahead_ms(&self, keyspace: Option<&str>) -> Option<i64> {
-        let id =
-            keyspace.map_or(Some(0), |name| self.node().ok()?.state().read().keyspace_id(name));
-        let shard = Some(self.shard_of(id?)).filter(|shard| *shard != self.number)?;
+    /// How far the date is ahead of the clock of a key's shard; `None` if that is this one.
+    pub fn date_ahead_ms(
+        &self,
+        keyspace: &crate::service::KeyspaceName,
+        key: &[u8],
+    ) -> Option<i64> {
+        let shard = Some(self.shard_of_key(self.id_of(keyspace)?, key))
+            .filter(|shard| *shard != self.number)?;
         lock(&self.heard).get(&shard).map(|heard| heard.report.date_ahead_ms)
     }
 

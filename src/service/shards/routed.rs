@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{sync::watch, time::Instant};
 
-use super::{Repeat, Shards, route, unreadable};
+use super::{Repeat, Shards, route, routing::Needs, unreadable};
 use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
@@ -45,12 +45,10 @@ impl Routed {
     }
 
     /// Makes sure that this node is not behind when it names another shard to a node.
-    async fn locate(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
+    async fn locate(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
         self.shards.node()?;
-        self.shards.hear_of(keyspace, ctx).await?;
-        if !self.forwards
-            && matches!(self.shards.serves(keyspace), Err(Rejection::Elsewhere { .. }))
-        {
+        self.shards.hear_of(needs.keyspace(), ctx).await?;
+        if !self.forwards && self.shards.serves(needs).is_err_and(|why| is_misdirected(&why)) {
             self.shards.catch_up(ctx).boxed().await?;
         }
         Ok(())
@@ -89,12 +87,11 @@ impl Routed {
     async fn write_here(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
         let (shards, begun) = (&self.shards, Instant::now());
         let mut unadopted = command.session.filter(|_| shards.number != 0);
-        self.locate(command.keyspace, ctx).await?;
+        let needs = Needs::Command(command);
+        self.locate(needs, ctx).await?;
         loop {
-            if !planted::has(Bug::FrozenWrites)
-                || shards.serves(command.keyspace) != Err(Rejection::Frozen)
-            {
-                shards.wait_for(command.keyspace, ctx.remaining(begun)).await?;
+            if !planted::has(Bug::FrozenWrites) || shards.serves(needs) != Err(Rejection::Frozen) {
+                shards.wait_for(needs, ctx.remaining(begun)).await?;
             }
             let written = shards.local.write(command.clone(), ctx.remaining(begun)).await;
             let (Ok(Applied { outcome: Outcome::Rejected(rejection), .. })
@@ -108,12 +105,16 @@ impl Routed {
             let ctx = ctx.remaining(begun);
             match (rejection, unadopted) {
                 (
-                    Rejection::Elsewhere { .. } | Rejection::Frozen | Rejection::AwaitingShards,
+                    Rejection::Elsewhere { .. }
+                    | Rejection::Apart { .. }
+                    | Rejection::Frozen
+                    | Rejection::AwaitingShards,
                     _,
                 ) => {
                     shards.catch_up(ctx).boxed().await?;
-                    // A new keyspace waits for all shards, and "default" does not.
-                    if command.keyspace == 0 && shards.serves(0).is_ok() {
+                    // A new keyspace needs all shards, which its placement does not show.
+                    let creates = matches!(command.operation, Operation::CreateKeyspace { .. });
+                    if creates && shards.serves(needs).is_ok() {
                         return Err(rejection.clone().into());
                     }
                 }
@@ -149,14 +150,16 @@ impl Routed {
         let keyspace = match query {
             Query::Get { keyspace, .. }
             | Query::Claim { keyspace, .. }
+            | Query::Partitions { keyspace, .. }
             | Query::Scan { keyspace } => Some(*keyspace),
             Query::Changes { ranges, .. } => ranges.iter().map(|range| range.keyspace).max(),
             _ => None,
         };
-        if let Some(keyspace) = keyspace {
-            self.locate(keyspace, ctx).await?;
-            if let Err(refusal @ (Rejection::Elsewhere { .. } | Rejection::NotOpen)) =
-                shards.serves(keyspace)
+        let needs = keyspace.map(|keyspace| Needs::Query(keyspace, query));
+        if let Some(needs) = needs {
+            self.locate(needs, ctx).await?;
+            if let Err(refusal) = shards.serves(needs)
+                && (is_misdirected(&refusal) || refusal == Rejection::NotOpen)
             {
                 query.validate()?;
                 return Err(refusal.into());
@@ -177,8 +180,8 @@ impl Routed {
                 Err(Error::Rejected(Rejection::Frozen | Rejection::AwaitingShards))
                     if ctx.timeout > FROZEN_PAUSE =>
                 {
-                    match keyspace.filter(|keyspace| shards.serves(*keyspace).is_err()) {
-                        Some(keyspace) => shards.wait_for(keyspace, ctx).await?,
+                    match needs.filter(|needs| shards.serves(*needs).is_err()) {
+                        Some(needs) => shards.wait_for(needs, ctx).await?,
                         None => tokio::time::sleep(FROZEN_PAUSE).await,
                     }
                 }
@@ -208,13 +211,17 @@ impl Routed {
         }
         // Shard 0 knows every keyspace, unless it has just lost its data.
         match shards.number {
-            0 => shards.wait_for(NO_KEYSPACE, ctx.remaining(begun)).await?,
+            0 => shards.wait_for(NO_KEYSPACE.into(), ctx.remaining(begun)).await?,
             _ => shards.learn_from(0, ctx.remaining(begun)).boxed().await?,
         }
         let found = shards.node()?.state().read().keyspace_id(name);
         found
             .ok_or_else(|| shards.serves(NO_KEYSPACE).err().unwrap_or(Rejection::NoKeyspace).into())
     }
+}
+
+fn is_misdirected(refusal: &Rejection) -> bool {
+    matches!(refusal, Rejection::Elsewhere { .. } | Rejection::Apart { .. })
 }
 
 fn is_gone(written: &Result<Applied>) -> bool {
@@ -284,6 +291,10 @@ impl Cache for Routed {
 
     fn shards(&self) -> Option<&Arc<Shards>> {
         Some(&self.shards).filter(|shards| self.forwards && shards.are_several())
+    }
+
+    fn installation(&self) -> Option<&Arc<Shards>> {
+        Some(&self.shards).filter(|_| self.forwards)
     }
 
     fn now(&self) -> Option<UnixMillis> {

@@ -10,11 +10,13 @@ use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
     service::{Cache, Consistency, Ctx, Frontend, TxnResult, frontend::NO_KEYSPACE},
-    state::{PartitionSet, Query},
+    state::{Command, Machine, PartitionSet, Query},
 };
 
 /// The pause when shards name each other, until one of them has learned the news.
 const CIRCLE_PAUSE: Duration = Duration::from_millis(2);
+/// The most time of a refused request for learning where the partitions are.
+const LEARNING: Duration = Duration::from_millis(200);
 
 /// Runs a request on the shard that has its keyspace: `route!(here, shard => elsewhere)`.
 ///
@@ -40,16 +42,59 @@ macro_rules! route {
 }
 pub(crate) use route;
 
+/// What a request needs of a shard.
+#[derive(Clone, Copy)]
+pub(super) enum Needs<'a> {
+    /// These partitions, if the keyspace is spread.
+    Partitions(u32, PartitionSet),
+    Command(&'a Command),
+    /// With the newest keyspace that it names.
+    Query(u32, &'a Query),
+}
+
+impl From<u32> for Needs<'_> {
+    fn from(keyspace: u32) -> Self {
+        Self::Partitions(keyspace, PartitionSet::ALL)
+    }
+}
+
+impl Needs<'_> {
+    pub(super) fn keyspace(self) -> u32 {
+        match self {
+            Self::Partitions(keyspace, _) | Self::Query(keyspace, _) => keyspace,
+            Self::Command(command) => command.keyspace,
+        }
+    }
+
+    /// A request waits for a frozen partition only if it needs no other one.
+    fn first_partition(self) -> Option<u8> {
+        match self {
+            Self::Partitions(_, partitions) => partitions.first(),
+            Self::Command(command) => command.operation.partitions().first(),
+            Self::Query(_, Query::Get { keys, .. }) => PartitionSet::of_key(keys.first()?).first(),
+            Self::Query(_, Query::Claim { name, .. }) => PartitionSet::of_key(name).first(),
+            Self::Query(_, Query::Partitions { partitions, .. }) => (*partitions)?.first(),
+            Self::Query(..) => None,
+        }
+    }
+
+    fn check(self, machine: &Machine) -> Result<(), Rejection> {
+        match self {
+            Self::Partitions(keyspace, needed) => machine.check_placement(keyspace, || needed),
+            Self::Command(command) => machine.check_operation(command.keyspace, &command.operation),
+            // The read waits for the keys, and is checked then.
+            Self::Query(..) if machine.is_unloaded() => Ok(()),
+            Self::Query(_, query) => machine.check_query(query),
+        }
+    }
+}
+
 impl Shards {
-    /// Whether this shard serves a keyspace, by the state of this node.
-    pub(super) fn serves(&self, keyspace: u32) -> Result<(), Rejection> {
+    /// Whether this shard serves what a request needs, by the state of this node.
+    pub(super) fn serves<'a>(&self, needs: impl Into<Needs<'a>>) -> Result<(), Rejection> {
         let machine = self.host.node().ok_or(Rejection::NotOpen)?.state().read();
         // A new cluster has no table at first, and would take itself for the only one.
-        if machine.is_open() {
-            machine.check_placement(keyspace, || PartitionSet::ALL)
-        } else {
-            Err(Rejection::NotOpen)
-        }
+        if machine.is_open() { needs.into().check(&machine) } else { Err(Rejection::NotOpen) }
     }
 
     /// Waits until this node has applied all that its shard has acknowledged.
@@ -66,24 +111,24 @@ impl Shards {
         Ok(())
     }
 
-    /// Waits while a keyspace is frozen, or this shard has not heard the others.
+    /// Waits while what a request needs is frozen, or this shard has not heard the others.
     ///
     /// # Errors
-    /// `Elsewhere`, `NotOpen`, or the reason for the wait if the time runs out.
-    pub(super) async fn wait_for(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
+    /// `Elsewhere`, `Apart`, `NotOpen`, or the reason for the wait if the time runs out.
+    pub(super) async fn wait_for(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
         let waits = |place: &Result<(), Rejection>| {
             matches!(place, Err(Rejection::Frozen | Rejection::AwaitingShards))
         };
-        let mut place = self.serves(keyspace);
+        let mut place = self.serves(needs);
         if place == Err(Rejection::Frozen) {
-            Box::pin(self.check_target(keyspace)).await?;
+            Box::pin(self.check_target(needs.keyspace(), needs.first_partition())).await?;
         }
         if waits(&place) {
             let mut changes = self.node()?.state().changes();
             let deadline = Instant::now() + ctx.timeout;
             loop {
                 changes.mark_unchanged();
-                place = self.serves(keyspace);
+                place = self.serves(needs);
                 if !waits(&place)
                     || !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(())))
                 {
@@ -97,12 +142,13 @@ impl Shards {
     /// Has the leader of another shard run transactions. `None` if this shard has the keyspace.
     pub(crate) async fn run_elsewhere(
         &self,
-        keyspace: u32,
+        (keyspace, partition): (u32, u8),
         commands: &Bytes,
         is_checked: bool,
         ctx: Ctx,
     ) -> Result<Option<TxnResult>> {
-        let Err(Rejection::Elsewhere { shard }) = self.serves(keyspace) else { return Ok(None) };
+        let needs = Needs::Partitions(keyspace, PartitionSet::of(partition));
+        let Err(Rejection::Elsewhere { shard }) = self.serves(needs) else { return Ok(None) };
         let request = if is_checked { Request::RunChecked } else { Request::RunOnLeader };
         let request = request(commands.clone());
         let pb::Ran { revision, answer } =
@@ -137,6 +183,12 @@ impl Shards {
                 Err(error @ Error::Rejected(Rejection::NoKeyspace)) => {
                     // Another keyspace may have its name by now.
                     Box::pin(self.learn_from(shard, ctx.remaining(begun))).await?;
+                    return Err(error);
+                }
+                Err(error) if error.apart().is_some() => {
+                    // The caller splits its request in fewer steps if its map is current.
+                    let soon = Ctx::within(ctx.remaining(begun).timeout.min(LEARNING));
+                    drop(Box::pin(self.learn_from(shard, soon)).await);
                     return Err(error);
                 }
                 done => return done.map(Some),

@@ -230,6 +230,10 @@ fn reply(ran: VecDeque<(WaitingTxn, Bytes)>, revision: &Result<u64>) -> VecDeque
     VecDeque::new()
 }
 
+fn again(ran: VecDeque<(WaitingTxn, Bytes)>) -> VecDeque<WaitingTxn> {
+    ran.into_iter().map(|(one, _)| one).collect()
+}
+
 impl Frontend {
     /// Runs transactions in their order, together with those of others. Returns a result for each.
     pub async fn run_batched(
@@ -311,10 +315,12 @@ impl Frontend {
         let ctx = Ctx::within(last.saturating_duration_since(now));
         let is_confirmed = txns.iter().any(|one| one.needs_quorum);
         let consistency = if is_confirmed { Consistency::Linearizable } else { Consistency::Lease };
-        let (id, view) = match self.frozen(keyspace, consistency, ctx).await {
+        let (id, view) = match self.frozen(keyspace, None, consistency, ctx).await {
             Ok(found) => found,
             // The client's node finds out the same, and whether the client may know it.
-            Err(Error::Rejected(Rejection::NoKeyspace | Rejection::Elsewhere { .. })) => {
+            Err(Error::Rejected(
+                Rejection::NoKeyspace | Rejection::Elsewhere { .. } | Rejection::Apart { .. },
+            )) => {
                 txns.into_iter().for_each(WaitingTxn::fall_back);
                 return VecDeque::new();
             }
@@ -430,13 +436,16 @@ impl Frontend {
         });
         let applied = match written.await {
             Ok(applied) => applied,
+            Err(error) if error.apart().is_some() => return again(ran),
             Err(error) => return reply(ran, &Err(error)),
         };
         let is_shared = ran.len() > 1;
         match applied.outcome {
             Outcome::Txn { succeeded: true, .. } => reply(ran, &Ok(applied.revision)),
             // A plain write was faster.
-            Outcome::Txn { succeeded: false, .. } => ran.into_iter().map(|(one, _)| one).collect(),
+            Outcome::Txn { succeeded: false, .. } => again(ran),
+            // The next batch leaves out the partition that has begun to move.
+            Outcome::Rejected(Rejection::Apart { .. }) => again(ran),
             // The batch was rejected. Retry each transaction separately.
             _ if is_shared => {
                 ran.into_iter().map(|(one, _)| WaitingTxn { goes_alone: true, ..one }).collect()

@@ -17,12 +17,14 @@
 //! `checked` checks each key against the caller's role, in both cases. A transaction that only
 //! reads runs solo at once. `retry_queue` orders the solo transactions that conflict. `large`
 //! splits a write set that exceeds one log entry, and `early_eviction` frees memory for it first.
-//! `overlap` lets batches without common keys be in flight together.
+//! `overlap` lets batches without common keys be in flight together. In a spread keyspace, a
+//! transaction stays within its `reach`.
 
 pub(super) mod batch;
 pub(super) mod checked;
 pub(super) mod early_eviction;
 pub(super) mod large;
 mod overlap;
+pub(super) mod reach;
 pub(super) mod retry_queue;
 pub(super) mod solo;

@@ -5,7 +5,7 @@
 
 use tokio::time::{Instant, timeout};
 
-use super::{checked::CheckedTxn, retry_queue::QueueKey};
+use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
     error::{Error, Result},
     service::{
@@ -16,8 +16,8 @@ use crate::{
         request::{KeyspaceName, Write},
     },
     state::{
-        Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, Operation, OptimisticTxn, Outcome, Query,
-        View,
+        Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, Operation, OptimisticTxn, Outcome,
+        PartitionSet, Query, View, partition,
     },
     time::UnixMillis,
 };
@@ -46,7 +46,7 @@ impl Frontend {
     /// As [`Frontend::write`], and `ResourceExhausted` if conflicts last until the deadline.
     pub async fn run_solo<T>(
         &self,
-        keyspace: &KeyspaceName,
+        (keyspace, reach): (&KeyspaceName, &Reach),
         change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
@@ -54,7 +54,7 @@ impl Frontend {
         let begun = Instant::now();
         self.admit_solo(keyspace, ctx).await?;
         let key = (keyspace.clone(), ctx.role);
-        let read_set = match self.run_once((&key, false), &change, work, ctx).await? {
+        let read_set = match self.run_once((&key, reach, false), &change, work, ctx).await? {
             CommitResult::Committed(revision, done) => return Ok((revision, done)),
             CommitResult::Conflict(read_set) => read_set,
         };
@@ -67,7 +67,7 @@ impl Frontend {
         let head = timeout(ctx.remaining(begun).timeout, queue.head.lock());
         let _head = head.await.map_err(|_| contended())?;
         while !ctx.remaining(begun).timeout.is_zero() {
-            let retried = self.run_once((&key, true), &change, work, ctx.remaining(begun));
+            let retried = self.run_once((&key, reach, true), &change, work, ctx.remaining(begun));
             if let CommitResult::Committed(revision, done) = retried.await? {
                 return Ok((revision, done));
             }
@@ -83,17 +83,17 @@ impl Frontend {
     /// As [`Frontend::read`].
     pub async fn read_solo<T>(
         &self,
-        keyspace: &KeyspaceName,
+        (keyspace, reach): (&KeyspaceName, &Reach),
         consistency: Consistency,
         change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<T>> {
         self.admit_solo(keyspace, ctx).await?;
-        let (id, view) = self.frozen(keyspace, consistency, ctx).await?;
+        let (id, view) = self.frozen_within(keyspace, reach, consistency, ctx).await?;
         work.begin_attempt().await;
         let mut optimistic = OptimisticTxn::new(view);
-        let done = self.run_change(id, &mut optimistic, &change, work, ctx)?;
+        let done = self.run_change((id, reach), &mut optimistic, &change, work, ctx)?;
         Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
     }
 
@@ -114,7 +114,7 @@ impl Frontend {
     /// retry must not see the same copy again, so their copies are confirmed at the beginning.
     async fn run_once<T>(
         &self,
-        (group, is_head): (&QueueKey, bool),
+        (group, reach, is_head): (&QueueKey, &Reach, bool),
         change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
@@ -123,10 +123,11 @@ impl Frontend {
         let mut consistency =
             if is_head || work.is_long() { Consistency::Linearizable } else { Consistency::Lease };
         let (optimistic, done) = loop {
-            let (id, view) = self.frozen(keyspace, consistency, ctx.remaining(begun)).await?;
+            let (id, view) =
+                self.frozen_within(keyspace, reach, consistency, ctx.remaining(begun)).await?;
             work.begin_attempt().await;
             let mut optimistic = OptimisticTxn::new(view);
-            let done = self.run_change(id, &mut optimistic, change, work, ctx)?;
+            let done = self.run_change((id, reach), &mut optimistic, change, work, ctx)?;
             if consistency == Consistency::Linearizable {
                 break (optimistic, done);
             }
@@ -158,7 +159,7 @@ impl Frontend {
         let found = txn.compares.clone();
         let operation = Operation::Txn(txn);
         let write = Write { keyspace: keyspace.clone(), session: None, operation };
-        let (_, applied) = self.write(write, ctx.remaining(begun)).await?;
+        let (_, applied) = self.write_in_any_slots(write, ctx.remaining(begun)).await?;
         match applied.outcome {
             Outcome::Txn { succeeded: true, .. } => {
                 Ok(CommitResult::Committed(applied.revision, done))
@@ -173,13 +174,17 @@ impl Frontend {
     /// ignored the reason.
     fn run_change<T>(
         &self,
-        id: u32,
+        (id, reach): (u32, &Reach),
         optimistic: &mut OptimisticTxn,
         change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<T> {
-        let check = |part: &Extent<'_>, right| self.cache.check_right(id, part, right, ctx);
+        let has_slot_rule = optimistic.spread().is_some_and(|(_, has_rule)| has_rule);
+        let check = |part: &Extent<'_>, right| {
+            self.cache.check_right(id, part, right, ctx)?;
+            if has_slot_rule { reach.check(part) } else { Ok(()) }
+        };
         let (now, mut denied) = (optimistic.clock(), None);
         let done = work.run(|| change(&mut CheckedTxn::new(optimistic, &check, &mut denied), now));
         denied.map_or(done, Err)
@@ -192,21 +197,46 @@ impl Frontend {
         found: &[Compare],
         ctx: Ctx,
     ) -> Result<bool> {
-        let (_, view) = self.frozen(keyspace, Consistency::Linearizable, ctx).await?;
+        let is_spread = self.partition_map(keyspace).is_some();
+        let partitions = match is_spread {
+            true if found.is_empty() => return Ok(true),
+            true => found.iter().map(|compare| partition(&compare.key)).collect(),
+            false => PartitionSet::ALL,
+        };
+        let view = self.frozen(keyspace, Some(partitions), Consistency::Linearizable, ctx).await;
+        let view = match view {
+            // The next attempt finds out where the partitions are.
+            Err(error) if error.apart().is_some() => return Ok(false),
+            view => view?.1,
+        };
         let mut optimistic = OptimisticTxn::new(view);
         Ok(offload(found.len() * ITEM_BYTES, || {
             found.iter().all(|compare| optimistic.holds(compare))
         }))
     }
 
-    /// A frozen copy of a keyspace at the present time, with its number.
-    pub(crate) async fn frozen(
+    async fn frozen_within(
         &self,
         keyspace: &KeyspaceName,
+        reach: &Reach,
         consistency: Consistency,
         ctx: Ctx,
     ) -> Result<(u32, View)> {
-        let query = |keyspace| Query::Scan { keyspace };
+        let (id, view) = self.frozen(keyspace, Some(reach.partitions()), consistency, ctx).await?;
+        // A gathered keyspace shows all its keys, and the caller may ask for the others again.
+        Ok((id, if let Reach::Partitions(only) = reach { view.within(*only) } else { view }))
+    }
+
+    /// A frozen copy of a keyspace at the present time, with its number. Where the slot rule holds,
+    /// it has these partitions, or else all that this shard serves.
+    pub(crate) async fn frozen(
+        &self,
+        keyspace: &KeyspaceName,
+        partitions: Option<PartitionSet>,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> Result<(u32, View)> {
+        let query = |keyspace| Query::Partitions { keyspace, partitions };
         let (id, answer) = self.read(keyspace, query, consistency, ctx).await?;
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
         // Its clock stands still while nothing is written, and times to live count from now.
@@ -321,7 +351,7 @@ pub(crate) mod tests {
         let exists = |optimistic: &mut CheckedTxn<'_>, _| optimistic.get(&"visits".into()).unwrap();
         assert!(
             frontend
-                .run_solo(&keyspace, exists, &mut WorkBudget::default(), ctx)
+                .run_solo((&keyspace, &Reach::NoKeys), exists, &mut WorkBudget::default(), ctx)
                 .await
                 .unwrap()
                 .1
@@ -329,12 +359,18 @@ pub(crate) mod tests {
         );
         let keys = |optimistic: &mut CheckedTxn<'_>, _| optimistic.keys();
         assert_eq!(
-            frontend.run_solo(&keyspace, keys, &mut WorkBudget::default(), ctx).await.unwrap().1,
+            frontend
+                .run_solo((&keyspace, &Reach::NoKeys), keys, &mut WorkBudget::default(), ctx)
+                .await
+                .unwrap()
+                .1,
             1
         );
         let count = |optimistic: &mut CheckedTxn<'_>, _| optimistic.write(visit()).unwrap();
-        let (revision, outcome) =
-            frontend.run_solo(&keyspace, count, &mut WorkBudget::default(), ctx).await.unwrap();
+        let (revision, outcome) = frontend
+            .run_solo((&keyspace, &Reach::NoKeys), count, &mut WorkBudget::default(), ctx)
+            .await
+            .unwrap();
         assert!(matches!(outcome, Outcome::Incremented { value: 2, .. }), "{outcome:?}");
         assert_eq!(revision, 2);
     }
@@ -361,8 +397,10 @@ pub(crate) mod tests {
                 .write(Operation::Touch { key, change, condition, return_value: false })
                 .unwrap()
         };
-        let (_, outcome) =
-            frontend.run_solo(&keyspace, renew, &mut WorkBudget::default(), ctx).await.unwrap();
+        let (_, outcome) = frontend
+            .run_solo((&keyspace, &Reach::NoKeys), renew, &mut WorkBudget::default(), ctx)
+            .await
+            .unwrap();
         let deadline = Some(UnixMillis(8000));
         assert_eq!(outcome, Outcome::Touched { existed: true, deadline, value: None });
         assert_eq!(node.writes.load(Relaxed), 1, "the log gets it");
@@ -383,7 +421,7 @@ pub(crate) mod tests {
             };
             async move {
                 let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
-                frontend.run_solo(keyspace, change, &mut work, ctx).await
+                frontend.run_solo((keyspace, &Reach::NoKeys), change, &mut work, ctx).await
             }
         }));
         done.await.into_iter().map(|done| Ok(done?.1)).collect()
@@ -458,7 +496,7 @@ pub(crate) mod tests {
         };
         let done = join_all((0..20).map(async |_| {
             let (mut work, ctx) = (WorkBudget::default(), Ctx::default());
-            frontend.run_solo(&keyspace, change, &mut work, ctx).await
+            frontend.run_solo((&keyspace, &Reach::NoKeys), change, &mut work, ctx).await
         }))
         .await;
         assert_eq!(done.into_iter().filter(|done| done.as_ref().unwrap().1).count(), 1);

@@ -115,19 +115,20 @@ pub(super) async fn run_group(api: Arc<Api>, group: RequestBatch, ctx: Ctx) -> R
     let mut bytes_left = MAX_READ_BYTES;
     let (overflow, work) = (Overflow::Defer, &mut WorkBudget::new(&api.admission.work));
     let done = api.frontend.execute_in_turn(group, &mut bytes_left, overflow, work, ctx).await;
-    let done = match done {
+    let mut done = match done {
         Ok(done) => done,
         Err(error) => return RunDone::failed(&api, &error, count),
     };
-    let answer = |Completed { outcome, ttl_clock }| {
+    let results = std::mem::take(&mut done.results);
+    let answer = |(place, Completed { outcome, ttl_clock })| {
         let value_bytes = outcome.as_ref().map_or(0, Outcome::memory_bytes);
-        let header = api.header(done.revision, done.clock);
+        let header = api.header(done.revision_at(place), done.clock);
         let result = outcome.and_then(|outcome| result(header, outcome, ttl_clock));
         let result = result.unwrap_or_else(|error| Wire::Error(errors::in_pipeline(&error)));
         Answer { result, value_bytes }
     };
     RunDone {
-        answers: done.results.into_iter().map(answer).collect(),
+        answers: results.into_iter().enumerate().map(answer).collect(),
         deferred: done.deferred,
         written: if is_write { done.revision } else { 0 },
     }

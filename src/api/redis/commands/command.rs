@@ -234,6 +234,8 @@ pub(crate) struct Transaction {
     pub(crate) compares: Vec<Compare>,
     /// Whether the others take effect if an operation is rejected.
     pub(crate) independent: bool,
+    /// Whether it is one transaction for each slot, where the slot rule holds.
+    pub(crate) splits: bool,
 }
 
 /// Makes a reply of the outcomes, which come in the order of the operations.

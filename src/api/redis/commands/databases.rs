@@ -32,7 +32,8 @@ use crate::{
     error::Error,
     proto::link::{RedisAnswer, Words, redis_command::Work as Wanted},
     service::{
-        CheckedTxn, Consistency, KeyspaceName, RoleId, WorkBudget, Write, route, wrong_outcome,
+        CheckedTxn, Consistency, KeyspaceName, Reach, RoleId, WorkBudget, Write, route,
+        wrong_outcome,
     },
     state::{Operation, Outcome, Relocated, Relocation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
@@ -235,6 +236,10 @@ impl Between {
         })
     }
 
+    pub(crate) fn reach(&self) -> Reach {
+        Reach::SlotOf(self.key.clone())
+    }
+
     pub(crate) fn class(role: RoleId) -> CostClass {
         CostClass::named(role, b"move")
     }
@@ -309,13 +314,14 @@ impl<'a> Steps<'a> {
     async fn step_anywhere(&mut self, step: Between) -> Result<Vec<Bytes>, Reply> {
         let Self { client, work } = self;
         let (change, class) = (step.clone().into_change(), Between::class(client.role()));
+        let reach = step.reach();
         let words_in = |answer: RedisAnswer| match answer.reply.is_empty() {
             true => Ok(answer.words),
             false => Err(Reply::Encoded(answer.reply)),
         };
         loop {
             let done = route!(
-                client.change(&change, class, work).await.map(Between::words_of),
+                client.change(&change, (&reach, class), work).await.map(Between::words_of),
                 shard => {
                     let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
                     let answer = client.forward(shard, wanted, step.action != Action::Read, work);

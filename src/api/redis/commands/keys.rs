@@ -15,8 +15,8 @@ use crate::{
     },
     service::{ValuePart, budget},
     state::{
-        Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Range, Right, ScanCursor, Ttl,
-        TxnOperation, ValueType, View, ViewEntry, validate_key,
+        Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, Range, Right,
+        ScanCursor, Ttl, TxnOperation, ValueType, View, ViewEntry, validate_key,
     },
 };
 
@@ -66,7 +66,8 @@ const MAX_SCANNED: usize = 10_000;
 /// A prefix with at most this many keys is answered at once, whatever the COUNT.
 const MAX_OF_PREFIX: usize = 1_000;
 /// The most bytes of keys in the reply to KEYS.
-const MAX_KEYS_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_KEYS_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const TOO_MANY_KEYS: &str = "ERR too many keys match; use SCAN instead of KEYS";
 
 pub(crate) fn delete(arguments: &Arguments) -> Result<Plan, Reply> {
     let keys = &arguments[1..];
@@ -195,7 +196,7 @@ fn all_keys(view: &View, pattern: &Pattern) -> Result<Reply, Reply> {
         if pattern.matches(entry.key()) {
             bytes += entry.key().len() + size_of::<Reply>();
             if bytes > MAX_KEYS_BYTES {
-                return Err(Reply::error("ERR too many keys match; use SCAN instead of KEYS"));
+                return Err(Reply::error(TOO_MANY_KEYS));
             }
             found.push(Reply::bulk(entry.key()));
         }
@@ -278,6 +279,16 @@ fn scan(arguments: &Arguments) -> Result<Plan, Reply> {
         let (cursor, keys) = scan.read(&view)?;
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     })
+}
+
+/// The partitions that can have the keys for which a command looks.
+pub(crate) fn partitions_of(arguments: &Arguments) -> PartitionSet {
+    let pattern = match &arguments[0].to_ascii_lowercase()[..] {
+        b"keys" => Pattern::new(&arguments[1]).ok(),
+        b"scan" => Scan::parse(arguments).ok().map(|scan| scan.pattern),
+        _ => None,
+    };
+    pattern.map_or(PartitionSet::ALL, |pattern| PartitionSet::of_prefix(pattern.prefix()))
 }
 
 fn randomkey(_: &Arguments) -> Result<Plan, Reply> {

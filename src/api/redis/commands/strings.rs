@@ -320,7 +320,7 @@ fn mset(arguments: &Arguments) -> Result<Plan, Reply> {
     let list: Vec<_> = pairs(arguments)?.into_iter().map(TxnOperation::Write).collect();
     Ok(Plan::Operations(Operations {
         list,
-        transaction: Some(Transaction::default()),
+        transaction: Some(Transaction { splits: true, ..Transaction::default() }),
         part: ValuePart::Whole,
         answer: Box::new(|outcomes| next(outcomes).map(|_| Reply::OK)),
     }))

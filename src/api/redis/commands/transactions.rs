@@ -228,21 +228,21 @@ pub(crate) fn exec(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
         false => step.clone().into(),
     });
     let remote = RemoteCommand::Transaction { steps: remote.collect(), watched: watched.clone() };
+    let planned = |step: &Step| match step.plan() {
+        Plan::Operations(planned) => Some(planned),
+        Plan::Change(_) | Plan::Publish(_) => None,
+    };
+    let operations: Option<Vec<_>> = steps.iter().map(planned).collect();
+    let splits = client.check_transaction(&remote, operations.is_some())?;
     *origin = Origin::Remote(remote);
-    let mut operations = Vec::new();
-    for step in &steps {
-        match step.plan() {
-            Plan::Operations(planned) => operations.push(planned),
-            Plan::Change(_) | Plan::Publish(_) => return Ok(as_change(watched, steps)),
-        }
-    }
+    let Some(operations) = operations else { return Ok(as_change(watched, steps)) };
     let list = || operations.iter().flat_map(|planned| &planned.list);
     let writes = list().any(|operation| matches!(operation, TxnOperation::Write(_)));
     // One query would not read all of them at the same state.
-    if !writes && watched.is_empty() && list().count() > MAX_QUERY_KEYS {
+    if !writes && !splits && watched.is_empty() && list().count() > MAX_QUERY_KEYS {
         return Ok(as_change(watched, steps));
     }
-    Ok(as_operations(watched, operations))
+    Ok(as_operations(watched, operations, splits))
 }
 
 /// Commands that use no data run here, outside the budget, because they cannot begin again. So
@@ -327,7 +327,7 @@ impl Step {
     }
 }
 
-fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
+fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>, splits: bool) -> Plan {
     let mut list = Vec::new();
     let mut answers: Vec<(usize, Answer)> = Vec::with_capacity(commands.len());
     let shared = commands.first().map(|first| first.part);
@@ -347,8 +347,11 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
         }
     }
     let writes = list.iter().any(|operation| matches!(operation, TxnOperation::Write(_)));
-    let transaction = (writes || !watched.is_empty())
-        .then_some(Transaction { compares: watched, independent: true });
+    let transaction = (writes || !watched.is_empty()).then_some(Transaction {
+        compares: watched,
+        independent: true,
+        splits,
+    });
     let answer: Answer = Box::new(|outcomes| {
         // A failure of the cluster is one of the whole transaction. Clients do not look for it in
         // the array.
@@ -376,7 +379,7 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>) -> Plan {
 
 /// Whether an error has nothing to do with its command. Those within a transaction of the log are
 /// rejections that stay.
-fn is_of_cluster(error: &Error) -> bool {
+pub(crate) fn is_of_cluster(error: &Error) -> bool {
     match error {
         Error::Rejected(rejection) => rejection.passes(),
         Error::Invalid(_) | Error::PermissionDenied(_) | Error::Unimplemented(_) => false,

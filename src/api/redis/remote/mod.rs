@@ -6,6 +6,7 @@
 //!
 //! Long work falls back to the client's node. If another shard has the keyspace, the same message
 //! goes to a `stand_in` for the client there. `release_0_3` has what only that release needs.
+//! A `survey` of a spread keyspace asks each shard for its partitions.
 
 pub(super) mod message;
 pub(super) mod queue;
@@ -13,3 +14,4 @@ mod release_0_3;
 pub(super) mod run;
 pub(super) mod send;
 pub(super) mod stand_in;
+mod survey;

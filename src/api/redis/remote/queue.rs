@@ -19,6 +19,7 @@ use crate::api::redis::{
     scripting::script::{by_sha1, sha1},
     session::reply::Reply,
 };
+use crate::state::{PartitionMap, partition_of_slot};
 
 /// The most commands for one message, and the bytes from which on no more join.
 const MAX_COMMANDS: usize = 256;
@@ -40,6 +41,15 @@ pub(crate) enum CommandOrReply {
     Command(RemoteCommand, Plan),
     /// A reply that needs no command.
     Reply(Reply),
+}
+
+/// Commands for one leader.
+pub(crate) struct Piece {
+    /// A partition of its shard, if the keyspace is spread.
+    pub(crate) partition: u8,
+    /// Their places in the queue.
+    pub(crate) places: Vec<usize>,
+    pub(crate) commands: Vec<RemoteCommand>,
 }
 
 impl BatchQueue {
@@ -98,13 +108,44 @@ impl BatchQueue {
         }
     }
 
-    /// The commands up to the next reply that needs none.
-    pub(crate) fn commands(&self) -> Vec<RemoteCommand> {
-        let command = |waiting: &CommandOrReply| match waiting {
-            CommandOrReply::Command(command, _) => Some(command.clone()),
-            CommandOrReply::Reply(_) => None,
-        };
-        self.waiting.iter().map_while(command).collect()
+    /// The next commands, in one piece for each shard. Empty if the first one cannot go to a leader.
+    pub(crate) fn pieces(&self, map: Option<&PartitionMap>) -> Vec<Piece> {
+        let mut pieces: Vec<Piece> = Vec::new();
+        for (place, waiting) in self.waiting.iter().enumerate() {
+            let command = match waiting {
+                CommandOrReply::Command(command, _) => command,
+                // Another shard may have replied already.
+                CommandOrReply::Reply(_) if map.is_some() => continue,
+                CommandOrReply::Reply(_) => break,
+            };
+            // Nothing may overtake a command with several slots.
+            let Ok(slot) = map.map_or(Ok(None), |_| command.slot()) else { break };
+            let partition = slot.map_or(0, partition_of_slot);
+            let is_with = |one: &Piece| {
+                map.is_none_or(|map| map.owner(one.partition) == map.owner(partition))
+            };
+            let at = pieces.iter().position(is_with).unwrap_or_else(|| {
+                pieces.push(Piece { partition, places: Vec::new(), commands: Vec::new() });
+                pieces.len() - 1
+            });
+            pieces[at].places.push(place);
+            pieces[at].commands.push(command.clone());
+        }
+        pieces
+    }
+
+    /// Replaces a command with its reply.
+    pub(crate) fn answer(&mut self, place: usize, reply: Reply) {
+        self.waiting[place] = CommandOrReply::Reply(reply);
+    }
+
+    /// Takes the next reply, unless a command comes before it.
+    pub(crate) fn next_reply(&mut self) -> Option<Reply> {
+        let is_reply = matches!(self.waiting.front()?, CommandOrReply::Reply(_));
+        match is_reply.then(|| self.next())?? {
+            CommandOrReply::Reply(reply) => Some(reply),
+            CommandOrReply::Command(..) => None,
+        }
     }
 
     /// Gives the next command the texts of its scripts. Returns false if it has them.

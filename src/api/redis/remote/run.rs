@@ -200,16 +200,23 @@ fn run_one(
     };
     let keyspace = all.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
     let (allows_all, mut denied) = (node.access.allows_all(role_id), None);
+    let spread = optimistic.spread().filter(|(_, has_slot_rule)| *has_slot_rule);
+    let reach = spread.map(|(served, _)| (served, command.reach()));
+    if reach.as_ref().is_some_and(|(served, reach)| !(reach.partitions() - *served).is_empty()) {
+        return Err(Refusal::Fallback);
+    }
     let allow = |keys: &Extent<'_>, right| {
         let is_allowed = allows_all || node.access.allows(role_id, keyspace, [keys.clone()], right);
-        is_allowed.then_some(()).ok_or_else(|| Error::PermissionDenied(String::new()))
+        is_allowed.then_some(()).ok_or_else(|| Error::PermissionDenied(String::new()))?;
+        reach.as_ref().map_or(Ok(()), |(_, reach)| reach.check(keys))
     };
     let mut caller = Caller::on_leader(now, &node.channels, (role_id, role));
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     caller.script_calls = all.is_monitored.then(ScriptCalls::default);
     let mut checked = CheckedTxn::new(optimistic, &allow, &mut denied);
     let reply = WorkBudget::default().run(|| transactions::run(plan, &mut checked, &mut caller));
-    if denied.is_some() {
+    // A range must show one partition, and the copy of the batch has many.
+    if denied.is_some() || reach.is_some() && !optimistic.is_complete() {
         return Err(Refusal::Fallback);
     }
     if optimistic.is_full() {

@@ -2,6 +2,7 @@
 //! shard.
 
 use bytes::Bytes;
+use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -22,11 +23,13 @@ use crate::{
             client::Client,
             costs::CostClass,
             reply::{Reply, Version},
+            slots::{is_survey, reach_of},
         },
     },
     error::{Error, Result},
     proto::link::{RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted},
-    service::{Repeat, TxnResult, WorkBudget, route, wrong_answer},
+    service::{Reach, Repeat, TxnResult, WorkBudget, route, wrong_answer},
+    state::PartitionSet,
 };
 
 /// A command runs solo if the client's node has added more to it: watched fields, the replies of
@@ -37,6 +40,18 @@ const MAX_ADDED_BYTES: usize = 256 * 1024;
 pub(crate) enum Origin<'a> {
     Command(&'a [Bytes]),
     Remote(RemoteCommand),
+}
+
+impl Origin<'_> {
+    /// The words of a single command that looks at all keys.
+    fn survey(&self) -> Option<&[Bytes]> {
+        let words = match self {
+            Self::Command(words) => words,
+            Self::Remote(RemoteCommand::One(RemoteStep::Words(words))) => &words[..],
+            Self::Remote(_) => return None,
+        };
+        is_survey(words).then_some(words)
+    }
 }
 
 impl RemoteCommand {
@@ -56,35 +71,45 @@ impl RemoteCommand {
 
 impl Client {
     /// Runs commands in a batch, as far as the batch takes them. Returns the replies to those that
-    /// have run.
+    /// have run. Each piece goes to the leader of a partition, all at the same time.
     pub(crate) async fn run_batched(
         &mut self,
-        commands: Vec<RemoteCommand>,
-    ) -> Result<RemoteReplies> {
+        pieces: Vec<(u8, Vec<RemoteCommand>)>,
+    ) -> Vec<Result<RemoteReplies>> {
         // They may read any field of a watched hash.
         self.transactions.fields.need_versions(&self.transactions.watched);
-        let begun = Instant::now();
-        let classes: Vec<_> =
-            commands.iter().map(|command| CostClass::of_remote(self.role(), command)).collect();
-        let is_expensive = classes.iter().any(|class| self.node.costs.is_expensive(*class));
-        let result = self.send(RemoteCommands { is_expensive, ..self.message(commands) }).await?;
-        let replies = RemoteReplies::decode(&result.answer);
-        for (index, class) in (0..=u8::MAX).zip(classes).take(replies.replies.len()) {
-            self.node.costs.note(class, replies.expensive.contains(&index));
-        }
-        if !replies.replies.is_empty() {
-            self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
-        }
-        self.committed(result.revision, &replies.script_calls, &replies.written, &replies.messages);
-        Ok(replies)
+        let (begun, this) = (Instant::now(), &*self);
+        let send = async |(partition, commands): (u8, Vec<RemoteCommand>)| {
+            let classes: Vec<_> =
+                commands.iter().map(|command| CostClass::of_remote(this.role(), command)).collect();
+            let is_expensive = classes.iter().any(|class| this.node.costs.is_expensive(*class));
+            let message = RemoteCommands { is_expensive, ..this.message(commands) };
+            Ok((classes, this.send(partition, message).await?))
+        };
+        let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
+        let mut note = |(classes, result): (Vec<CostClass>, TxnResult)| {
+            let replies = RemoteReplies::decode(&result.answer);
+            for (index, class) in (0..=u8::MAX).zip(classes).take(replies.replies.len()) {
+                self.node.costs.note(class, replies.expensive.contains(&index));
+            }
+            if !replies.replies.is_empty() {
+                self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
+            }
+            let RemoteReplies { script_calls, written, messages, .. } = &replies;
+            self.committed(result.revision, script_calls, written, messages);
+            replies
+        };
+        sent.into_iter().map(|one| one.map(&mut note)).collect()
     }
 
     /// As [`Self::run_batched`] for one command. `None` if the command must run solo.
     pub(crate) async fn try_batched(&mut self, command: RemoteCommand) -> Result<Option<Bytes>> {
-        Ok(Box::pin(self.run_batched(vec![command])).await?.replies.pop())
+        let partition = command.reach().partitions().first().unwrap_or(0);
+        let mut done = Box::pin(self.run_batched(vec![(partition, vec![command])])).await;
+        Ok(done.pop().ok_or_else(wrong_answer)??.replies.pop())
     }
 
-    fn message(&self, commands: Vec<RemoteCommand>) -> RemoteCommands {
+    pub(super) fn message(&self, commands: Vec<RemoteCommand>) -> RemoteCommands {
         RemoteCommands {
             is_expensive: false,
             keyspace: self.keyspace.clone(),
@@ -97,12 +122,15 @@ impl Client {
     }
 
     /// Sends a message to the leader's batch, or else to that of this node.
-    async fn send(&self, message: RemoteCommands) -> Result<TxnResult> {
+    async fn send(&self, partition: u8, message: RemoteCommands) -> Result<TxnResult> {
         let (frontend, ctx) = (&self.node.frontend, self.ctx());
         frontend.check_keyspace(&self.keyspace, ctx).await?;
         if !message.commands.iter().any(RemoteCommand::publishes) {
             let is_checked = !message.commands.iter().all(release_0_3::leader_understands);
-            match frontend.run_on_leader(&self.keyspace, message.encode(), is_checked, ctx).await {
+            match frontend
+                .run_on_leader((&self.keyspace, partition), message.encode(), is_checked, ctx)
+                .await
+            {
                 Err(Error::Unimplemented(_)) => {}
                 result => return result,
             }
@@ -117,12 +145,28 @@ impl Client {
         (origin, writes): (&Origin<'_>, bool),
         work: &mut WorkBudget,
     ) -> Result<Reply> {
-        let class = match origin {
-            Origin::Command(words) => CostClass::of(self.role(), words),
-            Origin::Remote(command) => CostClass::of_remote(self.role(), command),
+        let (reach, class) = match origin {
+            Origin::Command(words) => (reach_of(words), CostClass::of(self.role(), words)),
+            Origin::Remote(command) => {
+                (command.reach(), CostClass::of_remote(self.role(), command))
+            }
         };
+        if let Some(words) = origin.survey() {
+            return Box::pin(self.survey(words, (change, origin), work)).await;
+        }
+        self.change_whole(change, (origin, writes), (&reach, class), work).await
+    }
+
+    /// The same for a transaction that needs only one shard.
+    pub(super) async fn change_whole(
+        &mut self,
+        change: &ReadModifyWrite,
+        (origin, writes): (&Origin<'_>, bool),
+        kind: (&Reach, CostClass),
+        work: &mut WorkBudget,
+    ) -> Result<Reply> {
         route!(
-            self.change(change, class, work).await,
+            self.change(change, kind, work).await,
             shard => Box::pin(self.change_elsewhere(shard, origin, writes, work)).await
         )
     }
@@ -165,6 +209,17 @@ impl Client {
         writes: bool,
         work: &mut WorkBudget,
     ) -> Result<Option<RedisAnswer>> {
+        self.forward_piece((shard, None), wanted, writes, work).await
+    }
+
+    /// The same for a command that sees only some partitions.
+    pub(super) async fn forward_piece(
+        &mut self,
+        (shard, piece): (u32, Option<PartitionSet>),
+        wanted: Wanted,
+        writes: bool,
+        work: &mut WorkBudget,
+    ) -> Result<Option<RedisAnswer>> {
         let Node { frontend, access, tracking, channels, .. } = &*self.node;
         let mut request = Request::Redis(RedisCommand {
             database: self.database,
@@ -173,7 +228,7 @@ impl Client {
             names_written: tracking.is_active(),
             work: Some(wanted),
             offered_bytes: 0,
-            partitions: Bytes::new(),
+            partitions: piece.map(|piece| piece.to_bytes().to_vec().into()).unwrap_or_default(),
             is_monitored: channels.is_monitored(),
         });
         let repeat = if writes { Repeat::Never } else { Repeat::Safe };

@@ -30,7 +30,8 @@ use crate::{
     error::Result,
     net::Connection,
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
-    service::{Ctx, ITEM_BYTES, WorkBudget, is_large, offload},
+    service::{Ctx, ITEM_BYTES, Reach, WorkBudget, is_large, offload},
+    state::PartitionSet,
 };
 
 /// Runs a command for a client of another shard.
@@ -42,7 +43,14 @@ pub(crate) async fn run(
     ctx: Ctx,
 ) -> Result<RedisAnswer> {
     let RedisCommand {
-        database, role, is_three, names_written, is_monitored, work: wanted, ..
+        database,
+        role,
+        is_three,
+        names_written,
+        is_monitored,
+        partitions,
+        work: wanted,
+        ..
     } = command;
     let login = node.access.login_as(&role)?;
     let mut client = Client::stand_in(node, connection, login, ctx.timeout);
@@ -54,7 +62,18 @@ pub(crate) async fn run(
     let (reply, words) = match wanted {
         Wanted::Commands(message) => {
             let command = RemoteCommands::decode(&message).and_then(|mut all| all.commands.pop());
-            (Some(client.run_forwarded(command.ok_or_else(unknown)?, work).await?), Vec::new())
+            match (command.ok_or_else(unknown)?, PartitionSet::from_bytes(&partitions)) {
+                (RemoteCommand::One(RemoteStep::Words(words)), Some(piece)) => loop {
+                    match client.survey_here(&words, piece, work).await {
+                        Err(_) if work.must_wait() => client.wait_for_turn(work, None).await?,
+                        done => {
+                            break done?
+                                .map_or_else(|no| (Some(no), Vec::new()), |all| (None, all));
+                        }
+                    }
+                },
+                (command, _) => (Some(client.run_forwarded(command, work).await?), Vec::new()),
+            }
         }
         Wanted::One(_) | Wanted::Transaction(_) => {
             let command = release_0_3::decode(wanted).ok_or_else(unknown)?;
@@ -62,8 +81,10 @@ pub(crate) async fn run(
         }
         Wanted::Wait(wait) => client.look_for_other(wait, work).await?,
         Wanted::Between(step) => {
-            let change = Between::of_words(&step.words).ok_or_else(unknown)?.into_change();
-            let reply = client.change_in_turn(&change, Between::class(role), work).await?;
+            let step = Between::of_words(&step.words).ok_or_else(unknown)?;
+            let (reach, change) = (step.reach(), step.into_change());
+            let reply =
+                client.change_in_turn(&change, (&reach, Between::class(role)), work).await?;
             match Between::words_of(reply) {
                 Ok(words) => (None, words),
                 Err(error) => (Some(error), Vec::new()),
@@ -115,25 +136,25 @@ impl Client {
         };
         // The client's node runs any other plan itself.
         let Plan::Change(change) = plan else { return Err(unknown()) };
-        let class = CostClass::of_remote(self.role(), &command);
+        let (reach, class) = (command.reach(), CostClass::of_remote(self.role(), &command));
         // The client's node may have been unable to reach a batch of this shard.
         if suits_batch(&command)
             && let Some(reply) = self.try_batched(command).await?
         {
             return Ok(Reply::Encoded(reply));
         }
-        self.change_in_turn(&change, class, work).await
+        self.change_in_turn(&change, (&reach, class), work).await
     }
 
     /// Runs a transaction solo, and queues for the pool of long work if necessary.
     async fn change_in_turn(
         &mut self,
         change: &ReadModifyWrite,
-        class: CostClass,
+        kind: (&Reach, CostClass),
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         loop {
-            let done = self.change(change, class, work).await;
+            let done = self.change(change, kind, work).await;
             if !work.must_wait() {
                 return done;
             }

@@ -23,6 +23,7 @@ impl Client {
     /// are queued, which their reply says.
     pub(crate) fn admit(&mut self, arguments: &Arguments) -> Result<&'static Command, Reply> {
         let found = self.find(arguments).and_then(|command| {
+            self.check_slots(command, arguments)?;
             self.redirect(command, arguments)?;
             self.take_room(command, arguments)?;
             Ok(command)

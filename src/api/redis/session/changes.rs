@@ -20,7 +20,7 @@ use crate::{
         scripting::caller::{Caller, ScriptCalls},
     },
     error::Result,
-    service::{CheckedTxn, Consistency, Presence, Published, WorkBudget, wrong_answer},
+    service::{CheckedTxn, Consistency, Presence, Published, Reach, WorkBudget, wrong_answer},
     state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
 };
 
@@ -30,7 +30,7 @@ impl Client {
     pub(crate) async fn change(
         &mut self,
         change: &ReadModifyWrite,
-        class: CostClass,
+        (reach, class): (&Reach, CostClass),
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         // It may read anything.
@@ -51,7 +51,7 @@ impl Client {
             Ok::<_, Reply>((reply?, caller.messages, written.unwrap_or_default()))
         };
         work.set_expensive(node.costs.is_expensive(class));
-        let ctx = self.ctx();
+        let (keys, ctx) = ((&self.keyspace, reach), self.ctx());
         let only_reads = match self.read_index {
             ReadIndex::Shared => Some(Consistency::LOCAL),
             ReadIndex::Quorum if self.node.consistency == Consistency::Lease => {
@@ -62,13 +62,13 @@ impl Client {
         };
         let read = match only_reads {
             Some(consistency) => {
-                node.frontend.read_solo(&self.keyspace, consistency, &change, work, ctx).await?
+                node.frontend.read_solo(keys, consistency, &change, work, ctx).await?
             }
             None => None,
         };
         let (revision, done) = match read {
             Some(done) => (0, done),
-            None => node.frontend.run_solo(&self.keyspace, &change, work, ctx).await?,
+            None => node.frontend.run_solo(keys, &change, work, ctx).await?,
         };
         self.read_index = if revision == 0 { ReadIndex::Confirmed } else { ReadIndex::Own };
         let (traffic, duration) = (&node.metrics.traffic, begun.elapsed());
@@ -161,11 +161,16 @@ impl Client {
             keys.iter().try_for_each(|key| txn.get(key).map(drop))?;
             Ok(txn.read().collect())
         };
-        let mut work = self.work();
+        let (mut work, reach) = (self.work(), Reach::of(keys));
         loop {
             let (frontend, consistency) = (&self.node.frontend, Consistency::Linearizable);
-            let found =
-                frontend.read_solo(&self.keyspace, consistency, read, &mut work, self.ctx());
+            let found = frontend.read_solo(
+                (&self.keyspace, &reach),
+                consistency,
+                read,
+                &mut work,
+                self.ctx(),
+            );
             let found = found.await;
             match found {
                 _ if work.must_wait() => self.wait_for_turn(&mut work, None).await?,

@@ -18,5 +18,7 @@ pub(super) mod pipeline;
 pub(super) mod queue;
 pub(super) mod reply;
 pub(super) mod request;
+pub(super) mod slots;
+pub(super) mod steps;
 pub(super) mod watched_fields;
 pub(super) mod wire;

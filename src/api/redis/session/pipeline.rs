@@ -7,7 +7,11 @@ use std::{collections::VecDeque, iter::repeat_n};
 
 use tokio::time::Instant;
 
-use super::{client::Client, reply::Reply};
+use super::{
+    client::Client,
+    reply::Reply,
+    steps::{accepted, by_slot, in_steps},
+};
 use crate::{
     api::redis::{
         commands::command::{Answer, Operations, Outcomes, Transaction, next},
@@ -19,7 +23,6 @@ use crate::{
         wrong_outcome,
     },
     state::{MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, Operation, Outcome, Txn, TxnOperation},
-    time::UnixMillis,
 };
 
 /// The most commands that wait at once.
@@ -76,24 +79,32 @@ impl Pipeline {
     /// Adds a command of a client.
     pub(crate) fn push(&mut self, client: &Client, operations: Operations) {
         let frontend = &client.node.frontend;
-        let operations = operations.by_date(frontend.date_ahead_ms_of(client.keyspace()));
-        let operations = operations.for_level(|| frontend.feature_level());
-        let Operations { list, transaction, part, mut answer } = operations;
         let (keyspace, consistency) = (client.keyspace(), client.consistency());
-        let before = self.requests.len();
+        let key = operations.list.first().and_then(|first| first.keys().next());
+        let ahead_ms = frontend.date_ahead_ms_of(keyspace, key.map_or(&[], |key| key));
+        let operations = operations.by_date(ahead_ms).for_level(|| frontend.feature_level());
+        let Operations { mut list, transaction, part, mut answer } = operations;
+        let has_slot_rule =
+            || frontend.partition_map(keyspace).is_some_and(|map| map.has_slot_rule());
+        let mut are_independent = true;
         match transaction {
-            Some(Transaction { compares, independent }) => {
+            Some(Transaction { independent, splits: true, .. }) if has_slot_rule() => {
+                (list, answer) = by_slot(list, independent, answer);
+                are_independent = independent;
+            }
+            Some(Transaction { compares, independent, .. }) => {
                 answer = of_transaction(answer);
                 let txn = Txn { compares, then: list, independent, ..Txn::default() };
-                let txn = TxnOperation::Write(Operation::Txn(txn));
-                self.requests.push_back(Request::new(keyspace.clone(), txn, part, consistency));
+                list = vec![TxnOperation::Write(Operation::Txn(txn))];
             }
-            None => {
-                let request = |one| Request::new(keyspace.clone(), one, part, consistency);
-                self.requests.extend(list.into_iter().map(request));
-            }
+            None => {}
         }
-        let requests = self.requests.len() - before;
+        let requests = list.len();
+        if requests > 1 && list.iter().any(|one| matches!(one, TxnOperation::Write(_))) {
+            answer = in_steps(are_independent, answer);
+        }
+        let request = |one| Request::new(keyspace.clone(), one, part, consistency);
+        self.requests.extend(list.into_iter().map(request));
         self.commands.push_back(UnansweredCommand { outcomes: requests, requests, answer });
     }
 
@@ -156,16 +167,25 @@ impl Pipeline {
                 self.bytes += bytes;
                 if is_write {
                     client.wrote(done.revision);
-                    let written = written.into_iter().map(|(place, key)| {
-                        let version = match done.results.get(place).map(|one| &one.outcome) {
-                            Some(Ok(
-                                Outcome::Set { version, .. } | Outcome::Incremented { version, .. },
-                            )) => Some(*version),
-                            _ => None,
-                        };
-                        WrittenKey { key, version }
-                    });
-                    client.notify_written(written.collect(), done.revision);
+                    let mut written = written
+                        .into_iter()
+                        .map(|(place, key)| {
+                            let version = match done.results.get(place).map(|one| &one.outcome) {
+                                Some(Ok(
+                                    Outcome::Set { version, .. }
+                                    | Outcome::Incremented { version, .. },
+                                )) => Some(*version),
+                                _ => None,
+                            };
+                            (done.revision_at(place), WrittenKey { key, version })
+                        })
+                        .peekable();
+                    // The revisions of different shards cannot be compared.
+                    while let Some((revision, first)) = written.next() {
+                        let same = std::iter::from_fn(|| written.next_if(|one| one.0 == revision));
+                        let keys = std::iter::once(first).chain(same.map(|(_, key)| key));
+                        client.notify_written(keys.collect(), revision);
+                    }
                 }
                 let (traffic, took) = (&client.node.metrics.traffic, begun.elapsed());
                 if done.results.len() > reads {
@@ -226,10 +246,14 @@ impl Pipeline {
         group
     }
 
+    /// Gives the next group an error, and does not execute it.
+    pub(crate) fn refuse(&mut self, group: RequestBatch, error: &Error) {
+        self.outcomes.extend(group.refuse(error));
+    }
+
     /// Gives the next requests an error as their outcome.
-    pub(crate) fn fail(&mut self, error: &Error, count: usize) {
-        let failed = |error| Completed { outcome: Err(error), ttl_clock: UnixMillis::default() };
-        self.outcomes.extend(repeat_n(error.clone(), count).map(failed));
+    fn fail(&mut self, error: &Error, count: usize) {
+        self.outcomes.extend(repeat_n(error.clone(), count).map(Completed::failed));
     }
 }
 
@@ -254,13 +278,7 @@ fn of_transaction(answer: Answer) -> Answer {
         if !succeeded {
             return Ok(Reply::NullArray);
         }
-        let completed = |outcome| {
-            let outcome = match outcome {
-                Outcome::Rejected(rejection) => Err(rejection.into()),
-                outcome => Ok(outcome),
-            };
-            Completed { outcome, ttl_clock }
-        };
+        let completed = |outcome| Completed { outcome: accepted(outcome), ttl_clock };
         answer(&mut results.into_iter().map(completed))
     })
 }

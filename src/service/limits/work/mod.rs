@@ -125,6 +125,11 @@ impl WorkBudget {
         Self { caller_bytes, ..Self::new(pool) }
     }
 
+    /// Short work of the same node, for a part of this request that runs beside others.
+    pub(crate) fn sibling(&self) -> Self {
+        Self { pool: self.pool.clone(), ..Self::default() }
+    }
+
     /// Makes short work wait for cheaper requests: see [`WorkPool::throttle`].
     pub fn set_expensive(&mut self, is_expensive: bool) {
         self.is_expensive = is_expensive;

@@ -4,7 +4,10 @@ use super::Handler;
 use crate::{
     api::redis::{
         commands::command::Plan,
-        remote::{message::RemoteReplies, queue::CommandOrReply, send::Origin},
+        remote::{
+            queue::{CommandOrReply, Piece},
+            send::Origin,
+        },
         session::{client::ReadIndex, ends::End, pacing, reply::Reply},
     },
     error::Error,
@@ -86,47 +89,49 @@ impl Handler<'_> {
             self.join_plain().await;
         }
         while !self.for_leader.is_empty() {
-            let commands = self.for_leader.commands();
-            if commands.is_empty() {
-                if let Some(CommandOrReply::Reply(reply)) = self.for_leader.next() {
-                    self.reply(reply);
-                }
+            if let Some(reply) = self.for_leader.next_reply() {
+                self.answer(reply).await?;
                 continue;
             }
-            self.client.peer.check()?;
-            if self.has_executed {
-                self.wire.send().await?;
-            }
-            self.has_executed = true;
-            self.timer.start();
-            let count = commands.len();
-            let done = match self.wire.is_over() {
-                true => Err(unread()),
-                false => self.client.run_batched(commands).await,
-            };
-            match done {
-                Ok(RemoteReplies { replies, needs_text, .. }) => {
-                    let has_run = !replies.is_empty();
-                    for reply in replies {
-                        self.for_leader.next();
-                        self.answer(Reply::Encoded(reply)).await?;
-                    }
-                    let scripts = &self.node.scripts;
-                    let may_repeat =
-                        needs_text && self.for_leader.add_text(|sha1| scripts.text(sha1));
-                    if !has_run && !may_repeat {
-                        self.run_next_here().await?;
-                    }
-                }
-                Err(error) => {
-                    for _ in 0..count {
-                        self.for_leader.next();
-                        self.reply(error.clone().into());
-                    }
-                }
+            let map = self.node.frontend.partition_map(self.client.keyspace());
+            let pieces = self.for_leader.pieces(map.as_deref().filter(|map| map.has_slot_rule()));
+            if pieces.is_empty() || !self.send_pieces(pieces).await? {
+                self.run_next_here().await?;
             }
         }
         Ok(())
+    }
+
+    /// Sends commands to their leaders, and puts the replies in their places. Returns false if the
+    /// first command must run here.
+    async fn send_pieces(&mut self, pieces: Vec<Piece>) -> Result<bool, End> {
+        self.client.peer.check()?;
+        if self.has_executed {
+            self.wire.send().await?;
+        }
+        self.has_executed = true;
+        self.timer.start();
+        let (places, pieces): (Vec<_>, Vec<_>) =
+            pieces.into_iter().map(|one| (one.places, (one.partition, one.commands))).unzip();
+        let done = match self.wire.is_over() {
+            true => places.iter().map(|_| Err(unread())).collect(),
+            false => self.client.run_batched(pieces).await,
+        };
+        let first = done.first().and_then(|first| first.as_ref().ok());
+        let (has_run, needs_text) =
+            first.map_or((true, false), |first| (!first.replies.is_empty(), first.needs_text));
+        for (places, done) in places.into_iter().zip(done) {
+            let replies: Vec<Reply> = match done {
+                Ok(done) => done.replies.into_iter().map(Reply::Encoded).collect(),
+                Err(error) => vec![error.into(); places.len()],
+            };
+            places.into_iter().zip(replies).for_each(|(at, one)| self.for_leader.answer(at, one));
+        }
+        while let Some(reply) = self.for_leader.next_reply() {
+            self.answer(reply).await?;
+        }
+        let scripts = &self.node.scripts;
+        Ok(needs_text && self.for_leader.add_text(|sha1| scripts.text(sha1)) || has_run)
     }
 
     /// Runs a command that the leader does not, and the plain ones after it. They may well have the
@@ -201,12 +206,12 @@ impl Handler<'_> {
                     work.want_most();
                 }
                 if let Err(error) = self.wait_for_turn(&mut work).await? {
-                    self.pipeline.fail(&error, group.results());
+                    self.pipeline.refuse(group, &error);
                     continue;
                 }
             }
             if self.wire.is_over() {
-                self.pipeline.fail(&unread(), group.results());
+                self.pipeline.refuse(group, &unread());
             } else {
                 let (frontend, weight) = (&self.node.frontend, group.results());
                 self.pipeline.execute(group, &mut self.client, frontend, &mut work).await;

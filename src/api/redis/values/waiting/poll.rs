@@ -208,11 +208,12 @@ impl Client {
             }
             Some(reply) => Reply::Encoded(reply),
             None => {
-                let read = Arc::clone(read);
+                let (reach, read) = (crate::service::Reach::of(&read.keys), Arc::clone(read));
                 let change: ReadModifyWrite = Box::new(move |txn, caller| {
                     Ok(read.run(txn, caller)?.unwrap_or(Reply::NullArray))
                 });
-                self.change(&change, CostClass::named(self.role(), b"xreadgroup"), work).await?
+                let class = CostClass::named(self.role(), b"xreadgroup");
+                self.change(&change, (&reach, class), work).await?
             }
         };
         if let Some(ticket) = ticket {

@@ -1,0 +1,99 @@
+//! The slot rule: in a spread keyspace, what must be atomic needs keys of one hash slot.
+//!
+//! The client's node enforces it, wherever the partitions are, so a rebalance breaks no program. In
+//! other keyspaces it counts the requests that the rule would refuse, for the operator who wants to
+//! spread one.
+
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{Shards, lock};
+use crate::{
+    error::{Rejection, Result},
+    service::{Ctx, Frontend, KeyspaceName},
+    state::{DEFAULT_KEYSPACE_NAME, MAX_KEYSPACES, Operation},
+};
+
+/// How often a node logs such a request.
+const LOG_PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct CrossSlots(Mutex<Counted>);
+
+#[derive(Default)]
+struct Counted {
+    by_keyspace: BTreeMap<u32, u64>,
+    logged: Option<Instant>,
+}
+
+impl CrossSlots {
+    /// Counts a request. Returns whether to log it.
+    fn count(&self, keyspace: u32) -> bool {
+        let Counted { by_keyspace, logged } = &mut *lock(&self.0);
+        *by_keyspace.entry(keyspace).or_default() += 1;
+        // Ids rise, so the lowest after that of "default" is the likeliest to be gone.
+        if by_keyspace.len() > 2 * MAX_KEYSPACES
+            && let Some(oldest) = by_keyspace.range(1..).next().map(|(id, _)| *id)
+        {
+            by_keyspace.remove(&oldest);
+        }
+        logged.take_if(|at| at.elapsed() >= LOG_PAUSE);
+        logged.is_none() && logged.replace(Instant::now()).is_none()
+    }
+}
+
+impl Shards {
+    /// How many requests of this node's clients the slot rule would have refused in a keyspace.
+    pub fn cross_slot_commands(&self, keyspace: u32) -> u64 {
+        lock(&self.cross_slots.0).by_keyspace.get(&keyspace).copied().unwrap_or(0)
+    }
+}
+
+impl Frontend {
+    /// Decides on a request that needs several slots at once.
+    ///
+    /// # Errors
+    /// `refusal`, if the keyspace has the slot rule.
+    pub fn allow_cross_slot(
+        &self,
+        keyspace: &KeyspaceName,
+        (request, refusal): (&str, Rejection),
+        ctx: Ctx,
+    ) -> Result<()> {
+        let Some(shards) = self.cache.installation() else { return Ok(()) };
+        let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
+        // A caller without permissions is refused later, and must not learn of the keyspace.
+        let Some(id) = shards.id_of(keyspace).filter(|_| self.cache.sees(name, ctx)) else {
+            return Ok(());
+        };
+        if shards.partition_map(id).is_some_and(|map| map.has_slot_rule()) {
+            return Err(refusal.into());
+        }
+        // Keys may be secrets, so the log has none.
+        if let Some(client) = ctx.from
+            && shards.cross_slots.count(id)
+        {
+            tracing::info!(
+                keyspace = name,
+                request,
+                %client,
+                "a request needs several hash slots; it would be refused if the keyspace were spread"
+            );
+        }
+        Ok(())
+    }
+
+    /// Applies the slot rule to an operation.
+    pub(crate) fn check_slots(
+        &self,
+        keyspace: &KeyspaceName,
+        operation: &Operation,
+        ctx: Ctx,
+    ) -> Result<()> {
+        match (operation.keys().count() != 1).then(|| operation.slot()) {
+            Some(Err(refusal)) => self.allow_cross_slot(keyspace, ("gRPC", refusal), ctx),
+            _ => Ok(()),
+        }
+    }
+}

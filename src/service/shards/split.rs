@@ -1,0 +1,108 @@
+//! Splits work in a spread keyspace by shard.
+//!
+//! A shard serves all partitions of a request, or refuses it whole. After the refusal `Apart`, the
+//! piece is split again, and the partition that was named goes alone: it may be frozen, and must not
+//! delay the others. So the work ends even with an outdated map, and no partition is done twice.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+
+use crate::{
+    error::{Error, Result},
+    service::{Frontend, KeyspaceName},
+    state::{PartitionMap, PartitionSet},
+};
+
+/// The pieces of some work that have not begun. That of this shard comes first.
+pub(crate) struct Pieces(VecDeque<PartitionSet>);
+
+impl Pieces {
+    /// One piece for each shard.
+    pub(crate) fn of(partitions: PartitionSet, map: Option<&PartitionMap>) -> Self {
+        let Some(map) = map else { return Self([partitions].into()) };
+        let others = map.pieces(partitions - map.own()).into_iter().map(|(_, piece)| piece);
+        let all = std::iter::once(partitions & map.own()).chain(others);
+        Self(all.filter(|piece| !piece.is_empty()).collect())
+    }
+
+    /// Takes a piece back in smaller ones, if that helps against its error. They come next.
+    pub(crate) fn split_again(
+        &mut self,
+        piece: PartitionSet,
+        error: &Error,
+        map: impl FnOnce() -> Option<Arc<PartitionMap>>,
+    ) -> bool {
+        let Some(alone) = error.apart().filter(|one| piece.has(*one) && piece.len() > 1) else {
+            return false;
+        };
+        let alone = PartitionSet::of(alone);
+        let later = std::mem::replace(self, Self::of(piece - alone, map().as_deref()));
+        self.0.extend(std::iter::once(alone).chain(later));
+        true
+    }
+}
+
+impl Iterator for Pieces {
+    type Item = PartitionSet;
+
+    fn next(&mut self) -> Option<PartitionSet> {
+        self.0.pop_front()
+    }
+}
+
+impl Frontend {
+    /// Where the partitions of a keyspace are, as far as this node knows; `None` unless it is
+    /// spread.
+    pub fn partition_map(&self, keyspace: &KeyspaceName) -> Option<Arc<PartitionMap>> {
+        let shards = self.cache.installation()?;
+        shards.partition_map(shards.id_of(keyspace)?)
+    }
+
+    /// Runs work on some partitions, in pieces that each go to one shard, all at the same time.
+    /// `run` must have had no effect if it fails with `Apart`.
+    ///
+    /// Each partition is in exactly one of the pieces that are returned.
+    pub(crate) async fn split<T, F: Future<Output = Result<T>>>(
+        &self,
+        keyspace: &KeyspaceName,
+        partitions: PartitionSet,
+        run: impl Fn(PartitionSet) -> F,
+    ) -> Vec<(PartitionSet, Result<T>)> {
+        let map = || self.partition_map(keyspace);
+        let mut pieces = Pieces::of(partitions, map().as_deref());
+        let (mut running, mut done) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            for piece in &mut pieces {
+                let work = run(piece);
+                running.push(async move { (piece, work.await) });
+            }
+            match running.next().await {
+                Some((piece, Err(error))) if pieces.split_again(piece, &error, map) => {}
+                Some(ended) => done.push(ended),
+                None => return done,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::Rejection;
+
+    #[test]
+    fn refusals_end_with_each_partition_in_one_piece() {
+        let (mut pieces, mut served) = (Pieces::of(PartitionSet::ALL, None), Vec::new());
+        let elsewhere: PartitionSet = (100..200).collect();
+        while let Some(piece) = pieces.next() {
+            let refusal =
+                (piece & elsewhere).first().map(|partition| Rejection::Apart { partition });
+            if !refusal.is_some_and(|why| pieces.split_again(piece, &why.into(), || None)) {
+                served.extend(piece.iter());
+            }
+        }
+        served.sort_unstable();
+        assert_eq!(served, (0..=u8::MAX).collect::<Vec<_>>());
+    }
+}

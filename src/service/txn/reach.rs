@@ -1,0 +1,52 @@
+//! [`Reach`]: the keys that a transaction may use if its keyspace is spread.
+
+use bytes::Bytes;
+
+use crate::{
+    error::{Rejection, Result},
+    state::{Extent, PartitionSet, cross_slot, shown_key, slot},
+};
+
+/// The keys that a transaction may use where the slot rule holds. Elsewhere it may use all.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reach {
+    /// Those in the slot of this key. Ranges show its partition.
+    SlotOf(Bytes),
+    /// None. Ranges show partition 0.
+    NoKeys,
+    /// All of these partitions, which one shard must serve.
+    Partitions(PartitionSet),
+}
+
+impl Reach {
+    /// The slot of the first of these keys.
+    pub fn of(keys: &[Bytes]) -> Self {
+        keys.first().cloned().map_or(Self::NoKeys, Self::SlotOf)
+    }
+
+    /// The partitions that its copy needs.
+    pub fn partitions(&self) -> PartitionSet {
+        match self {
+            Self::SlotOf(key) => PartitionSet::of_key(key),
+            Self::NoKeys => PartitionSet::of(0),
+            Self::Partitions(partitions) => *partitions,
+        }
+    }
+
+    /// Checks a use of keys, where the slot rule holds.
+    ///
+    /// # Errors
+    /// `CrossSlot`.
+    pub fn check(&self, extent: &Extent<'_>) -> Result<()> {
+        let refusal = match (self, extent.only_key()) {
+            (Self::SlotOf(first), Some(key)) if key != first && slot(key) != slot(first) => {
+                cross_slot(first, key)
+            }
+            (Self::NoKeys, Some(key)) => Rejection::CrossSlot(
+                format!("the script uses the key {}, but declares no key", shown_key(key)).into(),
+            ),
+            _ => return Ok(()),
+        };
+        Err(refusal.into())
+    }
+}
