@@ -192,6 +192,17 @@ impl ServeConfig {
             .ok()
     }
 
+    /// How many shards should have data. `None` if the scale file cannot be read, which blocks.
+    pub fn active_shards(&self) -> Option<u32> {
+        let listed = shards::count(&self.shards);
+        let wanted = match (self.settings.active_shards, &self.settings.scale_file) {
+            (None, Some(path)) => ScaleFile::read(path).ok()?.active_shards(),
+            (set, _) => set,
+        };
+        // The file names new shards before this node restarts with their addresses.
+        Some(wanted.map_or(listed, |wanted| wanted.min(listed)))
+    }
+
     fn check_seeds(&self, seeds: &[String]) -> Result<()> {
         match &self.discovery {
             Discovery::Static(map) => map.check_seeds(seeds).map_err(invalid("seeds")),

@@ -421,7 +421,9 @@ impl Server {
         // Holds one request, so a second one is refused.
         let (recoveries, recovery_asked) = mpsc::channel(1);
         let cache = DeferredCache::new(bootstrap.waiting());
+        let configured = config.clone();
         let options = ShardOptions {
+            active: Arc::new(move || configured.active_shards()),
             number: config.settings.shard,
             addresses: config.shards.clone(),
             resolver,

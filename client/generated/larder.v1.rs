@@ -2578,7 +2578,7 @@ impl ::prost::Name for PlanRecoveryRequest {
         "/larder.v1.PlanRecoveryRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlanRecoveryResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
@@ -2591,6 +2591,9 @@ pub struct PlanRecoveryResponse {
     /// The shards that do not answer. Keyspaces that came from them may begin empty, too.
     #[prost(uint32, repeated, tag = "4")]
     pub silent_shards: ::prost::alloc::vec::Vec<u32>,
+    /// For each spread keyspace in `empty_keyspaces`, the partitions that would begin empty.
+    #[prost(message, repeated, tag = "5")]
+    pub empty_partitions: ::prost::alloc::vec::Vec<EmptyPartitions>,
 }
 impl ::prost::Name for PlanRecoveryResponse {
     const NAME: &'static str = "PlanRecoveryResponse";
@@ -2600,6 +2603,24 @@ impl ::prost::Name for PlanRecoveryResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.v1.PlanRecoveryResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EmptyPartitions {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// Their numbers, one byte each, in ascending order.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub partitions: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for EmptyPartitions {
+    const NAME: &'static str = "EmptyPartitions";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.EmptyPartitions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.EmptyPartitions".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3525,9 +3546,13 @@ pub struct Keyspace {
     pub hits: u64,
     #[prost(uint64, tag = "10")]
     pub misses: u64,
-    /// The shard that has it.
+    /// The shard that has it; for a spread keyspace, the shard with partition 0.
     #[prost(uint32, tag = "11")]
     pub shard: u32,
+    /// Whether it is spread: see shard.proto. Then `cap_bytes` applies on each shard, and the other
+    /// numbers are sums over the shards.
+    #[prost(bool, tag = "12")]
+    pub spread: bool,
 }
 impl ::prost::Name for Keyspace {
     const NAME: &'static str = "Keyspace";
@@ -4453,6 +4478,9 @@ pub struct ListShardsResponse {
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub shards: ::prost::alloc::vec::Vec<Shard>,
+    /// The spread keyspaces that the caller may use, ordered by name.
+    #[prost(message, repeated, tag = "3")]
+    pub spread: ::prost::alloc::vec::Vec<SpreadProgress>,
 }
 impl ::prost::Name for ListShardsResponse {
     const NAME: &'static str = "ListShardsResponse";
@@ -4496,6 +4524,13 @@ pub struct Shard {
     /// The names of the members that do not answer its leader.
     #[prost(string, repeated, tag = "10")]
     pub silent_members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether it is beyond the active shards, so that its data move to those.
+    #[prost(bool, tag = "11")]
+    pub draining: bool,
+    /// Why its drain does not go on; on shard 0, why the number of active shards does not follow the
+    /// setting. Usually empty.
+    #[prost(string, tag = "12")]
+    pub waiting: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Shard {
     const NAME: &'static str = "Shard";
@@ -4507,7 +4542,8 @@ impl ::prost::Name for Shard {
         "/larder.v1.Shard".into()
     }
 }
-/// A keyspace on its shard.
+/// A keyspace on its shard. Each shard with a partition lists a spread keyspace, and counts only its
+/// own partitions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacedKeyspace {
     #[prost(string, tag = "1")]
@@ -4519,9 +4555,16 @@ pub struct PlacedKeyspace {
     /// Its own cap in bytes; 0: none.
     #[prost(uint64, tag = "4")]
     pub cap_bytes: u64,
-    /// Set while it moves to another shard.
+    /// Set while it moves to another shard. For a spread keyspace, the move of one partition.
     #[prost(message, optional, tag = "5")]
     pub moving: ::core::option::Option<KeyspaceMove>,
+    /// The numbers of the partitions on this shard, one byte each, in ascending order. Empty unless
+    /// the keyspace is spread.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub partitions: ::prost::bytes::Bytes,
+    /// How many of them must still move to other shards.
+    #[prost(uint32, tag = "7")]
+    pub moves_left: u32,
 }
 impl ::prost::Name for PlacedKeyspace {
     const NAME: &'static str = "PlacedKeyspace";
@@ -4531,6 +4574,43 @@ impl ::prost::Name for PlacedKeyspace {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.v1.PlacedKeyspace".into()
+    }
+}
+/// How far a keyspace is spread or gathered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpreadProgress {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether all partitions are where they should be.
+    #[prost(bool, tag = "2")]
+    pub done: bool,
+    /// Set while the keyspace is being divided, before any move: the keys without a partition.
+    #[prost(uint64, optional, tag = "3")]
+    pub undivided_keys: ::core::option::Option<u64>,
+    /// How many partitions must still move.
+    #[prost(uint32, tag = "4")]
+    pub moves_left: u32,
+    /// Why the work does not go on; empty while it does.
+    #[prost(string, tag = "5")]
+    pub waiting: ::prost::alloc::string::String,
+    /// The number of active shards; 0 until shard 0 has set it.
+    #[prost(uint32, tag = "6")]
+    pub active_shards: u32,
+    /// The shard on which MoveKeyspace gathers all partitions.
+    #[prost(uint32, optional, tag = "7")]
+    pub gathers_at: ::core::option::Option<u32>,
+    /// As in SpreadKeyspaceRequest.
+    #[prost(bool, tag = "8")]
+    pub split_multi: bool,
+}
+impl ::prost::Name for SpreadProgress {
+    const NAME: &'static str = "SpreadProgress";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.SpreadProgress".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.SpreadProgress".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4566,7 +4646,7 @@ pub struct MoveKeyspaceRequest {
     #[prost(uint32, tag = "2")]
     pub shard: u32,
     /// Give up the keyspace's move instead; `shard` has no effect. A keyspace that is frozen may still
-    /// arrive at its target.
+    /// arrive at its target. The moves of a spread keyspace cannot be given up.
     #[prost(bool, tag = "3")]
     pub cancel: bool,
 }
@@ -4593,6 +4673,47 @@ impl ::prost::Name for MoveKeyspaceResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.v1.MoveKeyspaceResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpreadKeyspaceRequest {
+    /// "" is "default".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Spread the keyspace even if nodes have counted requests in it that span hash slots, which will
+    /// fail from now on. Each node counts since its start.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+    /// Whether a Redis MULTI of plain commands in several slots is atomic for each slot, instead of
+    /// refused. Absent: as before, and false at first.
+    #[prost(bool, optional, tag = "3")]
+    pub split_multi: ::core::option::Option<bool>,
+}
+impl ::prost::Name for SpreadKeyspaceRequest {
+    const NAME: &'static str = "SpreadKeyspaceRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.SpreadKeyspaceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.SpreadKeyspaceRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpreadKeyspaceResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub progress: ::core::option::Option<SpreadProgress>,
+}
+impl ::prost::Name for SpreadKeyspaceResponse {
+    const NAME: &'static str = "SpreadKeyspaceResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.SpreadKeyspaceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.SpreadKeyspaceResponse".into()
     }
 }
 /// Generated client implementations.
@@ -4715,10 +4836,12 @@ pub mod shards_client {
         }
         /// Begins to move a keyspace to another shard, or gives that up. Answers once the keyspace's shard
         /// has the wish in its log. The move goes on by itself, and ListShards shows how far it is. Has no
-        /// effect if the keyspace is there already.
+        /// effect if the keyspace is there already. A spread keyspace is gathered: all its partitions move
+        /// to the shard.
         ///
-        /// INVALID_ARGUMENT if the shard does not exist or has no room, if the keyspace is "default", or
-        /// if the keyspace is on its way to a third shard. UNAVAILABLE if a shard does not answer.
+        /// INVALID_ARGUMENT if the shard does not exist or has no room, if the keyspace is "default" and
+        /// not spread, or if the keyspace is on its way to a third shard. UNAVAILABLE if a shard does not
+        /// answer.
         pub async fn move_keyspace(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveKeyspaceRequest>,
@@ -4741,6 +4864,37 @@ pub mod shards_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("larder.v1.Shards", "MoveKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Begins to spread a keyspace over all active shards. From then on, a request that must be atomic
+        /// needs keys of one hash slot. The work goes on by itself, and ListShards shows how far it is.
+        /// The call may be repeated. It also spreads a keyspace again that MoveKeyspace has gathered.
+        ///
+        /// INVALID_ARGUMENT if the keyspace moves or holds the scripts or functions of Redis clients, if
+        /// the upgrade of a shard is not finished, or as `force` says. UNAVAILABLE if a shard does not
+        /// answer.
+        pub async fn spread_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SpreadKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SpreadKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/larder.v1.Shards/SpreadKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("larder.v1.Shards", "SpreadKeyspace"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -150,3 +150,7 @@ impl crate::proto::Unary for MoveKeyspaceRequest {
     type Answer = MoveKeyspaceResponse;
     const PATH: &'static str = "/larder.v1.Shards/MoveKeyspace";
 }
+impl crate::proto::Unary for SpreadKeyspaceRequest {
+    type Answer = SpreadKeyspaceResponse;
+    const PATH: &'static str = "/larder.v1.Shards/SpreadKeyspace";
+}

@@ -117,6 +117,8 @@ pub struct RecoveryPlan {
     pub empty_keyspaces: Vec<String>,
     /// The shards that do not answer. Keyspaces that came from them may begin empty, too.
     pub silent_shards: Vec<u32>,
+    /// For each spread keyspace in `empty_keyspaces`, the partitions that would begin empty.
+    pub empty_partitions: Vec<(String, Vec<u8>)>,
 }
 
 /// The status of one endpoint, or why it is unknown.
@@ -148,9 +150,12 @@ impl Client {
     /// # Errors
     /// If the node refuses or cannot be reached.
     pub async fn plan_recovery(&self, endpoint: &Endpoint) -> Result<RecoveryPlan, ClientError> {
-        let pb::PlanRecoveryResponse { keys, empty_keyspaces, silent_shards, .. } =
-            self.ask_one(endpoint, Kind::Read, pb::PlanRecoveryRequest {}).await?;
-        Ok(RecoveryPlan { keys, empty_keyspaces, silent_shards })
+        let pb::PlanRecoveryResponse {
+            keys, empty_keyspaces, silent_shards, empty_partitions, ..
+        } = self.ask_one(endpoint, Kind::Read, pb::PlanRecoveryRequest {}).await?;
+        let empty_partitions =
+            empty_partitions.into_iter().map(|one| (one.keyspace, one.partitions.into())).collect();
+        Ok(RecoveryPlan { keys, empty_keyspaces, silent_shards, empty_partitions })
     }
 
     /// Turns the node at one endpoint into a new cluster with a single member, keeping all its

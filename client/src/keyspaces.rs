@@ -50,8 +50,11 @@ pub struct Keyspace {
     pub hits: u64,
     /// Reads that did not find their key.
     pub misses: u64,
-    /// The shard that has it.
+    /// The shard that has it; for a spread keyspace, the shard with partition 0.
     pub shard: u32,
+    /// Whether it is spread. Then `cap_bytes` applies on each shard, and the other numbers are sums
+    /// over the shards.
+    pub spread: bool,
 }
 
 /// All keyspaces.
@@ -249,6 +252,7 @@ impl From<pb::Keyspace> for Keyspace {
             hits: keyspace.hits,
             misses: keyspace.misses,
             shard: keyspace.shard,
+            spread: keyspace.spread,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The shards of an installation, and moves of keyspaces between them.
 //!
-//! A shard is a cluster with its own members, log and leader. Each keyspace lives on one shard.
-//! Every node serves every keyspace, so data operations need nothing from this module.
+//! A shard is a cluster with its own members, log and leader. Each keyspace lives on one shard,
+//! unless it is spread. Every node serves every keyspace, so data operations need nothing from this
+//! module.
 
 use std::sync::Arc;
 
@@ -17,6 +18,8 @@ pub struct Shards {
     pub header: Header,
     /// Sorted by number.
     pub shards: Vec<Shard>,
+    /// The spread keyspaces that this client may use, sorted by name.
+    pub spread: Vec<SpreadProgress>,
 }
 
 /// A shard, as the node that answered knows it.
@@ -42,9 +45,14 @@ pub struct Shard {
     pub available_bytes: Option<u64>,
     /// Its keyspaces that this client may use, sorted by name.
     pub keyspaces: Vec<PlacedKeyspace>,
+    /// Whether it is beyond the active shards, so that its data move to those.
+    pub draining: bool,
+    /// Why its drain does not go on; on shard 0, why the number of active shards does not follow
+    /// the setting. Usually empty.
+    pub waiting: String,
 }
 
-/// A keyspace on its shard.
+/// A keyspace on its shard, or the partitions that a shard has of a spread one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PlacedKeyspace {
     /// Its name.
@@ -55,8 +63,43 @@ pub struct PlacedKeyspace {
     pub bytes: u64,
     /// Its own cap in bytes; 0 means none.
     pub cap_bytes: u64,
-    /// Set while it moves to another shard.
+    /// Set while it moves to another shard, or one of these partitions does.
     pub moving: Option<KeyspaceMove>,
+    /// The partitions on this shard, in ascending order. Empty unless the keyspace is spread.
+    pub partitions: Vec<u8>,
+    /// How many of them must still move to other shards.
+    pub moves_left: u32,
+}
+
+/// How a keyspace is spread.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SpreadOptions {
+    /// Spread it even if nodes have counted requests in it that span hash slots.
+    pub force: bool,
+    /// Whether a Redis `MULTI` of plain commands in several slots is atomic for each slot, instead
+    /// of refused. `None` leaves that as it is; at first it is refused.
+    pub split_multi: Option<bool>,
+}
+
+/// How far a keyspace is spread or gathered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SpreadProgress {
+    /// The name of the keyspace.
+    pub name: String,
+    /// Whether all partitions are where they should be.
+    pub done: bool,
+    /// Set while the keyspace is being divided, before any move: the keys without a partition.
+    pub undivided_keys: Option<u64>,
+    /// How many partitions must still move.
+    pub moves_left: u32,
+    /// Why the work does not go on; empty while it does.
+    pub waiting: String,
+    /// The number of active shards; 0 until shard 0 has set it.
+    pub active_shards: u32,
+    /// The shard on which [`Client::move_keyspace`] gathers all partitions.
+    pub gathers_at: Option<u32>,
+    /// See [`SpreadOptions::split_multi`].
+    pub split_multi: bool,
 }
 
 /// A move in progress.
@@ -82,6 +125,7 @@ impl Client {
             Ok(answer) => Ok(Shards {
                 header: answer.header.into(),
                 shards: answer.shards.into_iter().map(Shard::from).collect(),
+                spread: answer.spread.into_iter().map(SpreadProgress::from).collect(),
             }),
             Err(error) if error.code() == Code::Unimplemented => self.only_shard().await,
             Err(error) => Err(error),
@@ -98,7 +142,7 @@ impl Client {
             keys: keyspace.keys,
             bytes: keyspace.bytes,
             cap_bytes: keyspace.cap_bytes,
-            moving: None,
+            ..PlacedKeyspace::default()
         });
         let cap_bytes = limits.effective_cap_bytes;
         let shard = Shard {
@@ -111,7 +155,7 @@ impl Client {
             keyspaces: keyspaces.collect(),
             ..Shard::default()
         };
-        Ok(Shards { header: members.header, shards: vec![shard] })
+        Ok(Shards { header: members.header, shards: vec![shard], spread: Vec::new() })
     }
 
     /// Whether the installation has more than one shard. Unlike [`Client::shards`], this waits for
@@ -136,11 +180,13 @@ impl Client {
     /// Begins to move a keyspace to another shard. Clients can use it meanwhile.
     ///
     /// The move goes on by itself, and [`Client::shards`] shows how far it is. The call has no
-    /// effect if the keyspace is there already, or on its way there.
+    /// effect if the keyspace is there already, or on its way there. A spread keyspace is gathered:
+    /// all its partitions move to the shard.
     ///
     /// # Errors
     /// [`ClientError::is_no_keyspace`]. [`ClientError::is_invalid`] if the shard does not exist or
-    /// has no room, if the keyspace is `default`, or if it is on its way to a third shard.
+    /// has no room, if the keyspace is `default` and not spread, or if it is on its way to a third
+    /// shard.
     pub async fn move_keyspace(&self, name: &str, shard: u32) -> Result<Header, ClientError> {
         self.send_move(name, shard, false).await
     }
@@ -151,6 +197,34 @@ impl Client {
     /// [`ClientError::is_no_keyspace`], or if the keyspace's shard does not answer.
     pub async fn cancel_move(&self, name: &str) -> Result<Header, ClientError> {
         self.send_move(name, 0, true).await
+    }
+
+    /// Begins to spread a keyspace over all active shards. Clients can use it meanwhile. From then
+    /// on, a request that must be atomic needs keys of one hash slot.
+    ///
+    /// The work goes on by itself, and [`Client::shards`] shows how far it is. The call may be
+    /// repeated. It also spreads a gathered keyspace again.
+    ///
+    /// # Errors
+    /// [`ClientError::is_no_keyspace`]. [`ClientError::is_invalid`] if the keyspace moves, if an
+    /// upgrade is not finished, or as [`SpreadOptions::force`] says.
+    pub async fn spread_keyspace(
+        &self,
+        name: &str,
+        SpreadOptions { force, split_multi }: SpreadOptions,
+    ) -> Result<SpreadProgress, ClientError> {
+        let request = pb::SpreadKeyspaceRequest { name: name.to_owned(), force, split_multi };
+        match self.call(Kind::Write, Prefer::Leader, request).await {
+            Ok(answer) => Ok(answer.progress.unwrap_or_default().into()),
+            Err(ClientError::Refused(mut refusal)) if refusal.code == Code::Unimplemented => {
+                refusal.message = format!(
+                    "cannot spread the keyspace {name}: this node's release has no spread \
+                     keyspaces; upgrade the cluster first"
+                );
+                Err(ClientError::Refused(refusal))
+            }
+            Err(error) => Err(error.naming(name)),
+        }
     }
 
     async fn send_move(&self, name: &str, shard: u32, cancel: bool) -> Result<Header, ClientError> {
@@ -182,6 +256,8 @@ impl From<pb::Shard> for Shard {
                 frozen: moving.frozen,
                 waiting: moving.waiting,
             }),
+            partitions: keyspace.partitions.into(),
+            moves_left: keyspace.moves_left,
         });
         Self {
             number: shard.number,
@@ -194,6 +270,23 @@ impl From<pb::Shard> for Shard {
             cap_bytes: shard.cap_bytes,
             available_bytes: shard.available_bytes,
             keyspaces: keyspaces.collect(),
+            draining: shard.draining,
+            waiting: shard.waiting,
+        }
+    }
+}
+
+impl From<pb::SpreadProgress> for SpreadProgress {
+    fn from(progress: pb::SpreadProgress) -> Self {
+        Self {
+            name: progress.name,
+            done: progress.done,
+            undivided_keys: progress.undivided_keys,
+            moves_left: progress.moves_left,
+            waiting: progress.waiting,
+            active_shards: progress.active_shards,
+            gathers_at: progress.gathers_at,
+            split_multi: progress.split_multi,
         }
     }
 }

@@ -308,6 +308,10 @@ pub struct Range {
     pub start: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "4")]
     pub end: ::prost::bytes::Bytes,
+    /// Only these partitions of a spread keyspace: a bit for each, the lowest first. Empty: those of
+    /// the range.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub partitions: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for Range {
     const NAME: &'static str = "Range";
@@ -411,6 +415,21 @@ pub struct Report {
     /// The port of the node's status page; 0 if it has none.
     #[prost(uint32, tag = "13")]
     pub http_port: u32,
+    /// 0 from release 0.3.
+    #[prost(uint32, tag = "14")]
+    pub feature_level: u32,
+    /// How many shards should have data, by the node's settings.
+    #[prost(uint32, tag = "15")]
+    pub active_shards: u32,
+    /// As in larder.v1.Shard. Only the leader knows.
+    #[prost(string, tag = "16")]
+    pub waiting: ::prost::alloc::string::String,
+    /// The keyspaces that are spread or being divided, even if it has none of their partitions.
+    #[prost(message, repeated, tag = "17")]
+    pub spread: ::prost::alloc::vec::Vec<Spread>,
+    /// With `with_reads`: the keyspaces of any shard in which its members have counted such requests.
+    #[prost(message, repeated, tag = "18")]
+    pub cross_slot: ::prost::alloc::vec::Vec<CrossSlot>,
 }
 impl ::prost::Name for Report {
     const NAME: &'static str = "Report";
@@ -420,6 +439,45 @@ impl ::prost::Name for Report {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.link.v1.Report".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Spread {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    /// The effective cap of the keyspace there, now or once it has a partition; 0: none.
+    #[prost(uint64, tag = "2")]
+    pub cap: u64,
+    /// The keys that are in no partition yet.
+    #[prost(uint64, tag = "3")]
+    pub undivided_keys: u64,
+}
+impl ::prost::Name for Spread {
+    const NAME: &'static str = "Spread";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.Spread".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.Spread".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CrossSlot {
+    #[prost(uint32, tag = "1")]
+    pub keyspace: u32,
+    /// Requests that a spread keyspace would refuse, because they span hash slots.
+    #[prost(uint64, tag = "2")]
+    pub requests: u64,
+}
+impl ::prost::Name for CrossSlot {
+    const NAME: &'static str = "CrossSlot";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.CrossSlot".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.CrossSlot".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -606,6 +664,9 @@ pub struct RedisCommand {
     /// Whether the answer must have the commands that scripts have called.
     #[prost(bool, tag = "10")]
     pub is_monitored: bool,
+    /// As in Range. The commands see only these partitions. Empty: those of their keys.
+    #[prost(bytes = "bytes", tag = "12")]
+    pub partitions: ::prost::bytes::Bytes,
     #[prost(oneof = "redis_command::Work", tags = "11, 5, 6, 7, 8")]
     pub work: ::core::option::Option<redis_command::Work>,
 }

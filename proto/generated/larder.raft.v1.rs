@@ -154,6 +154,9 @@ pub struct HelloResponse {
     /// Whether the node's disk has not answered for seconds. The node cannot vote meanwhile.
     #[prost(bool, tag = "11")]
     pub disk_hangs: bool,
+    /// How many shards should have data, by this node's settings; 0 if it does not say.
+    #[prost(uint32, tag = "12")]
+    pub active_shards: u32,
 }
 impl ::prost::Name for HelloResponse {
     const NAME: &'static str = "HelloResponse";
@@ -871,6 +874,9 @@ pub struct KeyspaceReads {
     pub hits: u64,
     #[prost(uint64, tag = "3")]
     pub misses: u64,
+    /// Requests that a spread keyspace would refuse, because they span hash slots.
+    #[prost(uint64, tag = "4")]
+    pub cross_slot: u64,
 }
 impl ::prost::Name for KeyspaceReads {
     const NAME: &'static str = "KeyspaceReads";

@@ -240,7 +240,7 @@ fn refresh(metrics: &Metrics, status: &Status) {
 /// The metrics of each keyspace.
 fn keyspaces(deps: &Deps) -> Vec<KeyspaceSample> {
     let sample = |keyspace: KeyspaceInfo| {
-        let ReadCount { hits, misses } = deps.metrics.reads.of(keyspace.id);
+        let ReadCount { hits, misses, .. } = deps.metrics.reads.of(keyspace.id);
         KeyspaceSample {
             name: keyspace.name,
             keys: keyspace.keys,

@@ -3,11 +3,13 @@
 //! The file holds the settings that change when a cluster is scaled. They are separate from the
 //! configuration, whose changes restart pods. In Kubernetes a ConfigMap provides the file. `seeds`
 //! matters to a node with a new data directory. `replicas` matters where the Kubernetes API is not
-//! available, to tell a removal from a restart. The file is read again on each use.
+//! available, to tell a removal from a restart. `active_shards` matters on shard 0. The file is
+//! read again on each use.
 
 use std::{
     fs::File,
     io::Read,
+    num::NonZeroU32,
     path::{Path, PathBuf},
 };
 
@@ -19,7 +21,7 @@ use crate::{
     text,
 };
 
-/// Far more than two keys need.
+/// Far more than its keys need.
 const MAX_BYTES: u64 = 64 * 1024;
 
 /// The content of a scale file.
@@ -34,6 +36,7 @@ pub struct ScaleFile {
 struct Keys {
     seeds: Option<String>,
     replicas: Option<u32>,
+    active_shards: Option<NonZeroU32>,
 }
 
 impl ScaleFile {
@@ -76,6 +79,11 @@ impl ScaleFile {
     /// `Invalid` if the key is missing.
     pub fn replicas(&self) -> Result<u32> {
         self.keys.replicas.ok_or_else(|| self.lacks("replicas = 3"))
+    }
+
+    /// How many shards should have data, if the file says so.
+    pub fn active_shards(&self) -> Option<u32> {
+        self.keys.active_shards.map(NonZeroU32::get)
     }
 
     fn lacks(&self, example: &str) -> Error {

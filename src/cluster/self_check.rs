@@ -221,6 +221,7 @@ mod tests {
 
     fn bound(cluster: ClusterId, refused: &str) -> Result<HelloAnswer, String> {
         Ok(HelloAnswer {
+            active_shards: 0,
             from: NodeIdentity {
                 name: "1".into(),
                 incarnation: Uuid::from_u128(1),

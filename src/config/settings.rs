@@ -72,6 +72,10 @@ pub struct Settings {
     /// Name several nodes of each shard, or a DNS name for all of them [default: one shard].
     #[arg(long, value_name = "LIST")]
     pub shards: Option<String>,
+    /// How many shards hold data, from shard 0 on. The others are drained. It takes effect once all
+    /// voters of shard 0 have the same value [default: that of --scale-file; else all of --shards].
+    #[arg(long, value_name = "N")]
+    pub active_shards: Option<u32>,
     /// Keyspaces to create, and to keep at their max memory and eviction policy:
     /// `name:size:policy[:shard]`, separated by commas, such as jobs:16Mi:noeviction. Removing one
     /// deletes nothing.

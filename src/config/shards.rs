@@ -1,4 +1,5 @@
-//! The settings `shard` and `shards`: which shard a node belongs to, and where the others are.
+//! The settings `shard`, `shards` and `active_shards`: which shard a node belongs to, where the
+//! others are, and how many of them hold data.
 
 use std::collections::BTreeMap;
 
@@ -45,10 +46,22 @@ pub(super) fn addresses(settings: &Settings) -> Result<BTreeMap<u32, Vec<String>
              as 0=10.0.0.1:7400,{own}=10.0.1.1:7400, by --shards, LARDER_SHARDS or the file"
         )));
     }
+    let listed = count(&all);
+    if let Some(active) = settings.active_shards.filter(|active| !(1..=listed).contains(active)) {
+        return Err(Error::Invalid(format!(
+            "active_shards = {active}: give a number from 1 to {listed}, or add the addresses of \
+             more shards to the setting shards"
+        )));
+    }
     match [0, own].into_iter().find(|number| !all.is_empty() && !all.contains_key(number)) {
         Some(number) => Err(invalid(format!("add an address of shard {number}"))),
         None => Ok(all),
     }
+}
+
+/// The number of shards up to the last one in a list of addresses.
+pub(super) fn count(addresses: &BTreeMap<u32, Vec<String>>) -> u32 {
+    addresses.keys().next_back().map_or(1, |last| last + 1)
 }
 
 #[cfg(test)]
@@ -57,6 +70,16 @@ mod tests {
 
     fn parse(shard: u32, list: &str) -> Result<BTreeMap<u32, Vec<String>>> {
         addresses(&Settings { shard, shards: Some(list.into()), ..Settings::default() })
+    }
+
+    #[test]
+    fn the_active_shards_are_among_the_listed_ones() {
+        let parse = |active| {
+            let (shards, active_shards) = (Some("0=a:1,1=b:1".into()), Some(active));
+            addresses(&Settings { shards, active_shards, ..Settings::default() })
+        };
+        assert_eq!([0, 1, 2, 3].map(|active| parse(active).is_ok()), [false, true, true, false]);
+        assert!(parse(3).unwrap_err().to_string().contains("from 1 to 2"));
     }
 
     #[test]

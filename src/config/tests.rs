@@ -451,7 +451,7 @@ fn byte_sizes_accept_unambiguous_units() {
 }
 
 /// Settings in the packages' file whose lines are examples, because they have no default.
-const EXAMPLES: [&str; 13] = [
+const EXAMPLES: [&str; 14] = [
     "peer_template",
     "seeds",
     "scale_file",
@@ -464,6 +464,7 @@ const EXAMPLES: [&str; 13] = [
     "advertise_client",
     "keys_secret",
     "shards",
+    "active_shards",
     "keyspaces",
 ];
 

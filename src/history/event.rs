@@ -173,8 +173,20 @@ pub enum Kind {
     KeyspaceLost {
         /// Its name.
         keyspace: String,
+        /// If it is spread, the partitions that begin empty, such as `86-127, 214-255`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        partitions: Option<String>,
     },
-    /// A keyspace has arrived on another shard. The leader of its former shard records it.
+    /// A spread or a rebalance has ended: each partition of a keyspace is on its shard. The leader
+    /// of shard 0 records it.
+    KeyspaceSpread {
+        /// Its name.
+        keyspace: String,
+        /// The number of shards that have its partitions.
+        shards: u32,
+    },
+    /// A keyspace has arrived on another shard. The leader of its former shard records it; for a
+    /// spread keyspace that was gathered, the leader of shard 0.
     KeyspaceMoved {
         /// Its name.
         keyspace: String,
@@ -321,7 +333,15 @@ impl Kind {
             Self::EvictionStarted { keyspace } => {
                 format!("keyspace {keyspace} is at its cap and begins to evict keys")
             }
-            Self::KeyspaceLost { keyspace } => {
+            Self::KeyspaceLost { keyspace, partitions: Some(partitions) } => format!(
+                "partitions {partitions} of keyspace {keyspace} begin empty, because their shard \
+                 has lost its data"
+            ),
+            Self::KeyspaceSpread { keyspace, shards } => {
+                let noun = if *shards == 1 { "shard" } else { "shards" };
+                format!("keyspace {keyspace} is spread over {shards} {noun}")
+            }
+            Self::KeyspaceLost { keyspace, partitions: None } => {
                 format!("keyspace {keyspace} begins empty, because its shard has lost its data")
             }
             Self::KeyspaceMoved { keyspace, shard } => {
@@ -378,6 +398,7 @@ fn task(command: &str, subject: &str) -> String {
         "CreateKeyspace" => ("create", ""),
         "SetKeyspace" => ("change the limits of", ""),
         "MoveKeyspace" => ("move", ""),
+        "SpreadKeyspace" => ("spread", ""),
         "DropKeyspace" => ("delete", ""),
         "FlushKeyspace" | "FLUSHDB" | "FLUSHALL" => ("delete all keys of", ""),
         "TransferLeader" if subject.is_empty() => ("transfer leadership", ""),
@@ -425,7 +446,7 @@ fn lost(term: u64, reason: Lost, new_term: u64, leader: Option<&str>) -> String 
 }
 
 /// Formats a number of bytes for people.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     const KIB: u64 = 1024;
     const MIB: u64 = 1024 * KIB;
     const GIB: u64 = 1024 * MIB;
@@ -517,7 +538,7 @@ mod tests {
             },
             Kind::EventsLost { count: 12 },
             Kind::HistoryDamaged { error: "a page has the wrong checksum".into() },
-            Kind::KeyspaceLost { keyspace: "jobs".into() },
+            Kind::KeyspaceLost { keyspace: "jobs".into(), partitions: None },
         ]
     }
 

@@ -22,15 +22,18 @@ pub struct ReadCount {
     pub hits: u64,
     /// Reads that did not.
     pub misses: u64,
+    /// Requests that a spread keyspace would refuse, because they span hash slots.
+    pub cross_slot: u64,
 }
 
 #[derive(Debug, Default)]
-struct Pair {
+struct Counters {
     hits: AtomicU64,
     misses: AtomicU64,
+    cross_slot: AtomicU64,
 }
 
-impl Pair {
+impl Counters {
     fn add(&self, hits: u64, misses: u64) {
         if hits > 0 {
             self.hits.fetch_add(hits, Ordering::Relaxed);
@@ -44,6 +47,7 @@ impl Pair {
         ReadCount {
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
+            cross_slot: self.cross_slot.load(Ordering::Relaxed),
         }
     }
 }
@@ -52,26 +56,35 @@ impl Pair {
 #[derive(Debug, Default)]
 pub struct Reads {
     /// Keyspace 0, which serves most reads.
-    default: Pair,
-    others: RwLock<BTreeMap<u32, Arc<Pair>>>,
+    default: Counters,
+    others: RwLock<BTreeMap<u32, Arc<Counters>>>,
 }
 
 impl Reads {
     /// Adds to the counts of a keyspace.
     pub fn count(&self, keyspace: u32, hits: u64, misses: u64) {
+        self.change(keyspace, |counters| counters.add(hits, misses));
+    }
+
+    /// Counts a request that a spread keyspace would refuse.
+    pub fn count_cross_slot(&self, keyspace: u32) {
+        self.change(keyspace, |counters| _ = counters.cross_slot.fetch_add(1, Ordering::Relaxed));
+    }
+
+    fn change(&self, keyspace: u32, change: impl FnOnce(&Counters)) {
         if keyspace == 0 {
-            return self.default.add(hits, misses);
+            return change(&self.default);
         }
-        if let Some(pair) =
+        if let Some(counters) =
             self.others.read().unwrap_or_else(PoisonError::into_inner).get(&keyspace)
         {
-            return pair.add(hits, misses);
+            return change(counters);
         }
         let mut others = self.others.write().unwrap_or_else(PoisonError::into_inner);
         if others.len() >= MAX_COUNTED && !others.contains_key(&keyspace) {
             others.pop_first();
         }
-        others.entry(keyspace).or_default().add(hits, misses);
+        change(others.entry(keyspace).or_default());
     }
 
     /// The counts of one keyspace.
@@ -80,13 +93,13 @@ impl Reads {
             return self.default.count();
         }
         let others = self.others.read().unwrap_or_else(PoisonError::into_inner);
-        others.get(&keyspace).map(|pair| pair.count()).unwrap_or_default()
+        others.get(&keyspace).map(|counters| counters.count()).unwrap_or_default()
     }
 
     /// The counts of keyspace 0 and of every other keyspace that was read, by number.
     pub fn all(&self) -> Vec<(u32, ReadCount)> {
         let others = self.others.read().unwrap_or_else(PoisonError::into_inner);
-        let others = others.iter().map(|(id, pair)| (*id, pair.count()));
+        let others = others.iter().map(|(id, counters)| (*id, counters.count()));
         std::iter::once((0, self.default.count())).chain(others).collect()
     }
 }
@@ -102,8 +115,9 @@ mod tests {
         reads.count(7, 2, 3);
         reads.count(0, 0, 1);
         reads.count(7, 1, 0);
-        assert_eq!(reads.of(0), ReadCount { hits: 1, misses: 1 });
-        assert_eq!(reads.of(7), ReadCount { hits: 3, misses: 3 });
+        reads.count_cross_slot(7);
+        assert_eq!(reads.of(0), ReadCount { hits: 1, misses: 1, cross_slot: 0 });
+        assert_eq!(reads.of(7), ReadCount { hits: 3, misses: 3, cross_slot: 1 });
         assert_eq!(reads.of(8), ReadCount::default());
         assert_eq!(reads.all().iter().map(|(id, _)| *id).collect::<Vec<_>>(), [0, 7]);
     }

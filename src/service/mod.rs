@@ -86,8 +86,9 @@ pub use request::{KeyspaceName, Read, Request, ValuePart, Write};
 #[cfg(any(test, fuzzing))]
 pub(crate) use shards::fuzz;
 pub use shards::{
-    Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, RecoveryPlan, Repeat, Routed, RunRedis,
-    ShardOptions, ShardStatus, Shards, consistency_of, freshness,
+    ActiveSetting, Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, RecoveryPlan, Repeat,
+    Routed, RunRedis, ShardOptions, ShardStatus, Shards, SpreadOptions, SpreadProgress,
+    consistency_of, freshness,
 };
 pub(crate) use shards::{Pieces, route};
 pub use txn::batch::{CHECKED_LEVEL, EXPENSIVE, QueuedTxn, RunTxn, Step, is_expensive};

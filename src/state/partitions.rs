@@ -96,6 +96,12 @@ impl PartitionSet {
         runs
     }
 
+    /// Its runs for people, such as `0-85, 128`.
+    pub fn ranges(self) -> String {
+        let text = |(from, to)| if from == to { format!("{from}") } else { format!("{from}-{to}") };
+        self.runs().into_iter().map(text).collect::<Vec<_>>().join(", ")
+    }
+
     fn combine(self, other: Self, how: impl Fn(u64, u64) -> u64) -> Self {
         Self(std::array::from_fn(|at| how(self.0[at], other.0[at])))
     }

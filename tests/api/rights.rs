@@ -64,7 +64,7 @@ pub fn role(name: &str, rights: &str) -> String {
 }
 
 /// The methods that need the token of an administrator.
-const ADMIN: [&str; 17] = [
+const ADMIN: [&str; 18] = [
     "Keyspaces/CreateKeyspace",
     "Keyspaces/SetKeyspace",
     "Keyspaces/DropKeyspace",
@@ -82,6 +82,7 @@ const ADMIN: [&str; 17] = [
     "Sessions/ListSessions",
     "Sessions/CloseSessions",
     "Shards/MoveKeyspace",
+    "Shards/SpreadKeyspace",
 ];
 
 /// Every method that reflection lists, as `Service/Method`.

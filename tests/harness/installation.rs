@@ -5,7 +5,7 @@ use std::sync::Arc;
 use larder::proto::v1 as pb;
 
 use super::{
-    Cluster, Failure, Node, Options, PATIENCE, Rpc, converges, only,
+    Cluster, Failure, Node, Options, PATIENCE, Rpc, converges, eventually, only,
     proxy::{Proxy, Way, Wire},
 };
 
@@ -162,6 +162,33 @@ impl Installation {
                     [(at, found)] if at == shard && found.moving.is_none() => Ok(()),
                     _ => Err(format!("{shards:?}")),
                 }
+            })
+            .await;
+        }
+    }
+
+    /// Asks to spread a keyspace, without waiting for the end.
+    pub async fn begin_spread(&self, name: &str) -> Result<(), Failure> {
+        let request =
+            pb::SpreadKeyspaceRequest { name: name.into(), force: true, split_multi: None };
+        self.at(0).call(request).await.map(drop)
+    }
+
+    /// Spreads a keyspace, and waits until its partitions are where the layout says.
+    pub async fn spread(&self, name: &str) {
+        self.begin_spread(name).await.unwrap();
+        self.balanced(name).await;
+    }
+
+    /// Waits until all running nodes know that the partitions of a keyspace are where they should
+    /// be: spread over the active shards, or gathered.
+    pub async fn balanced(&self, name: &str) {
+        let name = if name.is_empty() { "default" } else { name };
+        for client in self.nodes().filter(|node| node.runs()).map(only) {
+            eventually(&format!("the last move of {name}"), 4 * PATIENCE, async || {
+                let spread = client.call(pb::ListShardsRequest {}).await?.spread;
+                let is_done = spread.iter().any(|one| one.name == name && one.done);
+                is_done.then_some(()).ok_or(format!("{spread:?}"))
             })
             .await;
         }

@@ -34,5 +34,6 @@ mod redis;
 mod redis_moves;
 mod resp;
 mod sessions;
+mod spread_control;
 mod support;
 mod watch;

@@ -120,11 +120,15 @@ impl Api {
         _: Ctx,
     ) -> Result<pb::PlanRecoveryResponse> {
         let RecoveryPlan { outlook, silent } = self.installation()?.plan_recovery().await?;
+        let partitions = outlook.empty_partitions.into_iter().map(|(keyspace, empty)| {
+            pb::EmptyPartitions { keyspace, partitions: empty.iter().collect() }
+        });
         Ok(pb::PlanRecoveryResponse {
             header: self.current_header(),
             keys: outlook.keys,
             empty_keyspaces: outlook.empty,
             silent_shards: silent,
+            empty_partitions: partitions.collect(),
         })
     }
 

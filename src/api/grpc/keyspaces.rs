@@ -53,19 +53,18 @@ impl Api {
         let answer = self.frontend.query(Query::Keyspaces, ctx.remaining(begun)).await?;
         let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
         let mut reads = self.cluster.reads(ctx.remaining(begun)).await;
-        if let Some(elsewhere) = elsewhere {
-            reads.counts.extend(elsewhere.counts);
-            reads.unanswered.extend(elsewhere.unanswered);
-        }
+        let mut elsewhere = elsewhere.unwrap_or_default();
+        reads.unanswered.append(&mut elsewhere.unanswered);
         let keyspaces = keyspaces.into_iter().map(|info| {
-            let count = reads.counts.get(&info.id).copied().unwrap_or_default();
-            let shard = shards.map_or(0, |shards| shards.shard_of(info.id));
-            pb::Keyspace {
-                hits: count.hits,
-                misses: count.misses,
-                shard,
-                ..convert::keyspace_info(info)
-            }
+            let shard = shards.map_or(0, |shards| shards.first_owner(info.id));
+            let spread = self.cluster.installation().is_some_and(|all| all.is_spread(info.id));
+            let (here, there) = (reads.of(info.id), elsewhere.of(info.id));
+            let (hits, misses) = match shard == self.cluster.shard() {
+                _ if spread => (here.hits + there.hits, here.misses + there.misses),
+                true => (here.hits, here.misses),
+                false => (there.hits, there.misses),
+            };
+            pb::Keyspace { hits, misses, shard, spread, ..convert::keyspace_info(info) }
         });
         Ok(pb::ListKeyspacesResponse {
             header: self.header(answer.revision, answer.clock),
@@ -81,7 +80,7 @@ impl Api {
     ) -> Result<pb::SetKeyspaceResponse> {
         let change = convert::set_keyspace(request)?;
         self.declared.iter().try_for_each(|declared| declared.check(&change))?;
-        let done = self.frontend.change_keyspace(change, ctx).await?;
+        let done = self.frontend.set_keyspace(change, ctx).await?;
         Ok(pb::SetKeyspaceResponse { header: self.header(done.revision, done.clock) })
     }
 

@@ -157,6 +157,11 @@ methods! {
                 true => format!("{}, given up", keyspace(&request.name)),
                 false => format!("{} to shard {}", keyspace(&request.name), request.shard),
             });
+        SpreadKeyspace: Admins, Request, Other,
+            audited(Api::spread_keyspace, |request| match request.force {
+                true => format!("{} by force", keyspace(&request.name)),
+                false => keyspace(&request.name),
+            });
     }
     Sessions {
         ListSessions: Admins, None, Other, unary(Api::list_sessions);

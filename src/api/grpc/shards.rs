@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::{cluster::member, context::Api};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
-    service::{Ctx, KeyspaceMove, KeyspaceName, PlacedKeyspace, ShardStatus, Shards},
+    service::{
+        Ctx, KeyspaceMove, KeyspaceName, PlacedKeyspace, ShardStatus, Shards, SpreadOptions,
+        SpreadProgress,
+    },
     state::DEFAULT_KEYSPACE_NAME,
 };
 
@@ -27,8 +32,15 @@ impl Api {
             status.keyspaces.retain(|one| self.access.sees(ctx.role, &one.info.name));
             shard(status)
         };
+        // The progress first, so that the partitions are at least as far.
+        let spread = shards.spread_progress().into_iter();
+        let spread = spread.filter(|one| self.access.sees(ctx.role, &one.name)).map(progress);
         let shards = shards.statuses().into_iter().map(shown).collect();
-        Ok(pb::ListShardsResponse { header: self.current_header(), shards })
+        Ok(pb::ListShardsResponse {
+            header: self.current_header(),
+            shards,
+            spread: spread.collect(),
+        })
     }
 
     pub(super) async fn move_keyspace(
@@ -42,6 +54,44 @@ impl Api {
         let target = (!request.cancel).then_some(request.shard);
         self.installation()?.want((id, name), target, ctx).await?;
         Ok(pb::MoveKeyspaceResponse { header: self.current_header() })
+    }
+
+    pub(super) async fn spread_keyspace(
+        self: Arc<Self>,
+        request: pb::SpreadKeyspaceRequest,
+        ctx: Ctx,
+    ) -> Result<pb::SpreadKeyspaceResponse> {
+        let (begun, shards) = (Instant::now(), self.installation()?);
+        let keyspace = KeyspaceName::try_from(request.name)?;
+        let id = self.frontend.keyspace(&keyspace, ctx).await?;
+        let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
+        let mut options = SpreadOptions { cross_slot: 0, splits_multi: request.split_multi };
+        if !request.force {
+            let (here, elsewhere) =
+                tokio::join!(self.cluster.reads(ctx), shards.ask_all(true, ctx));
+            options.cross_slot = here.of(id).cross_slot + elsewhere.of(id).cross_slot;
+        }
+        shards.spread_keyspace((id, name), options, ctx.remaining(begun)).await?;
+        shards.ask_all(false, ctx.remaining(begun)).await;
+        let found = shards.spread_progress().into_iter().find(|one| one.name == name);
+        // Its shard has the request, even if it has not answered since.
+        let found =
+            found.unwrap_or_else(|| SpreadProgress { name: name.into(), ..Default::default() });
+        let progress = Some(progress(found));
+        Ok(pb::SpreadKeyspaceResponse { header: self.current_header(), progress })
+    }
+}
+
+fn progress(progress: SpreadProgress) -> pb::SpreadProgress {
+    pb::SpreadProgress {
+        name: progress.name,
+        done: progress.done,
+        undivided_keys: progress.undivided_keys,
+        moves_left: progress.moves_left,
+        waiting: progress.waiting.unwrap_or_default(),
+        active_shards: progress.active_shards.unwrap_or(0),
+        gathers_at: progress.gathers_at,
+        split_multi: progress.splits_multi,
     }
 }
 
@@ -58,6 +108,8 @@ fn shard(status: ShardStatus) -> pb::Shard {
         bytes: placed.info.bytes,
         cap_bytes: placed.info.cap,
         moving: placed.moving.map(moving),
+        partitions: placed.partitions.iter().collect(),
+        moves_left: placed.moves_left,
     };
     pb::Shard {
         number: status.number,
@@ -70,5 +122,7 @@ fn shard(status: ShardStatus) -> pb::Shard {
         cap_bytes: status.cap_bytes,
         available_bytes: status.available_bytes,
         keyspaces: status.keyspaces.into_iter().map(keyspace).collect(),
+        draining: status.draining,
+        waiting: status.waiting.unwrap_or_default(),
     }
 }

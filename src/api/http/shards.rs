@@ -16,7 +16,7 @@ pub(super) fn sample(own: u32, shards: Vec<ShardStatus>) -> Option<ShardsSample>
     let mut sample = ShardsSample { own, up: up.collect(), moves: Vec::new() };
     // The last word of a silent shard would show a move for ever.
     let keyspaces = shards.into_iter().filter(|shard| shard.answers).flat_map(|s| s.keyspaces);
-    for PlacedKeyspace { info, moving } in keyspaces {
+    for PlacedKeyspace { info, moving, .. } in keyspaces {
         // Two shards may list a keyspace for a moment, and a scrape must not have a series twice.
         let is_new = sample.moves.iter().all(|known| known.keyspace != info.name);
         sample.moves.extend(moving.filter(|_| is_new).map(|moving| MoveSample {
@@ -66,7 +66,7 @@ struct MoveJson {
 /// A shard, with the keyspaces whose names the viewer `sees`.
 pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> ShardJson {
     let keyspaces = shard.keyspaces.into_iter().filter(|keyspace| sees(&keyspace.info.name));
-    let keyspaces = keyspaces.map(|PlacedKeyspace { info, moving }| PlacedJson {
+    let keyspaces = keyspaces.map(|PlacedKeyspace { info, moving, .. }| PlacedJson {
         name: info.name,
         bytes: info.bytes,
         moving: moving.map(|moving| MoveJson {

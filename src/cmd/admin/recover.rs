@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::{
     client::{Client, Endpoint, NodeStatus, Options, RecoveryPlan},
     cmd::{Failure, Global, Printer, output::count},
+    state::PartitionSet,
     time::{Clock, SystemClock},
 };
 
@@ -68,10 +69,10 @@ pub(crate) async fn run(
         return Err(not_confirmed(endpoint, present));
     };
     let recovered = client.recover(endpoint, &confirmed).await?;
-    let RecoveryPlan { keys, empty_keyspaces, silent_shards } =
+    let RecoveryPlan { keys, empty_keyspaces, silent_shards, empty_partitions } =
         plan.unwrap_or(RecoveryPlan { keys: recovered.keys, ..RecoveryPlan::default() });
     if printer.is_json() {
-        return printer.json(&json!({
+        let mut done = json!({
             "former_cluster_id": present,
             "cluster_id": recovered.cluster_id,
             "revision": recovered.revision,
@@ -80,7 +81,11 @@ pub(crate) async fn run(
             "silent_shards": silent_shards,
             "last_log_index": recovered.last_log_index,
             "staleness_ms": before.staleness.map(|age| (age + NETWORK_DELAY).as_millis() as u64),
-        }));
+        });
+        for (keyspace, partitions) in empty_partitions {
+            done["empty_partitions"][keyspace] = partitions.into();
+        }
+        return printer.json(&done);
     }
     printer.bytes(recovered.cluster_id.as_bytes())?;
     printer.note(&format!(
@@ -110,9 +115,19 @@ async fn plan(
     });
     let plan = plan.ok()?;
     for name in &plan.empty_keyspaces {
+        let what = match plan.empty_partitions.iter().find(|(keyspace, _)| keyspace == name) {
+            Some((_, partitions)) => format!(
+                "partitions {} of the keyspace {name} will begin EMPTY: they have come to this \
+                 shard, but their data",
+                PartitionSet::from_iter(partitions.iter().copied()).ranges()
+            ),
+            None => format!(
+                "the keyspace {name} will begin EMPTY: it has come to this shard, but its data"
+            ),
+        };
         printer.warn(&format!(
-            "the keyspace {name} will begin EMPTY: it has come to this shard, but its data have \
-             not reached this node; recover from another survivor, or restore a backup afterwards"
+            "{what} have not reached this node; recover from another survivor, or restore a \
+             backup afterwards"
         ));
     }
     for shard in &plan.silent_shards {

@@ -222,8 +222,8 @@ impl<'a> MemberClient<'a> {
         let request = pb::ReadsRequest { header: self.header() };
         let answer = self.ask(TrafficClass::Control, &request, deadline).await?;
         let count = |one: pb::KeyspaceReads| {
-            let pb::KeyspaceReads { keyspace, hits, misses } = one;
-            (keyspace, ReadCount { hits, misses })
+            let pb::KeyspaceReads { keyspace, hits, misses, cross_slot } = one;
+            (keyspace, ReadCount { hits, misses, cross_slot })
         };
         Ok(answer.keyspaces.into_iter().map(count).collect())
     }

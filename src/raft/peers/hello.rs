@@ -49,6 +49,8 @@ pub struct HelloAnswer {
     pub refused: String,
     /// The names of its configured seeds; empty once it is bound.
     pub seeds: Vec<String>,
+    /// How many shards should have data, by its settings; 0 if it does not say.
+    pub active_shards: u32,
     /// Its clocks.
     pub time: ClockSample,
 }
@@ -93,6 +95,7 @@ pub(crate) fn answer(
         disk_full: node.is_some_and(|node| !node.log().free_space_ok()),
         disk_hangs: node.is_some_and(|node| node.log().hung_for().is_some()),
         refused: String::new(),
+        active_shards: 0,
         seeds: match binding {
             Binding::Formatted | Binding::Promised(_) => seeds.to_vec(),
             Binding::Bound { .. } | Binding::Left { .. } | Binding::Superseded { .. } => Vec::new(),
@@ -149,6 +152,7 @@ pub async fn hello(peers: &Peers, name: &str) -> Result<HelloAnswer, String> {
         disk_hangs: answer.disk_hangs,
         refused: answer.refused,
         seeds: answer.seeds,
+        active_shards: answer.active_shards,
     })
 }
 

@@ -13,7 +13,10 @@
 //! # Not here
 //! The calls (`peers::service`), and the bootstrap that publishes this node's identity (`cluster`).
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -50,6 +53,7 @@ pub struct PeerHost {
     subscribers: OnceLock<Deliver>,
     redis: OnceLock<AnswerRedis>,
     last_hour: Arc<LastHour>,
+    active_shards: AtomicU32,
 }
 
 impl PeerHost {
@@ -75,6 +79,7 @@ impl PeerHost {
             subscribers,
             redis,
             last_hour,
+            active_shards: AtomicU32::new(0),
         })
     }
 
@@ -96,6 +101,16 @@ impl PeerHost {
     /// The hits and misses of the reads that this node served.
     pub fn reads(&self) -> &Reads {
         &self.reads
+    }
+
+    /// How many shards should have data, by this node's settings; 0 until that is set.
+    pub fn active_shards(&self) -> u32 {
+        self.active_shards.load(Relaxed)
+    }
+
+    /// Sets that number.
+    pub fn set_active_shards(&self, shards: u32) {
+        self.active_shards.store(shards, Relaxed);
     }
 
     /// The event history of this node.

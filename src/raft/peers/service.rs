@@ -106,6 +106,7 @@ impl peer_server::Peer for PeerService {
             &self.host.peers().local_node().seeds,
             self.host.node().map(|n| &**n),
         );
+        answer.active_shards = self.host.active_shards();
         if let Some(Ok(header)) = request.into_inner().header.map(Header::try_from) {
             answer.refused = self.host.why_refused(&header).unwrap_or_default().into();
             if let Some(Caller(from)) = from {
@@ -340,6 +341,7 @@ impl peer_server::Peer for PeerService {
             keyspace,
             hits: count.hits,
             misses: count.misses,
+            cross_slot: count.cross_slot,
         };
         let keyspaces = self.host.reads().all().into_iter().map(keyspace).collect();
         Ok(Response::new(pb::ReadsResponse { keyspaces }))

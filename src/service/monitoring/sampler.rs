@@ -119,7 +119,7 @@ impl Sampler {
             lag_entries: raft.committed_index.saturating_sub(raft.applied_index),
             lag_ms: status.staleness.map(|age| age.as_millis() as u64),
             reads: reads
-                .map(|(keyspace, ReadCount { hits, misses })| KeyspaceReads {
+                .map(|(keyspace, ReadCount { hits, misses, .. })| KeyspaceReads {
                     keyspace,
                     hits,
                     misses,

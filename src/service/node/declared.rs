@@ -112,7 +112,7 @@ async fn align(
         if differs {
             let operation = Operation::SetKeyspace { cap, policy, evict: false };
             let write = Write { keyspace: name.clone().try_into()?, session: None, operation };
-            frontend.change_keyspace(write, ctx).await?;
+            frontend.set_keyspace(write, ctx).await?;
             tracing::info!(keyspace = name, "changed a keyspace as the setting `keyspaces` says");
         }
     }

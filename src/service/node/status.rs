@@ -69,12 +69,18 @@ pub struct ReadCounts {
 }
 
 impl ReadCounts {
+    /// The counts of one keyspace.
+    pub fn of(&self, keyspace: u32) -> ReadCount {
+        self.counts.get(&keyspace).copied().unwrap_or_default()
+    }
+
     /// Adds the counts of one member.
     pub fn add(&mut self, counts: impl IntoIterator<Item = (u32, ReadCount)>) {
         for (keyspace, count) in counts {
             let sum = self.counts.entry(keyspace).or_default();
             sum.hits = sum.hits.saturating_add(count.hits);
             sum.misses = sum.misses.saturating_add(count.misses);
+            sum.cross_slot = sum.cross_slot.saturating_add(count.cross_slot);
         }
     }
 }

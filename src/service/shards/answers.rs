@@ -287,11 +287,7 @@ impl Answering {
         report.http_port = self.frontend.metrics.last_hour.http_port().into();
         if with_reads {
             let reads = self.cluster.reads(half.remaining(begun)).await;
-            for keyspace in &mut report.keyspaces {
-                let count = reads.counts.get(&keyspace.id).copied().unwrap_or_default();
-                (keyspace.hits, keyspace.misses) = (count.hits, count.misses);
-            }
-            report.unanswered = reads.unanswered;
+            super::reports::add_reads(&mut report, reads);
         }
         Ok(encode(&report))
     }

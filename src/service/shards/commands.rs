@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 use super::{
     Repeat, Shards,
-    reports::{REPORT_TIMEOUT, counts, limits_of},
+    reports::{REPORT_TIMEOUT, counts, limits_of, table_of},
     unreadable,
 };
 use crate::{
@@ -13,13 +13,13 @@ use crate::{
     proto::link::{Report, call::Request},
     service::{Cache, Ctx, frontend::accepted},
     state::{
-        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, ShardStep,
-        codec::{decode_applied, decode_table, encode_command},
+        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, ShardStep, ShardTable,
+        codec::{decode_applied, encode_command},
     },
 };
 
 /// The keyspaces that stay on shard 0, because every node needs them.
-const RESIDENT: [&str; 3] = [DEFAULT_KEYSPACE_NAME, "redis-scripts", "redis-functions"];
+pub(super) const SCRIPTS: [&str; 2] = ["redis-scripts", "redis-functions"];
 
 impl Shards {
     /// Writes on a shard, whichever keyspaces it has. A rejection is an error.
@@ -102,7 +102,19 @@ impl Shards {
     }
 
     /// The report of a shard that should get a keyspace.
-    async fn target(&self, shard: u32, ctx: Ctx) -> Result<Report> {
+    pub(super) async fn target(&self, shard: u32, ctx: Ctx) -> Result<Report> {
+        let report = self.serving_report(shard, ctx).await?;
+        match self.with_table(ShardTable::active_shards).flatten() {
+            Some(active) if shard >= active => Err(Error::Invalid(format!(
+                "shard {shard} takes no data, because it is not among the {active} active shards; \
+                 choose a lower number, or raise the setting `active_shards` on shard 0"
+            ))),
+            _ => Ok(report),
+        }
+    }
+
+    /// The report of a shard, if that exists and serves.
+    pub(super) async fn serving_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         if shard != self.number && !self.others().contains(&shard) {
             let highest = self.others().into_iter().fold(self.number, u32::max);
             return Err(Error::Invalid(format!(
@@ -145,17 +157,26 @@ impl Shards {
     }
 
     /// Lets a keyspace move to a shard, or gives its move up. Returns once its shard has the wish.
+    /// A spread keyspace is gathered there.
     ///
     /// # Errors
     /// `Invalid` if it cannot move there, and `Unavailable` if a shard does not serve.
     pub async fn want(&self, (id, name): (u32, &str), target: Option<u32>, ctx: Ctx) -> Result<()> {
         let begun = Instant::now();
-        let mut source = self.shard_of(id);
+        let mut source = self.first_owner(id);
         // A keyspace has moved at most once for each shard since this node's table was current.
         for _ in 0..=self.numbers().len() {
             let report = self.fresh_report(source, ctx.remaining(begun)).await?;
-            let table = (!report.table.is_empty()).then(|| decode_table(report.table.clone()));
-            let table = table.transpose().map_err(unreadable)?;
+            let table = table_of(&report)?;
+            if table.as_ref().is_some_and(|table| table.is_spread(id)) {
+                return self.gather((id, name), target, ctx.remaining(begun)).await;
+            }
+            if table.as_ref().is_some_and(|table| table.is_dividing(id)) {
+                return Err(Error::Invalid(format!(
+                    "the keyspace {name} is being divided into partitions; wait until `larder \
+                     shards` shows them, and try again"
+                )));
+            }
             let placement = table.as_ref().and_then(|table| table.placement(id));
             if let Some(elsewhere) = placement.filter(|one| one.shard != source) {
                 source = elsewhere.shard;
@@ -223,7 +244,7 @@ fn not_begun(error: Error) -> Error {
 }
 
 fn check_may_leave(name: &str) -> Result<()> {
-    if !RESIDENT.contains(&name) {
+    if name != DEFAULT_KEYSPACE_NAME && !SCRIPTS.contains(&name) {
         return Ok(());
     }
     Err(Error::Invalid(format!(

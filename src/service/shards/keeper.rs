@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, interval, sleep, timeout},
+};
 
 use super::{
     Repeat, Shards, lock,
@@ -48,7 +51,17 @@ impl Shards {
                 following.extend(new.map(|shard| self.follow(shard)));
             }
         };
-        tokio::join!(follow, self.keep_addresses(), self.keep_sessions(), self.move_keyspaces());
+        // One copy at a time. A decision never waits for it.
+        let turn = Semaphore::new(1);
+        tokio::join!(
+            follow,
+            self.keep_addresses(),
+            self.keep_sessions(),
+            self.move_keyspaces(&turn),
+            self.move_partitions(&turn),
+            self.keep_active(),
+            self.record_spreads(),
+        );
     }
 
     /// Returns once this node leads, after a pause.
@@ -166,11 +179,11 @@ impl Shards {
 
     /// Takes a step on this shard.
     pub(super) async fn step(&self, step: ShardStep, ctx: Ctx) -> Result<()> {
-        let lost = if let ShardStep::Learn(told) = &step { self.lost_by(told) } else { Vec::new() };
+        let lost = if let ShardStep::Learn(told) = &step { self.lost_by(told) } else { None };
         let done = self.local.write(Command::new(Operation::Step(step)), ctx).await;
         let done = done.and_then(accepted).map(drop);
         if done.as_ref().err().is_none_or(|error| error.applied().is_none()) {
-            self.record_losses(lost);
+            self.record_losses(lost.unwrap_or_default());
         }
         done
     }
@@ -253,14 +266,16 @@ fn steps_after(own: &ShardTable, told: ShardTable) -> Vec<ShardStep> {
     if is_replaced && !own.unheard().contains(&shard) {
         return vec![ShardStep::Withdraw];
     }
-    let is_given_up = |keyspace: u32| {
-        told.placement(keyspace).is_some_and(|one| one.shard == shard && one.target() != Some(me))
+    let is_given_up = |keyspace, partition| {
+        let placement = told.placement_at(keyspace, partition);
+        // Every shard knows where a partition should go, but only its owner knows of a freeze.
+        placement.is_some_and(|one| one.shard == shard && one.target() != Some(me))
     };
-    let copies = own.placements().filter(|one| is_given_up(one.id) && own.unheard().is_empty());
-    let drop = |keyspace| {
-        Some(ShardStep::DropCopy { keyspace, partition: None, run: own.copy_run(keyspace, None)? })
-    };
-    let drops: Vec<_> = copies.filter_map(|one| drop(one.id)).collect();
+    let copies = own.copies().filter(|(keyspace, partition, _)| {
+        own.unheard().is_empty() && is_given_up(*keyspace, *partition)
+    });
+    let drop = |(keyspace, partition, run)| ShardStep::DropCopy { keyspace, partition, run };
+    let drops: Vec<_> = copies.map(drop).collect();
     let learn = is_news(own, &told).then(|| ShardStep::Learn(Box::new(told)));
     learn.into_iter().chain(drops).collect()
 }

@@ -34,23 +34,21 @@ impl Shards {
     }
 
     /// The keyspaces that begin empty when this shard learns a table.
-    pub(super) fn lost_by(&self, told: &ShardTable) -> Vec<String> {
-        let Some(machine) = self.host.node().map(|node| node.state().read()) else {
-            return Vec::new();
-        };
-        match machine.shard_table().is_some_and(|own| own.is_replacement(told)) {
-            true => machine.outlook(std::slice::from_ref(told)).empty,
-            false => Vec::new(),
-        }
+    pub(super) fn lost_by(&self, told: &ShardTable) -> Option<Outlook> {
+        let machine = self.host.node()?.state().read();
+        let is_replacement = machine.shard_table()?.is_replacement(told);
+        is_replacement.then(|| machine.outlook(std::slice::from_ref(told)))
     }
 
-    pub(super) fn record_losses(&self, keyspaces: Vec<String>) {
-        for keyspace in keyspaces {
+    pub(super) fn record_losses(&self, Outlook { empty, empty_partitions, .. }: Outlook) {
+        for keyspace in empty {
+            let partitions = empty_partitions.get(&keyspace).map(|lost| lost.ranges());
             tracing::warn!(
                 keyspace,
+                partitions,
                 "a keyspace begins empty, because this shard has lost its data; restore a backup"
             );
-            self.history.record(Kind::KeyspaceLost { keyspace });
+            self.history.record(Kind::KeyspaceLost { keyspace, partitions });
         }
     }
 }

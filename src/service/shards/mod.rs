@@ -15,7 +15,9 @@
 //! | `reports`, `status` | what shards say about themselves, and how operators see it |
 //! | `keeper` | lets the table of this shard follow its settings and the other shards |
 //! | `losses` | keyspaces that begin empty after a loss of data |
-//! | `mover` | takes a keyspace to another shard |
+//! | `mover` | takes a keyspace or a partition to another shard |
+//! | `rebalance`, `active` | which partition moves next; how many shards have data, and drains |
+//! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
 //! | `sessions` | sessions of shard 0 on the other shards |
 //! | `commands` | what administrators ask of several shards |
 //! | `messages` | channels and Redis clients on other shards |
@@ -25,6 +27,7 @@
 //! - A node never passes on a call. It names the shard, and the caller goes there.
 //! - A write is sent again only if it had no effect.
 
+mod active;
 mod answers;
 mod changes;
 mod commands;
@@ -39,13 +42,16 @@ mod losses;
 mod messages;
 mod mover;
 mod outages;
+mod progress;
 mod reads;
+mod rebalance;
 mod reports;
 mod routed;
 mod routing;
 mod sessions;
 mod slot_rule;
 mod split;
+mod spreading;
 mod status;
 mod wire;
 
@@ -59,14 +65,17 @@ use std::{
 
 use tokio::time::Instant;
 
+pub use active::ActiveSetting;
 pub use answers::Answering;
 pub use link::{LINK_PATH, Repeat};
 pub use losses::RecoveryPlan;
 pub use messages::RunRedis;
+pub use progress::SpreadProgress;
 pub(crate) use reads::ReadAnywhere;
 pub use routed::Routed;
 pub(crate) use routing::route;
 pub(crate) use split::Pieces;
+pub use spreading::SpreadOptions;
 pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
 pub use wire::{consistency_of, freshness};
 
@@ -86,6 +95,8 @@ pub struct ShardOptions {
     pub number: u32,
     /// Client addresses of all shards; empty if there is only one.
     pub addresses: BTreeMap<u32, Vec<String>>,
+    /// Reads how many of them should have data.
+    pub active: ActiveSetting,
     /// Resolves their names.
     pub resolver: Arc<dyn Resolver>,
     /// TLS for connections to other nodes.
@@ -117,6 +128,7 @@ pub struct Shards {
     /// Why moves do not go on, by keyspace.
     obstacles: Mutex<BTreeMap<u32, String>>,
     cross_slots: CrossSlots,
+    active: active::ActiveShards,
     /// Published messages for the nodes of other shards.
     relay: Relay,
     run_redis: OnceLock<RunRedis>,
@@ -130,7 +142,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Shards {
     /// The shards beside `local`, the cache of the node behind `host`.
     pub fn new(options: ShardOptions, host: Arc<PeerHost>, local: Arc<DeferredCache>) -> Arc<Self> {
-        let ShardOptions { number, addresses, resolver, tls, message_bytes, history } = options;
+        let ShardOptions { number, addresses, active, resolver, tls, message_bytes, history } =
+            options;
         Arc::new(Self {
             number,
             are_several: AtomicBool::new(addresses.len() > 1),
@@ -144,6 +157,7 @@ impl Shards {
             probed: Default::default(),
             obstacles: Mutex::default(),
             cross_slots: CrossSlots::default(),
+            active: active::ActiveShards::new(active),
             relay: Relay::default(),
             run_redis: OnceLock::new(),
             history,

@@ -1,4 +1,4 @@
-//! Takes keyspaces to other shards, on the leader of their own.
+//! Takes keyspaces to other shards, on the leader of their own. A partition moves the same way.
 //!
 //! # Flow
 //! 1. Send all of the keyspace, and then what has changed meanwhile, until that is little.
@@ -48,11 +48,25 @@ const LEAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// For how long one batch may keep the writes of this shard waiting for memory.
 const BLOCKING: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
-const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// What one move takes to another shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Moved {
+    pub(super) keyspace: u32,
+    /// `None` for a keyspace that is not spread.
+    pub(super) partition: Option<u8>,
+}
+
+impl Moved {
+    const fn whole(keyspace: u32) -> Self {
+        Self { keyspace, partition: None }
+    }
+}
 
 /// How fast a copy goes. It gets faster while the keyspace changes too fast for it.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Throttle {
+pub(super) struct Throttle {
     rest: f64,
     batch_bytes: usize,
     /// The keyspace is only frozen after a round with at most so many bytes.
@@ -60,7 +74,8 @@ struct Throttle {
 }
 
 impl Throttle {
-    const FIRST: Self = Self { rest: REST, batch_bytes: BATCH_BYTES.0, few_bytes: BATCH_BYTES.0 };
+    pub(super) const FIRST: Self =
+        Self { rest: REST, batch_bytes: BATCH_BYTES.0, few_bytes: BATCH_BYTES.0 };
 
     /// Whether to freeze after a round of so many bytes. Clients wait for what changes during the
     /// last round, so there are more rounds as long as they get smaller.
@@ -84,7 +99,7 @@ impl Throttle {
 struct Copying<'a> {
     shards: &'a Shards,
     node: &'a Node,
-    keyspace: u32,
+    moved: Moved,
     target: u32,
     /// `None` while a thread has it.
     run: Option<CopyRun>,
@@ -96,9 +111,7 @@ struct Copying<'a> {
 
 impl Shards {
     /// Moves the keyspaces that should, for ever.
-    pub(super) async fn move_keyspaces(&self) {
-        // One copy at a time. A decision never waits for it.
-        let turn = Semaphore::new(1);
+    pub(super) async fn move_keyspaces(&self, turn: &Semaphore) {
         let (mut busy, mut moves) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let node = tokio::select! {
@@ -113,7 +126,7 @@ impl Shards {
                 all.map(|one| one.id).collect::<Vec<_>>()
             };
             let new = self.with_table(leaving).into_iter().flatten().filter(|id| busy.insert(*id));
-            moves.extend(new.map(|id| self.move_keyspace(node, id, &turn)));
+            moves.extend(new.map(|id| self.move_keyspace(node, id, turn)));
         }
     }
 
@@ -122,10 +135,11 @@ impl Shards {
         let note = |why: String| lock(&self.obstacles).insert(id, why);
         let name = self.with_table(|table| Some(table.placement(id)?.name.to_owned()));
         let (keyspace, mut throttle) = (name.flatten().unwrap_or_default(), Throttle::FIRST);
-        while let Some((target, frozen)) = self.destination(id).filter(|_| node.is_leader()) {
+        let whole = Moved::whole(id);
+        while let Some((target, frozen)) = self.destination(whole).filter(|_| node.is_leader()) {
             let moved = match (frozen, turn.try_acquire()) {
-                (Some(number), _) => self.decide(id, number, target).await,
-                (None, Ok(_turn)) => self.copy(node, id, target, &mut throttle).await,
+                (Some(number), _) => self.decide(whole, number, target).await,
+                (None, Ok(_turn)) => self.copy(node, whole, target, &mut throttle).await,
                 (None, Err(_)) => {
                     note("another keyspace of its shard moves first".into());
                     sleep(ROUND).await;
@@ -133,14 +147,14 @@ impl Shards {
                 }
             };
             let Err(error) = moved else { continue };
-            if self.destination(id).is_none() {
+            if self.destination(whole).is_none() {
                 break;
             }
             let why = obstacle(target, error);
             if note(why.clone()).as_ref() != Some(&why) {
                 tracing::warn!(keyspace, target, why, "the move of a keyspace is stalled");
             }
-            let is_frozen = self.destination(id).is_some_and(|(_, frozen)| frozen.is_some());
+            let is_frozen = self.destination(whole).is_some_and(|(_, frozen)| frozen.is_some());
             sleep(if is_frozen { ROUND / 10 } else { FAILURE_PAUSE }).await;
         }
         lock(&self.obstacles).remove(&id);
@@ -152,26 +166,28 @@ impl Shards {
         id
     }
 
-    /// Where a keyspace of this shard goes, and the number of its freeze if it has one.
-    fn destination(&self, id: u32) -> Option<(u32, Option<u64>)> {
+    /// Where a keyspace or a partition of this shard goes, and the number of its freeze if any.
+    pub(super) fn destination(&self, moved: Moved) -> Option<(u32, Option<u64>)> {
         self.with_table(|table| {
-            let placement = table.placement(id)?;
+            let placement = table.placement_at(moved.keyspace, moved.partition);
+            let placement = placement.filter(|one| one.shard == self.number)?;
             Some((placement.target()?, placement.frozen.map(|(number, _)| number)))
         })?
     }
 
-    /// Copies a keyspace and freezes it.
-    async fn copy(
+    /// Copies a keyspace or a partition, freezes it, and has the target decide.
+    pub(super) async fn copy(
         &self,
         node: &Node,
-        keyspace: u32,
+        moved: Moved,
         target: u32,
         throttle: &mut Throttle,
     ) -> Result<()> {
         self.call(target, &Request::LearnFrom(self.number), Repeat::Safe, STEP).await?;
+        let Moved { keyspace, partition } = moved;
         let run = Some(CopyRun::new(rand::random(), 0));
         let (revision, latest_ms) = (0, i64::MIN);
-        let mut copy = Copying { shards: self, node, keyspace, target, run, revision, latest_ms };
+        let mut copy = Copying { shards: self, node, moved, target, run, revision, latest_ms };
         let (begun, mut before) = (Instant::now(), usize::MAX);
         loop {
             copy.compare_clocks().await?;
@@ -192,49 +208,56 @@ impl Shards {
         let late = copy.compare_clocks().await?;
         let frozen_at = Instant::now();
         self.step(
-            ShardStep::Freeze { keyspace, partition: None, target, target_revision: copy.revision },
+            ShardStep::Freeze { keyspace, partition, target, target_revision: copy.revision },
             STEP,
         )
         .await?;
         // A key that has just expired here must not come back there.
         let expired_there = Instant::now() + late;
-        let Some((_, Some(number))) = self.destination(keyspace) else {
+        let Some((_, Some(number))) = self.destination(moved) else {
             return Err(Rejection::OutOfStep.into());
         };
         // Without the rest, the target decides that the keyspace stays.
         let completed =
             copy.round(&mut Throttle { rest: 0.0, batch_bytes: BATCH_BYTES.1, ..*throttle }).await;
         sleep_until(expired_there).await;
-        self.decide(keyspace, number, target).await?;
+        self.decide(moved, number, target).await?;
         let (took, frozen) = (begun.elapsed(), frozen_at.elapsed());
         completed?;
-        if self.shard_of(keyspace) == self.number {
+        let is_here = |table: &ShardTable| {
+            table.placement_at(keyspace, partition).is_some_and(|one| one.shard == self.number)
+        };
+        if self.with_table(is_here) == Some(true) {
             return Err(Error::Unavailable("its copy was not complete; copying again".into()));
         }
-        let name = self.with_table(|table| Some(table.placement(keyspace)?.name.to_owned()));
-        tracing::info!(
-            keyspace = name.flatten(),
-            target,
-            ?took,
-            ?frozen,
-            "a keyspace has moved to another shard"
-        );
+        let keyspace = self.with_table(|table| table.name(keyspace).map(str::to_owned)).flatten();
+        if partition.is_some() {
+            tracing::debug!(keyspace, partition, target, ?took, ?frozen, "a partition has moved");
+        } else {
+            tracing::info!(
+                keyspace,
+                target,
+                ?took,
+                ?frozen,
+                "a keyspace has moved to another shard"
+            );
+        }
         self.spread(target).await;
         Ok(())
     }
 
     /// Has the target decide a move, and learns the decision.
-    async fn decide(&self, keyspace: u32, number: u64, target: u32) -> Result<()> {
+    pub(super) async fn decide(&self, moved: Moved, number: u64, target: u32) -> Result<()> {
+        let Moved { keyspace, partition } = moved;
         let cluster = self.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
-        let step =
-            ShardStep::Decide { keyspace, partition: None, number, shard: self.number, cluster };
+        let step = ShardStep::Decide { keyspace, partition, number, shard: self.number, cluster };
         match self.step_on(target, step, STEP).await {
             // It may have decided before.
             Ok(_) | Err(Error::Rejected(Rejection::OutOfStep)) => {}
             Err(error) => return Err(error),
         }
         self.learn(self.ask(target, false, STEP).await?, STEP).await?;
-        match self.destination(keyspace) {
+        match self.destination(moved) {
             Some((_, frozen)) if frozen == Some(number) => Err(Rejection::OutOfStep.into()),
             _ => Ok(()),
         }
@@ -258,7 +281,7 @@ impl Copying<'_> {
         let (hold, released) = (Hold::frozen(), self.node.state().released());
         let (now, budget) = {
             let machine = self.node.state().read();
-            (machine.departing(self.keyspace, None), machine.limits().budget)
+            (machine.departing(self.moved.keyspace, self.moved.partition), machine.limits().budget)
         };
         let most = *released.borrow() + budget / RETAINED_PART;
         let must_pause =
@@ -291,7 +314,7 @@ impl Copying<'_> {
             self.revision = unless_in_the_way(&hold, written).await?.revision;
             // A slow batch usually means a slow disk, which a rest does not help.
             rest = begun.elapsed().min(ROUND / 5).mul_f64(throttle.rest);
-            lock(&self.shards.obstacles).remove(&self.keyspace);
+            lock(&self.shards.obstacles).remove(&self.moved.keyspace);
         }
         self.run = making.await.ok().flatten();
         Ok(bytes)
@@ -299,7 +322,7 @@ impl Copying<'_> {
 
     /// Checks that the copy may go on.
     fn check(&self) -> Result<()> {
-        let is_wanted = self.shards.destination(self.keyspace) == Some((self.target, None));
+        let is_wanted = self.shards.destination(self.moved) == Some((self.target, None));
         if self.node.is_leader() && is_wanted { Ok(()) } else { Err(Rejection::OutOfStep.into()) }
     }
 }
@@ -330,7 +353,7 @@ impl Drop for Copying<'_> {
 }
 
 /// Why a move waits, for operators.
-fn obstacle(target: u32, error: Error) -> String {
+pub(super) fn obstacle(target: u32, error: Error) -> String {
     match error {
         Error::Unavailable(why) | Error::ResourceExhausted(why) => why,
         Error::Rejected(Rejection::CapsTooLarge { .. } | Rejection::CapBelowUsage { .. }) => {
@@ -339,6 +362,10 @@ fn obstacle(target: u32, error: Error) -> String {
                  max memory, or give the shard more memory"
             )
         }
+        Error::Rejected(Rejection::NoRoom { .. }) => format!(
+            "the keyspace is at its max memory on shard {target}, and cannot evict; delete keys, \
+             or raise the max memory"
+        ),
         Error::Rejected(Rejection::AwaitingShards) => {
             "a new cluster waits for the other shards; see `larder shards`".into()
         }

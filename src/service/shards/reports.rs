@@ -40,6 +40,22 @@ pub(super) struct Heard {
     pub(super) outage: Option<Outage>,
 }
 
+impl Heard {
+    /// Its table, if it answers and serves. `Err` says why not.
+    pub(super) fn serving(&self) -> Result<&ShardTable, &str> {
+        match (&self.silence, self.report.problem.as_str()) {
+            (Some(why), _) => Err(why),
+            (None, "") => self.table.as_ref().ok_or("it is starting"),
+            (None, problem) => Err(problem),
+        }
+    }
+
+    /// What it says about a keyspace that is spread or being divided.
+    pub(super) fn spread(&self, id: u32) -> Option<&pb::Spread> {
+        self.report.spread.iter().find(|one| one.id == id)
+    }
+}
+
 impl Shards {
     /// What this shard says about itself. Only a confirmed report has the table.
     pub(super) fn report(&self, is_confirmed: bool) -> Result<Report> {
@@ -63,7 +79,9 @@ impl Shards {
         // Without a running clock, the estimate is the time of the last entry.
         let is_confirmed = is_confirmed && node.peers().clock().is_settled();
         let (cluster, now_ms) = (node.peers().cluster(), node.clock_estimate().0);
-        let date_ahead_ms = self.local.date_ahead_ms();
+        let (date_ahead_ms, feature_level) =
+            (self.local.date_ahead_ms(), self.local.feature_level());
+        let waiting = lock(&self.active.waiting).clone().unwrap_or_default();
         let machine = node.state().read();
         let own = machine.keyspaces().into_iter().map(|info| pb::Keyspace {
             id: info.id,
@@ -79,6 +97,12 @@ impl Shards {
             ..pb::Keyspace::default()
         });
         let copy = |(id, bytes)| pb::Keyspace { id, bytes, is_copy: true, ..Default::default() };
+        let spread = machine.shard_table().into_iter().flat_map(ShardTable::spread_or_dividing);
+        let spread = spread.map(|id| pb::Spread {
+            id,
+            cap: machine.cap_of_spread(id),
+            undivided_keys: machine.undivided_keys(id).unwrap_or(0),
+        });
         // A recovered cluster has the table of the lost one at first.
         let is_own = |table: &ShardTable| Some(ClusterId(table.cluster())) == cluster;
         let table = machine.told().filter(|table| is_confirmed && is_own(table));
@@ -96,6 +120,11 @@ impl Shards {
             unanswered: Vec::new(),
             silent,
             http_port: 0,
+            feature_level,
+            active_shards: self.host.active_shards(),
+            waiting,
+            spread: spread.collect(),
+            cross_slot: Vec::new(),
         })
     }
 
@@ -218,12 +247,15 @@ impl Shards {
         };
         let mut all = ReadCounts::default();
         for (shard, report) in join_all(self.others().into_iter().map(ask)).await {
-            let Some(Report { keyspaces, unanswered, .. }) = report else {
+            let Some(Report { keyspaces, unanswered, cross_slot, .. }) = report else {
                 all.unanswered.push(format!("shard {shard}"));
                 continue;
             };
             let own = keyspaces.iter().filter(|one| !one.is_copy);
-            all.add(own.map(|one| (one.id, ReadCount { hits: one.hits, misses: one.misses })));
+            let none = ReadCount::default();
+            all.add(own.map(|it| (it.id, ReadCount { hits: it.hits, misses: it.misses, ..none })));
+            let refused = cross_slot.into_iter();
+            all.add(refused.map(|it| (it.keyspace, ReadCount { cross_slot: it.requests, ..none })));
             all.unanswered.extend(unanswered.iter().map(|name| format!("{name} of shard {shard}")));
         }
         all
@@ -294,6 +326,23 @@ impl Shards {
         let limits = lock(&self.heard).get(&shard).map(|heard| limits_of(&heard.report));
         limits.filter(|limits| *limits != LimitsInfo::default())
     }
+}
+
+/// Puts the counts of a shard's members into its report.
+pub(super) fn add_reads(report: &mut Report, reads: ReadCounts) {
+    for keyspace in &mut report.keyspaces {
+        let ReadCount { hits, misses, .. } = reads.of(keyspace.id);
+        (keyspace.hits, keyspace.misses) = (hits, misses);
+    }
+    let counted = reads.counts.into_iter().filter(|(_, count)| count.cross_slot > 0);
+    let counted = counted.map(|(keyspace, it)| pb::CrossSlot { keyspace, requests: it.cross_slot });
+    (report.cross_slot, report.unanswered) = (counted.collect(), reads.unanswered);
+}
+
+/// The table in a report, if it has one.
+pub(super) fn table_of(report: &Report) -> Result<Option<ShardTable>> {
+    let table = (!report.table.is_empty()).then(|| decode_table(report.table.clone()));
+    table.transpose().map_err(unreadable)
 }
 
 pub(super) fn counts(report: &Report, keyspace: u32) -> Option<&pb::Keyspace> {

@@ -1,16 +1,17 @@
 //! The shards of an installation, as operators see them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Shards, lock,
+    progress::misplaced,
     reports::{Heard, counts, limits_of},
 };
 use crate::{
     error::NodeRef,
     proto::link::{self as pb, Report},
     raft::Member,
-    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, Placement, Policy, ShardTable},
+    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, PartitionSet, Placement, Policy, ShardTable},
 };
 
 /// A shard, as one node knows it.
@@ -38,15 +39,23 @@ pub struct ShardStatus {
     pub available_bytes: Option<u64>,
     /// Its keyspaces, sorted by name.
     pub keyspaces: Vec<PlacedKeyspace>,
+    /// Whether it is beyond the active shards, so that its data move to those.
+    pub draining: bool,
+    /// Why its drain does not go on; on shard 0, why the number of active shards stays.
+    pub waiting: Option<String>,
 }
 
-/// A keyspace on its shard.
+/// A keyspace on its shard, or the partitions that a shard has of a spread one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacedKeyspace {
     /// Its settings and counts.
     pub info: KeyspaceInfo,
-    /// Set while it moves to another shard.
+    /// Set while it moves to another shard, or one of these partitions does.
     pub moving: Option<KeyspaceMove>,
+    /// Empty unless it is spread.
+    pub partitions: PartitionSet,
+    /// How many of them must still move.
+    pub moves_left: u32,
 }
 
 /// A move in progress.
@@ -62,33 +71,116 @@ pub struct KeyspaceMove {
     pub waiting: Option<String>,
 }
 
+/// What all shards have said last, this one included.
+pub(super) struct Reports<'a> {
+    number: u32,
+    own: Heard,
+    others: &'a BTreeMap<u32, Heard>,
+    unasked: Heard,
+}
+
+impl Reports<'_> {
+    pub(super) fn of(&self, shard: u32) -> &Heard {
+        match shard == self.number {
+            true => &self.own,
+            false => self.others.get(&shard).unwrap_or(&self.unasked),
+        }
+    }
+
+    pub(super) fn own_table(&self) -> Option<&ShardTable> {
+        self.own.table.as_ref()
+    }
+
+    /// The tables of this shard, and of the others that serve.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &ShardTable> {
+        let others = self.others.values().filter_map(|heard| heard.serving().ok());
+        self.own_table().into_iter().chain(others)
+    }
+
+    /// The keyspaces of a shard.
+    fn keyspaces(&self, table: &ShardTable, shard: u32) -> Vec<PlacedKeyspace> {
+        let whole = whole_keyspaces(table).filter(|one| one.shard == shard);
+        let spread = table.spread_keyspaces().filter_map(|id| self.partitions(table, id, shard));
+        whole.map(|one| self.whole(one)).chain(spread).collect()
+    }
+
+    fn whole(&self, one: Placement<'_>) -> PlacedKeyspace {
+        let owner = self.of(one.shard);
+        // Only its shard knows where it goes.
+        let there = owner.table.as_ref().and_then(|table| table.placement(one.id));
+        let moving = there.and_then(|there| self.moving(there, &owner.report));
+        PlacedKeyspace { moving, ..at_rest(info_of(there.unwrap_or(one), Some(&owner.report))) }
+    }
+
+    /// `None` if the shard has no partition of the keyspace.
+    fn partitions(&self, table: &ShardTable, id: u32, shard: u32) -> Option<PlacedKeyspace> {
+        let (owner, is_there) = (self.of(shard), |one: &Placement<'_>| one.shard == shard);
+        let first = table.partitions(id).find(is_there)?;
+        // Only their shard knows of a freeze.
+        let leaving = owner.table.iter().flat_map(|there| misplaced(there, id)).filter(is_there);
+        let next = leaving.min_by_key(|one| one.frozen.is_none());
+        Some(PlacedKeyspace {
+            info: info_of(first, Some(&owner.report)),
+            moving: next.and_then(|next| self.moving(next, &owner.report)),
+            partitions: table.partitions(id).filter(is_there).flat_map(|it| it.partition).collect(),
+            moves_left: misplaced(table, id).filter(is_there).count() as u32,
+        })
+    }
+
+    fn moving(&self, one: Placement<'_>, of_owner: &Report) -> Option<KeyspaceMove> {
+        let target = one.target()?;
+        let there = self.of(target);
+        let is_copy = |counts: &&pb::Keyspace| {
+            counts.id == one.id && (counts.is_copy || one.partition.is_none())
+        };
+        Some(KeyspaceMove {
+            target,
+            copied_bytes: there.report.keyspaces.iter().find(is_copy).map_or(0, |copy| copy.bytes),
+            frozen: one.frozen.is_some(),
+            waiting: counts(of_owner, one.id)
+                .map(|counts| counts.waiting.clone())
+                .filter(|why| !why.is_empty())
+                .or_else(|| Some(format!("shard {target}: {}", there.silence.as_ref()?))),
+        })
+    }
+}
+
 impl Shards {
     /// Adds the keyspaces of the other shards to those of this one, with their last known counts.
+    /// A spread keyspace gets the sums over its shards.
     pub fn add_other_keyspaces(&self, all: &mut Vec<KeyspaceInfo>) {
         let Some(table) = self.with_table(ShardTable::clone) else { return };
         let heard = lock(&self.heard);
-        let others = all_placements(&table).filter(|one| one.shard != self.number);
+        let report = |shard: u32| heard.get(&shard).map(|heard| &heard.report);
+        let others = whole_keyspaces(&table).filter(|one| one.shard != self.number);
         let others: Vec<_> = others
             .filter(|one| all.iter().all(|own| own.id != one.id))
-            .map(|one| info_of(one, heard.get(&one.shard).map(|heard| &heard.report)))
+            .map(|one| info_of(one, report(one.shard)))
             .collect();
         all.extend(others);
+        for first in table.spread_keyspaces().filter_map(|id| table.placement_at(id, Some(0))) {
+            let own = all.iter().position(|own| own.id == first.id).map(|at| all.remove(at));
+            let mut sum = own.unwrap_or_else(|| info_of(first, None));
+            let owners: BTreeSet<u32> = table.partitions(first.id).map(|one| one.shard).collect();
+            let parts = owners.into_iter().filter_map(|shard| counts(report(shard)?, first.id));
+            parts.filter(|part| !part.is_copy).for_each(|part| add(&mut sum, part));
+            all.push(sum);
+        }
         all.sort_by(|one, other| one.name.cmp(&other.name));
     }
 
-    /// On shard 0, the shards that have a keyspace or are about to get one. Else none.
+    /// On shard 0 of several, the shards that have data or are about to get some. Else none.
     pub fn used(&self) -> BTreeSet<u32> {
-        let has_table = self.number == 0 && self.with_table(|_| ()).is_some();
-        let all = has_table.then(|| self.statuses()).into_iter().flatten();
-        let used = all.flat_map(|shard| {
-            let placed = shard.keyspaces.into_iter();
-            placed.flat_map(move |one| [Some(shard.number), one.moving.map(|moving| moving.target)])
-        });
-        used.flatten().collect()
+        let known = self.with_table(ShardTable::used_shards);
+        let Some(known) = known.filter(|_| self.number == 0 && self.are_several()) else {
+            return BTreeSet::new();
+        };
+        let placed = self.statuses().into_iter().flat_map(|shard| shard.keyspaces);
+        placed.filter_map(|one| Some(one.moving?.target)).chain(known).collect()
     }
 
-    /// All shards by their numbers, by their last reports.
-    pub fn statuses(&self) -> Vec<ShardStatus> {
+    /// Looks at the last reports of all shards.
+    pub(super) fn with_reports<T>(&self, look: impl FnOnce(&Reports<'_>) -> T) -> T {
         let own = Heard {
             report: self.report(false).unwrap_or_default(),
             table: self.node().ok().and_then(|node| node.state().read().told()),
@@ -97,73 +189,63 @@ impl Shards {
         };
         let unasked =
             Heard { silence: Some("it has not responded yet".into()), ..Heard::default() };
+        look(&Reports { number: self.number, own, others: &lock(&self.heard), unasked })
+    }
+
+    /// All shards by their numbers, by their last reports.
+    pub fn statuses(&self) -> Vec<ShardStatus> {
         let numbers = self.numbers();
-        let others = lock(&self.heard);
-        let heard = |shard: u32| match shard == self.number {
-            true => &own,
-            false => others.get(&shard).unwrap_or(&unasked),
-        };
-        let placed = |one: Placement<'_>| {
-            let owner = heard(one.shard);
-            // Only its shard knows where it goes.
-            let there = owner.table.as_ref().and_then(|table| table.placement(one.id));
-            let moving = there.and_then(|there| {
-                let target = there.target()?;
-                Some(KeyspaceMove {
-                    target,
-                    copied_bytes: counts(&heard(target).report, one.id)
-                        .map_or(0, |copy| copy.bytes),
-                    frozen: there.frozen.is_some(),
-                    waiting: counts(&owner.report, one.id)
-                        .map(|counts| counts.waiting.clone())
-                        .filter(|why| !why.is_empty())
-                        .or_else(|| {
-                            Some(format!("shard {target}: {}", heard(target).silence.as_ref()?))
-                        }),
-                })
-            });
-            PlacedKeyspace { info: info_of(there.unwrap_or(one), Some(&owner.report)), moving }
-        };
-        let status = |number: u32| {
-            let Heard { report, silence, address, .. } = heard(number);
-            let port = u16::try_from(report.http_port).ok().filter(|port| *port > 0);
-            let mut keyspaces: Vec<_> = match &own.table {
-                Some(table) => {
-                    all_placements(table).filter(|one| one.shard == number).map(placed).collect()
-                }
-                None if number == self.number => {
-                    let all = self.node().map(|node| node.state().read().keyspaces());
-                    all.into_iter()
-                        .flatten()
-                        .map(|info| PlacedKeyspace { info, moving: None })
-                        .collect()
-                }
-                None => Vec::new(),
-            };
-            keyspaces.sort_by(|one, other| one.info.name.cmp(&other.info.name));
-            let limits = limits_of(report);
-            ShardStatus {
-                number,
-                cluster_id: report.cluster_id.clone(),
-                answers: silence.is_none(),
-                problem: silence
-                    .clone()
-                    .or(Some(report.problem.clone()).filter(|why| !why.is_empty())),
-                members: report.members.iter().map(member_of).collect(),
-                silent_members: report.silent.clone(),
-                page: address.rsplit_once(':').map(|(host, _)| host.to_owned()).zip(port),
-                bytes: limits.bytes,
-                cap_bytes: limits.effective_cap,
-                available_bytes: report.available_bytes,
-                keyspaces,
+        self.with_reports(|all| numbers.into_iter().map(|shard| self.status(all, shard)).collect())
+    }
+
+    fn status(&self, reports: &Reports<'_>, number: u32) -> ShardStatus {
+        let Heard { report, silence, address, .. } = reports.of(number);
+        let port = u16::try_from(report.http_port).ok().filter(|port| *port > 0);
+        let mut keyspaces = match reports.own_table() {
+            Some(table) => reports.keyspaces(table, number),
+            None if number == self.number => {
+                let all = self.node().map(|node| node.state().read().keyspaces());
+                all.into_iter().flatten().map(at_rest).collect()
             }
+            None => Vec::new(),
         };
-        numbers.into_iter().map(status).collect()
+        keyspaces.sort_by(|one, other| one.info.name.cmp(&other.info.name));
+        let limits = limits_of(report);
+        let stated = |why: &String| Some(why.clone()).filter(|why| !why.is_empty());
+        ShardStatus {
+            number,
+            cluster_id: report.cluster_id.clone(),
+            answers: silence.is_none(),
+            problem: silence.clone().or(stated(&report.problem)),
+            members: report.members.iter().map(member_of).collect(),
+            silent_members: report.silent.clone(),
+            page: address.rsplit_once(':').map(|(host, _)| host.to_owned()).zip(port),
+            bytes: limits.bytes,
+            cap_bytes: limits.effective_cap,
+            available_bytes: report.available_bytes,
+            keyspaces,
+            draining: reports.own_table().is_some_and(|table| !table.is_active(number)),
+            waiting: stated(&report.waiting),
+        }
     }
 }
 
-/// All keyspaces, with "default". Its settings are only on shard 0.
-fn all_placements(table: &ShardTable) -> impl Iterator<Item = Placement<'_>> {
+fn at_rest(info: KeyspaceInfo) -> PlacedKeyspace {
+    PlacedKeyspace { info, moving: None, partitions: PartitionSet::EMPTY, moves_left: 0 }
+}
+
+/// Adds what one shard has of a spread keyspace.
+fn add(sum: &mut KeyspaceInfo, part: &pb::Keyspace) {
+    sum.effective_cap += part.effective_cap;
+    sum.keys += part.keys;
+    sum.expiring += part.expiring;
+    sum.bytes += part.bytes;
+    sum.evictions += part.evictions;
+    sum.expirations += part.expirations;
+}
+
+/// All keyspaces that are not spread. The settings of "default" are only on shard 0.
+fn whole_keyspaces(table: &ShardTable) -> impl Iterator<Item = Placement<'_>> {
     let (name, policy) = (DEFAULT_KEYSPACE_NAME, Default::default());
     let first = Placement {
         id: 0,
@@ -175,7 +257,7 @@ fn all_placements(table: &ShardTable) -> impl Iterator<Item = Placement<'_>> {
         wanted: None,
         frozen: None,
     };
-    std::iter::once(first).chain(table.placements())
+    Some(first).filter(|_| !table.is_spread(0)).into_iter().chain(table.placements())
 }
 
 fn info_of(placement: Placement<'_>, report: Option<&Report>) -> KeyspaceInfo {

@@ -93,6 +93,12 @@ impl Machine {
         self.keyspaces.get(&keyspace).map_or(0, |one| one.bytes_at(Some(partition)))
     }
 
+    /// The effective cap of a spread keyspace here, now or once a partition comes; 0 for none.
+    pub fn cap_of_spread(&self, id: u32) -> u64 {
+        let listed = || Some(self.shard_table()?.listed.get(&id)?.cap);
+        self.keyspaces.get(&id).map_or_else(listed, |one| one.effective_cap).unwrap_or(0)
+    }
+
     /// Sets all that follows from the table.
     pub(super) fn follow_table(&mut self) {
         let Some(table) = self.shards.clone() else { return };

@@ -19,6 +19,8 @@ pub struct Outlook {
     pub keys: u64,
     /// The names of its keyspaces of which it has no data, at least in some partitions.
     pub empty: Vec<String>,
+    /// For those that are spread, these partitions.
+    pub empty_partitions: BTreeMap<String, PartitionSet>,
 }
 
 impl ShardTable {
@@ -33,7 +35,7 @@ impl Machine {
     /// What this state has after it has begun as a new cluster, and heard these shards.
     pub fn outlook(&self, told: &[ShardTable]) -> Outlook {
         let Some(mut table) = self.shard_table().cloned() else {
-            return Outlook { keys: self.keys(), empty: Vec::new() };
+            return Outlook { keys: self.keys(), ..Outlook::default() };
         };
         let (me, is_new) = (table.rules.me, table.installation.is_none());
         let mut kept: BTreeMap<u32, _> =
@@ -60,7 +62,11 @@ impl Machine {
                 let keys = keyspace.places(owned & kept).map(|place| keyspace.counts_at(place).0);
                 outlook.keys += keys.sum::<u64>();
             }
-            outlook.empty.extend((!(owned - kept).is_empty()).then(|| name.to_owned()));
+            if !(owned - kept).is_empty() {
+                outlook.empty.push(name.to_owned());
+                let partitions = table.is_spread(id).then(|| (name.to_owned(), owned - kept));
+                outlook.empty_partitions.extend(partitions);
+            }
         }
         outlook
     }

@@ -177,6 +177,42 @@ impl ShardTable {
         self.dividing.contains_key(&id)
     }
 
+    /// The keyspaces that are spread, and those that this shard divides.
+    pub fn spread_or_dividing(&self) -> impl Iterator<Item = u32> {
+        let dividing = self.dividing.keys().copied().filter(|id| !self.is_spread(*id));
+        self.spread_keyspaces().chain(dividing)
+    }
+
+    /// Where the partitions of a keyspace are; none unless it is spread.
+    pub fn partitions(&self, id: u32) -> impl Iterator<Item = Placement<'_>> {
+        self.rules.parts(id).filter_map(move |row| self.placement_at(id, Some(row.part?)))
+    }
+
+    /// The name of a keyspace; `None` if it does not exist.
+    pub fn name(&self, id: u32) -> Option<&str> {
+        let listed = self.listed.get(&id).map(|listed| listed.name.as_str());
+        listed.or((id == 0).then_some(DEFAULT_KEYSPACE_NAME))
+    }
+
+    /// The shard that changes the settings of a keyspace: that of partition 0, if it is spread.
+    pub fn first_owner(&self, id: u32) -> Option<u32> {
+        self.owner(id, self.is_spread(id).then_some(0))
+    }
+
+    /// See [`PartitionMap::splits_multi`](super::PartitionMap::splits_multi). `None` unless the
+    /// keyspace is spread, or this shard divides it.
+    pub fn splits_multi(&self, id: u32) -> Option<bool> {
+        let spread = self.listed.get(&id).and_then(|listed| listed.spread);
+        spread.map(|spread| spread.splits_multi).or(self.dividing.get(&id).copied())
+    }
+
+    /// Whether another shard has the same settings of a spread keyspace, and so the same plan for
+    /// its partitions.
+    pub fn agrees_with(&self, told: &Self, id: u32) -> bool {
+        let spread = |table: &Self| table.listed.get(&id).and_then(|listed| listed.spread);
+        spread(self) == spread(told) && self.active_shards() == told.active_shards()
+    }
+
     /// The shard on which an operator gathers a spread keyspace.
     pub fn gathers_at(&self, id: u32) -> Option<u32> {
         self.listed.get(&id)?.spread?.gathers_at

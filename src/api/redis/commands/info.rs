@@ -65,6 +65,7 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     let reads = reads.fold(ReadCount::default(), |sum, one| ReadCount {
         hits: sum.hits + one.hits,
         misses: sum.misses + one.misses,
+        ..sum
     });
     let seconds = node.started.elapsed().as_secs();
     let loading = node.waits_for().is_some();

@@ -1,0 +1,160 @@
+//! How many shards have data: lets the table follow the settings, and drains the other shards.
+//!
+//! The leader of shard 0 puts the number into its table, and the other shards learn it. It changes
+//! only when all voters of shard 0 have the same setting, so a rolling restart changes it once.
+//! An installation that neither spreads a keyspace nor drains a shard never writes it.
+
+use std::{
+    cmp::Reverse,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::{
+    Repeat, Shards,
+    keeper::{ROUND, STEP},
+    lock,
+    mover::FAILURE_PAUSE,
+    outages::cause,
+    reports::limits_of,
+};
+use crate::{
+    error::{Error, Result},
+    raft::{Node, hello},
+    state::{Command, Operation, ShardStep, ShardTable},
+};
+
+/// The pause between two reads of the setting, which may be in a file.
+const SETTING_ROUND: Duration = Duration::from_secs(1);
+
+/// Reads how many shards should have data. It may block; `None` if it fails.
+pub type ActiveSetting = Arc<dyn Fn() -> Option<u32> + Send + Sync>;
+
+/// What a node keeps about the number of active shards.
+pub(super) struct ActiveShards {
+    setting: ActiveSetting,
+    /// On the leader of shard 0, why the number does not follow the setting. On the leader of an
+    /// inactive shard, why its keyspaces stay.
+    pub(super) waiting: Mutex<Option<String>>,
+}
+
+impl ActiveShards {
+    pub(super) fn new(setting: ActiveSetting) -> Self {
+        Self { setting, waiting: Mutex::default() }
+    }
+}
+
+impl Shards {
+    /// Keeps the number of active shards, or drains this shard, for ever.
+    pub(super) async fn keep_active(&self) {
+        let act = async {
+            loop {
+                sleep(ROUND).await;
+                let done = match self.host.node().filter(|node| node.is_leader()) {
+                    Some(node) if self.number == 0 => self.propose_active(node).await,
+                    Some(_) => self.drain().await,
+                    None => Ok(()),
+                };
+                let why = done.err().map(|error| cause(&error));
+                if std::mem::replace(&mut *lock(&self.active.waiting), why.clone()) != why {
+                    why.iter().for_each(|why| tracing::info!(why, "a rebalance or a drain waits"));
+                }
+                if why.is_some() {
+                    sleep(FAILURE_PAUSE - ROUND).await;
+                }
+            }
+        };
+        tokio::join!(act, self.read_setting());
+    }
+
+    /// Only the setting of shard 0 counts.
+    async fn read_setting(&self) {
+        if self.number != 0 || self.configured.len() <= 1 {
+            return self.host.set_active_shards(u32::from(self.number == 0));
+        }
+        loop {
+            let setting = Arc::clone(&self.active.setting);
+            let shards = spawn_blocking(move || setting()).await.ok().flatten();
+            self.host.set_active_shards(shards.unwrap_or(0));
+            sleep(SETTING_ROUND).await;
+        }
+    }
+
+    /// Proposes the setting of this node, if the table needs it.
+    async fn propose_active(&self, node: &Node) -> Result<()> {
+        let wanted = self.host.active_shards();
+        let state = |table: &ShardTable| (table.active_shards(), table.spread_keyspaces().count());
+        let Some((present, spread)) = self.with_table(state) else { return Ok(()) };
+        let drains = wanted > 0 && self.configured.keys().any(|shard| *shard >= wanted);
+        let is_in_use = present.is_some() || spread > 0;
+        if present == Some(wanted) || !is_in_use && !drains {
+            return Ok(());
+        }
+        self.check_voters(node, wanted).await?;
+        if !is_in_use {
+            self.check_upgraded(STEP).await?;
+        }
+        let cap = node.state().read().limits().cap;
+        for shard in 1..wanted {
+            let limits = limits_of(&self.serving_report(shard, STEP).await?);
+            if cap > 0 && limits.cap == 0 && shard >= present.unwrap_or(1) {
+                let set = Command::new(Operation::SetLimits { cap, evict: false });
+                self.write_on(shard, set, Repeat::Safe, STEP).await.map_err(|error| {
+                    let why = cause(&error);
+                    Error::Unavailable(format!("shard {shard} cannot take the max memory: {why}"))
+                })?;
+            }
+        }
+        self.step(ShardStep::SetActive(wanted), STEP).await?;
+        tracing::info!(shards = wanted, "the log has the number of active shards");
+        self.spread(0).await;
+        Ok(())
+    }
+
+    /// Checks that all voters of this shard have this setting.
+    async fn check_voters(&self, node: &Node, wanted: u32) -> Result<()> {
+        let others = node.members().into_iter().filter(|member| member.voter && !member.leader);
+        let ask = |name: String| async move { (hello(node.peers(), &name).await, name) };
+        let answers = join_all(others.map(|member| ask(member.node.name))).await;
+        let differs = answers.into_iter().find_map(|(answer, name)| match answer {
+            Ok(answer) if answer.active_shards == wanted => None,
+            Ok(answer) => Some(format!("node {name} has {}", answer.active_shards)),
+            Err(_) => Some(format!("node {name} is unreachable")),
+        });
+        let why = match differs {
+            _ if wanted == 0 => "the leader of shard 0 cannot read its scale file".to_owned(),
+            Some(why) => format!(
+                "all voters of shard 0 need the same setting `active_shards`; the leader has \
+                 {wanted}, and {why}"
+            ),
+            None => return Ok(()),
+        };
+        Err(Error::Unavailable(why))
+    }
+
+    /// If this shard is not active, sends its next ordinary keyspace to the shard with the most
+    /// free memory. One at a time, so that the reports are current.
+    async fn drain(&self) -> Result<()> {
+        let next = self.with_table(|table| {
+            let active = table.active_shards().filter(|active| self.number >= *active)?;
+            let own = || table.placements().filter(|one| one.shard == self.number);
+            let next = own().find(|one| !table.is_dividing(one.id))?;
+            let is_idle = own().all(|one| one.target().is_none());
+            is_idle.then(|| (next.id, next.name.to_owned(), active))
+        });
+        let Some((id, name, active)) = next.flatten() else { return Ok(()) };
+        let target = {
+            let heard = lock(&self.heard);
+            let serving = heard.range(..active).filter(|(_, heard)| heard.serving().is_ok());
+            let roomiest = serving.min_by_key(|(_, heard)| {
+                let available = heard.report.available_bytes.unwrap_or(u64::MAX);
+                (Reverse(available), limits_of(&heard.report).bytes)
+            });
+            roomiest.map_or(0, |(shard, _)| *shard)
+        };
+        self.want((id, &name), Some(target), STEP).await
+    }
+}

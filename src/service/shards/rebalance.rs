@@ -1,0 +1,174 @@
+//! Takes the partitions of this shard to the shards where they should be, on its leader.
+//!
+//! There is no scheduler. Each table says where each partition should be, and each leader sends
+//! its misplaced ones, one after the other. A new leader simply goes on.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+};
+
+use futures::future::join_all;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
+
+use super::{
+    Shards,
+    keeper::ROUND,
+    lock,
+    mover::{FAILURE_PAUSE, Moved, Throttle, obstacle},
+    reports::Heard,
+};
+use crate::{
+    history::size,
+    raft::Node,
+    state::{Placement, Policy, ShardTable},
+};
+
+/// A shard receives partitions from at most so many others at a time.
+const MAX_SOURCES: usize = 2;
+/// A keyspace that cannot evict keeps this part of its cap free for the writes of clients.
+const FREE_PART: u64 = 10;
+
+/// Failed attempts by keyspace and target, each with its time and its cause.
+type Failures = BTreeMap<(u32, u32), (Instant, String)>;
+
+impl Shards {
+    /// Moves the partitions that should, for ever.
+    pub(super) async fn move_partitions(&self, turn: &Semaphore) {
+        let sending = Mutex::new(None);
+        tokio::join!(self.send_partitions(turn, &sending), self.decide_partitions(&sending));
+    }
+
+    async fn send_partitions(&self, turn: &Semaphore, sending: &Mutex<Option<Moved>>) {
+        let mut failures = Failures::new();
+        loop {
+            let node = self.next_round_as_leader().await;
+            while let Some((moved, target)) = self.next_partition(node, &mut failures) {
+                // A whole keyspace moves first.
+                let Ok(_turn) = turn.try_acquire() else { break };
+                *lock(sending) = Some(moved);
+                let sent = self.copy(node, moved, target, &mut { Throttle::FIRST }).await;
+                *lock(sending) = None;
+                if let Err(error) = sent {
+                    let why = obstacle(target, error);
+                    failures.insert((moved.keyspace, target), (Instant::now(), why));
+                }
+            }
+        }
+    }
+
+    /// Ends the freezes that an earlier leader or a failed attempt has left.
+    async fn decide_partitions(&self, sending: &Mutex<Option<Moved>>) {
+        let frozen = |table: &ShardTable| {
+            let all = table.spread_keyspaces().flat_map(|id| table.partitions(id));
+            let all = all.filter_map(|one| Some((moved(&one), one.frozen?)));
+            // A decision before the last batch would leave the partition here.
+            all.filter(|(one, _)| Some(*one) != *lock(sending)).collect::<Vec<_>>()
+        };
+        let decide = |(moved, (number, target)): (Moved, (u64, u32))| async move {
+            match self.decide(moved, number, target).await {
+                Ok(()) => self.spread(target).await,
+                Err(error) => self.note_obstacle(moved.keyspace, obstacle(target, error)),
+            }
+        };
+        loop {
+            let node = self.next_round_as_leader().await;
+            while let Some(all) = self.with_table(frozen).filter(|all| !all.is_empty())
+                && node.is_leader()
+            {
+                join_all(all.into_iter().map(decide)).await;
+                sleep(ROUND / 10).await;
+            }
+        }
+    }
+
+    /// The first misplaced partition that can move now, and its target. Notes why others cannot.
+    fn next_partition(&self, node: &Node, failures: &mut Failures) -> Option<(Moved, u32)> {
+        failures.retain(|_, (at, _)| at.elapsed() < FAILURE_PAUSE);
+        let is_misplaced = |one: &Placement<'_>| one.shard == self.number && one.target().is_some();
+        let table = self.with_table(|table| {
+            let has_work =
+                |id| node.is_leader() && table.partitions(id).any(|it| is_misplaced(&it));
+            let busy: Vec<u32> = table.spread_keyspaces().filter(|id| has_work(*id)).collect();
+            lock(&self.obstacles)
+                .retain(|id, _| busy.contains(id) || table.placement(*id).is_some());
+            (!busy.is_empty() && table.unheard().is_empty()).then(|| table.clone())
+        })??;
+        for id in table.spread_keyspaces() {
+            let mut first_obstacle = None;
+            for one in table.partitions(id).filter(|one| is_misplaced(one) && one.frozen.is_none())
+            {
+                let (target, partition) = one.wanted.zip(one.partition)?;
+                let bytes = node.state().read().bytes_of_partition(id, partition);
+                let failed = failures.get(&(id, target)).map(|(_, why)| why.clone());
+                let checked = check_move(&table, &lock(&self.heard), &one, target, bytes);
+                match checked.err().or(failed) {
+                    Some(why) => _ = first_obstacle.get_or_insert(why),
+                    None => return Some((moved(&one), target)),
+                }
+            }
+            first_obstacle.into_iter().for_each(|why| self.note_obstacle(id, why));
+        }
+        None
+    }
+
+    fn note_obstacle(&self, id: u32, why: String) {
+        if lock(&self.obstacles).insert(id, why.clone()).is_none() {
+            let keyspace = self.with_table(|table| table.name(id).map(str::to_owned)).flatten();
+            tracing::info!(keyspace, why, "the partitions of a keyspace wait for their moves");
+        }
+    }
+}
+
+fn moved(placement: &Placement<'_>) -> Moved {
+    Moved { keyspace: placement.id, partition: placement.partition }
+}
+
+/// The most bytes to which moves fill a keyspace that cannot evict.
+pub(super) fn usable(cap: u64) -> u64 {
+    if cap == 0 { u64::MAX } else { cap - cap / FREE_PART }
+}
+
+/// Checks that a partition of so many bytes may begin to move. `Err` says why not, for operators.
+fn check_move(
+    own: &ShardTable,
+    heard: &BTreeMap<u32, Heard>,
+    one: &Placement<'_>,
+    target: u32,
+    bytes: u64,
+) -> Result<(), String> {
+    let there = heard.get(&target).ok_or_else(|| format!("shard {target} has not responded"))?;
+    let told = there.serving().map_err(|why| format!("shard {target}: {why}"))?;
+    let differs = |other: &ShardTable| {
+        !other.is_spread(one.id) || other.active_shards() != own.active_shards()
+    };
+    let mut serving = heard.values().filter_map(|heard| heard.serving().ok());
+    let behind = serving.find(|other| differs(other));
+    if let Some(other) = behind.or(Some(told).filter(|told| !own.agrees_with(told, one.id))) {
+        return Err(format!("shard {} and this one do not have the same plan yet", other.shard()));
+    }
+    // A source whose copy is there goes on, so that sources never wait for each other.
+    let copies = told.copies().filter_map(|(id, partition, _)| told.placement_at(id, partition));
+    let sources: BTreeSet<u32> = copies.map(|copy| copy.shard).collect();
+    let serves = |shard: &&u32| heard.get(shard).is_some_and(|heard| heard.serving().is_ok());
+    if !sources.contains(&own.shard()) && sources.iter().filter(serves).count() >= MAX_SOURCES {
+        return Err(format!("shard {target} receives data from {MAX_SOURCES} other shards first"));
+    }
+    // A new run replaces what is left of an earlier one.
+    let replaces = told.copy_run(one.id, one.partition).is_some();
+    let counts = there.report.keyspaces.iter().filter(|counts| counts.id == one.id);
+    let used: u64 = counts.filter(|it| !(it.is_copy && replaces)).map(|it| it.bytes).sum();
+    let cap = there.spread(one.id).map_or(0, |spread| spread.cap);
+    if one.policy == Policy::NoEviction && bytes > 0 && used + bytes > usable(cap) {
+        return Err(format!(
+            "the keyspace cannot evict, and a partition of {} would leave less than a tenth of \
+             its max memory of {} free on shard {target}; delete keys, or raise the max memory",
+            size(bytes),
+            size(cap)
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,256 @@
+//! What administrators ask of a spread keyspace. The caller has checked their rights.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Repeat, Shards,
+    commands::SCRIPTS,
+    rebalance::usable,
+    reports::{REPORT_TIMEOUT, counts, table_of},
+};
+use crate::{
+    error::{Error, Rejection, Result},
+    history::size,
+    proto::link::Report,
+    service::{Ctx, Frontend, Write},
+    state::{Applied, Command, Operation, Policy, SPREAD_LEVEL, ShardStep, ShardTable},
+};
+
+/// The pause before a step is tried again, because partition 0 moves.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// How a keyspace is spread.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SpreadOptions {
+    /// The counted requests that the slot rule would refuse. With any, the rule does not begin.
+    pub cross_slot: u64,
+    /// Whether a MULTI in several slots is split, and not refused; `None` leaves that as it is.
+    pub splits_multi: Option<bool>,
+}
+
+impl Shards {
+    /// Lets a keyspace spread over the active shards. Returns once its shard has committed that.
+    ///
+    /// # Errors
+    /// `Invalid` if it cannot be spread, and `Unavailable` if a shard does not serve.
+    pub async fn spread_keyspace(
+        &self,
+        (id, name): (u32, &str),
+        options: SpreadOptions,
+        ctx: Ctx,
+    ) -> Result<()> {
+        let begun = Instant::now();
+        if SCRIPTS.contains(&name) {
+            return Err(Error::Invalid(format!(
+                "the keyspace {name} cannot be spread, because every node reads it on shard 0; \
+                 spread the keyspace that has the data"
+            )));
+        }
+        self.check_upgraded(ctx).await?;
+        if self.with_table(|_| ()).is_none() {
+            self.begin_table(ctx.remaining(begun)).await?;
+        }
+        let step = |table: &ShardTable| step_to_spread(table, (id, name), options);
+        self.step_at_owner(id, step, ctx.remaining(begun)).await
+    }
+
+    /// Lets all partitions of a keyspace move to one shard.
+    pub(super) async fn gather(
+        &self,
+        (id, name): (u32, &str),
+        target: Option<u32>,
+        ctx: Ctx,
+    ) -> Result<()> {
+        let begun = Instant::now();
+        let Some(target) = target else {
+            return Err(Error::Invalid(format!(
+                "the keyspace {name} is spread, so its moves cannot be cancelled; gather it with \
+                 `larder keyspace move {name} --shard N`, or spread it with `larder keyspace \
+                 spread {name}`"
+            )));
+        };
+        let there = self.target(target, ctx).await?;
+        let cap = there.spread.iter().find(|one| one.id == id).map_or(0, |one| one.cap);
+        let reports = self.reports_of_owners(id, ctx.remaining(begun)).await?;
+        let bytes: u64 = reports.iter().map(|report| own_bytes(report, id)).sum();
+        let step = |table: &ShardTable| {
+            let elsewhere = table.partitions(id).find(|one| one.shard != target);
+            if table.gathers_at(id) == Some(target) {
+                return Ok(None);
+            }
+            if elsewhere.is_some_and(|one| one.policy == Policy::NoEviction) && bytes > usable(cap)
+            {
+                return Err(Error::Invalid(format!(
+                    "the keyspace {name} cannot evict, and its {} would leave less than a tenth \
+                     of its max memory of {} free on shard {target}; delete keys, or raise the \
+                     max memory",
+                    size(bytes),
+                    size(cap)
+                )));
+            }
+            let splits_multi = table.splits_multi(id) == Some(true);
+            Ok(Some(ShardStep::SetSpread { keyspace: id, splits_multi, gathers_at: Some(target) }))
+        };
+        self.step_at_owner(id, step, ctx.remaining(begun)).await
+    }
+
+    /// Checks that all shards serve, and can read a table with partitions.
+    pub(super) async fn check_upgraded(&self, ctx: Ctx) -> Result<()> {
+        let shards = 0..=self.numbers().into_iter().fold(0, u32::max);
+        let check = |shard| async move {
+            if self.serving_report(shard, ctx).await?.feature_level >= SPREAD_LEVEL {
+                return Ok(());
+            }
+            Err(Error::Invalid(format!(
+                "shard {shard} can still roll back to a release without spread keyspaces and \
+                 drains; once all its nodes run this release, run `larder upgrade finish`"
+            )))
+        };
+        try_join_all(shards.map(check)).await.map(drop)
+    }
+
+    /// Gives a cluster without other shards a table, which has the rows of partitions.
+    async fn begin_table(&self, ctx: Ctx) -> Result<()> {
+        let begun = Instant::now();
+        let cluster = self.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
+        let (shard, addresses) = (self.number, self.configured.clone());
+        let command = Command::new(Operation::SetShards { shard, cluster, addresses });
+        self.write_on(shard, command, Repeat::Safe, ctx).await?;
+        self.catch_up(ctx.remaining(begun)).await
+    }
+
+    /// Takes the step that follows from the table of the shard that changes a keyspace's settings.
+    async fn step_at_owner(
+        &self,
+        id: u32,
+        step: impl Fn(&ShardTable) -> Result<Option<ShardStep>>,
+        ctx: Ctx,
+    ) -> Result<()> {
+        use Rejection::{Elsewhere, Frozen, OutOfStep};
+        let (begun, mut shard) = (Instant::now(), self.first_owner(id));
+        loop {
+            let report = self.fresh_report(shard, ctx.remaining(begun)).await?;
+            let table = table_of(&report)?.ok_or(OutOfStep)?;
+            let owner = table.first_owner(id).ok_or(Rejection::NoKeyspace)?;
+            let done = if owner == shard {
+                let Some(step) = step(&table)? else { return Ok(()) };
+                self.step_on(shard, step, ctx.remaining(begun)).await
+            } else {
+                Err(Elsewhere { shard: owner }.into())
+            };
+            match done {
+                Err(Error::Rejected(Elsewhere { .. } | Frozen | OutOfStep))
+                    if ctx.remaining(begun).timeout > RETRY_PAUSE => {}
+                Err(error) => return Err(error),
+                Ok(_) => break,
+            }
+            shard = owner;
+            sleep(RETRY_PAUSE).await;
+        }
+        self.tell_all(shard).await;
+        Ok(())
+    }
+
+    /// The shard that has a keyspace, or partition 0 of a spread one, as far as this node knows.
+    pub fn first_owner(&self, id: u32) -> u32 {
+        self.with_table(|table| table.first_owner(id)).flatten().unwrap_or(0)
+    }
+
+    /// Whether a keyspace is spread, as far as this node knows.
+    pub fn is_spread(&self, id: u32) -> bool {
+        self.with_table(|table| table.is_spread(id)) == Some(true)
+    }
+
+    /// Has all shards learn from one. Those that do not answer learn it later.
+    async fn tell_all(&self, from: u32) {
+        let _ = tokio::join!(self.spread(from), self.learn_from(from, Ctx::within(REPORT_TIMEOUT)));
+    }
+
+    /// The reports of the shards that have partitions of a keyspace.
+    async fn reports_of_owners(&self, id: u32, ctx: Ctx) -> Result<Vec<Report>> {
+        let owners = |table: &ShardTable| table.partitions(id).map(|one| one.shard).collect();
+        let owners: BTreeSet<u32> = self.with_table(owners).unwrap_or_default();
+        try_join_all(owners.into_iter().map(|shard| self.fresh_report(shard, ctx))).await
+    }
+
+    /// Checks a new cap on each shard of a spread keyspace. They learn it, and cannot refuse.
+    async fn check_cap(&self, id: u32, cap: u64, evict: bool, ctx: Ctx) -> Result<()> {
+        for report in self.reports_of_owners(id, ctx).await? {
+            let (stored, present) = (own_bytes(&report, id), counts(&report, id));
+            let present = present.map_or(0, |counts| counts.cap);
+            let available = report.available_bytes.map(|more| present + more);
+            if let Some(available) = available.filter(|most| cap == 0 || !evict && cap > *most) {
+                return Err(Rejection::CapsTooLarge { available }.into());
+            }
+            if !evict && (1..stored).contains(&cap) {
+                return Err(Rejection::CapBelowUsage { stored, cap, excess: stored - cap }.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Frontend {
+    /// Changes the cap or the policy of a keyspace, on all its shards.
+    ///
+    /// # Errors
+    /// As [`Self::change_keyspace`].
+    pub async fn set_keyspace(&self, change: Write, ctx: Ctx) -> Result<Applied> {
+        let begun = Instant::now();
+        let spread = |shards: &Arc<Shards>| {
+            let id = shards.with_table(|table| {
+                let name = change.keyspace.other();
+                table.spread_keyspaces().find(|id| table.name(*id).filter(|_| *id > 0) == name)
+            });
+            Some((Arc::clone(shards), id.flatten()?))
+        };
+        let Some((shards, id)) = self.shards().and_then(spread) else {
+            return self.change_keyspace(change, ctx).await;
+        };
+        if let (1.., &Operation::SetKeyspace { cap: Some(cap), evict, .. }) =
+            (id, &change.operation)
+        {
+            shards.check_cap(id, cap, evict, ctx).await?;
+        }
+        let applied = self.change_keyspace(change, ctx.remaining(begun)).await?;
+        shards.tell_all(shards.first_owner(id)).await;
+        Ok(applied)
+    }
+}
+
+fn own_bytes(report: &Report, id: u32) -> u64 {
+    counts(report, id).filter(|counts| !counts.is_copy).map_or(0, |counts| counts.bytes)
+}
+
+/// The step that spreads a keyspace, by the table of its shard; `None` if nothing would change.
+fn step_to_spread(
+    table: &ShardTable,
+    (keyspace, name): (u32, &str),
+    SpreadOptions { cross_slot, splits_multi }: SpreadOptions,
+) -> Result<Option<ShardStep>> {
+    if let Some(target) = table.placement(keyspace).and_then(|one| one.target()) {
+        return Err(Error::Invalid(format!(
+            "the keyspace {name} is on its way to shard {target}; wait for that, or cancel the \
+             move with `larder keyspace move {name} --cancel`"
+        )));
+    }
+    let present = table.splits_multi(keyspace);
+    let splits_multi = splits_multi.or(present) == Some(true);
+    let has_begun = present.is_some() && table.gathers_at(keyspace).is_none();
+    if cross_slot > 0 && !has_begun {
+        return Err(Error::Invalid(format!(
+            "the keyspace {name} was not spread: since they started, nodes have counted requests \
+             in it that span hash slots ({cross_slot}), and these would fail with CROSSSLOT; the \
+             nodes' logs name their clients; give such keys a common hash tag, then run `larder \
+             keyspace spread {name} --force`"
+        )));
+    }
+    Ok(match table.is_spread(keyspace) {
+        _ if has_begun && present == Some(splits_multi) => None,
+        true => Some(ShardStep::SetSpread { keyspace, splits_multi, gathers_at: None }),
+        false => Some(ShardStep::Divide { keyspace, splits_multi }),
+    })
+}
