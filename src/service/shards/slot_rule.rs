@@ -4,7 +4,7 @@
 //! other keyspaces it counts the requests that the rule would refuse, for the operator who wants to
 //! spread one.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
 
@@ -12,41 +12,23 @@ use super::{Shards, lock};
 use crate::{
     error::{Rejection, Result},
     service::{Ctx, Frontend, KeyspaceName},
-    state::{DEFAULT_KEYSPACE_NAME, MAX_KEYSPACES, Operation},
+    state::{DEFAULT_KEYSPACE_NAME, Operation},
 };
 
 /// How often a node logs such a request.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
+/// When this node has last logged one.
 #[derive(Default)]
-pub(super) struct CrossSlots(Mutex<Counted>);
-
-#[derive(Default)]
-struct Counted {
-    by_keyspace: BTreeMap<u32, u64>,
-    logged: Option<Instant>,
-}
-
-impl CrossSlots {
-    /// Counts a request. Returns whether to log it.
-    fn count(&self, keyspace: u32) -> bool {
-        let Counted { by_keyspace, logged } = &mut *lock(&self.0);
-        *by_keyspace.entry(keyspace).or_default() += 1;
-        // Ids rise, so the lowest after that of "default" is the likeliest to be gone.
-        if by_keyspace.len() > 2 * MAX_KEYSPACES
-            && let Some(oldest) = by_keyspace.range(1..).next().map(|(id, _)| *id)
-        {
-            by_keyspace.remove(&oldest);
-        }
-        logged.take_if(|at| at.elapsed() >= LOG_PAUSE);
-        logged.is_none() && logged.replace(Instant::now()).is_none()
-    }
-}
+pub(super) struct CrossSlots(Mutex<Option<Instant>>);
 
 impl Shards {
-    /// How many requests of this node's clients the slot rule would have refused in a keyspace.
-    pub fn cross_slot_commands(&self, keyspace: u32) -> u64 {
-        lock(&self.cross_slots.0).by_keyspace.get(&keyspace).copied().unwrap_or(0)
+    /// Counts such a request beside the hits and misses. Returns whether to log it.
+    fn count_cross_slot(&self, keyspace: u32) -> bool {
+        self.host.reads().count_cross_slot(keyspace);
+        let mut logged = lock(&self.cross_slots.0);
+        logged.take_if(|at| at.elapsed() >= LOG_PAUSE);
+        logged.is_none() && logged.replace(Instant::now()).is_none()
     }
 }
 
@@ -72,7 +54,7 @@ impl Frontend {
         }
         // Keys may be secrets, so the log has none.
         if let Some(client) = ctx.from
-            && shards.cross_slots.count(id)
+            && shards.count_cross_slot(id)
         {
             tracing::info!(
                 keyspace = name,
