@@ -1,7 +1,5 @@
-//! Random histories: keyspaces move back and forth while nodes of both shards are killed, paused
-//! and cut off. `clients` and `promises` judge what the clients see.
-//!
-//! Each run prints its seed. `SHARDS_SEED` repeats its choices, but not their timing.
+//! Random histories: keyspaces move back and forth while nodes of both shards are killed, wiped,
+//! paused and cut off. `clients` and `promises` judge what the clients see.
 
 use std::{
     sync::{
@@ -12,106 +10,19 @@ use std::{
 };
 
 use larder::proto::v1 as pb;
-use rand::{
-    RngExt, SeedableRng,
-    rngs::StdRng,
-    seq::{IndexedRandom, SliceRandom},
-};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     clients::{Clients, all_kinds},
-    harness::{
-        Installation, PATIENCE, Rpc, converges, eventually,
-        network::{Network, Way},
-        signal, within,
-    },
+    harness::{Installation, PATIENCE, Rpc, converges, eventually, within},
     promises::Promises,
+    rig::{self, Fault, Rig},
     support::*,
 };
 
-/// Short timeouts, so that a fault costs little time, and frequent snapshots.
-const ARGS: [&str; 8] = [
-    "--heartbeat-ms",
-    "50",
-    "--election-timeout-min-ms",
-    "300",
-    "--election-timeout-max-ms",
-    "600",
-    "--snapshot-log-bytes",
-    "1Mi",
-];
 /// The keyspaces. Each begins on the shard with its index.
 const NAMES: [&str; 2] = ["1", "2"];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    /// SIGKILL of a node.
-    Kill,
-    /// SIGKILL of all nodes of the shard.
-    KillShard,
-    /// SIGSTOP of a node.
-    Pause,
-    /// A node is cut off from its own shard. Clients and the other shard still reach it.
-    Isolate,
-    /// The shards do not hear each other.
-    Part,
-    /// Calls reach the shard, but its answers wait.
-    Mute,
-    /// Connections between the shards break.
-    Lose,
-}
-
-impl Fault {
-    const ALL: [Self; 7] = [
-        Self::Kill,
-        Self::KillShard,
-        Self::Pause,
-        Self::Isolate,
-        Self::Part,
-        Self::Mute,
-        Self::Lose,
-    ];
-}
-
-/// Two shards of three nodes, with a network inside each shard and one between them.
-struct Rig {
-    all: Installation,
-    networks: Vec<Network>,
-    paused: Vec<u32>,
-}
-
-impl Rig {
-    async fn start(seed: u64, args: &[&str]) -> Self {
-        let mut all = Installation::prepare(&[3, 3], &[&ARGS, args].concat()).with_network(seed);
-        let networks = all.shards.iter_mut().map(|shard| Network::between(shard, seed)).collect();
-        all.start_all().await;
-        Self { all, networks, paused: Vec::new() }
-    }
-
-    fn strike(&mut self, fault: Fault, shard: usize, node: usize) {
-        let cluster = &mut self.all.shards[shard];
-        match fault {
-            Fault::Kill => cluster.nodes[node].kill(),
-            Fault::KillShard => cluster.nodes.iter_mut().for_each(|node| node.kill()),
-            Fault::Pause => {
-                self.paused.push(cluster.nodes[node].pid());
-                signal("STOP", cluster.nodes[node].pid());
-            }
-            Fault::Isolate => self.networks[shard].around(node, Way::Cut),
-            Fault::Part => self.all.set_wires(Way::Cut),
-            Fault::Mute => self.all.answers_of(shard as u32).set(Way::Cut),
-            Fault::Lose => self.all.set_wires(Way::Lossy(50)),
-        }
-    }
-
-    async fn heal(&mut self) {
-        self.paused.drain(..).for_each(|pid| signal("CONT", pid));
-        self.networks.iter().for_each(Network::heal);
-        self.all.set_wires(Way::Open);
-        self.all.start_all().await;
-    }
-}
 
 /// Operators who move each keyspace to the other shard again and again, and give up some moves.
 pub struct Movers {
@@ -180,10 +91,8 @@ async fn keep_moving(mut client: Rpc, name: &str, mut rng: StdRng, arrivals: Arc
 
 /// Runs rounds of faults for this long, and at least until each fault has struck.
 async fn run(length: Duration, args: &[&str]) {
-    let seed = std::env::var("SHARDS_SEED").map_or(rand::random::<u32>(), |s| s.parse().unwrap());
-    println!("SHARDS_SEED={seed}");
-    let seed = u64::from(seed);
-    let (mut rig, mut rng) = (Rig::start(seed, args).await, StdRng::seed_from_u64(seed));
+    let seed = rig::seed();
+    let (mut rig, mut rng) = (Rig::start(2, seed, args).await, StdRng::seed_from_u64(seed));
     for (shard, name) in (0..).zip(NAMES) {
         rig.all.create(name, shard).await;
         fill(&rig.all.at(shard), name, 20).await;
@@ -197,20 +106,8 @@ async fn run(length: Duration, args: &[&str]) {
     let (end, mut unused) = (Instant::now() + length, Fault::ALL.to_vec());
     unused.shuffle(&mut rng);
     while Instant::now() < end || !unused.is_empty() {
-        // One fault for each shard. Most of them strike the leader, which drives the moves.
-        let mut faults = Vec::new();
-        for shard in 0..2 {
-            let fault = unused.pop().unwrap_or_else(|| *Fault::ALL.choose(&mut rng).unwrap());
-            let leader = rig.all.shards[shard].leader().await;
-            faults.push((fault, shard, (leader + [0, 0, 1, 2].choose(&mut rng).unwrap()) % 3));
-        }
-        faults.shuffle(&mut rng);
-        println!("faults, each with its shard and node: {faults:?}; moves: {:?}", movers.counts());
-        for (fault, shard, node) in faults {
-            rig.strike(fault, shard, node);
-            endure(Duration::from_millis(rng.random_range(100..1500))).await;
-        }
-        rig.heal().await;
+        println!("moves: {:?}", movers.counts());
+        rig.round(&mut unused, &mut rng).await;
         clients.more("after the faults").await;
         movers.more(1).await;
     }
@@ -219,8 +116,6 @@ async fn run(length: Duration, args: &[&str]) {
     drop(movers);
     let summary = clients.finish().await.unwrap_or_else(|wrong| panic!("seed {seed}:\n{wrong}"));
     println!("seed {seed}: {moves:?} moves, {summary}");
-    assert!(rig.all.hits() > 0, "the shards do not use the network between them");
-    assert!(rig.networks.iter().any(|network| network.hits() > 0), "no node was cut off");
     for name in NAMES {
         converges("one shard for the keyspace, and no move", PATIENCE, async || {
             let shards = rig.all.list(0).await?;
@@ -234,10 +129,7 @@ async fn run(length: Duration, args: &[&str]) {
     let mut kept = dump(&rig.all.at(1), NAMES[0]).await;
     kept.retain(|entry| entry.key.starts_with(b"key-"));
     assert_same(&kept, &ballast);
-    rig.all.converged().await;
-    for node in rig.all.nodes_mut() {
-        assert!(!node.ended(), "a node has ended: {}", node.output());
-    }
+    rig.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,12 +71,18 @@ impl Redis {
 
     /// Sends each line as a command. Returns the last reply; `None` if the connection breaks.
     pub async fn try_ask(&mut self, lines: &str) -> Option<String> {
+        Some(self.try_all(lines).await?.pop()?.to_string())
+    }
+
+    /// The same with all replies.
+    pub async fn try_all(&mut self, lines: &str) -> Option<Vec<Reply>> {
         let request: String = lines.lines().map(|l| encode(&shlex::split(l).unwrap())).collect();
         self.0.write_all(request.as_bytes()).await.ok()?;
-        for _ in lines.lines().skip(1) {
-            self.read().await?;
+        let mut replies = Vec::new();
+        for _ in lines.lines() {
+            replies.push(self.read().await?);
         }
-        Some(self.read().await?.to_string())
+        Some(replies)
     }
 
     /// Sends each line as a command, all at once. Quotes work as in a shell.
@@ -95,7 +101,8 @@ impl Redis {
         timeout(REPLY_TIME, self.read()).await.expect("a reply comes")
     }
 
-    async fn read(&mut self) -> Option<Reply> {
+    /// The same without a timeout.
+    pub async fn read(&mut self) -> Option<Reply> {
         let mut line = String::new();
         self.0.read_line(&mut line).await.ok().filter(|count| *count > 0)?;
         let (kind, rest) = line.trim_end().split_at(1);
