@@ -1,11 +1,12 @@
 //! `import`: copies keys from a server that speaks the protocol of Redis.
 //!
 //! # Reading order
-//! `address` and `source` connect to the server and explain its errors. `read` reads keys there,
-//! and `kinds` has the types that can be copied. `target` reads and writes keys in Larder.
-//! `transfer` compares both sides and decides what to write; `report` counts. `follow` repeats that
-//! for the changes that `changes` collects, after `notifications` has switched them on. `left_out`
-//! finds what the source has besides.
+//! `address` and `source` connect to a server and explain its errors. `primaries` connects to all
+//! servers of a Redis Cluster, which `slot_map` lists. `read` reads keys there, and `kinds` has the
+//! types that can be copied. `target` reads and writes keys in Larder. `transfer` compares both
+//! sides and decides what to write; `report` counts. `follow` repeats that for the changes that
+//! `changes` collects, after `notifications` has switched them on. `left_out` finds what the source
+//! has besides.
 
 mod address;
 mod changes;
@@ -13,8 +14,10 @@ mod follow;
 mod kinds;
 mod left_out;
 mod notifications;
+mod primaries;
 mod read;
 mod report;
+mod slot_map;
 mod source;
 mod streams;
 mod target;
@@ -27,8 +30,9 @@ use clap::Args;
 use self::{
     address::Address,
     left_out::LeftOut,
+    primaries::{Discovery, Primaries},
     report::Report,
-    source::{Link, Source},
+    source::Source,
     target::Target,
     transfer::{Rules, Transfer},
 };
@@ -53,6 +57,9 @@ Copies strings, hashes, lists, sets, sorted sets and streams with their TTLs. A 
 in Larder keeps its value, unless --replace is given. Keys that do not fit are skipped, and
 listed at the end; the exit code is then 3. The command is safe to interrupt and to repeat. It
 copies one database, unless --all is given, and names the other databases and the functions.
+
+For a Redis Cluster, give the address of any node. The command copies the keys of all primaries.
+It refuses a cluster with hash slots that have no primary, or that are being migrated.
 
 With --follow, the source's writers may keep running. The command copies all keys, and then each
 change, until you press Ctrl-C. Stop the writers first: a final comparison then makes both sides
@@ -92,6 +99,9 @@ pub struct ImportArgs {
     /// Let Larder evict other keys if the keyspace is full.
     #[arg(long)]
     pub evict: bool,
+    /// Of a Redis Cluster, copy only the keys of the given node.
+    #[arg(long)]
+    pub single_node: bool,
     /// Only keys with this prefix.
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub prefix: OsString,
@@ -106,9 +116,15 @@ pub struct ImportArgs {
     pub keyspace: InKeyspace,
 }
 
+impl ImportArgs {
+    fn discovery(&self, address: Address) -> Result<Discovery, Failure> {
+        Ok(Discovery::new(Source::new(address, self.source_ca.clone())?, self.single_node))
+    }
+}
+
 /// What all steps of an import share.
 struct Job<'a> {
-    source: &'a Source,
+    source: &'a Discovery,
     client: &'a Client,
     keyspace: &'a str,
     prefix: &'a [u8],
@@ -123,9 +139,9 @@ impl Job<'_> {
         Target::new(self.client, self.keyspace, self.patience, (self.rules.replace, self.evict))
     }
 
-    fn transfer<'a>(&'a self, link: Link, target: &'a mut Target) -> Transfer<'a> {
+    fn transfer<'a>(&'a self, primaries: Primaries, target: &'a mut Target) -> Transfer<'a> {
         let Self { rules, prefix, printer, .. } = *self;
-        Transfer { link, target, rules, prefix, printer, progress: None, report: Report::default() }
+        Transfer { primaries, target, rules, prefix, printer, progress: None, report: Report::default() }
     }
 }
 
@@ -136,11 +152,17 @@ pub(crate) async fn run(
     args: ImportArgs,
 ) -> Result<(), Failure> {
     let address = args.source.parse()?;
-    let source = Source::new(address.clone(), args.source_ca.clone())?;
+    let source = args.discovery(address.clone())?;
     if let Some(hint) = no_wildcard(args.prefix.as_encoded_bytes()) {
         printer.note(&hint);
     }
-    let mut left_out = LeftOut::ask(&mut source.connect().await?).await?;
+    let mut links = source.connect().await?.links;
+    if links.len() > 1 {
+        let servers: Vec<_> = links.iter().map(|link| link.source.address.server.to_string()).collect();
+        printer.note(&format!("the source is a Redis Cluster with the primaries {}", servers.join(", ")));
+    }
+    let mut left_out = LeftOut::ask(&mut links).await?;
+    drop(links);
     if args.all {
         return copy_all(client, printer, &args, address, left_out).await;
     }
@@ -200,7 +222,7 @@ async fn copy_all(
     for database in databases.into_keys() {
         let keyspace = keyspace_of_database(database);
         printer.note(&format!("database {database}, keyspace {keyspace}:"));
-        let source = Source::new(Address { database, ..address.clone() }, args.source_ca.clone())?;
+        let source = args.discovery(Address { database, ..address.clone() })?;
         match copy(client, printer, args, (&source, &keyspace), &left_out).await {
             Err(unmet @ Failure::Unmet { .. }) => result = result.and(Err(unmet)),
             other => other?,
@@ -214,7 +236,7 @@ async fn copy(
     client: &Client,
     printer: Printer,
     args: &ImportArgs,
-    (source, keyspace): (&Source, &str),
+    (source, keyspace): (&Discovery, &str),
     left_out: &LeftOut,
 ) -> Result<(), Failure> {
     let job = Job {
@@ -233,21 +255,11 @@ async fn copy(
         patience: args.patience,
         printer,
     };
-    let mut link = source.connect().await?;
-    let others = link.other_primaries().await?;
-    if !others.is_empty() {
-        printer.note(&format!(
-            "the source is a node of a cluster and has only a part of the keys; import from the \
-             other primaries, too: {}",
-            others.join(", ")
-        ));
-    }
     let report = if args.follow {
-        drop(link);
         follow::follow(&job).await?
     } else {
         let mut target = job.target();
-        let mut transfer = job.transfer(link, &mut target);
+        let mut transfer = job.transfer(source.connect().await?, &mut target);
         transfer.everything(None).await?;
         transfer.report
     };
@@ -258,7 +270,7 @@ async fn copy(
     };
     if printer.is_json() {
         let mut result = report.json();
-        result["database"] = source.address.database.into();
+        result["database"] = source.seed.address.database.into();
         result["keyspace"] = keyspace.into();
         result["left_out"] = left_out.json();
         if let Some(room) = room {

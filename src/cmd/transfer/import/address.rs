@@ -55,7 +55,16 @@ impl Address {
     /// Reaches the server. If it speaks TLS, an authority in `authorities` must have signed its
     /// certificate. Without that file, the authorities of this machine count.
     pub(crate) fn connector(&self, authorities: Option<&Path>) -> Result<Connector, Failure> {
-        let tls = self.tls.then(|| to_foreign(authorities, &self.server.host));
+        self.connector_to(&self.server.host, authorities)
+    }
+
+    /// The same for a server whose certificate has the name `certified`.
+    pub(super) fn connector_to(
+        &self,
+        certified: &str,
+        authorities: Option<&Path>,
+    ) -> Result<Connector, Failure> {
+        let tls = self.tls.then(|| to_foreign(authorities, certified));
         let tls = tls.transpose()?.map(|tls| DialTls::new(move || Ok(tls.clone())));
         Ok(Connector::system(&self.server.to_string()).with_tls(tls))
     }

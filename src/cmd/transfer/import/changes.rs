@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::{Notify, mpsc, oneshot},
-    task::AbortHandle,
+    task::JoinSet,
     time::timeout,
 };
 
@@ -23,11 +23,13 @@ const MOST: usize = 1_000_000;
 /// How often to ask a silent source whether it is still there.
 const SILENCE: Duration = Duration::from_secs(20);
 
-/// The changed keys of the source. The subscription ends with this value.
+/// The changed keys of the source. The subscriptions end with this value.
+#[derive(Default)]
 pub(super) struct Changes {
     state: Arc<State>,
-    barriers: mpsc::UnboundedSender<Barrier>,
-    task: AbortHandle,
+    /// One for each primary.
+    barriers: Vec<mpsc::UnboundedSender<Barrier>>,
+    tasks: JoinSet<()>,
 }
 
 /// Called once all earlier changes have arrived.
@@ -53,16 +55,10 @@ impl State {
     }
 }
 
-impl Drop for Changes {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 impl Changes {
-    /// Subscribes to the changes of keys with this prefix. All changes from now on are reported, if
-    /// the source is set to do so.
-    pub(super) async fn subscribe(source: &Source, prefix: &[u8]) -> Result<Self, Trouble> {
+    /// Subscribes to one primary's changes of keys with this prefix. All changes from now on are
+    /// reported, if the primary is set to do so.
+    pub(super) async fn subscribe(&mut self, source: &Source, prefix: &[u8]) -> Result<(), Trouble> {
         let mut link = source.connect().await?;
         let channels = format!("__keyevent@{}__:*", source.address.database);
         let Reply::Array(3) = link.ask(&[b"PSUBSCRIBE", channels.as_bytes()]).await? else {
@@ -71,10 +67,10 @@ impl Changes {
         for _ in 0..3 {
             link.reply().await?;
         }
-        let state = Arc::new(State::default());
-        let (shared, prefix) = (state.clone(), prefix.to_owned());
+        let (shared, prefix) = (self.state.clone(), prefix.to_owned());
         let (barriers, asked) = mpsc::unbounded_channel();
-        let task = tokio::spawn(async move {
+        self.barriers.push(barriers);
+        self.tasks.spawn(async move {
             let why = match listen(link, &shared, asked, &prefix).await {
                 Err(Trouble::Source(why)) => why,
                 Err(Trouble::Final(failure)) => failure.to_string(),
@@ -83,7 +79,7 @@ impl Changes {
             shared.with(|changed| changed.lost = Some(why));
             shared.news.notify_one();
         });
-        Ok(Self { state, barriers, task: task.abort_handle() })
+        Ok(())
     }
 
     /// Takes the keys that have changed.
@@ -106,10 +102,12 @@ impl Changes {
 
     /// Waits until all changes that the source has made so far have arrived.
     pub(super) async fn caught_up(&self) {
-        let (barrier, passed) = oneshot::channel();
-        // If the subscription has ended, `take` says so.
-        let _ = self.barriers.send(barrier);
-        let _ = passed.await;
+        for barriers in &self.barriers {
+            let (barrier, passed) = oneshot::channel();
+            // If the subscription has ended, `take` says so.
+            let _ = barriers.send(barrier);
+            let _ = passed.await;
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    Job, changes::Changes, notifications::Notifications, report::Report, source::Trouble,
+    Job, changes::Changes, notifications::Notifications, primaries::KEEP_ALIVE, report::Report, source::Trouble,
     target::Target,
 };
 use crate::cmd::{
@@ -21,9 +21,6 @@ use crate::cmd::{
 
 /// Pause before the next connection to a source that is away.
 const AGAIN: Duration = Duration::from_secs(1);
-
-/// How often to use a connection that has nothing to do.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// How far the import is.
 #[derive(Default)]
@@ -54,7 +51,7 @@ pub(super) async fn follow(job: &Job<'_>) -> Result<Report, Failure> {
             }
         }
     };
-    notifications.restore(job.source, job.printer).await;
+    notifications.restore(job.printer).await;
     result
 }
 
@@ -85,17 +82,19 @@ async fn keep_going(
     }
 }
 
-/// Copies, follows and compares, on one connection.
+/// Copies, follows and compares, on one connection to each primary.
 async fn once(
     job: &Job<'_>,
     stage: &Stage,
     notifications: &Notifications,
     target: &mut Target,
 ) -> Result<Report, Trouble> {
-    let mut link = job.source.connect().await?;
-    notifications.enable(&mut link, job.printer).await?;
-    let changes = Changes::subscribe(job.source, job.prefix).await?;
-    let mut transfer = job.transfer(link, target);
+    let (mut primaries, mut changes) = (job.source.connect().await?, Changes::default());
+    for link in &mut primaries.links {
+        notifications.enable(link, job.printer).await?;
+        changes.subscribe(&link.source, job.prefix).await?;
+    }
+    let mut transfer = job.transfer(primaries, target);
     transfer.everything(Some(&changes)).await?;
     transfer.progress = None;
     stage.is_following.set(true);
@@ -119,9 +118,9 @@ async fn once(
                 transfer.finish().await?;
                 progress.set(changed, "changed in the source");
             }
-            // The source may close an idle connection.
-            () = sleep(KEEP_ALIVE) => drop(transfer.link.ask(&[b"PING"]).await?),
+            () = sleep(KEEP_ALIVE) => {}
         }
+        transfer.primaries.keep_alive().await?;
     }
     drop(progress);
     // What was written before the writers stopped may still be on its way.

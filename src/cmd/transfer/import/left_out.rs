@@ -19,12 +19,24 @@ pub(super) struct LeftOut {
 
 impl LeftOut {
     /// Asks the source for all that it has.
-    pub(super) async fn ask(link: &mut Link) -> Result<Self, Trouble> {
-        link.send(&[b"INFO"]);
-        Ok(match link.reply().await? {
-            Reply::Text(info) => Self::of_info(&String::from_utf8_lossy(&info)),
-            _ => Self { is_unknown: true, ..Self::default() },
-        })
+    pub(super) async fn ask(primaries: &mut [Link]) -> Result<Self, Trouble> {
+        let mut all = Self::default();
+        for link in primaries {
+            link.send(&[b"INFO"]);
+            match link.reply().await? {
+                Reply::Text(info) => all.add(Self::of_info(&String::from_utf8_lossy(&info))),
+                _ => all.is_unknown = true,
+            }
+        }
+        Ok(all)
+    }
+
+    /// Adds what another primary has. All of them have the same libraries.
+    fn add(&mut self, other: Self) {
+        for (database, keys) in other.databases {
+            *self.databases.entry(database).or_default() += keys;
+        }
+        self.libraries = self.libraries.max(other.libraries);
     }
 
     fn of_info(info: &str) -> Self {

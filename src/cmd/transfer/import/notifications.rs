@@ -1,11 +1,15 @@
 //! The source's setting `notify-keyspace-events`: switched on for the import, and restored.
 
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::source::{Link, Reply, Source, Trouble};
-use crate::cmd::{Failure, Printer};
+use crate::{
+    cmd::{Failure, Printer},
+    net::HostPort,
+};
 
 const SETTING: &str = "notify-keyspace-events";
 /// Events by name, of all kinds: `A` stands for these.
@@ -13,12 +17,12 @@ const ALL: &str = "g$lshzxetd";
 /// How long restoring may take.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What was changed.
+/// What was changed, on each primary.
 #[derive(Default)]
-pub(super) struct Notifications(RefCell<Option<Changed>>);
+pub(super) struct Notifications(RefCell<BTreeMap<HostPort, Changed>>);
 
-#[derive(Clone)]
 struct Changed {
+    source: Source,
     before: String,
     now: String,
 }
@@ -26,12 +30,13 @@ struct Changed {
 impl Notifications {
     /// Switches the notifications on, if they are off.
     pub(super) async fn enable(&self, link: &mut Link, printer: Printer) -> Result<(), Trouble> {
+        let server = link.source.address.server.clone();
         let before = match current(link).await? {
             Ok(before) => before,
             Err(_) => {
                 printer.note(&format!(
-                    "the source does not show its setting {SETTING}; if it is not AE, only the \
-                     comparison at the end finds changes"
+                    "the source {server} does not show its setting {SETTING}; if it is not AE, \
+                     only the comparison at the end finds changes"
                 ));
                 return Ok(());
             }
@@ -43,29 +48,35 @@ impl Notifications {
         link.send(&[b"CONFIG", b"SET", SETTING.as_bytes(), now.as_bytes()]);
         if let Reply::Error(text) = link.reply().await? {
             return Err(Failure::Source(format!(
-                "the source does not let this user set {SETTING} to AE ({text}); set it there \
-                 yourself, or copy without --follow: stop the writers first, then run larder \
-                 import --replace --delete, which also deletes keys that only Larder has"
+                "the source {server} does not let this user set {SETTING} to AE ({text}); set it \
+                 there yourself, or copy without --follow: stop the writers first, then run \
+                 larder import --replace --delete, which also deletes keys that only Larder has"
             ))
             .into());
         }
         // The source may change the order of the letters.
         let now = current(link).await?.unwrap_or(now);
-        let mut changed = self.0.borrow_mut();
         // After a restart of the source, the setting is as it was before the import.
-        let first = changed.as_ref().map(|changed| changed.before.clone());
-        let is_first = first.is_none();
-        *changed = Some(Changed { before: first.unwrap_or(before), now });
-        drop(changed);
-        if is_first {
-            printer.note(&format!("set {SETTING} of the source to AE until the import ends"));
+        let first = self.0.borrow_mut().remove(&server).map(|changed| changed.before);
+        if first.is_none() {
+            printer.note(&format!("set {SETTING} of {server} to AE until the import ends"));
         }
+        let changed = Changed { source: link.source.clone(), before: first.unwrap_or(before), now };
+        self.0.borrow_mut().insert(server, changed);
         Ok(())
     }
 
+    /// Restores the setting on each primary.
+    pub(super) async fn restore(&self, printer: Printer) {
+        join_all(self.0.take().into_values().map(|changed| changed.restore(printer))).await;
+    }
+}
+
+impl Changed {
     /// Restores the setting. If that fails, says which command does it.
-    pub(super) async fn restore(&self, source: &Source, printer: Printer) {
-        let Some(Changed { before, now }) = self.0.take() else { return };
+    async fn restore(self, printer: Printer) {
+        let Self { source, before, now } = self;
+        let server = &source.address.server;
         let restore = async {
             let mut link = source.connect().await?;
             if current(&mut link).await?.is_ok_and(|current| current != now) {
@@ -75,12 +86,12 @@ impl Notifications {
             Ok(true)
         };
         match timeout(RESTORE_TIMEOUT, restore).await {
-            Ok(Ok(true)) => printer.note(&format!("restored {SETTING} of the source")),
+            Ok(Ok(true)) => printer.note(&format!("restored {SETTING} of {server}")),
             Ok(Ok(false)) => printer.note(&format!(
-                "left {SETTING} of the source as it is, because another client has changed it"
+                "left {SETTING} of {server} as it is, because another client has changed it"
             )),
             Ok(Err(_)) | Err(_) => printer.error(&Failure::Source(format!(
-                "cannot restore {SETTING} of the source; run there: redis-cli CONFIG SET \
+                "cannot restore {SETTING} of {server}; run there: redis-cli CONFIG SET \
                  {SETTING} '{before}'"
             ))),
         }

@@ -9,7 +9,7 @@ use super::address::Address;
 use crate::{
     client::ClientError,
     cmd::Failure,
-    net::{Connector, RedisConnection, RedisReply},
+    net::{Connector, HostPort, RedisConnection, RedisReply},
     state::MAX_VALUE_BYTES,
 };
 
@@ -48,10 +48,11 @@ impl From<Trouble> for Failure {
     }
 }
 
-/// Where the keys come from.
-#[derive(Debug)]
+/// A server that keys come from.
+#[derive(Debug, Clone)]
 pub(super) struct Source {
     pub(super) address: Address,
+    authorities: Option<PathBuf>,
     connector: Connector,
 }
 
@@ -59,7 +60,14 @@ impl Source {
     /// `authorities` are as for [`Address::connector`].
     pub(super) fn new(address: Address, authorities: Option<PathBuf>) -> Result<Self, Failure> {
         let connector = address.connector(authorities.as_deref())?;
-        Ok(Self { address, connector })
+        Ok(Self { address, authorities, connector })
+    }
+
+    /// Another server with the same credentials. Its certificate must have the name `certified`.
+    pub(super) fn at(&self, server: HostPort, certified: &str) -> Result<Self, Failure> {
+        let address = Address { server, ..self.address.clone() };
+        let connector = address.connector_to(certified, self.authorities.as_deref())?;
+        Ok(Self { address, authorities: self.authorities.clone(), connector })
     }
 
     /// Opens a connection to the database.
@@ -73,7 +81,7 @@ impl Source {
             ))
         })?;
         let connection = RedisConnection::new(stream).with_longest_text(MAX_VALUE_BYTES);
-        let mut link = Link { connection, server: server.to_string(), has_field_ttls: true };
+        let mut link = Link { connection, source: self.clone(), has_field_ttls: true };
         if let Some(password) = password {
             let mut words: Vec<&[u8]> = vec![b"AUTH"];
             words.extend(user.as_ref().map(String::as_bytes));
@@ -129,7 +137,7 @@ impl Reply {
 /// An open connection.
 pub(super) struct Link {
     connection: RedisConnection,
-    server: String,
+    pub(super) source: Source,
     /// Whether the fields of hashes can expire there.
     pub(super) has_field_ttls: bool,
 }
@@ -146,7 +154,7 @@ impl Link {
         let Ok(reply) = timeout(ANSWER_TIMEOUT, reply).await else {
             return Err(Trouble::Source(format!(
                 "the source {} has not responded for {ANSWER_TIMEOUT:?}: see its log",
-                self.server
+                self.source.address.server
             )));
         };
         reply.map_err(|error| self.broken(&error))
@@ -172,16 +180,8 @@ impl Link {
         }
     }
 
-    /// The other primaries, if the source is a node of a cluster.
-    pub(super) async fn other_primaries(&mut self) -> Result<Vec<String>, Trouble> {
-        self.send(&[b"CLUSTER", b"NODES"]);
-        // Without a cluster, this is an error.
-        let Reply::Text(nodes) = self.reply().await? else { return Ok(Vec::new()) };
-        Ok(other_primaries(&String::from_utf8_lossy(&nodes)))
-    }
-
     fn broken(&self, error: &io::Error) -> Trouble {
-        let server = &self.server;
+        let server = &self.source.address.server;
         match error.kind() {
             io::ErrorKind::InvalidData => Trouble::Final(Failure::Source(format!(
                 "{server} does not speak the protocol of Redis; check the port, and write \
@@ -199,13 +199,13 @@ impl Link {
         Trouble::Final(Failure::Source(format!(
             "the source {} gave an unknown reply to {command}; is it a Redis server, and not a \
              proxy?",
-            self.server
+            self.source.address.server
         )))
     }
 
     /// Explains an error.
     pub(super) fn refused(&self, command: &str, text: &str) -> Trouble {
-        explain(&self.server, command, text)
+        explain(&self.source.address.server.to_string(), command, text)
     }
 }
 
@@ -232,14 +232,21 @@ fn explain(server: &str, command: &str, text: &str) -> Trouble {
         "WRONGPASS" => "refuses the password or the user; check both with redis-cli".to_owned(),
         "MOVED" | "ASK" => {
             let owner = text.rsplit(' ').next().unwrap_or_default();
-            format!(
-                "belongs to a cluster that is moving keys to {owner}; wait until redis-cli \
-                 --cluster check finds all slots stable, then import from each primary again"
-            )
+            return Trouble::Source(format!(
+                "the source {server} belongs to a cluster that is moving keys to {owner}; wait \
+                 until redis-cli --cluster check finds no open slot"
+            ));
+        }
+        "CLUSTERDOWN" => {
+            return Trouble::Source(format!(
+                "the source {server} belongs to a cluster that is down; wait until redis-cli \
+                 CLUSTER INFO shows cluster_state:ok"
+            ));
         }
         "NOPERM" => format!(
             "does not let this user run {command}; as an administrator, run ACL SETUSER NAME \
-             ~* +@read +@connection +@transaction +info, for --follow also &* +psubscribe +config"
+             ~* +@read +@connection +@transaction +info, for --follow also &* +psubscribe +config, \
+             and on each node of a Redis Cluster also +cluster|nodes"
         ),
         "DENIED" => {
             "is in protected mode; run the command on the source's host, or give the source a \
@@ -254,19 +261,6 @@ fn explain(server: &str, command: &str, text: &str) -> Trouble {
         _ => format!("refuses {command} ({text}); see its log"),
     };
     Trouble::Final(Failure::Source(format!("the source {server} {what}")))
-}
-
-/// The addresses of all primaries with keys except for the node that says `myself`. Each line has
-/// an id, `ip:port@port,name`, flags, and from the ninth word on its slots.
-fn other_primaries(nodes: &str) -> Vec<String> {
-    let address = |line: &str| {
-        let words: Vec<_> = line.split(' ').collect();
-        let (address, flags) = (*words.get(1)?, *words.get(2)?);
-        let has = |flag: &str| flags.split(',').any(|other| other == flag);
-        let is_other = has("master") && !has("myself") && words.len() > 8;
-        is_other.then(|| address.split('@').next().unwrap_or_default().to_owned())
-    };
-    nodes.lines().filter_map(address).collect()
 }
 
 #[cfg(test)]
@@ -296,20 +290,11 @@ mod tests {
     }
 
     #[test]
-    fn the_other_primaries_of_a_cluster_are_named() {
-        let nodes = "\
-            a1 10.0.0.1:6379@16379,one myself,master - 0 0 1 connected 0-5460\n\
-            b2 10.0.0.2:6379@16379 master - 0 1 2 connected 5461-10922 10924\n\
-            c3 10.0.0.3:6379@16379 slave b2 0 1 2 connected\n\
-            d4 10.0.0.4:6379@16379 master - 0 1 2 connected\n";
-        assert_eq!(other_primaries(nodes), ["10.0.0.2:6379"]);
-    }
-
-    #[test]
     fn errors_of_single_commands_say_what_to_do() {
         for (text, part) in [
             ("MOVED 3999 10.0.0.7:6381", "moving keys to 10.0.0.7:6381; wait"),
-            ("ASK 3999 10.0.0.7:6381", "import from each primary"),
+            ("ASK 3999 10.0.0.7:6381", "finds no open slot"),
+            ("CLUSTERDOWN The cluster is down", "cluster_state:ok"),
             (
                 "NOPERM this user has no permissions",
                 "run TYPE; as an administrator, run ACL SETUSER",

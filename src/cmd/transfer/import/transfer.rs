@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::{
     changes::Changes,
     kinds::is_same,
+    primaries::Primaries,
     read::{Cursor, Found},
     report::{Report, Unfit},
-    source::{Link, Reply, Trouble},
+    source::Trouble,
     target::Target,
 };
 use crate::{
@@ -67,7 +68,7 @@ enum Cause {
 
 /// An import in progress.
 pub(super) struct Transfer<'a> {
-    pub(super) link: Link,
+    pub(super) primaries: Primaries,
     pub(super) target: &'a mut Target,
     pub(super) rules: Rules,
     pub(super) prefix: &'a [u8],
@@ -86,33 +87,45 @@ enum Change {
 impl Transfer<'_> {
     /// Compares all keys, and begins a new report. Applies `changes` of the source meanwhile.
     pub(super) async fn everything(&mut self, changes: Option<&Changes>) -> Result<(), Trouble> {
-        self.link.send(&[b"DBSIZE"]);
-        let total = self.link.reply().await?.number().and_then(|keys| u64::try_from(keys).ok());
-        let total = total.filter(|_| self.prefix.is_empty());
+        let total = self.primaries.count_keys().await?.filter(|_| self.prefix.is_empty());
         self.progress = Some(Progress::new(self.printer, Unit::Keys, total, 0));
         self.report = Report::default();
-        let mut cursor = Cursor::new(self.prefix);
-        let mut keys = Vec::new();
-        let (mut goes_on, mut done) = (true, 0);
-        while goes_on {
-            let report = &mut self.report;
-            let mut unfit = |why: Unfit, key: &[u8]| report.unfit.entry(why).or_default().add(key);
-            goes_on = self.link.scan(&mut cursor, &mut keys, &mut unfit).await?;
-            if keys.len() >= PAGE || !goes_on {
-                keys.sort_unstable();
-                keys.dedup();
-                done += keys.len() as u64;
-                self.settle(mem::take(&mut keys), Cause::Listed).await?;
-                if let Some(progress) = &mut self.progress {
-                    progress.set(done, format!("{} equal", self.report.same));
-                }
-            }
-            self.apply(changes).await?;
+        let mut done = 0;
+        for primary in 0..self.primaries.links.len() {
+            self.all_of(primary, &mut done, changes).await?;
         }
         if self.rules.delete || self.rules.follow || self.rules.is_comparison {
             self.only_here(changes).await?;
         }
-        self.finish().await
+        self.finish().await?;
+        self.primaries.check().await
+    }
+
+    /// Compares the keys of one primary, and adds their number to `done`.
+    async fn all_of(
+        &mut self,
+        primary: usize,
+        done: &mut u64,
+        changes: Option<&Changes>,
+    ) -> Result<(), Trouble> {
+        let (mut cursor, mut keys, mut goes_on) = (Cursor::new(self.prefix), Vec::new(), true);
+        while goes_on {
+            let (link, report) = (&mut self.primaries.links[primary], &mut self.report);
+            let mut unfit = |why: Unfit, key: &[u8]| report.unfit.entry(why).or_default().add(key);
+            goes_on = link.scan(&mut cursor, &mut keys, &mut unfit).await?;
+            if keys.len() >= PAGE || !goes_on {
+                keys.sort_unstable();
+                keys.dedup();
+                *done += keys.len() as u64;
+                self.settle(mem::take(&mut keys), Cause::Listed).await?;
+                if let Some(progress) = &mut self.progress {
+                    progress.set(*done, format!("{} equal", self.report.same));
+                }
+            }
+            self.apply(changes).await?;
+            self.primaries.keep_alive().await?;
+        }
+        Ok(())
     }
 
     /// Applies the changes that the source has reported. Returns their number.
@@ -156,19 +169,8 @@ impl Transfer<'_> {
             let page = self.target.page(&options).await?;
             let Some(last) = page.entries.last() else { return Ok(()) };
             options.start_after = last.key.clone();
-            for entry in &page.entries {
-                self.link.send(&[b"EXISTS", &entry.key]);
-            }
-            let mut gone = Vec::new();
-            for entry in page.entries {
-                match self.link.reply().await? {
-                    Reply::Text(count) if count == "0" => gone.push(entry.key),
-                    // Another node of the source's cluster has this key, or had it.
-                    Reply::Error(text) if text.starts_with("MOVED") || text.starts_with("ASK") => {}
-                    Reply::Error(text) => return Err(self.link.refused("EXISTS", &text)),
-                    _ => {}
-                }
-            }
+            let keys = page.entries.into_iter().map(|entry| entry.key).collect();
+            let gone = self.primaries.missing(keys).await?;
             self.settle(gone, Cause::OnlyHere).await?;
             self.apply(changes).await?;
         }
@@ -176,27 +178,32 @@ impl Transfer<'_> {
 
     /// Makes keys in Larder as they are in the source, as far as the rules allow.
     async fn settle(&mut self, keys: Vec<Bytes>, cause: Cause) -> Result<(), Trouble> {
-        let mut reading = self.link.read(keys).await?;
-        loop {
-            let found = self.link.next_found(&mut reading).await?;
-            if found.is_empty() {
-                return Ok(());
-            }
-            if cause == Cause::Listed {
-                found.iter().for_each(|(key, found)| self.count(key, found));
-            }
-            if !self.rules.is_dry_run {
-                self.settle_found(found, cause).await?;
+        for (primary, keys) in self.primaries.split(keys).into_iter().enumerate() {
+            let mut reading = self.primaries.links[primary].read(keys).await?;
+            loop {
+                let link = &mut self.primaries.links[primary];
+                let (found, has_field_ttls) = (link.next_found(&mut reading).await?, link.has_field_ttls);
+                if found.is_empty() {
+                    break;
+                }
+                if cause == Cause::Listed {
+                    found.iter().for_each(|(key, found)| self.count(key, found));
+                }
+                if !self.rules.is_dry_run {
+                    self.settle_found(found, has_field_ttls, cause).await?;
+                }
             }
         }
+        Ok(())
     }
 
     async fn settle_found(
         &mut self,
         found: Vec<(Bytes, Found)>,
+        has_field_ttls: bool,
         cause: Cause,
     ) -> Result<(), Trouble> {
-        let stored = self.target.look(&found, self.link.has_field_ttls).await?;
+        let stored = self.target.look(&found, has_field_ttls).await?;
         let (mut writes, mut deletes) = (Vec::new(), Vec::new());
         for ((key, found), stored) in found.into_iter().zip(stored) {
             let Some(change) = self.decide(&key, found, stored.as_ref(), cause) else { continue };
