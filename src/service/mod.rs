@@ -86,8 +86,8 @@ pub use request::{KeyspaceName, Read, Request, ValuePart, Write};
 #[cfg(any(test, fuzzing))]
 pub(crate) use shards::fuzz;
 pub use shards::{
-    ActiveSetting, Answering, KeyspaceMove, LINK_PATH, PlacedKeyspace, RecoveryPlan, Repeat,
-    Routed, RunRedis, ShardOptions, ShardStatus, Shards, SpreadOptions, SpreadProgress,
+    ActiveSetting, Answering, KeyOwner, KeyspaceMove, LINK_PATH, PlacedKeyspace, RecoveryPlan,
+    Repeat, Routed, RunRedis, ShardOptions, ShardStatus, Shards, SpreadOptions, SpreadProgress,
     consistency_of, freshness,
 };
 pub(crate) use shards::{Pieces, route};

@@ -18,8 +18,8 @@
 //! - `scripting`: scripts, and how they run.
 //! - `messages`: Pub/Sub, keyspace notifications and client-side caching.
 //! - `node` has what all clients share, and `errors` the replies to errors.
-//! - Clients of Redis Cluster: `topology` knows where they reach the members, and sends them to the
-//!   leader.
+//! - Clients of Redis Cluster: `topology` and `other_shards` know where they reach the nodes, and
+//!   `redirect` sends them to a leader.
 //!
 //! # Invariants
 //! * Commands of a connection take effect in their order.
@@ -33,6 +33,8 @@ mod errors;
 pub(crate) mod fuzz;
 mod messages;
 mod node;
+mod other_shards;
+mod redirect;
 mod remote;
 mod scripting;
 mod server;

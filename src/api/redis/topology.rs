@@ -1,14 +1,12 @@
 //! The nodes as clients of Redis Cluster see them.
 //!
 //! # Purpose
-//! Such a client sends each command to the primary of the key's slot. All slots belong to one
-//! shard: the leader is its primary, and the other members are its replicas. So writes go straight
-//! to the leader. On the port for these clients, other nodes answer `MOVED` with the address of the
-//! leader.
+//! Such a client sends each command to the primary of the key's slot. The leader of a shard is its
+//! primary, and the other members are its replicas. In an ordinary keyspace, the node's own shard
+//! has all slots. A spread keyspace shows the slots of each shard, with the nodes that
+//! `other_shards` knows. `redirect` names the primary to clients that go elsewhere.
 //!
 //! # Invariants
-//! - `MOVED` only saves a hop. A node that knows no live leader runs the command itself, which
-//!   waits for the next leader. So clients need not know of an election.
 //! - Only members that have just named their address are shown. Some clients remember a dead one
 //!   for long. Members without this port, and those of an earlier release, name none.
 //! - The exception is a node that is cut off. It shows all members that it has known, and itself as
@@ -21,28 +19,28 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::{
     sync::Mutex as AsyncMutex,
     time::{Instant, sleep},
 };
 
 use super::{
-    commands::{arguments::Arguments, command::Command, table},
     node::Node,
-    session::{client::Client, reply::Reply},
+    other_shards::{Announcement, OtherShards},
+    session::client::Client,
 };
 use crate::{
     error::NodeRef,
     net::HostPort,
-    service::{ClusterView, Consistency},
-    state::{DEFAULT_KEYSPACE_NAME, slot},
+    service::ClusterView,
+    state::{PartitionMap, PartitionSet},
 };
 
 /// The word with which a member asks another one for its address.
 pub(super) const ADDRESS: &[u8] = b"cluster-address";
 /// How often the members are asked.
-const INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a member may take to answer. A client may have to wait for two questions, and some wait
 /// only a second for the list of nodes.
 const TIMEOUT: Duration = Duration::from_millis(400);
@@ -71,6 +69,7 @@ pub(super) struct Topology {
     own: HostPort,
     others: Mutex<BTreeMap<u64, Other>>,
     asked: SharedQuestion,
+    pub(super) other_shards: OtherShards,
 }
 
 /// A member that has named its address once.
@@ -83,10 +82,10 @@ struct Other {
 
 /// Lets callers share a question. Each of them gets the answer to one that began after its call.
 #[derive(Default)]
-struct SharedQuestion(AsyncMutex<Option<Instant>>);
+pub(super) struct SharedQuestion(AsyncMutex<Option<Instant>>);
 
 impl SharedQuestion {
-    async fn ask(&self, question: impl Future<Output = ()>) {
+    pub(super) async fn ask(&self, question: impl Future<Output = ()>) {
         let called = Instant::now();
         let mut last_began = self.0.lock().await;
         if last_began.is_none_or(|began| began <= called) {
@@ -103,14 +102,26 @@ pub(super) struct ClusterNode {
     pub(super) address: HostPort,
 }
 
+/// A shard as these clients see it.
+pub(super) struct ClusterShard {
+    pub(super) partitions: PartitionSet,
+    /// Never empty. The first one is the primary.
+    pub(super) nodes: Vec<ClusterNode>,
+}
+
+/// The words with which a node names its address. Empty if it does not answer, or has no such port.
+pub(super) async fn ask_for_address(cluster: &dyn ClusterView, node: &NodeRef) -> Vec<Bytes> {
+    cluster.ask_redis(node, vec![Bytes::from_static(ADDRESS)], TIMEOUT).await.unwrap_or_default()
+}
+
 impl Topology {
     pub(super) fn new(own: HostPort) -> Self {
-        Self { own, others: Mutex::default(), asked: SharedQuestion::default() }
-    }
-
-    /// The address of this node.
-    pub(super) fn own(&self) -> &HostPort {
-        &self.own
+        Self {
+            own,
+            others: Mutex::default(),
+            asked: SharedQuestion::default(),
+            other_shards: OtherShards::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Other>> {
@@ -118,7 +129,7 @@ impl Topology {
     }
 
     /// The leader, if it is another member that clients can reach.
-    fn leader_elsewhere(&self, cluster: &dyn ClusterView) -> Option<ClusterNode> {
+    pub(super) fn leader_elsewhere(&self, cluster: &dyn ClusterView) -> Option<ClusterNode> {
         let leader = cluster.leader_elsewhere()?;
         let address = self.lock().get(&leader.id).filter(|other| other.answers)?.address.clone();
         Some(ClusterNode { id: leader.id, address })
@@ -149,12 +160,35 @@ impl Topology {
         primary.into_iter().chain([own]).chain(cluster_nodes).collect()
     }
 
-    /// Asks the other members for their addresses, for ever.
-    pub(super) async fn follow(&self, cluster: &dyn ClusterView) {
-        loop {
-            self.ask(cluster).await;
-            sleep(INTERVAL).await;
+    /// The shards with their slots, that of this node first. `map` is that of a spread keyspace.
+    pub(super) fn cluster_shards(
+        &self,
+        cluster: &dyn ClusterView,
+        map: Option<&PartitionMap>,
+    ) -> Vec<ClusterShard> {
+        let mut own =
+            ClusterShard { partitions: PartitionSet::ALL, nodes: self.cluster_nodes(cluster) };
+        let mut others = Vec::new();
+        for (shard, partitions) in map.iter().flat_map(|map| map.pieces(PartitionSet::ALL)) {
+            let nodes = self.other_shards.cluster_nodes(shard);
+            // This shard is the proxy for one that has no port for these clients.
+            if !nodes.is_empty() {
+                own.partitions -= partitions;
+                others.push(ClusterShard { partitions, nodes });
+            }
         }
+        [own].into_iter().chain(others).collect()
+    }
+
+    /// Asks the other nodes for their addresses, for ever.
+    pub(super) async fn follow(&self, cluster: &dyn ClusterView) {
+        let members = async {
+            loop {
+                self.ask(cluster).await;
+                sleep(INTERVAL).await;
+            }
+        };
+        join(members, self.other_shards.follow(cluster)).await;
     }
 
     /// Asks the other members for their addresses. After a failover, many clients want them.
@@ -168,8 +202,7 @@ impl Topology {
         let members: Vec<_> = members.filter(|member| member.id != me).collect();
         self.lock().retain(|id, _| members.iter().any(|member| member.id == *id));
         let ask = async |member: &NodeRef| {
-            let words = vec![Bytes::from_static(ADDRESS)];
-            let answer = cluster.ask_redis(member, words, TIMEOUT).await.unwrap_or_default();
+            let answer = ask_for_address(cluster, member).await;
             let address = answer.first().and_then(|word| std::str::from_utf8(word).ok());
             let mut others = self.lock();
             if let Some(address) = address.and_then(|address| address.parse().ok()) {
@@ -185,7 +218,7 @@ impl Topology {
 impl Node {
     /// Answers where clients of Redis Cluster reach this node.
     pub(super) fn cluster_address(&self) -> Option<Vec<Bytes>> {
-        Some(vec![self.topology.as_ref()?.own().to_string().into()])
+        Some(Announcement::words(&self.topology.as_ref()?.own, &*self.cluster))
     }
 }
 
@@ -194,42 +227,6 @@ impl Client {
     pub(super) fn cluster_nodes(&self) -> Option<Vec<ClusterNode>> {
         let topology = self.node.topology.as_ref().filter(|_| self.port != Port::Usual)?;
         Some(topology.cluster_nodes(&*self.node.cluster))
-    }
-
-    /// Whether a command needs the quorum that this node has lost.
-    fn is_down(&self, command: &Command, arguments: &Arguments) -> bool {
-        let Node { cluster, consistency, .. } = &*self.node;
-        let name = self.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
-        cluster.is_cut_off()
-            && (command.may_write() || !matches!(consistency, Consistency::Local { .. }))
-            && table::keys_of(arguments).is_ok_and(|keys| !keys.is_empty())
-            // Another shard may still have its quorum.
-            && cluster.keyspaces().iter().any(|keyspace| keyspace.name == name)
-    }
-
-    /// Sends a client of Redis Cluster to the leader, unless this node runs the command as well.
-    pub(super) fn redirect(&self, command: &Command, arguments: &Arguments) -> Result<(), Reply> {
-        let Port::Cluster { reads_here } = self.port else { return Ok(()) };
-        if self.is_down(command, arguments) {
-            return Err(Reply::error("CLUSTERDOWN this node has no quorum; ask another one"));
-        }
-        // What the node keeps for a transaction is nowhere else.
-        let has_begun =
-            self.transactions.is_watching() || self.transactions.queued().is_some_and(|n| n > 0);
-        if has_begun || reads_here && !command.may_write() {
-            return Ok(());
-        }
-        let Node { topology, cluster, .. } = &*self.node;
-        let leader = topology.as_ref().and_then(|one| one.leader_elsewhere(&**cluster));
-        let Some(ClusterNode { address: HostPort { host, port }, .. }) = leader else {
-            return Ok(());
-        };
-        // A command without keys runs on every node.
-        let Ok(keys) = table::keys_of(arguments) else { return Ok(()) };
-        match keys.first() {
-            Some(key) => Err(Reply::Error(format!("MOVED {} {host}:{port}", slot(key)))),
-            None => Ok(()),
-        }
     }
 }
 

@@ -141,7 +141,15 @@ impl Job<'_> {
 
     fn transfer<'a>(&'a self, primaries: Primaries, target: &'a mut Target) -> Transfer<'a> {
         let Self { rules, prefix, printer, .. } = *self;
-        Transfer { primaries, target, rules, prefix, printer, progress: None, report: Report::default() }
+        Transfer {
+            primaries,
+            target,
+            rules,
+            prefix,
+            printer,
+            progress: None,
+            report: Report::default(),
+        }
     }
 }
 
@@ -158,8 +166,12 @@ pub(crate) async fn run(
     }
     let mut links = source.connect().await?.links;
     if links.len() > 1 {
-        let servers: Vec<_> = links.iter().map(|link| link.source.address.server.to_string()).collect();
-        printer.note(&format!("the source is a Redis Cluster with the primaries {}", servers.join(", ")));
+        let servers: Vec<_> =
+            links.iter().map(|link| link.source.address.server.to_string()).collect();
+        printer.note(&format!(
+            "the source is a Redis Cluster with the primaries {}",
+            servers.join(", ")
+        ));
     }
     let mut left_out = LeftOut::ask(&mut links).await?;
     drop(links);

@@ -20,6 +20,7 @@
 //! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
 //! | `sessions` | sessions of shard 0 on the other shards |
 //! | `commands` | what administrators ask of several shards |
+//! | `owners` | the owners of partitions, for clients of Redis Cluster |
 //! | `messages` | channels and Redis clients on other shards |
 //!
 //! # Invariants
@@ -42,6 +43,7 @@ mod losses;
 mod messages;
 mod mover;
 mod outages;
+mod owners;
 mod progress;
 mod reads;
 mod rebalance;
@@ -70,6 +72,7 @@ pub use answers::Answering;
 pub use link::{LINK_PATH, Repeat};
 pub use losses::RecoveryPlan;
 pub use messages::RunRedis;
+pub use owners::KeyOwner;
 pub use progress::SpreadProgress;
 pub(crate) use reads::ReadAnywhere;
 pub use routed::Routed;

@@ -1,20 +1,29 @@
 //! Commands about the nodes, for clients of Redis Cluster.
 
-use futures::{FutureExt, future::BoxFuture};
+use bytes::Bytes;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, OptionFuture, join},
+};
 
 use super::{
-    arguments::{Arguments, check_arity, subcommand},
+    arguments::{Arguments, check_arity, integer, subcommand},
     command::{Command, Flag, Keys, Run},
     help::{self, other_subcommand},
+    keys::MAX_KEYS_BYTES,
 };
 use crate::{
     api::redis::{
         session::{client::Client, reply::Reply},
-        topology::{ClusterNode, Port, Topology},
+        topology::{ClusterNode, ClusterShard, Port, Topology},
     },
+    error::{Error, Rejection},
     net::HostPort,
-    service::ClusterView,
-    state::{SLOTS, slot},
+    service::{ClusterView, offload, wrong_answer},
+    state::{
+        DEFAULT_KEYSPACE_NAME, Found, PartitionMap, PartitionSet, Query, Range, Right, SLOTS,
+        SLOTS_OF_PARTITION, View, partition_of_slot, slot,
+    },
 };
 
 /// The commands of this file.
@@ -139,20 +148,29 @@ fn cluster<'a>(
 ) -> BoxFuture<'a, Result<Reply, Reply>> {
     async move {
         let (topology, cluster) = (topology(client)?, &*client.node.cluster);
+        let spread = || cluster.installation()?.partitions_of(client.keyspace());
+        let name = subcommand(arguments);
+        if let ("countkeysinslot" | "getkeysinslot", Some((id, _))) = (name.as_str(), spread()) {
+            return keys_in_slot(client, id, &name, arguments).await;
+        }
         // A node may have died a moment ago.
-        topology.ask(cluster).await;
-        describe(topology, cluster, arguments)
+        let others = OptionFuture::from(spread().map(|_| topology.other_shards.ask(cluster)));
+        join(topology.ask(cluster), others).await;
+        describe(topology, cluster, spread().map(|(_, map)| map).as_deref(), arguments)
     }
     .boxed()
 }
 
+/// `map` is set if the client's keyspace is spread.
 fn describe(
     topology: &Topology,
     cluster: &dyn ClusterView,
+    map: Option<&PartitionMap>,
     arguments: &Arguments,
 ) -> Result<Reply, Reply> {
     let name = subcommand(arguments);
     let arity = |count| check_arity(&format!("cluster|{name}"), count, arguments);
+    let all = || topology.cluster_shards(cluster, map);
     let reply = match name.as_str() {
         "keyslot" => {
             arity(3)?;
@@ -160,34 +178,27 @@ fn describe(
         }
         "replicas" | "slaves" => {
             arity(3)?;
-            let cluster_nodes = topology.cluster_nodes(cluster);
-            let wanted = |cluster_node: &ClusterNode| {
-                arguments[2].eq_ignore_ascii_case(node_id(cluster_node).as_bytes())
-            };
-            if !wanted(&cluster_nodes[0]) {
-                let is_known = cluster_nodes.iter().any(wanted);
-                return Err(Reply::error(match is_known {
-                    true => "ERR The specified node is not a master".to_owned(),
-                    false => format!("ERR Unknown node {}", String::from_utf8_lossy(&arguments[2])),
-                }));
-            }
-            let lines = lines(cluster, &cluster_nodes);
-            return Ok(Reply::Array(lines.into_iter().skip(1).map(Reply::bulk).collect()));
+            return replicas(cluster, &all(), &arguments[2]);
         }
-        "slots" => slots(&topology.cluster_nodes(cluster)),
-        "shards" => shards(&topology.cluster_nodes(cluster)),
+        "slots" => slots(&all()),
+        "shards" => Reply::Array(all().iter().map(shard).collect()),
         "nodes" => {
-            let lines = lines(cluster, &topology.cluster_nodes(cluster));
+            let lines = lines(cluster, &all());
             Reply::text(lines.into_iter().map(|line| line + "\n").collect())
         }
-        "info" => Reply::text(info(cluster, topology)),
+        "info" => Reply::text(info(cluster, &all())),
         "myid" => Reply::bulk(id_of(cluster.node().id)),
-        "myshardid" => Reply::bulk(format!("{:0>40}", cluster.cluster_id())),
+        "myshardid" => {
+            let number = map.map_or(0, |_| cluster.shard());
+            Reply::bulk(format!("{number:08x}{:0>32}", cluster.cluster_id()))
+        }
         "countkeysinslot" | "getkeysinslot" | "links" => {
-            let instead = if name == "links" { "larder status" } else { "SCAN or DBSIZE" };
+            let instead = match name.as_str() {
+                "links" => "Use larder status",
+                _ => "Larder's primary has all slots; use SCAN or DBSIZE",
+            };
             return Err(Reply::Error(format!(
-                "ERR unknown subcommand '{}'. Try CLUSTER HELP. Larder's primary has all slots; \
-                 use {instead}",
+                "ERR unknown subcommand '{}'. Try CLUSTER HELP. {instead}",
                 String::from_utf8_lossy(&arguments[1])
             )));
         }
@@ -195,6 +206,76 @@ fn describe(
     };
     arity(2)?;
     Ok(reply)
+}
+
+/// COUNTKEYSINSLOT and GETKEYSINSLOT. As in Redis, a node has no keys in the slots of other shards.
+async fn keys_in_slot(
+    client: &Client,
+    keyspace: u32,
+    name: &str,
+    arguments: &Arguments,
+) -> Result<Reply, Reply> {
+    let is_count = name == "countkeysinslot";
+    check_arity(&format!("cluster|{name}"), if is_count { 3 } else { 4 }, arguments)?;
+    let wanted = u16::try_from(integer(&arguments[2])?).ok().filter(|slot| *slot < SLOTS);
+    let most = if is_count { Some(0) } else { usize::try_from(integer(&arguments[3])?).ok() };
+    let (Some(wanted), Some(most)) = (wanted, most) else {
+        let or_count = if is_count { "" } else { " or number of keys" };
+        return Err(Reply::Error(format!("ERR Invalid slot{or_count}")));
+    };
+    client.check_right(client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME), Right::Read)?;
+    let view = own_partition(client, keyspace, partition_of_slot(wanted)).await?;
+    // Keys with a popular hash tag make a partition large.
+    offload(view.as_ref().map_or(0, |view| 100 * view.keys() as usize), || {
+        let entries = view.iter().flat_map(|view| view.range(Range::default()));
+        let keys = entries.map(|entry| entry.key()).filter(|key| slot(key) == wanted);
+        if is_count {
+            return Ok(Reply::Integer(keys.count() as i64));
+        }
+        let mut bytes = 0;
+        let reply = |key: &[u8]| {
+            bytes += key.len() + size_of::<Reply>();
+            let too_many = || Reply::error("ERR the slot has too many keys; ask for fewer");
+            (bytes <= MAX_KEYS_BYTES).then(|| Reply::bulk(key)).ok_or_else(too_many)
+        };
+        keys.take(most).map(reply).collect::<Result<_, _>>().map(Reply::Array)
+    })
+}
+
+/// The keys of a partition; `None` if another shard has it.
+async fn own_partition(
+    client: &Client,
+    keyspace: u32,
+    partition: u8,
+) -> Result<Option<View>, Error> {
+    let only = PartitionSet::of(partition);
+    let query = Query::Partitions { keyspace, partitions: Some(only) };
+    match client.node.frontend.query(query, client.ctx()).await.map(|answer| answer.found) {
+        Ok(Found::View(view)) => Ok(Some(view.within(only))),
+        Ok(Found::NoKeyspace) => Err(Rejection::NoKeyspace.into()),
+        Ok(_) => Err(wrong_answer()),
+        Err(Error::Rejected(Rejection::Elsewhere { .. })) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The lines of CLUSTER NODES for the replicas of a primary.
+fn replicas(cluster: &dyn ClusterView, all: &[ClusterShard], id: &Bytes) -> Result<Reply, Reply> {
+    let is_wanted = |node: &ClusterNode| id.eq_ignore_ascii_case(node_id(node).as_bytes());
+    let Some(at) = all.iter().position(|shard| shard.nodes.iter().any(is_wanted)) else {
+        return Err(Reply::Error(format!("ERR Unknown node {}", String::from_utf8_lossy(id))));
+    };
+    if !is_wanted(&all[at].nodes[0]) {
+        return Err(Reply::error("ERR The specified node is not a master"));
+    }
+    Ok(Reply::Array(lines(cluster, &all[at..=at]).into_iter().skip(1).map(Reply::bulk).collect()))
+}
+
+/// The first and the last slot of each of a shard's ranges.
+fn ranges(shard: &ClusterShard) -> impl Iterator<Item = [u16; 2]> {
+    let start = |partition: u8| u16::from(partition) * SLOTS_OF_PARTITION;
+    let range = move |(first, last)| [start(first), start(last) + SLOTS_OF_PARTITION - 1];
+    shard.partitions.runs().into_iter().map(range)
 }
 
 /// A node's id as Redis writes it.
@@ -206,8 +287,8 @@ fn node_id(cluster_node: &ClusterNode) -> String {
     id_of(cluster_node.id)
 }
 
-/// All slots, with the primary and its replicas.
-fn slots(cluster_nodes: &[ClusterNode]) -> Reply {
+/// Each range of slots, with its primary and the replicas.
+fn slots(all: &[ClusterShard]) -> Reply {
     let node = |cluster_node: &ClusterNode| {
         let (host, port) = (Reply::bulk(&*cluster_node.address.host), cluster_node.address.port);
         let more = Reply::Map(Vec::new());
@@ -218,17 +299,22 @@ fn slots(cluster_nodes: &[ClusterNode]) -> Reply {
             more,
         ])
     };
-    let range = [0, SLOTS - 1].map(|slot| Reply::Integer(slot.into()));
-    Reply::Array(vec![Reply::Array(
-        range.into_iter().chain(cluster_nodes.iter().map(node)).collect(),
-    )])
+    let mut all: Vec<_> =
+        all.iter().flat_map(|shard| ranges(shard).map(move |range| (range, shard))).collect();
+    all.sort_by_key(|(range, _)| *range);
+    let entry = |(range, shard): ([u16; 2], &ClusterShard)| {
+        let range = range.into_iter().map(|slot| Reply::Integer(slot.into()));
+        Reply::Array(range.chain(shard.nodes.iter().map(node)).collect())
+    };
+    Reply::Array(all.into_iter().map(entry).collect())
 }
 
 fn map<const N: usize>(pairs: [(&str, Reply); N]) -> Reply {
     Reply::Map(pairs.map(|(name, value)| (Reply::bulk(name), value)).into())
 }
 
-fn shards(cluster_nodes: &[ClusterNode]) -> Reply {
+/// An element of CLUSTER SHARDS.
+fn shard(shard: &ClusterShard) -> Reply {
     let node = |(at, cluster_node): (usize, &ClusterNode)| {
         let host = || Reply::bulk(&*cluster_node.address.host);
         let port = || Reply::Integer(cluster_node.address.port.into());
@@ -244,33 +330,40 @@ fn shards(cluster_nodes: &[ClusterNode]) -> Reply {
             ("health", Reply::bulk("online")),
         ])
     };
-    let range = [0, SLOTS - 1].map(|slot| Reply::Integer(slot.into()));
-    Reply::Array(vec![map([
-        ("slots", Reply::Array(range.into())),
-        ("nodes", Reply::Array(cluster_nodes.iter().enumerate().map(node).collect())),
-    ])])
+    let slots = ranges(shard).flatten().map(|slot| Reply::Integer(slot.into()));
+    map([
+        ("slots", Reply::Array(slots.collect())),
+        ("nodes", Reply::Array(shard.nodes.iter().enumerate().map(node).collect())),
+    ])
 }
 
 /// A line for each node, as CLUSTER NODES has them. The members have no second port for clients to
 /// know, and do not ping each other as those of Redis do.
-fn lines(cluster: &dyn ClusterView, cluster_nodes: &[ClusterNode]) -> Vec<String> {
+fn lines(cluster: &dyn ClusterView, all: &[ClusterShard]) -> Vec<String> {
     let (me, epoch) = (cluster.node().id, cluster.status().raft.term);
-    let line = |(at, cluster_node): (usize, &ClusterNode)| {
+    let line = |(shard, at): (&ClusterShard, usize)| {
+        let cluster_node = &shard.nodes[at];
+        let range = |[first, last]: [u16; 2]| format!(" {first}-{last}");
         let myself = if cluster_node.id == me { "myself," } else { "" };
         let (role, primary, slots) = match at {
-            0 => ("master", "-".to_owned(), format!(" 0-{}", SLOTS - 1)),
-            _ => ("slave", node_id(&cluster_nodes[0]), String::new()),
+            0 => ("master", "-".to_owned(), ranges(shard).map(range).collect()),
+            _ => ("slave", node_id(&shard.nodes[0]), String::new()),
         };
         let (id, address) = (node_id(cluster_node), &cluster_node.address);
         let (host, port) = (&address.host, address.port);
         format!("{id} {host}:{port}@0 {myself}{role} {primary} 0 0 {epoch} connected{slots}")
     };
-    cluster_nodes.iter().enumerate().map(line).collect()
+    all.iter()
+        .flat_map(|shard| (0..shard.nodes.len()).map(move |at| (shard, at)))
+        .map(line)
+        .collect()
 }
 
-fn info(cluster: &dyn ClusterView, topology: &Topology) -> String {
+fn info(cluster: &dyn ClusterView, all: &[ClusterShard]) -> String {
     let state = if cluster.present_leader().is_ok() { "ok" } else { "fail" };
-    let (nodes, epoch) = (topology.cluster_nodes(cluster).len(), cluster.status().raft.term);
+    let nodes: usize = all.iter().map(|shard| shard.nodes.len()).sum();
+    let size = all.iter().filter(|shard| !shard.partitions.is_empty()).count();
+    let epoch = cluster.status().raft.term;
     format!(
         "cluster_state:{state}\r\n\
          cluster_slots_assigned:{SLOTS}\r\n\
@@ -278,13 +371,13 @@ fn info(cluster: &dyn ClusterView, topology: &Topology) -> String {
          cluster_slots_pfail:0\r\n\
          cluster_slots_fail:0\r\n\
          cluster_known_nodes:{nodes}\r\n\
-         cluster_size:1\r\n\
+         cluster_size:{size}\r\n\
          cluster_current_epoch:{epoch}\r\n\
          cluster_my_epoch:{epoch}\r\n"
     )
 }
 
-/// No slot ever moves, so no node sends `ASK`.
+/// No node sends `ASK`.
 fn asking(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
     topology(client).map(|_| Reply::OK)
 }

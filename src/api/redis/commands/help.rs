@@ -49,12 +49,14 @@ pub(crate) const CLIENT: Subcommands = &[
 ];
 
 pub(crate) const CLUSTER: Subcommands = &[
+    ("COUNTKEYSINSLOT <slot>", "Return the number of keys in a hash slot of a spread keyspace."),
+    ("GETKEYSINSLOT <slot> <count>", "Return keys in a hash slot of a spread keyspace."),
     ("INFO", "Describe the cluster."),
     ("KEYSLOT <key>", "Return the hash slot of a key."),
     ("MYID", "Return the ID of this node."),
-    ("MYSHARDID", "Return the ID of the only shard."),
+    ("MYSHARDID", "Return the ID of this node's shard."),
     ("NODES", "Describe the nodes, one per line."),
-    ("REPLICAS <id>", "Describe the replicas of the leader."),
+    ("REPLICAS <id>", "Describe the replicas of a leader."),
     ("SHARDS", "Describe the hash slots and their nodes."),
     ("SLOTS", "Return the nodes that serve the hash slots, the leader first."),
 ];

@@ -58,7 +58,11 @@ impl State {
 impl Changes {
     /// Subscribes to one primary's changes of keys with this prefix. All changes from now on are
     /// reported, if the primary is set to do so.
-    pub(super) async fn subscribe(&mut self, source: &Source, prefix: &[u8]) -> Result<(), Trouble> {
+    pub(super) async fn subscribe(
+        &mut self,
+        source: &Source,
+        prefix: &[u8],
+    ) -> Result<(), Trouble> {
         let mut link = source.connect().await?;
         let channels = format!("__keyevent@{}__:*", source.address.database);
         let Reply::Array(3) = link.ask(&[b"PSUBSCRIBE", channels.as_bytes()]).await? else {

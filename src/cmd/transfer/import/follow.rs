@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use super::{
-    Job, changes::Changes, notifications::Notifications, primaries::KEEP_ALIVE, report::Report, source::Trouble,
-    target::Target,
+    Job, changes::Changes, notifications::Notifications, primaries::KEEP_ALIVE, report::Report,
+    source::Trouble, target::Target,
 };
 use crate::cmd::{
     Failure,

@@ -101,7 +101,10 @@ mod tests {
         let shown = |one: &Primary| (one.server.to_string(), one.hostname.clone(), one.is_myself);
         assert_eq!(
             map.primaries.iter().map(shown).collect::<Vec<_>>(),
-            [("10.0.0.1:6379".into(), Some("one".into()), true), ("[::1]:6380".into(), None, false)]
+            [
+                ("10.0.0.1:6379".into(), Some("one".into()), true),
+                ("[::1]:6380".into(), None, false)
+            ]
         );
         let owners = [0, 5461, 10_923, 10_924, 16_383].map(|slot| map.owner(slot).unwrap());
         assert_eq!((owners, map.problem()), ([0, 1, 0, 1, 0], None));

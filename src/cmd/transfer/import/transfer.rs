@@ -182,7 +182,8 @@ impl Transfer<'_> {
             let mut reading = self.primaries.links[primary].read(keys).await?;
             loop {
                 let link = &mut self.primaries.links[primary];
-                let (found, has_field_ttls) = (link.next_found(&mut reading).await?, link.has_field_ttls);
+                let (found, has_field_ttls) =
+                    (link.next_found(&mut reading).await?, link.has_field_ttls);
                 if found.is_empty() {
                     break;
                 }
