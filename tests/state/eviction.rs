@@ -5,7 +5,7 @@ use larder::{
     error::{Bounded, Error, Rejection},
     state::{
         Command, Compare, Condition, Found, KeyspaceInfo, MAX_SESSION_OUTCOMES, MAX_TXN_OPERATIONS,
-        Machine, Operation, OptimisticTxn, Outcome, Policy, Query, SessionId, Ttl, Txn,
+        Machine, Operation, OptimisticTxn, Outcome, Policy, Query, SessionId, ShardStep, Ttl, Txn,
         TxnOperation, ValueType,
     },
     time::UnixMillis,
@@ -14,6 +14,7 @@ use proptest::prelude::*;
 
 use crate::{
     codec::policy,
+    spread::shards,
     support::{
         apply, apply_commands, apply_one, open_machine, restore, sections, set, stamp,
         timed_operation,
@@ -81,8 +82,7 @@ fn pressed() -> impl Strategy<Value = Vec<Pressed>> {
     prop::collection::vec(entry, 1..60)
 }
 
-fn pressed_machine() -> Machine {
-    let mut machine = open_machine();
+fn pressed_machine(mut machine: Machine) -> Machine {
     let create = |name: &str, cap| Operation::CreateKeyspace {
         name: name.into(),
         cap,
@@ -97,6 +97,45 @@ fn over(info: &KeyspaceInfo) -> u64 {
     if info.effective_cap == 0 { 0 } else { info.bytes.saturating_sub(info.effective_cap) }
 }
 
+/// Applies a log to two machines, of which one is often restored. Returns the other one.
+fn check_caps(machine: Machine, log: Vec<Pressed>) -> Result<Machine, TestCaseError> {
+    let (mut steady, mut restarted) = (machine.clone(), machine);
+    let mut now = 0;
+    for Pressed { step, commands, read, restored } in log {
+        now += step;
+        let before: Vec<_> = steady.keyspaces();
+        let mut stamp = stamp(now);
+        if let Found::Values { access_hints, .. } =
+            steady.read(&Query::Get { keyspace: 0, keys: read }).found
+        {
+            stamp.access_hints = access_hints;
+        }
+        let capped = |command: &Command| {
+            matches!(
+                command.operation,
+                Operation::SetKeyspace { .. }
+                    | Operation::SetLimits { .. }
+                    | Operation::SetBudget(_)
+            )
+        };
+        let lowered = commands.iter().any(capped);
+        let applied = apply_commands(&mut steady, stamp.clone(), commands.clone());
+        prop_assert_eq!(&apply_commands(&mut restarted, stamp, commands), &applied);
+        if restored {
+            restarted = restore(&sections(&restarted)).unwrap();
+        }
+        prop_assert_eq!(steady.state_hash(), restarted.state_hash());
+        for info in steady.keyspaces() {
+            let was = before.iter().find(|was| was.id == info.id).map_or(0, over);
+            prop_assert!(lowered || over(&info) <= was, "{info:?}");
+        }
+        steady.check_invariants();
+    }
+    restarted.check_invariants();
+    prop_assert_eq!(sections(&steady), sections(&restarted));
+    Ok(steady)
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
@@ -105,44 +144,34 @@ proptest! {
     /// keys.
     #[test]
     fn caps_hold_at_every_index_and_snapshots_make_no_difference(log in pressed()) {
-        let (mut steady, mut restarted) = (pressed_machine(), pressed_machine());
-        let mut now = 0;
-        for Pressed { step, commands, read, restored } in log {
-            now += step;
-            let before: Vec<_> = steady.keyspaces();
-            let mut stamp = stamp(now);
-            if let Found::Values { access_hints, .. } =
-                steady.read(&Query::Get { keyspace: 0, keys: read }).found
-            {
-                stamp.access_hints = access_hints;
-            }
-            let capped = |command: &Command| matches!(
-                command.operation,
-                Operation::SetKeyspace { .. }
-                    | Operation::SetLimits { .. }
-                    | Operation::SetBudget(_)
-            );
-            let lowered = commands.iter().any(capped);
-            let applied = apply_commands(&mut steady, stamp.clone(), commands.clone());
-            prop_assert_eq!(&apply_commands(&mut restarted, stamp, commands), &applied);
-            if restored {
-                restarted = restore(&sections(&restarted)).unwrap();
-            }
-            prop_assert_eq!(steady.state_hash(), restarted.state_hash());
-            for info in steady.keyspaces() {
-                let was = before.iter().find(|was| was.id == info.id).map_or(0, over);
-                prop_assert!(lowered || over(&info) <= was, "{info:?}");
-            }
-            steady.check_invariants();
+        check_caps(pressed_machine(open_machine()), log)?;
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// The same while each keyspace is divided at some index.
+    #[test]
+    fn caps_hold_in_divided_keyspaces(
+        mut log in pressed(),
+        divided_at in any::<[prop::sample::Index; 3]>(),
+    ) {
+        for (keyspace, at) in (0..).zip(divided_at) {
+            let divide = Operation::Step(ShardStep::Divide { keyspace, splits_multi: false });
+            let at = at.index(log.len().div_ceil(2));
+            log[at].commands.push(Command::new(divide));
         }
-        restarted.check_invariants();
-        prop_assert_eq!(sections(&steady), sections(&restarted));
+        let [machine, _] = shards(0);
+        let mut machine = check_caps(pressed_machine(machine), log)?;
+        apply(&mut machine, 0, Vec::new());
+        prop_assert_eq!(machine.spread_keyspaces().count(), 3);
     }
 }
 
 const SMALL: Bytes = Bytes::from_static(b"v");
 
-fn timed(key: String, value: &Bytes, ms: u64) -> Operation {
+pub(crate) fn timed(key: String, value: &Bytes, ms: u64) -> Operation {
     Operation::Set {
         key: key.into(),
         value: value.clone(),

@@ -35,7 +35,7 @@ pub(crate) fn records() -> BTreeMap<String, Bytes> {
     parse(CODEC)
 }
 
-fn parse(file: &str) -> BTreeMap<String, Bytes> {
+pub(crate) fn parse(file: &str) -> BTreeMap<String, Bytes> {
     let lines = file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|line| {

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod codec;
+mod divided_eviction;
 mod elements;
 mod eviction;
 mod expiring_fields;
@@ -20,5 +21,6 @@ mod relocate;
 mod scripts;
 mod snapshot;
 mod spread;
+mod spread_golden;
 mod staged;
 mod support;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use larder::{
     error::Rejection,
     state::{
-        Command, CopyRun, FEATURE_LEVEL, Found, Machine, Operation, Outcome, PartitionSet, Query,
-        Range, ScanCursor, ShardStep, Versioned, View, partition,
+        Command, CopyRun, Found, Machine, Operation, Outcome, PartitionSet, Query, Range,
+        SPREAD_LEVEL, ScanCursor, ShardStep, Versioned, View, partition,
     },
 };
 use proptest::prelude::*;
@@ -15,14 +15,14 @@ use crate::support::{
     apply_commands, position, restore, sections, set, stamp, three_voters, timed_operation,
 };
 
-const DIVIDE: ShardStep = ShardStep::Divide { keyspace: 0, splits_multi: false };
+pub(crate) const DIVIDE: ShardStep = ShardStep::Divide { keyspace: 0, splits_multi: false };
 
 fn apply(machine: &mut Machine, now: i64, operation: Operation) -> Outcome {
     apply_commands(machine, stamp(now), vec![Command::new(operation)]).remove(0).outcome
 }
 
 #[track_caller]
-fn done(machine: &mut Machine, operation: Operation) {
+pub(crate) fn done(machine: &mut Machine, operation: Operation) {
     let outcome = apply(machine, 0, operation);
     assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
 }
@@ -32,13 +32,13 @@ fn learn(machine: &mut Machine, from: &Machine) {
 }
 
 /// Two shards. "default" has so many keys.
-fn shards(keys: usize) -> [Machine; 2] {
+pub(crate) fn shards(keys: usize) -> [Machine; 2] {
     let [mut first, mut second] = [0, 1].map(|shard: u32| {
         let mut machine = Machine::new();
         machine.apply_membership(position(0), three_voters());
         let addresses = [0, 1].map(|shard| (shard, vec![format!("shard-{shard}:7400")])).into();
         let cluster = [shard as u8 + 1; 16];
-        done(&mut machine, Operation::RaiseLevel(FEATURE_LEVEL));
+        done(&mut machine, Operation::RaiseLevel(SPREAD_LEVEL));
         done(&mut machine, Operation::SetShards { shard, cluster, addresses });
         done(&mut machine, Operation::Open);
         let (shard, cluster) = (1 - shard, [2 - shard as u8; 16]);
@@ -51,7 +51,7 @@ fn shards(keys: usize) -> [Machine; 2] {
     [first, second]
 }
 
-fn view(machine: &Machine, partitions: Option<PartitionSet>) -> View {
+pub(crate) fn view(machine: &Machine, partitions: Option<PartitionSet>) -> View {
     match machine.read(&Query::Partitions { keyspace: 0, partitions }).found {
         Found::View(view) => *view,
         other => panic!("{other:?}"),
@@ -62,7 +62,7 @@ fn entries(view: &View) -> Vec<(Vec<u8>, Versioned)> {
     view.range(Range::default()).map(|one| (one.key().to_vec(), one.versioned())).collect()
 }
 
-fn assert_survives_a_snapshot(machine: &Machine) {
+pub(crate) fn assert_survives_a_snapshot(machine: &Machine) {
     machine.check_invariants();
     let restored = restore(&sections(machine)).unwrap();
     restored.check_invariants();
