@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Client, ClientError, Compare, Condition, GetResult, Operation, SetOptions, Ttl, Txn,
-    pool::Prefer, retry::Kind, types::millis,
+    keyed::Keyed, retry::Kind, types::millis,
 };
 use crate::proto::v1 as pb;
 
@@ -154,7 +154,7 @@ impl Client {
         loop {
             // A lost answer may have had a token, which then ends with its lease.
             let kind = Kind::Write;
-            match waiting.call_by(deadline, kind, Prefer::Leader, request.clone()).await {
+            match waiting.call_by(deadline, kind, request.leader(), request.clone()).await {
                 Err(error) if error.is_outcome_unknown() && Instant::now() + PAUSE < deadline => {
                     sleep(PAUSE).await;
                 }

@@ -50,6 +50,7 @@ mod error;
 mod event;
 mod events;
 mod fill;
+mod keyed;
 mod keyspaces;
 mod lock;
 mod near;

@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{Client, ClientError, Compare, pool::Prefer, retry::Kind, types::millis};
+use super::{Client, ClientError, Compare, keyed::Keyed, retry::Kind, types::millis};
 use crate::proto::v1 as pb;
 
 /// Pause before another attempt.
@@ -156,7 +156,7 @@ impl Client {
         };
         // Another attempt does no harm.
         let deadline = Instant::now() + self.timeout.min(ttl);
-        self.call_by(deadline, Kind::Read, Prefer::Leader, request).await.map(drop)
+        self.call_by(deadline, Kind::Read, request.leader(), request).await.map(drop)
     }
 
     async fn unlock(&self, name: &Bytes, token: u64) -> Result<(), ClientError> {

@@ -269,12 +269,12 @@ impl Client {
         &self.keyspace
     }
 
-    /// Which node a read prefers.
-    pub(super) fn prefer(&self, consistency: Consistency) -> Prefer {
+    /// Which node a read prefers. `leader` is the leader that has its keys.
+    pub(super) fn prefer(&self, consistency: Consistency, leader: Prefer) -> Prefer {
         match consistency {
             Consistency::Local { .. } => Prefer::First,
             _ if self.pool.options.spread_reads => Prefer::Any,
-            Consistency::Linearizable | Consistency::Lease => Prefer::Leader,
+            Consistency::Linearizable | Consistency::Lease => leader,
         }
     }
 
@@ -286,7 +286,7 @@ impl Client {
     ) -> Result<T, ClientError> {
         read(match access {
             Access::Read(consistency) => {
-                self.call(Kind::Read, self.prefer(consistency), request).await?
+                self.call(Kind::Read, self.prefer(consistency, request.leader()), request).await?
             }
             Access::Mixed if self.session.is_some() => {
                 return Err(ClientError::Invalid(

@@ -1,4 +1,4 @@
-//! Where the keyspaces live, if there are several shards: the leader to prefer for each.
+//! Where the keyspaces and partitions live, if there are several shards: the leader to prefer.
 //!
 //! This is only a preference. Every node serves every keyspace, so stale knowledge costs one hop.
 
@@ -7,13 +7,15 @@ use std::{
     sync::Arc,
 };
 
-use super::{Member, Shard, remote::Remote};
+use super::{Member, PlacedKeyspace, Shard, remote::Remote};
 
 /// What a pool knows of the shards. Empty with one shard.
 #[derive(Debug, Default)]
 pub(super) struct Placement {
     /// The shard of each keyspace. Unknown keyspaces count as those of shard 0, as `default` is.
     keyspaces: HashMap<String, u32>,
+    /// For each spread keyspace, the shard of each partition.
+    partitions: HashMap<String, BTreeMap<u8, u32>>,
     /// The shard of each node, by its id.
     nodes: HashMap<u64, u32>,
     /// The known leaders, by shard.
@@ -27,8 +29,7 @@ impl Placement {
         // A shard that does not answer may list a keyspace that has left it.
         for answers in [false, true] {
             for shard in shards.iter().filter(|shard| shard.answers == answers) {
-                let names = shard.keyspaces.iter().map(|keyspace| keyspace.name.clone());
-                placement.keyspaces.extend(names.map(|name| (name, shard.number)));
+                shard.keyspaces.iter().for_each(|keyspace| placement.add(keyspace, shard.number));
                 let id = |member: &Member| (member.node.id, shard.number);
                 placement.nodes.extend(shard.members.iter().map(id));
             }
@@ -36,12 +37,26 @@ impl Placement {
         placement
     }
 
-    /// The leader of the shard that has this keyspace.
-    pub(super) fn leader(&self, keyspace: &str) -> Option<&Arc<Remote>> {
+    fn add(&mut self, keyspace: &PlacedKeyspace, shard: u32) {
+        let PlacedKeyspace { name, partitions, .. } = keyspace;
+        // The owner of partition 0 also has the settings of a spread keyspace.
+        if partitions.is_empty() || partitions.contains(&0) {
+            self.keyspaces.insert(name.clone(), shard);
+        }
+        if !partitions.is_empty() {
+            let owners = self.partitions.entry(name.clone()).or_default();
+            owners.extend(partitions.iter().map(|partition| (*partition, shard)));
+        }
+    }
+
+    /// The leader of the shard that has this keyspace, or this partition of a spread one.
+    pub(super) fn leader(&self, keyspace: &str, partition: Option<u8>) -> Option<&Arc<Remote>> {
         if self.leaders.is_empty() {
             return None;
         }
-        self.leaders.get(self.keyspaces.get(keyspace).unwrap_or(&0))
+        let keyspace = if keyspace.is_empty() { "default" } else { keyspace };
+        let owner = partition.and_then(|one| self.partitions.get(keyspace)?.get(&one));
+        self.leaders.get(owner.or_else(|| self.keyspaces.get(keyspace)).unwrap_or(&0))
     }
 
     /// Stores that the node with this id leads its shard. Ignores an unknown node.
@@ -62,7 +77,7 @@ impl Placement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{NodeRef, PlacedKeyspace};
+    use crate::NodeRef;
 
     /// A shard with one keyspace, and one member whose id is 10 above the shard's number.
     fn shard(number: u32, keyspace: &str, answers: bool) -> Shard {
@@ -91,9 +106,28 @@ mod tests {
             placement.set_leader(id, remote);
         }
         for (keyspace, leader) in [("a", 1), ("default", 0), ("", 0), ("unknown", 0)] {
-            assert!(Arc::ptr_eq(placement.leader(keyspace).unwrap(), &remotes[leader]));
+            assert!(Arc::ptr_eq(placement.leader(keyspace, Some(7)).unwrap(), &remotes[leader]));
         }
         assert!(placement.forget(&remotes[1]) && !placement.forget(&remotes[3]));
-        assert!(placement.leader("a").is_none());
+        assert!(placement.leader("a", None).is_none());
+    }
+
+    #[test]
+    fn a_partition_prefers_the_leader_of_the_answering_shard_that_has_it() {
+        let mut shards = [(0, true), (1, true), (2, false)].map(|(n, is)| shard(n, "default", is));
+        for (shard, partitions) in shards.iter_mut().zip([[1, 2], [0, 3], [3, 4]]) {
+            shard.keyspaces[0].partitions = partitions.into();
+        }
+        let mut placement = Placement::new(&shards);
+        let remotes = ["h:10", "h:11", "h:12"]
+            .map(|address| Arc::new(Remote::new(address.parse().unwrap(), false, 1)));
+        (10..).zip(&remotes).for_each(|(id, remote)| placement.set_leader(id, remote));
+        for (partition, leader) in
+            [(Some(2), 0), (Some(3), 1), (Some(4), 2), (Some(9), 1), (None, 1)]
+        {
+            for name in ["default", ""] {
+                assert!(Arc::ptr_eq(placement.leader(name, partition).unwrap(), &remotes[leader]));
+            }
+        }
     }
 }

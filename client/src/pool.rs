@@ -6,7 +6,7 @@
 //! * An endpoint that is down is still tried, but last.
 //!
 //! The known leader is only a preference. Any node accepts any call, so a wrong guess costs one
-//! hop. With several shards, a call prefers the leader of its keyspace's shard (`placement`).
+//! hop. With several shards, a call prefers the leader of its key's shard (`placement`).
 
 use std::{
     sync::{
@@ -22,6 +22,7 @@ use super::{
     ClientError, Endpoint, LeaderHint, Options, Shard,
     placement::Placement,
     remote::{ConnectFailure, Connection, Remote, ask, lock},
+    slots::partition,
 };
 use crate::proto::{
     Unary,
@@ -45,12 +46,21 @@ const RELIST_UNKNOWN: Duration = Duration::from_secs(1);
 pub(super) enum Prefer {
     /// The leader.
     Leader,
+    /// The leader of the shard that has this partition, if the keyspace is spread. Else the leader.
+    Owner(u8),
     /// All nodes in turn.
     Any,
     /// The first configured endpoint that is up.
     First,
     /// The node with this id.
     Node(u64),
+}
+
+impl Prefer {
+    /// For a call whose keys are in the hash slot of this one.
+    pub(super) fn owner_of(key: &[u8]) -> Self {
+        Self::Owner(partition(key))
+    }
 }
 
 /// The endpoints of one cluster.
@@ -80,9 +90,15 @@ struct Routes {
 }
 
 impl Routes {
-    /// The leader to prefer for this keyspace. Any shard's leader is better than none.
-    fn leader(&self, keyspace: &str) -> Option<&Arc<Remote>> {
-        self.placement.leader(keyspace).or(self.leader.as_ref())
+    /// The leader for a call on this keyspace, if the call prefers one. Any shard's leader is
+    /// better than none.
+    fn leader(&self, prefer: Prefer, keyspace: &str) -> Option<&Arc<Remote>> {
+        let partition = match prefer {
+            Prefer::Leader => None,
+            Prefer::Owner(partition) => Some(partition),
+            Prefer::Any | Prefer::First | Prefer::Node(_) => return None,
+        };
+        self.placement.leader(keyspace, partition).or(self.leader.as_ref())
     }
 
     /// Looks for shards again after at most this time.
@@ -157,7 +173,7 @@ impl Pool {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % order.len();
             order.rotate_left(turn);
         }
-        let leader = routes.leader(keyspace).filter(|_| prefer == Prefer::Leader);
+        let leader = routes.leader(prefer, keyspace);
         // The sort is stable: equals keep their configured or rotated order.
         order.sort_by_key(|remote| {
             let leads = match prefer {
@@ -170,9 +186,9 @@ impl Pool {
         order
     }
 
-    /// The endpoint of the leader for this keyspace, if known and up.
-    pub(super) fn leader(&self, keyspace: &str) -> Option<Arc<Remote>> {
-        lock(&self.routes).leader(keyspace).filter(|leader| !leader.is_down()).cloned()
+    /// The endpoint of the leader that a call on this keyspace prefers, if known and up.
+    pub(super) fn leader(&self, prefer: Prefer, keyspace: &str) -> Option<Arc<Remote>> {
+        lock(&self.routes).leader(prefer, keyspace).filter(|leader| !leader.is_down()).cloned()
     }
 
     /// Returns a connection to an endpoint.

@@ -220,8 +220,7 @@ impl Client {
                 Ok(connection) => {
                     attempts.none_reached = false;
                     // A better endpoint may have become known while connecting.
-                    let leader =
-                        self.pool.leader(&self.keyspace).filter(|_| prefer == Prefer::Leader);
+                    let leader = self.pool.leader(prefer, &self.keyspace);
                     if leader.is_some_and(|leader| {
                         !Arc::ptr_eq(&leader, remote) && !attempts.has_tried(&leader)
                     }) {

@@ -122,8 +122,9 @@ impl Client {
         request.limit = options.limit;
         request.page = true;
         request.page_token = token.map(|token| token.token.clone()).unwrap_or_default();
-        let prefer =
-            token.map_or(self.prefer(options.consistency), |token| Prefer::Node(token.node));
+        let prefer = token.map_or(self.prefer(options.consistency, Prefer::Leader), |token| {
+            Prefer::Node(token.node)
+        });
         let send = |channel, left| {
             let mut request = Request::new(request.clone());
             request.set_timeout(left);
@@ -279,7 +280,7 @@ impl Progress {
             let request = request.clone();
             async move { stub(channel).scan(request).await }.boxed()
         };
-        self.client.open(self.client.prefer(self.options.consistency), send).await
+        self.client.open(self.client.prefer(self.options.consistency, Prefer::Leader), send).await
     }
 
     /// Joins the parts of an entry. Returns it once it is whole.

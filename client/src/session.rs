@@ -27,7 +27,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Client, ClientError, pool::Prefer, remote::lock, retry::Kind, types::millis};
+use super::{
+    Client, ClientError, keyed::Keyed, pool::Prefer, remote::lock, retry::Kind, types::millis,
+};
 use crate::{
     proto::{Unary, v1 as pb},
     terms::MAX_SESSION_OUTCOMES,
@@ -192,7 +194,7 @@ async fn close(client: &Client, session: u64) -> Result<(), ClientError> {
 }
 
 /// A write request that can carry a session.
-pub(super) trait Write: Clone {
+pub(super) trait Write: Keyed + Clone {
     /// Adds the session.
     fn put(&mut self, session: pb::Session);
 }
@@ -268,14 +270,14 @@ impl Client {
         &self,
         mut request: Q,
     ) -> Result<Q::Answer, ClientError> {
-        let deadline = Instant::now() + self.timeout;
+        let (deadline, prefer) = (Instant::now() + self.timeout, request.leader());
         let Some(session) = &self.session else {
-            return self.call_by(deadline, Kind::Write, Prefer::Leader, request).await;
+            return self.call_by(deadline, Kind::Write, prefer, request).await;
         };
         loop {
             let number = session.next_number(deadline).await?;
             request.put(number.wire());
-            match self.call_by(deadline, Kind::Once, Prefer::Leader, request.clone()).await {
+            match self.call_by(deadline, Kind::Once, prefer, request.clone()).await {
                 Err(error) if error.is_session_expired() => session.forget(&number).await,
                 answer => return answer,
             }
