@@ -14,10 +14,14 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
 
 import redis  # noqa: E402
+from redis.crc import key_slot  # noqa: E402
 
+from installation import Installation  # noqa: E402
 from nodes import Nodes, converges, eventually, run_test  # noqa: E402
+from real_cluster import SLOTS, TLS_OFFSET, RealCluster  # noqa: E402
 
 KEYS = int(os.environ.get("REDIS_IMPORT_KEYS", "30000"))
+CLUSTER_KEYS = KEYS // 10
 PASSWORD = "s3cret@/%"
 WRITERS = 4
 
@@ -330,15 +334,21 @@ def refused(source: Source, nodes: Nodes) -> None:
     assert "run the same command again" in said and "CONFIG SET notify-keyspace-events 'xK'" in said, said
 
 
-def encrypted(source: Source, nodes: Nodes, home: Path) -> None:
-    """A source with TLS is read if its certificate is trusted."""
-    name, key, certificate = source.address, home / "tls.key", home / "tls.crt"
+def certified(name: str, home: Path) -> tuple[Path, Path]:
+    """A certificate for an IP address, and its key."""
+    key, certificate = home / "tls.key", home / "tls.crt"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=source", "-days", "2",
          "-addext", f"subjectAltName=IP:{name}", "-addext", "basicConstraints=critical,CA:FALSE",
          "-keyout", key, "-out", certificate],
         check=True, capture_output=True,
     )
+    return certificate, key
+
+
+def encrypted(source: Source, nodes: Nodes, home: Path) -> None:
+    """A source with TLS is read if its certificate is trusted."""
+    name, (certificate, key) = source.address, certified(source.address, home)
     source.settings += ["--tls-port", "6390", "--tls-cert-file", certificate, "--tls-key-file", key]
     source.settings += ["--tls-auth-clients", "no"]
     source.start()
@@ -360,44 +370,115 @@ def authority(home: Path) -> Path:
     return path
 
 
-def cluster(nodes: Nodes, home: Path) -> None:
-    """Each primary of a cluster has a part of the keys, and names the others."""
-    larder(nodes, "keyspace", "create", "parts", "--max-memory", "32MiB")
-    parts, processes = [], []
-    for number, slots in enumerate([(0, 8191), (8192, 16383)], 1):
-        port = 6390 + number
-        folder = home / str(port)
-        folder.mkdir()
-        processes.append(subprocess.Popen(
-            ["redis-server", "--bind", nodes.address, "--port", str(port), "--save", "", "--dir", folder,
-             "--cluster-enabled", "yes", "--cluster-announce-ip", nodes.address],
-            stdout=subprocess.DEVNULL,
-        ))
-        part = redis.Redis(host=nodes.address, port=port)
-        eventually("a part of the cluster", part.ping)
-        part.execute_command("CLUSTER SET-CONFIG-EPOCH", number)
-        part.execute_command("CLUSTER ADDSLOTSRANGE", *slots)
-        parts.append(part)
+def cluster_import(nodes: Installation, source: RealCluster, certificate: Path) -> None:
+    """One command takes all primaries, from the address of any node."""
+    theirs = redis.RedisCluster(source.address, source.ports[0], password=PASSWORD)
+    urls = [f"redis://:{PASSWORD}@{source.address}:{port}" for port in source.ports]
+    with theirs.pipeline() as pipe:
+        for number in range(CLUSTER_KEYS):
+            pipe.set(f"key:{number}", number, ex=100_000 if number % 3 == 0 else None)
+        pipe.hset("user", "name", "ada").sadd("tags", "x").execute()
+    # It needs several requests.
+    theirs.rpush("backlog", *range(40_000))
+    # The address is that of a node without slots.
+    report = json.loads(larder(nodes, "--output", "json", "import", urls[3]))
+    assert report["keys"] == report["copied"] == same_as_cluster(source.nodes[:3], nodes), report
+    assert report["keys"] == CLUSTER_KEYS + 3 and not report["left_out"]["databases"], report
+
+    gone = [f"key:{number}" for number in range(100)]
+    theirs.delete(*gone), theirs.set("key:100", "new")
+    assert "deletes 100 keys" in larder(nodes, "import", "--verify", urls[0], code=3)
+    # A single node leaves the keys of the others alone.
+    own = sum(key_slot(key.encode()) < SLOTS // 3 for key in gone)
+    assert f"deleted {own}," in larder(nodes, "import", "--single-node", "--delete", urls[0])
+    tls = [f"rediss://:{PASSWORD}@{source.address}:{source.ports[1] + TLS_OFFSET}", "--source-ca", str(certificate)]
+    said = larder(nodes, "import", "--replace", "--delete", *tls)
+    assert f"copied 1 key, deleted {100 - own}," in said and said.count("copied") == 1, said
+    assert f"{source.address}:{source.ports[2] + TLS_OFFSET}" in said, said
+    same_as_cluster(source.nodes[:3], nodes)
+
+
+def cluster_refused(nodes: Installation, source: RealCluster) -> None:
+    """An import that would miss keys writes none."""
+    url, last = f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}", source.nodes[2]
+    source.nodes[0].set("b", "new")
+    last.execute_command("CLUSTER SETSLOT", SLOTS - 1, "MIGRATING", source.id(1))
+    for flags in [], ["--follow"]:
+        assert f"is migrating hash slot {SLOTS - 1}; wait" in larder(nodes, "import", *flags, url, code=1)
+    last.execute_command("CLUSTER SETSLOT", SLOTS - 1, "STABLE")
+    last.execute_command("CLUSTER DELSLOTS", SLOTS - 1)
+    assert f"no primary for 1 of its {SLOTS} hash slots" in larder(nodes, "import", url, code=1)
+    last.execute_command("CLUSTER ADDSLOTS", SLOTS - 1)
+    eventually("Redis Cluster", source.is_formed)
+    rights = ["on", ">letter", "~*", "+@read", "+@connection", "+@transaction", "+info"]
+    for node in source.nodes:
+        node.execute_command("ACL SETUSER", "reader", *rights)
+    url = f"redis://reader:letter@{source.address}:{source.ports[0]}"
+    assert "+cluster|nodes" in larder(nodes, "import", url, code=1)
+    assert nodes.ask(0, "EXISTS", "b", kind=3) == b":0\r\n"
+    for node in source.nodes:
+        node.execute_command("ACL SETUSER", "reader", "+cluster|nodes")
+    assert "copied 1 key," in larder(nodes, "import", url)
+
+
+def cluster_follow(nodes: Installation, source: RealCluster) -> None:
+    """The import follows all primaries, also after the one that it was given has failed over."""
+    first, spare = source.nodes[0], source.nodes[3]
+    spare.execute_command("CLUSTER REPLICATE", source.id(0))
+    others = [f"other:{number}" for number in range(300)]  # keys of another program
+    ours = redis.Redis(nodes.address, nodes.port(0, 3))
+    ours.mset(dict.fromkeys(others, "stays"))
+    moving = Import(nodes, "--follow", f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}")
     try:
-        parts[0].execute_command("CLUSTER MEET", nodes.address, 6392)
-        for part in parts:
-            eventually("the cluster", lambda part=part: part.cluster("INFO")["cluster_state"] == "ok")
-        for number in range(1000):
-            for part in parts:
-                try:
-                    part.set(number, number)
-                except redis.exceptions.MovedError:
-                    pass
-        urls = [f"redis://{nodes.address}:{port}" for port in (6391, 6392)]
-        assert f"primaries, too: {nodes.address}:6392" in larder(nodes, "import", "--keyspace", "parts", urls[0])
-        larder(nodes, "import", "--keyspace", "parts", "--replace", "--delete", urls[1])
-        assert larder(nodes, "scan", "--keyspace", "parts", "--keys-only").count("\n") == 1000
-        for url in urls:
-            larder(nodes, "import", "--keyspace", "parts", "--verify", url)
+        moving.until("Following the source")
+        theirs = redis.RedisCluster(source.address, source.ports[1], password=PASSWORD)
+        new = {f"new:{number}": b"%d" % number for number in range(3000)}
+        theirs.mset_nonatomic(new)
+        converges("the changes of all primaries", lambda: ours.mget(new) == list(new.values()))
+        offset = first.info("replication")["master_repl_offset"]
+        eventually("the replica", lambda: spare.info("replication")["slave_repl_offset"] >= offset > 0)
+        source.processes[0].kill()
+        spare.execute_command("CLUSTER FAILOVER", "TAKEOVER")
+        spare.delete("b")  # This change is not reported.
+        moving.until("Following the source", 2)
+        spare.set("{b}later", 1)
+        moving.process.send_signal(signal.SIGINT)
+        # The dead primary cannot get its setting back.
+        assert f"cannot restore notify-keyspace-events of {source.address}:{source.ports[0]}" in moving.ends(0)
     finally:
-        for process in processes:
-            process.kill()
-            process.wait()
+        moving.process.kill()
+    # `b` stays, because an earlier import has written it.
+    assert ours.delete("b", *others) == 1 + len(others)
+    same_as_cluster(source.nodes[1:], nodes)
+    for node in source.nodes[1:]:
+        assert node.config_get("notify-keyspace-events") == {"notify-keyspace-events": ""}
+
+
+def same_as_cluster(primaries: list[redis.Redis], nodes: Nodes) -> int:
+    theirs = {key: found for primary in primaries for key, found in content(primary).items()}
+    ours = content(redis.Redis(host=nodes.address, port=nodes.port(0, 3)))
+    wrong = [key for key in theirs.keys() | ours.keys() if theirs.get(key) != ours.get(key)]
+    assert not wrong, f"{len(wrong)} differ: {wrong[:5]}"
+    return len(theirs)
+
+
+def cluster(home: Path) -> None:
+    """A Redis Cluster of three primaries goes into a keyspace that is spread over two shards."""
+    (folder := home / "cluster").mkdir()
+    with Installation(os.environ["LARDER_BIN"], folder, [1, 1]) as nodes:
+        tls = certified(nodes.address, folder)
+        with RealCluster(nodes.address, folder, 3, spare=1, password=PASSWORD, tls=tls) as source:
+            try:
+                nodes.start_all()
+                source.form()
+                nodes.larder("keyspace", "spread", "default")
+                cluster_import(nodes, source, tls[0])
+                cluster_refused(nodes, source)
+                cluster_follow(nodes, source)
+            except BaseException:
+                print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
+                raise
+    print("imported a Redis Cluster into a spread keyspace")
 
 
 def main() -> None:
@@ -409,12 +490,12 @@ def main() -> None:
                 for step in (look_first, large, follow, compare, way_back, stopped, refused):
                     step(source, nodes)
                 encrypted(source, nodes, Path(home))
-                cluster(nodes, Path(home))
             except BaseException:
                 print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
                 raise
             finally:
                 source.stop()
+        cluster(Path(home))
 
 
 run_test(main)

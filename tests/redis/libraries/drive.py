@@ -4,7 +4,8 @@
 
 With --followers, the address leads only to nodes that are not killed. Then no command may fail.
 If the name ends with -partition, the leader is cut off from its peers instead, and still takes
-connections of clients.
+connections of clients. If it ends with -spread, there are three shards, and the keyspace is spread
+before the leader of one is killed. After both, the program's writes must go straight to the owners.
 
 The program finds the address in $REDIS_URL. A client of Redis Cluster finds all nodes in
 $REDIS_NODES, as host:port with commas between them. The program prints `ready` when it has written
@@ -21,6 +22,7 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
 
+from installation import Installation  # noqa: E402
 from nodes import Nodes, eventually, exit_with  # noqa: E402
 from partition import Network, assert_is_down  # noqa: E402
 from service import Service, leader  # noqa: E402
@@ -61,7 +63,12 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
         assert program.poll() is None, f"the program ended with {program.returncode} too early"
         led = leader(nodes)
         assert not followers or led == service.without, "another node leads; start again"
-        if network:
+        if isinstance(nodes, Installation):
+            nodes.larder("keyspace", "spread", "default")
+            nodes.wait_for_straight_writes()
+            nodes.fail_over()
+            nodes.wait_for_straight_writes()
+        elif network:
             network.cut_off(led)
             assert_is_down(nodes, led)
         else:
@@ -81,7 +88,8 @@ def main(*arguments: str) -> None:
     begun = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="larder-library-") as home:
         output = Path(home) / "output"
-        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
+        where = (os.environ["LARDER_BIN"], Path(home))
+        with Installation(*where, [1, 1, 3]) if name.endswith("-spread") else Nodes(*where) as nodes:
             try:
                 result = run(name, command, nodes, output, followers)
             except (AssertionError, subprocess.TimeoutExpired) as error:

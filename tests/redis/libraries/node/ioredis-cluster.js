@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { setImmediate } from 'node:timers/promises'
+import calculateSlot from 'cluster-key-slot'
 import { Cluster } from 'ioredis'
 
 const nodes = process.env.REDIS_NODES.split(',').map(node => {
@@ -39,13 +40,19 @@ while (!killed) {
 }
 
 // After MOVED, ioredis corrects one slot at once and the others later. Meanwhile it refuses a
-// pipeline with keys of both kinds.
+// pipeline with keys of both kinds, as it does one with the keys of several primaries.
 const refresh = () => new Promise(done => client.refreshSlotsCache(done))
 while (await refresh()) await setImmediate()
-const pipeline = client.pipeline()
-for (const key of written) pipeline.get(key)
-const values = await pipeline.exec()
-assert.deepEqual(values, written.map(key => [null, key.toUpperCase()]))
+const byPrimary = new Map()
+for (const key of written) {
+  const [primary] = client.slots[calculateSlot(key)]
+  if (!byPrimary.has(primary)) byPrimary.set(primary, [])
+  byPrimary.get(primary).push(key)
+}
+for (const keys of byPrimary.values()) {
+  const values = await client.pipeline(keys.map(key => ['get', key])).exec()
+  assert.deepEqual(values, keys.map(key => [null, key.toUpperCase()]))
+}
 
 const found = new Set()
 for (const node of client.nodes('master')) {

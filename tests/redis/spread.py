@@ -1,0 +1,205 @@
+"""A spread keyspace for Redis clients: with one address, and as a Redis Cluster."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "foreign"))
+
+import redis  # noqa: E402
+import spread_compare  # noqa: E402
+from installation import LIMIT, Installation  # noqa: E402
+from real_cluster import SLOTS, RealCluster  # noqa: E402
+from redis.crc import key_slot  # noqa: E402
+from wire import Connection  # noqa: E402
+
+from nodes import converges, eventually, run_test  # noqa: E402
+
+SEQUENCES = int(os.environ.get("REDIS_SEQUENCES", "40"))
+FIRST_SEED = int(os.environ.get("REDIS_SEED", "0"))
+PROGRAMS = HERE / "libraries" / "python"
+# The slots of three shards, and a key of each.
+RANGES = [[(0, 5503)], [(8192, 13631)], [(5504, 8191), (13632, 16383)]]
+KEYS = ["b", "foo", "c"]
+
+
+def start(stack: ExitStack, command: list, output: Path, **env: str) -> subprocess.Popen:
+    """Starts a program, which ends with the stack at the latest."""
+    with open(output, "wb") as file:
+        process = subprocess.Popen(command, env=os.environ | env, stdout=file, stderr=file)
+    stack.callback(process.wait)
+    stack.callback(process.kill)
+    return process
+
+
+def benchmark(nodes: Installation, *more: str) -> list:
+    where = ["-h", nodes.address, "-p", str(nodes.port(0, 4))]
+    return ["redis-benchmark", "--cluster", *where, "-t", "set", "-c", "3", "-r", "1000", *more]
+
+
+def rebalance_and_failover(nodes: Installation, home: Path, stack: ExitStack) -> None:
+    """redis-py and redis-benchmark follow the slots while they move, and after a leader's death."""
+    said = home / "redis-py"
+    command = [sys.executable, PROGRAMS / "redis_cluster.py"]
+    program = start(stack, command, said, REDIS_NODES=nodes.cluster_nodes())
+    eventually("redis-py", lambda: "ready\n" in said.read_text() or program.poll(), LIMIT)
+    command = [nodes.binary, "--endpoints", nodes.endpoint(0), "keyspace", "spread", "default"]
+    spreading = start(stack, command, home / "spread")
+    # redis-benchmark uses only the primaries that have slots when it starts.
+    eventually("three primaries", lambda: b"size:3" in nodes.ask(0, "CLUSTER", "INFO"), LIMIT)
+    load = start(stack, benchmark(nodes, "-q", "-n", "1000000000"), home / "benchmark")
+    assert spreading.wait(LIMIT) == 0, (home / "spread").read_text()
+    nodes.wait_for_straight_writes()
+    assert load.poll() is None, (home / "benchmark").read_text()
+    # It ends with any broken connection.
+    load.kill()
+    nodes.fail_over()
+    nodes.wait_for_straight_writes()
+    # The program expects only its own keys with this prefix.
+    ours = redis.Redis(nodes.address, nodes.port(0, 3))
+    assert ours.delete(*ours.keys("key:{*")) > 0
+    assert ours.set("leader-killed", "yes")
+    assert program.wait(LIMIT) == 0, said.read_text()
+    print(f"redis-py on a spread keyspace: {said.read_text().splitlines()[-1]}")
+    before = nodes.sets()
+    subprocess.run(benchmark(nodes, "-n", "300"), capture_output=True, timeout=LIMIT, check=True)
+    assert nodes.went_straight(before), (before, nodes.sets())
+
+
+def topology(nodes: Installation) -> None:
+    """All nodes show the slots of each shard, its leader first, then its other running nodes."""
+    expected = set()
+    for shard, leader, ranges in zip(nodes.shards, nodes.leaders(), RANGES, strict=True):
+        others = (one for one in shard if one in nodes.processes and one != leader)
+        replicas = frozenset(nodes.port(one, 4) for one in others)
+        expected |= {(*one, nodes.port(leader, 4), replicas) for one in ranges}
+
+    def agree(ordinal: int) -> bool:
+        client = redis.Redis(nodes.address, nodes.port(ordinal, 4), protocol=3)
+        slots = client.execute_command("CLUSTER", "SLOTS")
+        found = {(*one[:2], one[2][1], frozenset(node[1] for node in one[3:])) for one in slots}
+        assert found == expected and slots == sorted(slots), slots
+        found = set()
+        for shard in client.execute_command("CLUSTER", "SHARDS"):
+            primary, *replicas = (node[b"port"] for node in shard[b"nodes"])
+            ranges = zip(shard[b"slots"][::2], shard[b"slots"][1::2], strict=True)
+            found |= {(*one, primary, frozenset(replicas)) for one in ranges}
+        assert found == expected, found
+        return True
+
+    for ordinal in nodes.processes:
+        converges(f"the slots on node {ordinal}", lambda ordinal=ordinal: agree(ordinal))
+    # This compares CLUSTER NODES of all nodes.
+    command = ["redis-cli", "--cluster", "check", f"{nodes.address}:{nodes.port(0, 4)}"]
+    checked = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT).stdout
+    assert "All nodes agree" in checked and f"All {SLOTS} slots covered" in checked, checked
+    ids = {nodes.ask(ordinal, "CLUSTER", "MYSHARDID") for ordinal in nodes.processes}
+    assert len(ids) == len(nodes.shards), ids
+
+
+def redirects(nodes: Installation) -> None:
+    """Only the leader of a key's shard runs a command, and the replies of a pipeline keep order."""
+    leaders = nodes.leaders()
+    assert nodes.ask(0, "FLUSHDB") == b"+OK\r\n"
+    moved = [
+        f"-MOVED {key_slot(key.encode())} {nodes.address}:{nodes.port(leader, 4)}\r\n".encode()
+        for key, leader in zip(KEYS, leaders, strict=True)
+    ]
+    for ordinal in sorted(nodes.processes, key=lambda ordinal: ordinal not in leaders):
+        node = Connection(nodes.address, nodes.port(ordinal, 4))
+        node.send(*(["SET", key, key] for key in KEYS))
+        for leader, redirect in zip(leaders, moved, strict=True):
+            assert node.reply() == (b"+OK\r\n" if leader == ordinal else redirect)
+        if ordinal not in leaders:
+            node.send(["READONLY"], *(["STRLEN", key] for key in KEYS))
+            assert [node.reply() for _ in range(4)] == [b"+OK\r\n", *moved[:2], b":1\r\n"]
+    node = Connection(nodes.address, nodes.port(0, 4))
+    node.send(["MULTI"], ["INCR", "{foo}n"], ["EXEC"], ["MGET", *KEYS])
+    replies = [node.reply() for _ in range(4)]
+    assert replies[1] == moved[1] and replies[2].startswith(b"-EXECABORT"), replies
+    assert replies[3] == b"*3\r\n$1\r\nb\r\n$3\r\nfoo\r\n$1\r\nc\r\n", replies
+
+    for key, owner in zip(KEYS, leaders, strict=True):
+        only, slot = f"*1\r\n${len(key)}\r\n{key}\r\n".encode(), key_slot(key.encode())
+        assert nodes.ask(owner, "KEYS", "*") == only and nodes.ask(owner, "DBSIZE") == b":1\r\n"
+        assert nodes.ask(owner, "CLUSTER", "GETKEYSINSLOT", slot, 9) == only
+        assert nodes.ask(owner, "CLUSTER", "COUNTKEYSINSLOT", slot ^ 1) == b":0\r\n"
+        for leader in leaders:
+            count = nodes.ask(leader, "CLUSTER", "COUNTKEYSINSLOT", slot)
+            assert count == b":%d\r\n" % (leader == owner), count
+    for wrong in ["COUNTKEYSINSLOT", SLOTS], ["GETKEYSINSLOT", 0, -1]:
+        assert nodes.ask(0, "CLUSTER", *wrong).startswith(b"-ERR Invalid slot")
+
+    # In an ordinary keyspace, the shard of each node has all slots.
+    nodes.larder("keyspace", "create", "1")
+    node = Connection(nodes.address, nodes.port(leaders[1], 4))
+    node.send(["SELECT", 1], ["CLUSTER", "SLOTS"], ["MSETNX", "b", 1, "foo", 2])
+    assert node.reply() == b"+OK\r\n" and node.reply().startswith(b"*1\r\n*3\r\n:0\r\n:16383\r\n")
+    assert node.reply() == b":1\r\n"
+
+
+def notifications(nodes: Installation) -> None:
+    """A subscriber hears of the keys of its node's shard, or on the usual port of all keys."""
+    leader, pattern = nodes.leaders()[1], "__keyevent@0__:set"
+    heard = {}
+    for kind in (3, 4):
+        client = redis.Redis(nodes.address, nodes.port(leader, kind))
+        client.config_set("notify-keyspace-events", "E$")
+        heard[kind] = client.pubsub()
+        heard[kind].subscribe(pattern)
+        assert heard[kind].get_message(timeout=LIMIT)["type"] == "subscribe"
+    for key in KEYS:
+        assert nodes.ask(0, "SET", key, 1, kind=3) == b"+OK\r\n"
+    assert {heard[3].get_message(timeout=LIMIT)["data"].decode() for _ in KEYS} == set(KEYS)
+    assert nodes.ask(0, "SET", "{foo}last", 1, kind=3) == b"+OK\r\n"
+    assert [heard[4].get_message(timeout=LIMIT)["data"] for _ in range(2)] == [b"foo", b"{foo}last"]
+    for subscriber in heard.values():
+        subscriber.close()
+
+
+def beside_redis(nodes: Installation, home: Path, stack: ExitStack, cluster: RealCluster) -> None:
+    address = (nodes.address, 6379)
+    settings = ["--bind", address[0], "--port", str(address[1]), "--save", "", "--dir", home]
+    start(stack, ["redis-server", *settings], home / "redis")
+    eventually("Redis", lambda: Connection(*address).ask("PING") == b"+PONG\r\n")
+    cluster.form()
+    ours, theirs = (nodes.address, nodes.port(0, 3)), (nodes.address, cluster.ports[0])
+    spread_compare.run(ours, address, theirs, range(FIRST_SEED, FIRST_SEED + SEQUENCES))
+
+
+def django(nodes: Installation) -> None:
+    """Django's `set_many` is a MULTI across slots."""
+    nodes.larder("keyspace", "spread", "default", "--split-multi")
+    assert nodes.ask(0, "SET", "leader-killed", "yes", kind=3) == b"+OK\r\n"
+    env = os.environ | {"REDIS_URL": f"redis://{nodes.address}:{nodes.port(0, 3)}"}
+    backend = "django.core.cache.backends.redis.RedisCache"
+    command = [sys.executable, PROGRAMS / "django_cache.py", backend]
+    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=LIMIT)
+    assert done.returncode == 0 and "all methods" in done.stdout, done.stderr
+    print("Django on a spread keyspace: all methods of the cache")
+
+
+def main() -> None:
+    with ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="larder-spread-")))
+        nodes = stack.enter_context(Installation(os.environ["LARDER_BIN"], home, [1, 1, 3]))
+        cluster = stack.enter_context(RealCluster(nodes.address, home, 1))
+        try:
+            nodes.start_all()
+            rebalance_and_failover(nodes, home, stack)
+            topology(nodes)
+            redirects(nodes)
+            notifications(nodes)
+            beside_redis(nodes, home, stack, cluster)
+            django(nodes)
+        except BaseException:
+            # The reason comes last, because a long output loses its beginning.
+            print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
+            raise
+
+
+run_test(main)
