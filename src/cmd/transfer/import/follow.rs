@@ -62,6 +62,7 @@ async fn keep_going(
     notifications: &Notifications,
 ) -> Result<Report, Failure> {
     let mut target = job.target();
+    target.remember_keys().await?;
     let mut away_since = None;
     loop {
         let begun = Instant::now();

@@ -2,11 +2,12 @@
 //!
 //! A key is not read while a write to it is under way.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{collections::HashSet, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::read::Found;
 use crate::{
@@ -38,6 +39,8 @@ pub(super) struct Target {
     deleted: u64,
     /// Keys that another client has written before they could be deleted.
     again: Vec<Bytes>,
+    /// See [`Target::remember_keys`].
+    written: Option<HashSet<u64>>,
 }
 
 impl Target {
@@ -57,6 +60,7 @@ impl Target {
             counted: BulkCounts::default(),
             deleted: 0,
             again: Vec::new(),
+            written: None,
         }
     }
 
@@ -65,9 +69,18 @@ impl Target {
         self.patiently(async || self.client.scan_page(options, None).await).await
     }
 
-    /// Whether this process has written the value with this version.
-    pub(super) fn has_written(&self, version: u64) -> bool {
+    /// Keeps the hashes of the written keys, if there are several shards. In a spread keyspace, the
+    /// key of another client on another shard may have the same version as a written key.
+    pub(super) async fn remember_keys(&mut self) -> Result<(), Failure> {
+        let are_several = self.patiently(async || self.client.has_several_shards().await).await?;
+        self.written = are_several.then(HashSet::new);
+        Ok(())
+    }
+
+    /// Whether this process has written this version of a key.
+    pub(super) fn has_written(&self, key: &[u8], version: u64) -> bool {
         self.bulk.has_written(version)
+            && self.written.as_ref().is_none_or(|written| written.contains(&xxh3_64(key)))
     }
 
     /// Reads keys, which the source has in this way. Whether the fields of hashes expire takes more
@@ -112,6 +125,9 @@ impl Target {
     /// Writes keys. The answers may come later.
     pub(super) async fn write(&mut self, keys: Vec<BulkKey>) -> Result<(), Failure> {
         for key in keys {
+            if let Some(written) = &mut self.written {
+                written.insert(xxh3_64(&key.key));
+            }
             self.bulk.write(&self.keyspace, key).await.map_err(stopped)?;
         }
         Ok(())

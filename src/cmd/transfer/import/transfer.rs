@@ -242,7 +242,7 @@ impl Transfer<'_> {
             (Found::Value(value, expires), _) => (value, expires),
             (Found::Missing | Found::Unfit(_), None) => return None,
             (Found::Missing | Found::Unfit(_), Some(here)) => {
-                if self.may_delete(cause, here.version) {
+                if self.may_delete(cause, key, here.version) {
                     return Some(Change::Delete(key.clone(), here.version));
                 }
                 if cause == Cause::OnlyHere && !is_ending(here.ttl) {
@@ -271,13 +271,13 @@ impl Transfer<'_> {
         }
     }
 
-    fn may_delete(&self, cause: Cause, version: u64) -> bool {
+    fn may_delete(&self, cause: Cause, key: &[u8], version: u64) -> bool {
         let Rules { is_comparison, delete, follow, .. } = self.rules;
         !is_comparison
             && match cause {
                 Cause::Changed => true,
                 Cause::OnlyHere if delete => true,
-                _ => follow && self.target.has_written(version),
+                _ => follow && self.target.has_written(key, version),
             }
     }
 }
