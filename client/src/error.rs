@@ -255,6 +255,11 @@ impl ClientError {
         self.reason() == "COMPACTED"
     }
 
+    /// Whether the keyspace is spread, and the request needs keys of several hash slots at once.
+    pub fn is_cross_slot(&self) -> bool {
+        self.reason() == "CROSS_SLOT"
+    }
+
     /// Whether a transaction's answer would exceed its size limit.
     pub fn is_answer_too_large(&self) -> bool {
         self.reason() == "ANSWER_TOO_LARGE"

@@ -2,8 +2,8 @@
 //!
 //! [`Bulk`] collects keys into batches and keeps several of them in flight. Each batch is applied
 //! exactly once, so a lost answer neither writes a key a second time over a later write of another
-//! client, nor counts it twice. Writing waits while too many batches are unanswered, so the memory
-//! for them is bounded.
+//! client, nor counts it twice. A spread keyspace is an [exception](super::sending). Writing waits
+//! while too many batches are unanswered, so the memory for them is bounded.
 //!
 //! Two writes to the same key keep their order. A key that the cluster refuses for its own sake
 //! does not stop the others: see [`Bulk::take_refused`].
@@ -27,7 +27,7 @@ use tokio::{
 use tonic::Code;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{gathering::Gathering, long_ttl, versions::Versions};
+use super::{gathering::Gathering, long_ttl, sending::Sender, versions::Versions};
 use crate::{
     client::{
         AnyEntry, AnyValue, Applied, BatchOutcome, Client, ClientError, Condition, Consistency,
@@ -227,8 +227,8 @@ pub(crate) struct RefusedKey {
 
 /// Writes keys, in batches.
 pub(crate) struct Bulk {
-    /// Writes exactly once. Its keyspace is the one of the current batch.
-    client: Client,
+    /// Its keyspace is the one of the current batch.
+    sender: Sender,
     keyspace: Arc<str>,
     options: BulkOptions,
     /// The current batch, with its bytes and parts.
@@ -256,9 +256,8 @@ pub(crate) struct Bulk {
 impl Bulk {
     /// Prepares to write to the client's cluster.
     pub(crate) fn new(client: &Client, options: BulkOptions) -> Self {
-        let client = client.with_timeout(options.patience).exactly_once();
         Self {
-            client,
+            sender: Sender::new(client, options.patience),
             keyspace: Arc::default(),
             options,
             keys: Vec::new(),
@@ -322,7 +321,7 @@ impl Bulk {
         let BulkKey { key, value, expires } = key;
         let AnyValue::Elements(kind, elements) = value else { return Ok(()) };
         let large = Gathering::new(key, kind);
-        let version = large.write(&self.client, elements, expires, self.options.replace).await?;
+        let version = large.write(self.client(), elements, expires, self.options.replace).await?;
         self.wrote_apart(version);
         Ok(())
     }
@@ -334,7 +333,7 @@ impl Bulk {
     pub(crate) async fn enter(&mut self, keyspace: &Arc<str>) -> Result<(), ClientError> {
         self.settle().await?;
         if self.keyspace != *keyspace {
-            self.client = self.client.keyspace(keyspace);
+            self.sender = self.sender.keyspace(keyspace);
             self.keyspace = Arc::clone(keyspace);
             self.room = None;
         }
@@ -361,7 +360,7 @@ impl Bulk {
 
     /// The client for the present keyspace, which writes exactly once.
     pub(crate) fn client(&self) -> &Client {
-        &self.client
+        &self.sender.once
     }
 
     /// Sends everything and waits for all answers.
@@ -411,7 +410,7 @@ impl Bulk {
         let batch = Batch { sequence: self.sequence, keyspace, keys };
         self.sequence += 1;
         (self.bytes, self.parts) = (0, 0);
-        self.tasks.spawn(store(self.client.clone(), batch, self.options.replace));
+        self.tasks.spawn(store(self.sender.clone(), batch, self.options.replace));
         Ok(())
     }
 
@@ -423,7 +422,7 @@ impl Bulk {
         if self.options.evict {
             return Ok(());
         }
-        let (room, cap) = room(&self.client, &self.keyspace).await?;
+        let (room, cap) = room(self.client(), &self.keyspace).await?;
         self.room = None;
         if room < key.counted() { Err(no_room(&self.keyspace, cap)) } else { Ok(()) }
     }
@@ -468,10 +467,11 @@ impl Bulk {
         if self.room.is_none_or(|room| room < needed) {
             // Only then do the counted bytes include all that was sent.
             self.drain(0).await?;
-            let (room, cap) = room(&self.client, &self.keyspace).await?;
+            let (room, cap) = room(self.client(), &self.keyspace).await?;
             self.room = Some(room);
             // Some of the keys may exist already, and take no further room.
-            if room < needed && growth(&self.client, &self.keys, self.options.replace).await? > room
+            if room < needed
+                && growth(self.client(), &self.keys, self.options.replace).await? > room
             {
                 return Err(no_room(&self.keyspace, cap));
             }
@@ -540,7 +540,7 @@ fn ttl(expires: Option<Instant>, now: Instant, replace: bool) -> Option<Ttl> {
 }
 
 /// Writes a batch.
-async fn store(client: Client, batch: Batch, replace: bool) -> Result<Done, ClientError> {
+async fn store(sender: Sender, batch: Batch, replace: bool) -> Result<Done, ClientError> {
     let Batch { sequence, keyspace, keys } = batch;
     let (now, condition) =
         (Instant::now(), if replace { Condition::None } else { Condition::IfAbsent });
@@ -561,10 +561,10 @@ async fn store(client: Client, batch: Batch, replace: bool) -> Result<Done, Clie
         let options = SetOptions { condition, ttl, return_previous: false };
         operations.push(set(key, value, options));
     }
-    for ((key, ttl), result) in sent.into_iter().zip(send_each(&client, operations).await?) {
+    for ((key, ttl), result) in sent.into_iter().zip(sender.send_each(operations).await?) {
         match result {
             Ok(BatchOutcome::Set(set)) => {
-                long_ttl::extend(&client, &key, ttl).await?;
+                long_ttl::extend(&sender.once, &key, ttl).await?;
                 done.counts.written += 1;
                 done.versions.push(set.version);
             }
@@ -580,30 +580,6 @@ async fn store(client: Client, batch: Batch, replace: bool) -> Result<Done, Clie
         }
     }
     Ok(done)
-}
-
-/// The result of each operation. One invalid operation makes a node refuse its whole batch, so they
-/// are then sent one by one.
-async fn send_each(
-    client: &Client,
-    operations: Vec<Operation>,
-) -> Result<Vec<Result<BatchOutcome, ClientError>>, ClientError> {
-    if operations.is_empty() {
-        return Ok(Vec::new());
-    }
-    match client.batch(operations.clone()).await {
-        Err(error) if error.code() == Code::InvalidArgument => {}
-        answer => return answer.map(|answer| answer.results),
-    }
-    let mut results = Vec::with_capacity(operations.len());
-    for operation in operations {
-        match client.batch(vec![operation]).await {
-            Ok(answer) => results.extend(answer.results),
-            Err(error) if error.code() == Code::InvalidArgument => results.push(Err(error)),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(results)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Writes a collection with more elements than a request can have.
 //!
 //! They gather under another key, so that nobody sees a part of them. That key expires if the
-//! writer does not go on.
+//! writer does not go on. It has the hash slot of the target, because a spread keyspace renames
+//! only within a slot.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{bulk::ELEMENT_OVERHEAD_BYTES, long_ttl};
 use crate::{
     client::{Client, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, TtlChange},
-    state::MAX_HASH_FIELDS,
+    state::{MAX_HASH_FIELDS, slot},
 };
 
 /// How long the other key stays after the last elements.
@@ -32,9 +33,18 @@ pub(crate) struct Gathering {
     written: usize,
 }
 
+/// Hash tags of four letters. Each slot has one of them.
+fn tags() -> impl Iterator<Item = [u8; 4]> {
+    let tag = |number: u32| [0, 1, 2, 3].map(|at| b'a' + (number / 26_u32.pow(at) % 26) as u8);
+    (0..26_u32.pow(4)).map(tag)
+}
+
 impl Gathering {
     pub(crate) fn new(target: Bytes, kind: ElementsType) -> Self {
-        let key = format!("larder-restore:{:016x}", xxh3_64(&target)).into();
+        let wanted = slot(&target);
+        let tag = tags().find(|tag| slot(tag) == wanted).unwrap_or_default();
+        let tag = tag.escape_ascii();
+        let key = format!("larder-restore:{{{tag}}}{:016x}", xxh3_64(&target)).into();
         Self { target, key, kind, written: 0 }
     }
 
@@ -128,5 +138,22 @@ impl Gathering {
     pub(crate) async fn give_up(&self, client: &Client) {
         // The first error says more than a second one.
         let _ = client.delete(self.key.clone()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::state::SLOTS;
+
+    #[test]
+    fn the_elements_gather_in_the_slot_of_their_key() {
+        assert_eq!(tags().map(|tag| slot(&tag)).collect::<BTreeSet<_>>().len(), SLOTS.into());
+        for target in ["list", "{user7}:list", "a}b", "{}", "{"] {
+            let Gathering { target, key, .. } = Gathering::new(target.into(), ElementsType::List);
+            assert_eq!(slot(&key), slot(&target), "{key:?}");
+        }
     }
 }

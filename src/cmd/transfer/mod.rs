@@ -15,4 +15,5 @@ pub(super) mod load;
 pub(super) mod long_ttl;
 pub(super) mod restore;
 pub(super) mod restore_settings;
-pub(super) mod versions;
+pub(super) mod sending;
+mod versions;
