@@ -36,11 +36,14 @@ const OVERHEAD: usize = 128;
 const MAX_MARKS: usize = 64;
 /// Pause before a new watch.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The same once the keyspace is spread. Only an operator can change that.
+const SPREAD_PAUSE: Duration = Duration::from_secs(10);
 
 /// Options of a near cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NearOptions {
-    /// Keep only keys with this prefix. Others are read from the cluster.
+    /// Keep only keys with this prefix. Others are read from the cluster. In a spread keyspace, it
+    /// needs a whole hash tag, such as `{user7}:`.
     pub prefix: Bytes,
     /// The most bytes of keys and values.
     pub capacity: usize,
@@ -145,6 +148,9 @@ impl Client {
     /// # }
     /// ```
     ///
+    /// If the keyspace is spread later and the prefix has no whole hash tag, all reads go to the
+    /// cluster from then on.
+    ///
     /// # Errors
     /// As [`Client::watch`], and [`ClientError::Invalid`] for a staleness below 40 ms.
     pub async fn near_cache(&self, options: NearOptions) -> Result<NearCache, ClientError> {
@@ -248,9 +254,13 @@ impl Shared {
                     lock(&self.entries).forget_all();
                     watch = loop {
                         sleep(PAUSE).await;
-                        if let Ok(watch) = self.watch().await {
-                            lock(&self.entries).forget_all();
-                            break watch;
+                        match self.watch().await {
+                            Ok(watch) => {
+                                lock(&self.entries).forget_all();
+                                break watch;
+                            }
+                            Err(error) if error.is_cross_slot() => sleep(SPREAD_PAUSE).await,
+                            Err(_) => {}
                         }
                     };
                 }

@@ -79,7 +79,8 @@ impl PageToken {
 /// A page of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// The revision and node of the answer. All pages have the same revision.
+    /// The revision and node of the answer. All pages have the same revision, except in a spread
+    /// keyspace.
     pub header: Header,
     /// The keys of this page.
     pub entries: Vec<Entry>,
@@ -107,7 +108,8 @@ impl Client {
     /// Reads one page of a scan: [`ScanOptions::limit`] keys, 1 to 10,000.
     ///
     /// Pass no token for the first page, then the same options and the previous page's token. All
-    /// pages show the revision of the first one.
+    /// pages show the revision of the first one. In a spread keyspace, each page reads each shard
+    /// at its own moment.
     ///
     /// # Errors
     /// As [`Client::get`], and [`ClientError::is_page_expired`] if that revision is gone: restart
@@ -139,8 +141,8 @@ impl Client {
         Ok(Page { header, entries, next })
     }
 
-    /// Streams keys in byte order, all at one revision. The request is sent when the stream is
-    /// first polled.
+    /// Streams keys in byte order, all at one revision, or at one of each shard if the keyspace is
+    /// spread. The request is sent when the stream is first polled.
     ///
     /// The stream ends with an error if it cannot start, or if it is cut off and cannot resume.
     pub fn scan(&self, options: ScanOptions) -> Scan {

@@ -167,7 +167,9 @@ impl Client {
     /// Watch again with [`WatchOptions::present`] then.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// As [`Client::get`]. In a spread keyspace, [`ClientError::is_cross_slot`] unless the watch
+    /// has one key, or a prefix with a whole hash tag. A running watch ends with that error when
+    /// its keyspace is spread.
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, ClientError> {
         if options.present && options.after.is_some() {
             let why = "a watch begins with the existing keys or after a position, not both";

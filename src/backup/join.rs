@@ -2,18 +2,67 @@
 //!
 //! The head comes first, so it is made of what the shards say beforehand. A keyspace may move
 //! before its shard's turn. So the keys of each are taken from the first backup that has it.
+//!
+//! The partitions of a spread keyspace move one by one, and a part of a backup mixes them. So each
+//! shard is told what is [`Lacking`], leaves out the rest, and names its partitions in its head.
 
-use std::{collections::BTreeSet, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    num::ParseIntError,
+    str::FromStr,
+};
 
-use super::{BackupError, BackupSection, Decoder, Head, Writer};
+use super::{BackupError, BackupSection, Decoder, Head, KeyspaceHead, Writer};
+use crate::state::PartitionSet;
+
+/// The most keyspaces that one further look at a shard asks for. Their names must fit a header.
+const MOST_NAMED: usize = 32;
+
+/// What the backup of a shard should have. The default is everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lacking {
+    /// Of these keyspaces, only these partitions.
+    named: BTreeMap<String, PartitionSet>,
+    /// Whether nothing of other keyspaces is needed.
+    is_all: bool,
+}
+
+impl Lacking {
+    /// The partitions that are needed of a keyspace. One that is not spread has all or none.
+    pub fn of(&self, name: &str) -> PartitionSet {
+        let other = if self.is_all { PartitionSet::EMPTY } else { PartitionSet::ALL };
+        self.named.get(name).copied().unwrap_or(other)
+    }
+}
+
+/// Such as `default=0-85,*`. The star stands for all other keyspaces.
+impl fmt::Display for Lacking {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.named.iter().try_for_each(|(name, partitions)| write!(f, "{name}={partitions},"))?;
+        f.write_str(if self.is_all { "" } else { "*" })
+    }
+}
+
+impl FromStr for Lacking {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        let named = text.split(',').filter_map(|one| one.split_once('='));
+        let named = named.map(|(name, partitions)| Ok((name.to_owned(), partitions.parse()?)));
+        Ok(Self { named: named.collect::<Result<_, _>>()?, is_all: !text.ends_with('*') })
+    }
+}
 
 /// A backup of several shards in progress.
 #[derive(Debug)]
 pub struct Joining {
     head: Head,
     writer: Writer<Vec<u8>>,
-    /// The places in the head of the keyspaces that no backup has had so far.
-    missing: BTreeSet<usize>,
+    /// For each keyspace of the head, the partitions that no backup has had so far.
+    missing: Vec<PartitionSet>,
+    /// The places in the head of the keyspaces that a shard has called spread.
+    spread: BTreeSet<usize>,
     decoder: Decoder,
     /// For each keyspace of the present backup, its place in the head if it is wanted.
     places: Vec<Option<usize>>,
@@ -29,6 +78,10 @@ pub fn join_heads(heads: Vec<Head>) -> Head {
     });
     let mut head = joined.unwrap_or_default();
     head.keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
+    for same in head.keyspaces.chunk_by_mut(|one, other| one.name == other.name) {
+        let shards = same.iter().filter(|one| one.partitions.is_some()).count() as u32;
+        (same[0].spread_over, same[0].partitions) = (if shards > 1 { shards } else { 0 }, None);
+    }
     head.keyspaces.dedup_by(|one, other| one.name == other.name);
     head
 }
@@ -39,14 +92,46 @@ impl Joining {
     /// # Errors
     /// If the head cannot be encoded.
     pub fn begin(head: Head) -> io::Result<Self> {
-        let (writer, missing) =
-            (Writer::begin(Vec::new(), &head)?, (0..head.keyspaces.len()).collect());
-        Ok(Self { head, writer, missing, decoder: Decoder::default(), places: Vec::new() })
+        let writer = Writer::begin(Vec::new(), &head)?;
+        let missing = vec![PartitionSet::ALL; head.keyspaces.len()];
+        let (spread, decoder, places) = Default::default();
+        Ok(Self { head, writer, missing, spread, decoder, places })
     }
 
-    /// The names of the keyspaces that no backup has had so far.
-    pub fn missing(&self) -> impl Iterator<Item = &str> {
-        self.missing.iter().map(|place| self.head.keyspaces[*place].name.as_str())
+    /// The names of the keyspaces with partitions that no backup has had so far, and those.
+    pub fn missing(&self) -> impl Iterator<Item = (&str, PartitionSet)> {
+        let names = self.head.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
+        names.zip(self.missing.iter().copied()).filter(|(_, missing)| !missing.is_empty())
+    }
+
+    /// What to ask of a shard in its turn.
+    pub fn lacking(&self) -> Lacking {
+        let named = |at: &usize| (self.head.keyspaces[*at].name.clone(), self.missing[*at]);
+        Lacking { named: self.spread.iter().map(named).collect(), is_all: false }
+    }
+
+    /// What to ask of a shard to which these keyspaces, or partitions of them, have moved since.
+    pub fn lacking_of(&self, names: &[String]) -> Lacking {
+        let named = self.missing().filter(|(name, _)| names.iter().any(|one| one == name));
+        let named = named.take(MOST_NAMED).map(|(name, missing)| (name.to_owned(), missing));
+        Lacking { named: named.collect(), is_all: true }
+    }
+
+    /// Notes that the present backup has a keyspace. Returns its place in the head if it is wanted.
+    fn admit(&mut self, offered: &KeyspaceHead) -> Result<Option<usize>, BackupError> {
+        let place = self.head.keyspaces.iter().position(|one| one.name == offered.name);
+        let Some(place) = place.filter(|place| !self.missing[*place].is_empty()) else {
+            return Ok(None);
+        };
+        let partitions = offered.partitions.as_ref().map_or(Ok(PartitionSet::ALL), |text| {
+            self.spread.insert(place);
+            text.parse()
+        });
+        let is_missing = |all: &PartitionSet| (*all - self.missing[place]).is_empty();
+        let why = "a shard has sent partitions that another one has sent before";
+        let partitions = partitions.ok().filter(is_missing);
+        self.missing[place] -= partitions.ok_or(BackupError::Damaged { at: 0, why })?;
+        Ok(Some(place))
     }
 
     /// Adds the next bytes of a shard's backup.
@@ -58,13 +143,8 @@ impl Joining {
         while let Some(part) = self.decoder.next_part()? {
             match part {
                 BackupSection::Head(head) => {
-                    let place =
-                        |name: &str| self.head.keyspaces.iter().position(|one| one.name == name);
-                    let places: Vec<_> =
-                        head.keyspaces.iter().map(|one| place(&one.name)).collect();
-                    let wanted =
-                        |place: Option<usize>| place.filter(|place| self.missing.remove(place));
-                    self.places = places.into_iter().map(wanted).collect();
+                    let places = head.keyspaces.iter().map(|offered| self.admit(offered));
+                    self.places = places.collect::<Result<_, _>>()?;
                 }
                 BackupSection::Keys(keys) => {
                     if let Some(Some(place)) = self.places.get(keys.keyspace) {
@@ -98,5 +178,50 @@ impl Joining {
     pub fn finish(mut self) -> io::Result<Vec<u8>> {
         self.writer.write_end()?;
         Ok(self.take())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(keyspaces: &[(&str, Option<&str>)]) -> Head {
+        let keyspace = |&(name, partitions): &(&str, Option<&str>)| KeyspaceHead {
+            name: name.into(),
+            partitions: partitions.map(str::to_owned),
+            ..KeyspaceHead::default()
+        };
+        Head { keyspaces: keyspaces.iter().map(keyspace).collect(), ..Head::default() }
+    }
+
+    fn add(joining: &mut Joining, head: &Head) -> Result<(), BackupError> {
+        let mut bytes = Vec::new();
+        Writer::begin(&mut bytes, head).unwrap().finish().unwrap();
+        joining.push(&bytes).and_then(|()| joining.end_shard())
+    }
+
+    #[test]
+    fn each_partition_is_taken_once_and_none_is_named_in_the_file() {
+        let first = head(&[("a", Some("0-99")), ("b", None)]);
+        let joined = join_heads(vec![first.clone(), head(&[("a", Some("100-255"))])]);
+        let spread = |one: &KeyspaceHead| (one.spread_over, one.partitions.clone());
+        assert!(joined.keyspaces.iter().map(spread).eq([(2, None), (0, None)]));
+        let mut joining = Joining::begin(joined).unwrap();
+        assert_eq!(joining.lacking(), Lacking::default());
+        add(&mut joining, &first).unwrap();
+        assert_eq!(joining.lacking().to_string(), "a=100-255,*");
+        // Partition 100 has moved to the first shard meanwhile.
+        add(&mut joining, &head(&[("a", Some("101-255"))])).unwrap();
+        let again = joining.lacking_of(&["a".into(), "b".into()]);
+        assert_eq!((again.of("a"), again.of("b")), (PartitionSet::of(100), PartitionSet::EMPTY));
+        for lacking in [again, joining.lacking(), Lacking::default()] {
+            assert_eq!(lacking.to_string().parse(), Ok(lacking));
+        }
+        add(&mut joining, &head(&[("a", Some("100-100"))])).unwrap();
+        assert_eq!(joining.missing().count(), 0);
+
+        let mut joining = Joining::begin(first.clone()).unwrap();
+        add(&mut joining, &first).unwrap();
+        assert!(add(&mut joining, &head(&[("a", Some("99-255"))])).is_err());
     }
 }

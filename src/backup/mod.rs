@@ -49,7 +49,7 @@ mod write;
 
 use serde::{Deserialize, Serialize};
 
-pub use join::{Joining, join_heads};
+pub use join::{Joining, Lacking, join_heads};
 pub use read::{BackupKey, BackupSection, BackupValue, Decoder, Keys};
 pub use write::{KeysPart, Writer, key_parts};
 
@@ -111,6 +111,13 @@ pub struct KeyspaceHead {
     /// The shard that had it. Shard 0 is left out, as in releases without shards.
     #[serde(skip_serializing_if = "is_zero")]
     pub shard: u32,
+    /// How many shards had its partitions, if it was spread over several. Its cap applied on each.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub spread_over: u32,
+    /// The partitions that follow, if it is spread. Only the backup of one shard for another node
+    /// has them, and no file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<String>,
 }
 
 fn is_zero(number: &u32) -> bool {

@@ -76,8 +76,11 @@ pub use operations::backup::{FrozenState, RunningBackup, Scratch};
 pub use operations::batch::RequestBatch;
 pub use operations::bulk_delete::BulkDeleted;
 pub use operations::executor::{BatchDone, BatchResult, Completed, Overflow, too_many_values};
+pub use operations::follower::{Followed, PartitionFollower};
 pub use operations::leases::{Fill, LockWait, Locked};
-pub use operations::scan::{Chunk, ChunkEnd, MAX_CHUNK_BYTES, RunningScan, Scan, ScanEntry};
+pub use operations::scan::{
+    Chunk, ChunkEnd, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, RunningScan, Scan, ScanEntry,
+};
 pub use operations::scan_views::{MAX_VIEWS, ReadPoint};
 pub use operations::watch::{Changes, RunningWatch, Watch, WatchRange};
 pub use replication::deferred::DeferredCache;

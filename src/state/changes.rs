@@ -83,21 +83,27 @@ impl Machine {
         if ranges.iter().any(|range| self.visible(range.keyspace).is_none()) {
             return Found::NoKeyspace;
         }
-        let places = || ranges.iter().flat_map(|range| self.places_of(range));
-        let arrival = |(id, place)| self.visible(id).map(|one| one.arrival_at(place));
-        // After a freeze, the revisions of the target count.
-        let now = places().filter_map(|(id, place)| self.freeze_of(id, place)).min();
-        let now = Position::after(now.unwrap_or(self.revision));
-        let mut position = after.unwrap_or(now);
-        let arrivals = || places().filter_map(arrival).filter(|arrival| arrival.at > 0);
-        if let Some(late) = arrivals().find(|arrival| position < Position::after(arrival.since)) {
-            return Found::Compacted { oldest: late.at };
+        // After a freeze, the revisions of the target count. A range with several partitions is
+        // refused while one of them is frozen.
+        let freeze = |range| {
+            let mut places = self.places_of(range);
+            let (id, place) = places.next().filter(|_| places.next().is_none())?;
+            self.freeze_of(id, place)
+        };
+        let now = Position::after(ranges.iter().filter_map(freeze).min().unwrap_or(self.revision));
+        let (position, mut first) = (after.unwrap_or(now), None::<u64>);
+        for range in ranges {
+            let Some(keyspace) = self.visible(range.keyspace) else { continue };
+            for arrival in self.places_of(range).map(|(_, place)| keyspace.arrival_at(place)) {
+                if arrival.at > 0 && position < Position::after(arrival.since) {
+                    return Found::Compacted { oldest: arrival.at };
+                }
+                first = Some(first.map_or(arrival.at, |first| first.min(arrival.at)));
+            }
         }
-        if let Some(first) = arrivals().map(|arrival| arrival.at).min()
-            && arrivals().count() == places().count()
-        {
-            position = position.max(Position::after(first));
-        }
+        // If all have come from other shards, none has an earlier change here.
+        let first = first.filter(|first| *first > 0);
+        let position = first.map_or(position, |first| position.max(Position::after(first)));
         match self.history.since(position) {
             Some(since) => page(since, (position, now), ranges, |one| self.present_fields(one)),
             None => Found::Compacted { oldest: self.history.floor().revision },

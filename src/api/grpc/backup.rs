@@ -1,28 +1,30 @@
 //! Backup: the state of the whole cluster as a stream of bytes.
 //!
-//! Of several shards, this node reads one backup after the other, and joins them.
+//! Of several shards, this node reads one backup after the other, and joins them. Then it looks for
+//! the keyspaces and partitions that have moved meanwhile to a shard whose turn was over.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Streaming};
 
 use super::{
     context::Api,
-    elsewhere::failure,
+    elsewhere::{RETRY_PAUSE, failure},
     methods::Method,
     paced::{Caller, Paced},
     streams::{AnswerStream, Answers},
 };
 use crate::{
-    backup::{BackupSection, Decoder, Head, Joining, Writer, join_heads},
+    backup::{BackupSection, Decoder, Head, Joining, Lacking, Writer, join_heads},
     error::{Error, Rejection, Result},
     proto::v1 as pb,
     service::{Ctx, KeyspaceName, Permit, RunningBackup, Shards, record_command},
 };
 
-/// How often the node looks again for keyspaces that have moved meanwhile.
+/// How often the node asks all shards for their heads while keyspaces move.
 const MOST_LOOKS: usize = 3;
 
 pub(super) async fn start(
@@ -32,10 +34,12 @@ pub(super) async fn start(
     let (metadata, _, request) = request.into_parts();
     let (api, ctx) = (Arc::clone(&caller.api), caller.ctx(&metadata)?);
     let shards = api.frontend.shards().filter(|_| !caller.is_node());
+    // A node of release 0.3 sends no header.
+    let lacking: Option<Lacking> = caller.partitions(&metadata)?;
     let source = if request.head_only {
         let head = match shards {
             Some(shards) => head_of_all(&api, shards, ctx).await?,
-            None => api.frontend.freeze(api.cluster_id(), 0, ctx).await?.head,
+            None => api.frontend.freeze(api.cluster_id(), 0, lacking.as_ref(), ctx).await?.head,
         };
         let mut bytes = Vec::new();
         // Memory does not fail.
@@ -47,7 +51,7 @@ pub(super) async fn start(
             Some(shards) => {
                 AllShards::begin(&api, shards, permit, ctx).await.map(Box::new).map(Source::All)
             }
-            None => begin(&api, permit, ctx).await.map(Source::Whole),
+            None => begin(&api, permit, lacking.as_ref(), ctx).await.map(Source::Whole),
         };
         let name = Method::Backup.name();
         // Clients repeat such a call many times a second.
@@ -59,8 +63,14 @@ pub(super) async fn start(
     Ok(caller.pace(caller.stream(Backup { api, source })))
 }
 
-async fn begin(api: &Api, permit: Permit, ctx: Ctx) -> Result<RunningBackup> {
-    let state = api.frontend.freeze(api.cluster_id(), api.limits.scan_view_bytes, ctx).await?;
+async fn begin(
+    api: &Api,
+    permit: Permit,
+    lacking: Option<&Lacking>,
+    ctx: Ctx,
+) -> Result<RunningBackup> {
+    let view_bytes = api.limits.scan_view_bytes;
+    let state = api.frontend.freeze(api.cluster_id(), view_bytes, lacking, ctx).await?;
     let scratch = api.cluster.scratch(state.bytes())?;
     RunningBackup::start(state, scratch, permit)
 }
@@ -103,11 +113,14 @@ impl Answers for Backup {
 
 /// The head with the keyspaces of all shards.
 async fn head_of_all(api: &Api, shards: &Shards, ctx: Ctx) -> Result<Head> {
+    let everything = Lacking::default();
     for _ in 0..MOST_LOOKS {
         let (before, mut heads) = (api.cluster.all_keyspaces(), Vec::new());
         for shard in shards.numbers() {
             heads.push(match shard == shards.number() {
-                true => api.frontend.freeze(api.cluster_id(), 0, ctx).await?.head,
+                true => {
+                    api.frontend.freeze(api.cluster_id(), 0, Some(&everything), ctx).await?.head
+                }
                 false => head_of(api, shard, ctx).await?,
             });
         }
@@ -121,7 +134,7 @@ async fn head_of_all(api: &Api, shards: &Shards, ctx: Ctx) -> Result<Head> {
 }
 
 async fn head_of(api: &Api, shard: u32, ctx: Ctx) -> Result<Head> {
-    let mut backup = OfShard::open(api, shard, true, ctx).await?;
+    let mut backup = OfShard::open(api, shard, true, &Lacking::default(), ctx).await?;
     let mut decoder = Decoder::default();
     while let Some(bytes) = backup.next().await? {
         decoder.push(&bytes);
@@ -145,9 +158,16 @@ enum OfShard {
 }
 
 impl OfShard {
-    async fn open(api: &Api, shard: u32, head_only: bool, ctx: Ctx) -> Result<Self> {
+    async fn open(
+        api: &Api,
+        shard: u32,
+        head_only: bool,
+        lacking: &Lacking,
+        ctx: Ctx,
+    ) -> Result<Self> {
         api.installation()?.check_up(shard, true).await?;
-        let opened = api.open_at(shard, &pb::BackupRequest { head_only }, ctx).await;
+        let request = pb::BackupRequest { head_only };
+        let opened = api.open_at(shard, &request, Some(lacking.to_string()), ctx).await;
         Ok(Self::Other(shard, Box::new(opened.map_err(|status| failure(shard, &status))?)))
     }
 
@@ -169,27 +189,31 @@ struct AllShards {
     present: Option<OfShard>,
     /// The shards whose turn has not come.
     later: VecDeque<u32>,
-    looks: usize,
+    /// How many partitions were missing at the last look, and since when.
+    stalled: Option<(usize, Instant)>,
     ctx: Ctx,
 }
 
 impl AllShards {
     async fn begin(api: &Api, shards: &Shards, permit: Permit, ctx: Ctx) -> Result<Self> {
         let joining = Joining::begin(head_of_all(api, shards, ctx).await?).map_err(broken)?;
-        let present = Some(OfShard::Own(begin(api, permit, ctx).await?));
+        let present = Some(OfShard::Own(begin(api, permit, Some(&joining.lacking()), ctx).await?));
         let later =
             shards.numbers().into_iter().filter(|shard| *shard != shards.number()).collect();
-        Ok(Self { joining, present, later, looks: 0, ctx })
+        Ok(Self { joining, present, later, stalled: None, ctx })
     }
 
     /// The next bytes, or `None` if only the end is missing.
     async fn next(&mut self, api: &Api) -> Result<Option<Bytes>> {
         loop {
             let Some(present) = &mut self.present else {
-                let Some(shard) = self.next_shard(api).await? else { return Ok(None) };
+                let Some((shard, lacking)) = self.next_shard(api).await? else { return Ok(None) };
                 self.present = Some(match shard == api.cluster.shard() {
-                    true => OfShard::Own(begin(api, api.admission.backup()?, self.ctx).await?),
-                    false => OfShard::open(api, shard, false, self.ctx).await?,
+                    true => {
+                        let permit = api.admission.backup()?;
+                        OfShard::Own(begin(api, permit, Some(&lacking), self.ctx).await?)
+                    }
+                    false => OfShard::open(api, shard, false, &lacking, self.ctx).await?,
                 });
                 continue;
             };
@@ -207,27 +231,46 @@ impl AllShards {
         }
     }
 
-    /// After all shards, those come again to which a missing keyspace has moved.
-    async fn next_shard(&mut self, api: &Api) -> Result<Option<u32>> {
+    /// The next shard, and what to ask of it. After all shards, those come again to which a missing
+    /// keyspace or partition has moved.
+    async fn next_shard(&mut self, api: &Api) -> Result<Option<(u32, Lacking)>> {
         if let Some(shard) = self.later.pop_front() {
-            return Ok(Some(shard));
+            return Ok(Some((shard, self.joining.lacking())));
         }
-        let missing: Vec<_> = self.joining.missing().map(str::to_owned).collect();
+        let missing = self.joining.missing().map(|(name, all)| (name.to_owned(), all));
+        let missing: Vec<_> = missing.collect();
+        if missing.is_empty() {
+            return Ok(None);
+        }
+        self.wait_if_stalled(missing.iter().map(|(_, all)| all.len()).sum()).await?;
         let shards = api.installation()?;
-        if !missing.is_empty() {
-            shards.learn_from_all(self.ctx).await?;
-        }
-        for name in missing {
-            match api.frontend.keyspace(&KeyspaceName::try_from(name)?, self.ctx).await {
-                // It was dropped, and is empty in the backup.
-                Err(Error::Rejected(Rejection::NoKeyspace)) => {}
-                Ok(_) if self.looks == MOST_LOOKS => return Err(keep_moving()),
-                found => {
-                    self.looks += 1;
-                    return Ok(Some(shards.shard_of(found?)));
-                }
+        shards.learn_from_all(self.ctx).await?;
+        let (mut next, mut names) = (None, Vec::new());
+        for (name, partitions) in missing {
+            let id = api.frontend.keyspace(&KeyspaceName::try_from(name.clone())?, self.ctx).await;
+            let id = match id {
+                // It was dropped, and the backup has no more of it.
+                Err(Error::Rejected(Rejection::NoKeyspace)) => continue,
+                id => id?,
+            };
+            let shard = match shards.partition_map(id).zip(partitions.first()) {
+                Some((map, partition)) => map.owner(partition),
+                None => shards.shard_of(id),
+            };
+            if *next.get_or_insert(shard) == shard {
+                names.push(name);
             }
         }
-        Ok(None)
+        Ok(next.map(|shard| (shard, self.joining.lacking_of(&names))))
+    }
+
+    /// Pauses if the last look has found nothing, as for a partition that is frozen.
+    async fn wait_if_stalled(&mut self, missing: usize) -> Result<()> {
+        match self.stalled.filter(|(before, _)| *before == missing) {
+            Some((_, since)) if since.elapsed() >= self.ctx.timeout => return Err(keep_moving()),
+            Some((_, since)) => sleep(RETRY_PAUSE.max(since.elapsed() / 2)).await,
+            None => self.stalled = Some((missing, Instant::now())),
+        }
+        Ok(())
     }
 }

@@ -2,12 +2,15 @@
 //!
 //! This node checks the client's rights, and calls the same method there as a node.
 
-use std::time::Duration;
+use std::{str::FromStr, time::Duration};
 
 use futures::{StreamExt, stream::unfold};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Request, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery};
+use tonic::{
+    Code, Request, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery,
+    metadata::MetadataMap,
+};
 use tonic_prost::ProstCodec;
 
 use super::{
@@ -25,8 +28,10 @@ use crate::{
 
 /// The header of such a call, with the number of the shard that is meant.
 pub(super) const SHARD_HEADER: &str = "larder-for-shard";
+/// The header that names the partitions which such a call is for.
+const PARTITIONS_HEADER: &str = "larder-partitions";
 /// The pause before another attempt.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request whose stream another shard can make.
 pub(super) trait Forwarded: Message + Clone + 'static {
@@ -70,11 +75,13 @@ pub(super) fn failure(shard: u32, status: &Status) -> Error {
 }
 
 impl Api {
-    /// Opens a stream at a node of another shard.
+    /// Opens a stream at a node of another shard, which gets `partitions` from
+    /// [`Caller::partitions`].
     pub(super) async fn open_at<Q: Forwarded>(
         &self,
         shard: u32,
         request: &Q,
+        partitions: Option<String>,
         ctx: Ctx,
     ) -> Result<Streaming<Q::Answer>, Status> {
         let shards =
@@ -83,6 +90,10 @@ impl Api {
             shards.channel(shard).map_err(|error| Status::unavailable(error.to_string()))?;
         let mut request = Request::new(request.clone());
         request.metadata_mut().insert(SHARD_HEADER, shard.into());
+        if let Some(text) = partitions {
+            let text = text.parse().map_err(|_| Status::unavailable("a header is not ASCII"))?;
+            request.metadata_mut().insert(PARTITIONS_HEADER, text);
+        }
         let open = async {
             let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -98,6 +109,15 @@ impl Caller {
     /// Whether it is a node of another shard.
     pub(super) fn is_node(&self) -> bool {
         self.login.role == RoleId::NODE
+    }
+
+    /// The partitions that a node of another shard asks for. Those of a client are ignored.
+    pub(super) fn partitions<T: FromStr>(&self, metadata: &MetadataMap) -> Result<Option<T>> {
+        let header = metadata.get(PARTITIONS_HEADER).filter(|_| self.is_node());
+        let parsed = header.map(|header| header.to_str().ok()?.parse().ok());
+        let unreadable =
+            || Error::Invalid(format!("the header {PARTITIONS_HEADER} cannot be read"));
+        parsed.map(|parsed| parsed.ok_or_else(unreadable)).transpose()
     }
 
     /// Has another shard make a stream. `None` if the caller should try again, because the keyspace
@@ -116,7 +136,7 @@ impl Caller {
         let begun = Instant::now();
         self.api.frontend.check_range(keyspace, keys.extent(), ctx).await?;
         let permit = permit()?;
-        let stream = match self.api.open_at(shard, request, ctx).await {
+        let stream = match self.api.open_at(shard, request, None, ctx).await {
             Err(status) if status.code() == Code::Unavailable || !has_details(&status) => {
                 if ctx.remaining(begun).timeout <= 2 * RETRY_PAUSE {
                     return Err(failure(shard, &status));

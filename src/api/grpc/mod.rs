@@ -8,7 +8,7 @@
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
 //! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
 //!    `pipeline`, `events` and `backup`. `context` is what they share. `elsewhere` has
-//!    another shard make a stream.
+//!    another shard make a stream, and `merged_scan` merges those of a spread keyspace.
 //! 6. `convert` turns the outcome into a message, and `errors` an error into a status.
 //!
 //! # Invariants
@@ -36,6 +36,7 @@ mod events;
 mod health;
 mod keyspaces;
 mod locks;
+mod merged_scan;
 mod methods;
 mod paced;
 mod page_token;

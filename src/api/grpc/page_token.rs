@@ -2,7 +2,7 @@
 //!
 //! A token has all that the next page needs, so any node can answer it while the state is still at
 //! that revision. [`Frontend::resume_scan`](crate::service::Frontend::resume_scan) decides whether
-//! it is.
+//! it is. In a spread keyspace each page has read points of its own, and the revision is 2^64 − 1.
 //!
 //! # Format, version 1
 //! | bytes | content |
@@ -44,6 +44,17 @@ pub(super) struct PageToken {
 }
 
 impl PageToken {
+    /// A token of a spread keyspace, which has no read point.
+    pub(super) fn of_spread(keyspace: u32, scan: u64, after: Bytes) -> Self {
+        let point = ReadPoint { keyspace, revision: u64::MAX, clock: UnixMillis(0) };
+        Self { point, scan, after }
+    }
+
+    /// Whether it is such a token.
+    pub(super) fn is_of_spread(&self) -> bool {
+        self.point.revision == u64::MAX
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(FIXED_BYTES + self.after.len());
         out.put_u8(VERSION);

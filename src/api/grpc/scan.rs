@@ -7,86 +7,170 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::{
     context::Api,
     convert::{self, ScanRequest},
+    merged_scan::MergedScan,
     methods::Method,
-    paced::{Caller, Paced},
+    paced::Caller,
     page_token::{PageToken, scan_hash},
+    streams::AnswerStream,
 };
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
     service::{ChunkEnd, Ctx, Permit, RunningScan, Scan, ScanEntry, route},
-    state::WatchedRange,
+    state::PartitionSet,
     time::UnixMillis,
 };
 
-pub(super) async fn start(
-    caller: Caller,
-    request: Request<pb::ScanRequest>,
-) -> Result<impl Stream<Item = Result<pb::ScanResponse, Status>>> {
+type Responses = AnswerStream<pb::ScanResponse>;
+
+pub(super) async fn start(caller: Caller, request: Request<pb::ScanRequest>) -> Result<Responses> {
     let (metadata, _, request) = request.into_parts();
     let (api, ctx, begun) = (&caller.api, caller.ctx(&metadata)?, Instant::now());
+    if let Some(partitions) = caller.partitions(&metadata)? {
+        return start_piece(&caller, request, partitions, ctx).await;
+    }
     route!(
-        start_here(&caller, request.clone().try_into()?, ctx.remaining(begun))
-            .await
-            .map(StreamExt::left_stream),
+        start_here(&caller, &request, ctx.remaining(begun)).await,
         shard => {
-            let ScanRequest { scan: Scan { keyspace, prefix, start, end, .. }, .. } =
-                request.clone().try_into()?;
-            let keys = WatchedRange { prefix, start, end, ..WatchedRange::default() };
+            let ScanRequest { scan, .. } = request.clone().try_into()?;
             let (permit, left) = (|| api.admission.scan(ctx), ctx.remaining(begun));
-            let stream = caller.forward(shard, &request, (&keyspace, &keys), permit, left).await?;
+            let keys = (&scan.keyspace, &scan.keys());
+            let stream = caller.forward(shard, &request, keys, permit, left).await?;
             let stream = stream.inspect(|_| api.count(Method::Scan, Code::Ok, begun));
-            Ok(stream.map(StreamExt::right_stream))
+            Ok(stream.map(StreamExt::boxed))
         }
     )
 }
 
-async fn start_here(
-    caller: &Caller,
-    request: ScanRequest,
-    ctx: Ctx,
-) -> Result<Paced<ScanStream, pb::ScanResponse>> {
-    let (ScanRequest { scan, page, page_token }, api) = (request, &caller.api);
-    let permit = api.admission.scan(ctx)?;
-    let begun = Instant::now();
-    let elements = scan.elements;
+/// Scans this shard, or all shards of a spread keyspace.
+async fn start_here(caller: &Caller, request: &pb::ScanRequest, ctx: Ctx) -> Result<Responses> {
+    let (ScanRequest { scan, page, page_token }, api) = (request.clone().try_into()?, &caller.api);
+    let (permit, begun) = (api.admission.scan(ctx)?, Instant::now());
     let hash = scan_hash(&api.cluster_id(), &scan);
-    let scan = if page_token.is_empty() {
-        api.frontend.scan(scan, ctx).await?
-    } else {
-        let PageToken { point, after, .. } = PageToken::decode(&page_token, hash)?;
-        api.frontend.resume_scan(scan, point, after, ctx).await?
+    let token =
+        (!page_token.is_empty()).then(|| PageToken::decode(&page_token, hash)).transpose()?;
+    let is_merged = match (&token, api.frontend.shards()) {
+        (Some(token), _) => token.is_of_spread(),
+        (None, Some(shards)) if !caller.is_node() => {
+            let keyspace = api.frontend.keyspace(&scan.keyspace, ctx).await?;
+            shards.partition_map(keyspace).is_some_and(|map| map.has_slot_rule())
+        }
+        (None, _) => false,
     };
-    let point = scan.point();
-    Ok(caller.pace(ScanStream {
-        scan,
-        elements,
-        page_of: page.then_some(hash),
-        header: api.header(point.revision, point.clock),
-        ttl_clock: api.frontend.ttl_clock(point.clock),
-        ended: None,
-        begun,
-        api: Arc::clone(api),
-        _permit: permit,
-    }))
+    if is_merged {
+        let page_of = page.then_some(hash);
+        let merged = MergedScan::begin(api, request, (page_of, token), permit, ctx).await?;
+        api.count(Method::Scan, Code::Ok, begun);
+        return Ok(caller.pace(caller.stream(merged)).boxed());
+    }
+    let elements = scan.elements;
+    let scan = match token {
+        None => api.frontend.scan(scan, ctx).await?,
+        Some(PageToken { point, after, .. }) => {
+            api.frontend.resume_scan(scan, point, after, ctx).await?
+        }
+    };
+    let mut stream = ScanStream::new(api, Chunks::new(api, scan, elements), permit, begun);
+    stream.page_of = page.then_some(hash);
+    Ok(caller.pace(stream).boxed())
+}
+
+/// Scans some partitions for a node of another shard. The first response has no entries. Its
+/// `next_page_token` names the partitions that follow, which are those that this shard serves.
+async fn start_piece(
+    caller: &Caller,
+    request: pb::ScanRequest,
+    partitions: PartitionSet,
+    ctx: Ctx,
+) -> Result<Responses> {
+    let (api, begun) = (&caller.api, Instant::now());
+    let permit = api.admission.scan(ctx)?;
+    let chunks = Chunks::of_piece(api, request, partitions, ctx).await?;
+    let next_page_token = chunks.scan.partitions().to_bytes().to_vec().into();
+    let rest = ScanStream::new(api, chunks, permit, begun);
+    let header = rest.header.clone();
+    let first = pb::ScanResponse { header, next_page_token, ..Default::default() };
+    Ok(stream::iter([Ok(first)]).chain(caller.pace(rest)).boxed())
+}
+
+/// The entries of a scan of this shard.
+pub(super) struct Chunks {
+    pub(super) scan: RunningScan,
+    /// Whether the client asked for them.
+    elements: bool,
+    /// Whether it is a piece of a merged scan, which may end before some of these entries.
+    is_piece: bool,
+    ttl_clock: UnixMillis,
+}
+
+impl Chunks {
+    fn new(api: &Api, scan: RunningScan, elements: bool) -> Self {
+        let ttl_clock = api.frontend.ttl_clock(scan.point().clock);
+        Self { scan, elements, is_piece: false, ttl_clock }
+    }
+
+    /// Scans those of these partitions that this shard serves. A collection whose elements were not
+    /// asked for is no error here: its entry has an empty list of them.
+    pub(super) async fn of_piece(
+        api: &Api,
+        request: pb::ScanRequest,
+        partitions: PartitionSet,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        let scan = Scan { partitions: Some(partitions), ..ScanRequest::try_from(request)?.scan };
+        let elements = scan.elements;
+        let scan = api.frontend.scan(scan, ctx).await?;
+        Ok(Self { is_piece: true, ..Self::new(api, scan, elements) })
+    }
+
+    /// The next entries, and why they end there.
+    pub(super) fn next(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
+        let chunk = self.scan.next_chunk()?;
+        let entries = chunk.entries.into_iter().map(|entry| self.entry(entry));
+        Ok((entries.collect::<Result<_>>()?, chunk.end))
+    }
+
+    fn entry(&self, entry: ScanEntry) -> Result<pb::Entry> {
+        let ScanEntry { key, value, value_type, version, deadline, elements, continues } = entry;
+        let ttl_ms = convert::ttl_ms(deadline, self.ttl_clock);
+        let entry = pb::Entry { key, version, ttl_ms, ..Default::default() };
+        if self.elements && value_type.has_elements() {
+            let elements = Some(convert::elements(value_type, elements, self.ttl_clock));
+            return Ok(pb::Entry { elements, continues, ..entry });
+        }
+        match convert::value_or_hash(value, value_type) {
+            Ok((value, hash)) => Ok(pb::Entry { value, hash, ..entry }),
+            Err(_) if self.is_piece => {
+                Ok(pb::Entry { elements: Some(Default::default()), ..entry })
+            }
+            Err(_) => Err(needs_elements(&entry.key)),
+        }
+    }
+}
+
+/// The error for a collection in a scan without `elements`. An older client would take its key for
+/// an empty string.
+pub(super) fn needs_elements(key: &[u8]) -> Error {
+    Error::Unimplemented(format!(
+        "the key {:?} has a set, a sorted set, a list or a hash above 1 MiB; ask for `elements`, \
+         or only for keys",
+        String::from_utf8_lossy(key)
+    ))
 }
 
 /// The response stream.
-pub(super) struct ScanStream {
-    scan: RunningScan,
-    /// Whether the client asked for them.
-    elements: bool,
+struct ScanStream {
+    chunks: Chunks,
     /// The scan's hash if the client asked for one page, for the token of the next.
     page_of: Option<u64>,
     header: Option<pb::ResponseHeader>,
-    ttl_clock: UnixMillis,
     /// The final code, once the stream has ended.
     ended: Option<Code>,
     begun: Instant,
@@ -95,40 +179,23 @@ pub(super) struct ScanStream {
 }
 
 impl ScanStream {
+    fn new(api: &Arc<Api>, chunks: Chunks, _permit: Permit, begun: Instant) -> Self {
+        let point = chunks.scan.point();
+        let (header, api) = (api.header(point.revision, point.clock), Arc::clone(api));
+        Self { chunks, page_of: None, header, ended: None, begun, api, _permit }
+    }
+
     fn respond(&mut self) -> Result<pb::ScanResponse> {
-        let chunk = self.scan.next_chunk()?;
-        let next_page_token = match (chunk.end, self.page_of) {
+        let (entries, end) = self.chunks.next()?;
+        let next_page_token = match (end, self.page_of) {
             (ChunkEnd::Limit, Some(scan)) => {
-                let after = self.scan.pause();
-                PageToken { point: self.scan.point(), scan, after }.encode()
+                let after = self.chunks.scan.pause();
+                PageToken { point: self.chunks.scan.point(), scan, after }.encode()
             }
             _ => Bytes::new(),
         };
-        let entry = |entry: ScanEntry| {
-            let ScanEntry { key, value, value_type, version, deadline, elements, continues } =
-                entry;
-            let ttl_ms = convert::ttl_ms(deadline, self.ttl_clock);
-            if self.elements && value_type.has_elements() {
-                let elements = Some(convert::elements(value_type, elements, self.ttl_clock));
-                let (value, hash) = Default::default();
-                return Ok(pb::Entry { key, value, version, ttl_ms, hash, elements, continues });
-            }
-            let (value, hash) = convert::value_or_hash(value, value_type).map_err(|_| {
-                // An older client would take the key for an empty string.
-                Error::Unimplemented(format!(
-                    "the key {:?} has a set, a sorted set, a list or a hash above 1 MiB; ask for \
-                     `elements`, or only for keys",
-                    String::from_utf8_lossy(&key)
-                ))
-            })?;
-            Ok(pb::Entry { key, value, version, ttl_ms, hash, ..Default::default() })
-        };
-        Ok(pb::ScanResponse {
-            header: self.header.clone(),
-            entries: chunk.entries.into_iter().map(entry).collect::<Result<_>>()?,
-            done: chunk.end != ChunkEnd::Full,
-            next_page_token,
-        })
+        let (header, done) = (self.header.clone(), end != ChunkEnd::Full);
+        Ok(pb::ScanResponse { header, entries, done, next_page_token })
     }
 }
 

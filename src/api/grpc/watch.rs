@@ -71,7 +71,14 @@ async fn start_here(
     let name = |range: &WatchRange| range.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME).into();
     let names: Vec<_> = ranges.iter().map(name).collect();
     let scan = match &ranges[..] {
-        [range] if present => Some(scan(caller, range, keys_only, first).await?),
+        [range] if present => match scan(caller, range, keys_only, first).await {
+            // The keyspace is spread, and the watch says what is wrong with its range.
+            Err(refusal) if refusal.apart().is_some() => {
+                let watch = Watch { ranges, ..Watch::default() };
+                return Err(api.frontend.watch(watch, first).await.err().unwrap_or(refusal));
+            }
+            scan => Some(scan?),
+        },
         _ => None,
     };
     let position = match &scan {

@@ -77,8 +77,14 @@ fn policy(saved: &KeyspaceHead) -> Result<Policy, Failure> {
 /// The cap for each of so many shards. A shard that stands for several of the backup's needs the
 /// caps of all of them.
 fn cap_of_each(head: &Head, shards: usize) -> u64 {
-    let highest = head.keyspaces.iter().map(|keyspace| keyspace.shard).max().unwrap_or(0);
-    head.cap_bytes.saturating_mul((u64::from(highest) + 1).div_ceil(shards.max(1) as u64))
+    let used = |saved: &KeyspaceHead| (u64::from(saved.shard) + 1).max(saved.spread_over.into());
+    let used = head.keyspaces.iter().map(used).max().unwrap_or(1);
+    head.cap_bytes.saturating_mul(used.div_ceil(shards.max(1) as u64))
+}
+
+/// The cap of a keyspace that is created on one shard. That of a spread one applied on each.
+fn cap_of(saved: &KeyspaceHead) -> u64 {
+    saved.cap_bytes.saturating_mul(saved.spread_over.max(1).into())
 }
 
 /// The numbers of all shards, in the order in which to try them for this keyspace.
@@ -93,7 +99,7 @@ fn candidates(shards: &[Shard], saved: &KeyspaceHead) -> Vec<u32> {
     order.sort_by_key(|shard| {
         let room = shard.available_bytes.unwrap_or(u64::MAX);
         let is_own = own.is_some_and(|own| own.number == shard.number);
-        (!shard.answers, room < saved.cap_bytes, !is_own, Reverse(room))
+        (!shard.answers, room < cap_of(saved), !is_own, Reverse(room))
     });
     order.into_iter().map(|shard| shard.number).collect()
 }
@@ -106,7 +112,7 @@ async fn create(
     saved: &KeyspaceHead,
     shards: &[u32],
 ) -> Result<Option<u32>, Failure> {
-    let options = KeyspaceOptions { cap_bytes: saved.cap_bytes, policy: policy(saved)? };
+    let options = KeyspaceOptions { cap_bytes: cap_of(saved), policy: policy(saved)? };
     let mut refusal = None;
     for &shard in shards {
         match client.create_keyspace_on(name, options, shard).await {
@@ -159,6 +165,10 @@ mod tests {
     fn fewer_shards_get_a_larger_cap() {
         let keyspaces = [0, 2].map(|shard| KeyspaceHead { shard, ..KeyspaceHead::default() });
         let head = Head { cap_bytes: 100, keyspaces: keyspaces.into(), ..Head::default() };
+        assert_eq!([1, 2, 3, 4].map(|shards| cap_of_each(&head, shards)), [300, 200, 100, 100]);
+        let spread = KeyspaceHead { spread_over: 3, cap_bytes: 10, ..KeyspaceHead::default() };
+        assert_eq!(cap_of(&spread), 30);
+        let head = Head { keyspaces: vec![spread], ..head };
         assert_eq!([1, 2, 3, 4].map(|shards| cap_of_each(&head, shards)), [300, 200, 100, 100]);
     }
 }

@@ -29,7 +29,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{Head, KeyspaceHead, Writer, key_parts},
+    backup::{Head, KeyspaceHead, Lacking, Writer, key_parts},
     error::{Error, Result},
     memory::{self, Hold},
     service::{
@@ -69,7 +69,8 @@ pub struct FrozenState {
 
 impl Frontend {
     /// Freezes the state of the whole cluster. Without a memory limit, it may keep `view_bytes` of
-    /// replaced data in memory, or half the size of the state.
+    /// replaced data in memory, or half the size of the state. With `lacking`, the backup will be
+    /// joined with those of other shards: it has only that, and its head names its partitions.
     ///
     /// # Errors
     /// As [`Cache::read`](crate::service::Cache::read), and `PermissionDenied` for all but
@@ -78,25 +79,36 @@ impl Frontend {
         &self,
         cluster_id: String,
         view_bytes: u64,
+        lacking: Option<&Lacking>,
         ctx: Ctx,
     ) -> Result<FrozenState> {
         let released = self.cache.released().filter(|_| memory::watermarks().is_none());
         let since = released.as_ref().map_or(0, |released| *released.borrow());
         let Answer { revision, clock, found } = self.query(Query::Everything, ctx).await?;
-        let Found::Everything(all, limits) = found else { return Err(wrong_answer()) };
+        let Found::Everything(mut all, limits) = found else { return Err(wrong_answer()) };
+        let keys: u64 = all.iter().map(|(info, _)| info.keys).sum();
+        if let Some(lacking) = lacking {
+            let needed = all.into_iter().filter_map(|(info, view)| {
+                let partitions = lacking.of(&info.name);
+                (!partitions.is_empty()).then(|| (info, view.within(partitions)))
+            });
+            all = needed.collect();
+        }
         let date_ahead_ms = self.date_ahead_ms();
-        let keyspaces = all.iter().map(|(info, _)| KeyspaceHead {
+        let keyspaces = all.iter().map(|(info, view)| KeyspaceHead {
             name: info.name.clone(),
             cap_bytes: info.cap,
             policy: info.policy.to_string(),
             shard: self.shards().map_or(0, |shards| shards.number()),
+            spread_over: 0,
+            partitions: lacking.and(view.partitions()).map(|partitions| partitions.to_string()),
         });
         let head = Head {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             date_ms: self.ttl_clock(clock).0.saturating_add(date_ahead_ms),
             cluster_id,
             revision,
-            keys: all.iter().map(|(info, _)| info.keys).sum(),
+            keys,
             cap_bytes: limits.cap,
             keyspaces: keyspaces.collect(),
         };

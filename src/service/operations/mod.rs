@@ -4,6 +4,7 @@ pub(super) mod backup;
 pub(super) mod batch;
 pub(super) mod bulk_delete;
 pub(super) mod executor;
+pub(super) mod follower;
 pub(super) mod leases;
 pub(super) mod polling;
 pub(super) mod scan;

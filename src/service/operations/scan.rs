@@ -11,20 +11,25 @@ use tokio::time::Instant;
 
 use super::scan_views::{ReadPoint, ScanView, StreamedView};
 use crate::{
-    error::{Error, Result},
+    error::{Error, Rejection, Result},
     service::{
         Cache, Consistency, Ctx,
         frontend::{Frontend, wrong_answer},
         request::KeyspaceName,
     },
-    state::{Extent, Found, Query, Range, Right, Score, ValueType, View, ViewEntry},
+    state::{
+        Extent, Found, PartitionSet, Query, Range, Right, Score, ValueType, View, ViewEntry,
+        WatchedRange,
+    },
     time::UnixMillis,
 };
 
 /// The size of a chunk in bytes. A chunk exceeds it only if its one entry does.
 pub const MAX_CHUNK_BYTES: usize = 1024 * 1024;
+/// The same for a piece of a scan. The node that merges the pieces holds a chunk of each.
+const PIECE_CHUNK_BYTES: usize = MAX_CHUNK_BYTES / 4;
 /// The most entries of a chunk. Further ones would delay other requests.
-const MAX_CHUNK_ENTRIES: usize = 4 * 1024;
+pub const MAX_CHUNK_ENTRIES: usize = 4 * 1024;
 /// The assumed cost of an entry in a chunk besides its key and value, in bytes.
 const ENTRY_BYTES: usize = 24;
 
@@ -51,12 +56,30 @@ pub struct Scan {
     pub elements: bool,
     /// How fresh the view must be.
     pub consistency: Consistency,
+    /// Set for a piece of a scan of a spread keyspace. It reads those of these partitions that this
+    /// shard serves: see [`RunningScan::partitions`].
+    pub partitions: Option<PartitionSet>,
 }
 
 impl Scan {
     /// The keys that the scan may return.
     fn extent(&self) -> Extent<'_> {
         Extent::range(&self.prefix, &self.start, &self.end)
+    }
+
+    /// The range of these keys, without the keyspace's id.
+    pub fn keys(&self) -> WatchedRange {
+        let (prefix, start, end) = (self.prefix.clone(), self.start.clone(), self.end.clone());
+        WatchedRange { prefix, start, end, ..WatchedRange::default() }
+    }
+
+    /// The query for its view.
+    fn query(&self, keyspace: u32) -> Query {
+        match (self.partitions, self.keys().needed_partitions()) {
+            (Some(_), _) => Query::Partitions { keyspace, partitions: None },
+            (None, PartitionSet::ALL) => Query::Scan { keyspace },
+            (None, needed) => Query::Partitions { keyspace, partitions: Some(needed) },
+        }
     }
 }
 
@@ -66,6 +89,7 @@ pub struct RunningScan {
     ctx: Ctx,
     view: StreamedView,
     point: ReadPoint,
+    partitions: PartitionSet,
     cursor: Cursor,
 }
 
@@ -134,13 +158,19 @@ impl Frontend {
     pub async fn scan(&self, scan: Scan, ctx: Ctx) -> Result<RunningScan> {
         // Read before the view is taken, so that no release after it is missed.
         let since = self.released();
-        let query = |keyspace| Query::Scan { keyspace };
+        let query = |keyspace| scan.query(keyspace);
         let (keyspace, answer) = self.read(&scan.keyspace, query, scan.consistency, ctx).await?;
         self.cache.check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
+        let view = match scan.partitions {
+            // This node has not applied the spread yet, and has keys that may be elsewhere now.
+            Some(_) if view.partitions().is_none() => return Err(Rejection::OutOfStep.into()),
+            Some(partitions) => view.within(partitions),
+            None => *view,
+        };
         let point = ReadPoint { keyspace, revision: view.revision(), clock: view.clock() };
         let after = scan.start_after.clone();
-        Ok(self.run(ScanView { view: Arc::new(*view), since }, point, scan, after, ctx))
+        Ok(self.run(ScanView { view: Arc::new(view), since }, point, scan, after, ctx))
     }
 
     /// Checks that the caller may read a range of keys.
@@ -182,18 +212,24 @@ impl Frontend {
         self.cache.check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
         let view = match self.views.take_up(point) {
             Some(view) => view,
-            None => self.view_at(point, ctx.remaining(begun)).await?,
+            None => self.view_at(&scan, point, ctx.remaining(begun)).await?,
         };
         Ok(self.run(view, point, scan, after, ctx))
     }
 
     /// A new view of an earlier point, if the state is still at its revision.
-    async fn view_at(&self, point: ReadPoint, ctx: Ctx) -> Result<ScanView> {
+    async fn view_at(&self, scan: &Scan, point: ReadPoint, ctx: Ctx) -> Result<ScanView> {
         let since = self.released();
-        let query = Query::Scan { keyspace: point.keyspace };
+        let query = scan.query(point.keyspace);
         // This node may be behind the one where the scan started.
         let freshness = Consistency::Local { min_revision: point.revision, max_staleness: None };
-        let answer = self.cache.read(query, freshness, ctx).await?;
+        let answer = match self.cache.read(query, freshness, ctx).await {
+            // The keyspace was spread since.
+            Err(refusal) if refusal.apart().is_some() => {
+                return Err(Error::PageExpired { revision: point.revision });
+            }
+            answer => answer?,
+        };
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
         if view.revision() != point.revision {
             return Err(Error::PageExpired { revision: point.revision });
@@ -214,9 +250,10 @@ impl Frontend {
         ctx: Ctx,
     ) -> RunningScan {
         let cursor = Cursor { left: scan.limit, part: 0, after, scan };
+        let partitions = view.view.partitions().unwrap_or(PartitionSet::ALL);
         let (cache, view) =
             (Arc::clone(&self.cache), self.views.stream(view, self.cache.released()));
-        RunningScan { cache, ctx, view, point, cursor }
+        RunningScan { cache, ctx, view, point, partitions, cursor }
     }
 }
 
@@ -224,6 +261,11 @@ impl RunningScan {
     /// The point that the scan reads.
     pub fn point(&self) -> ReadPoint {
         self.point
+    }
+
+    /// The partitions that the scan reads.
+    pub fn partitions(&self) -> PartitionSet {
+        self.partitions
     }
 
     /// The next chunk.
@@ -240,7 +282,10 @@ impl RunningScan {
 
     /// Keeps the view for [`Frontend::resume_scan`], and returns the key to continue after.
     pub fn pause(&self) -> Bytes {
-        self.view.keep(self.point);
+        // Other scans at this point would find the view, too.
+        if self.partitions == PartitionSet::ALL {
+            self.view.keep(self.point);
+        }
         self.cursor.after.clone()
     }
 }
@@ -278,6 +323,7 @@ impl Cursor {
     fn chunk<'a>(&mut self, view: &View, found: impl Iterator<Item = ViewEntry<'a>>) -> Chunk {
         let mut entries = Vec::new();
         let mut bytes = 0;
+        let most = if self.scan.partitions.is_some() { PIECE_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
         for entry in found {
             if self.left == Some(0) {
                 return Chunk { entries, end: ChunkEnd::Limit };
@@ -294,12 +340,12 @@ impl Cursor {
             let has_value = !self.scan.keys_only && all.is_none();
             let value_len = if has_value { found.value.len() } else { 0 };
             let size = entry.key().len() + value_len + ENTRY_BYTES;
-            let is_full = bytes + size > MAX_CHUNK_BYTES || entries.len() == MAX_CHUNK_ENTRIES;
+            let is_full = bytes + size > most || entries.len() == MAX_CHUNK_ENTRIES;
             if is_full && !entries.is_empty() {
                 return Chunk { entries, end: ChunkEnd::Full };
             }
             bytes += size;
-            let room = MAX_CHUNK_BYTES.saturating_sub(bytes);
+            let room = most.saturating_sub(bytes);
             let elements =
                 all.map(|all| all.part(self.part, room, ENTRY_BYTES)).unwrap_or_default();
             self.part += elements.len();

@@ -182,6 +182,11 @@ impl RunningWatch {
         self.position
     }
 
+    /// The same watch, for a caller that needs no values of strings and small hashes.
+    pub(super) fn without_values(self) -> Self {
+        Self { keys_only: true, ..self }
+    }
+
     /// Returns the changes after an earlier position again.
     pub fn rewind(&mut self, to: Position) {
         (self.position, self.reported) = (to, None);
@@ -205,7 +210,7 @@ impl RunningWatch {
     }
 
     /// The same, from the shard that has the keyspaces now.
-    async fn next_of_owner(&mut self) -> Result<Changes> {
+    pub(super) async fn next_of_owner(&mut self) -> Result<Changes> {
         loop {
             self.polling.begin().await;
             let query =

@@ -8,7 +8,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use super::{
     Repeat, Shards,
     keeper::STEP,
-    unreadable,
+    lock, unreadable,
     wire::{decode, encode},
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     proto::link::{self as pb, call::Request},
     service::{Changes, Ctx, Frontend, wrong_answer},
     state::{
-        Answer, Found, PartitionSet, Position, WatchedRange,
+        Answer, Found, PartitionSet, Position, ShardTable, WatchedRange,
         codec::{decode_changes, encode_changes},
     },
     time::UnixMillis,
@@ -32,7 +32,7 @@ impl Shards {
         after: Option<(Position, Duration)>,
         ctx: Ctx,
     ) -> Result<Option<Changes>> {
-        let shards: BTreeSet<u32> = ranges.iter().map(|one| self.shard_of(one.keyspace)).collect();
+        let shards: BTreeSet<u32> = ranges.iter().map(|one| self.shard_of_range(one)).collect();
         if shards.len() > 1 {
             return Err(Error::Invalid(
                 "the keyspaces of the watch are on several shards, whose changes have no common \
@@ -49,6 +49,37 @@ impl Shards {
             Some(answer) => changes_in(answer)?.map(Some).ok_or_else(wrong_answer),
             None => Ok(None),
         }
+    }
+
+    /// The shard that has the keys of a watch, as far as this node knows.
+    fn shard_of_range(&self, range: &WatchedRange) -> u32 {
+        match self.partition_map(range.keyspace).zip(range.needed_partitions().first()) {
+            Some((map, partition)) => map.owner(partition),
+            None => self.shard_of(range.keyspace),
+        }
+    }
+
+    /// A position before all future changes of some partitions, by the last report of their shard.
+    /// `None` unless one shard had them all.
+    pub(crate) fn reported_position(
+        &self,
+        keyspace: u32,
+        partitions: PartitionSet,
+    ) -> Option<Position> {
+        let position = |table: &ShardTable, revision| {
+            let has_all = (partitions - table.partition_map(keyspace)?.own()).is_empty();
+            let freezes = partitions.iter().filter_map(|one| table.freeze(keyspace, Some(one)));
+            let revision = freezes.map(|(number, _)| number).fold(revision, u64::min);
+            has_all.then(|| Position::after(revision))
+        };
+        let shard = self.partition_map(keyspace)?.owner(partitions.first()?);
+        if shard == self.number {
+            let machine = self.host.node()?.state().read();
+            return position(machine.shard_table()?, machine.revision());
+        }
+        let heard = lock(&self.heard);
+        let table = heard.get(&shard)?.table.as_ref()?;
+        position(table, table.revision())
     }
 
     /// The changes after a position that a keyspace had on an earlier shard; `None` if no shard has

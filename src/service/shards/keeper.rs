@@ -190,7 +190,7 @@ impl Shards {
 
     /// Makes this node's table know all that another shard knew at the call. Callers share their
     /// questions.
-    pub(super) async fn learn_from(&self, shard: u32, ctx: Ctx) -> Result<()> {
+    pub(crate) async fn learn_from(&self, shard: u32, ctx: Ctx) -> Result<()> {
         let called = Instant::now();
         let Some(learned) = self.learned.get(shard as usize).filter(|_| shard != self.number)
         else {

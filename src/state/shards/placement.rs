@@ -206,14 +206,16 @@ impl Machine {
                     _ => PartitionSet::ALL,
                 })
             }
-            Query::Changes { ranges, after } => ranges.iter().try_for_each(|range| {
-                self.check_watched(range, ranges)?;
-                match self.check_placement(range.keyspace, || range.needed_partitions()) {
-                    // A watch gets the last changes, so that it can go on at the target.
-                    Err(Rejection::Frozen) if after.is_some() => Ok(()),
-                    checked => checked,
-                }
-            }),
+            Query::Changes { ranges, after } => {
+                ranges.iter().try_for_each(|range| self.check_watched(range, ranges))?;
+                ranges.iter().try_for_each(|range| {
+                    match self.check_placement(range.keyspace, || range.needed_partitions()) {
+                        // A watch gets the last changes, so that it can go on at the target.
+                        Err(Rejection::Frozen) if after.is_some() => Ok(()),
+                        checked => checked,
+                    }
+                })
+            }
             Query::Everything if !table.unheard().is_empty() => Err(Rejection::AwaitingShards),
             Query::Everything if table.placements().any(|one| one.frozen.is_some()) => {
                 Err(Rejection::Frozen)
@@ -232,14 +234,14 @@ impl Machine {
         if range.partitions.is_some() || map.is_none_or(|map| !map.has_slot_rule) {
             return Ok(());
         }
-        let first = all.iter().find(|one| one.keyspace == range.keyspace).unwrap_or(range);
-        if range.slot().is_some() && range.slot() == first.slot() {
-            return Ok(());
-        }
-        Err(Rejection::CrossSlot(
+        let why = if all.iter().any(|one| one.keyspace != range.keyspace) {
+            "the watch covers a spread keyspace and another keyspace"
+        } else if range.slot().is_none() || range.slot() != all.first().and_then(|one| one.slot()) {
             "the watch covers several hash slots (one key, or a prefix with a whole hash tag, is in \
              one)"
-                .into(),
-        ))
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::CrossSlot(why.into()))
     }
 }

@@ -76,6 +76,7 @@ impl TryFrom<pb::ScanRequest> for ScanRequest {
             limit: (request.limit != 0).then_some(request.limit),
             keys_only: request.keys_only,
             elements: request.elements,
+            partitions: None,
         };
         Ok(Self { scan, page: request.page, page_token: request.page_token })
     }

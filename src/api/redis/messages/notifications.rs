@@ -6,7 +6,7 @@
 //! the name of the event, and `__keyevent@0__:EVENT` gets the key.
 //!
 //! Changes on several shards have no common order. Then each database has a watch of its own, which
-//! follows it from shard to shard.
+//! follows it from shard to shard. A spread database has [several](super::spread).
 //!
 //! # Invariants
 //! - The node watches the changes only while a client has subscribed to such a channel.
@@ -27,6 +27,7 @@ use tokio::{
 
 use super::{
     channels::{Channels, Notice},
+    spread::{Demand, SpreadNotifier},
     tracking::{Tracking, keyspace_name},
 };
 use crate::{
@@ -36,25 +37,31 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
-    state::{Cause, KeyChange, MAX_WATCHED_RANGES, Position, ValueType, Versioned, WatchedRange},
+    state::{
+        Cause, KeyChange, MAX_WATCHED_RANGES, PartitionSet, Position, ValueType, Versioned,
+        WatchedRange,
+    },
 };
 
 /// How often to look for new databases.
 const DATABASES_PAUSE: Duration = Duration::from_secs(1);
 /// How long a client waits for the watches of all databases. A shard that is down has no changes.
-const SHARD_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const SHARD_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause after a failed look for changes.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Whether the notifications run, and what they need.
 pub(crate) struct Notifications {
-    frontend: Arc<Frontend>,
+    pub(super) frontend: Arc<Frontend>,
     cluster: Arc<dyn ClusterView>,
-    channels: Arc<Channels>,
-    tracking: Arc<Tracking>,
-    lines: Arc<WaitQueues>,
-    /// Each client that gets notifications has a copy, which counts it.
-    wanted: Arc<()>,
+    pub(super) channels: Arc<Channels>,
+    pub(super) tracking: Arc<Tracking>,
+    pub(super) lines: Arc<WaitQueues>,
+    /// Each client that subscribes or tracks keys has a copy, which counts it.
+    listeners: Arc<()>,
+    /// The same for blocked clients, which need only the changes of their keys.
+    waiters: Arc<()>,
+    pub(super) demand: Demand,
     /// Locked while they begin or end.
     is_running: Mutex<bool>,
 }
@@ -67,18 +74,50 @@ impl Notifications {
         tracking: Arc<Tracking>,
         lines: Arc<WaitQueues>,
     ) -> Arc<Self> {
-        let (wanted, is_running) = Default::default();
-        Arc::new(Self { frontend, cluster, channels, tracking, lines, wanted, is_running })
+        let (listeners, waiters, demand, is_running) = Default::default();
+        Arc::new(Self {
+            frontend,
+            cluster,
+            channels,
+            tracking,
+            lines,
+            listeners,
+            waiters,
+            demand,
+            is_running,
+        })
     }
 
     /// Lets notifications run at least until the result is dropped. All changes after this call
     /// count.
     pub(crate) async fn begin(self: &Arc<Self>, timeout: Duration) -> Result<Arc<()>> {
-        let wanted = Arc::clone(&self.wanted);
+        let (wanted, deadline) = (Arc::clone(&self.listeners), Instant::now() + timeout);
+        self.start(timeout).await?;
+        time::timeout_at(deadline, self.demand.all()).await.map_err(|_| not_yet())?;
+        Ok(wanted)
+    }
+
+    /// The same for a client that has joined the queues of these keys. It is woken if it may have
+    /// missed a change.
+    pub(crate) async fn begin_for(
+        self: &Arc<Self>,
+        database: u32,
+        keys: &[Bytes],
+        timeout: Duration,
+    ) -> Result<Arc<()>> {
+        let wanted = Arc::clone(&self.waiters);
+        self.demand.keys(database, keys);
+        self.start(timeout).await.map(|()| wanted)
+    }
+
+    /// Whether a client needs the changes of all keys.
+    pub(super) fn has_listeners(&self) -> bool {
+        Arc::strong_count(&self.listeners) > 1
+    }
+
+    async fn start(self: &Arc<Self>, timeout: Duration) -> Result<()> {
         let turn = time::timeout(timeout, self.is_running.lock()).await;
-        let mut is_running = turn.map_err(|_| {
-            Error::Unavailable("this node cannot send keyspace notifications yet; try again".into())
-        })?;
+        let mut is_running = turn.map_err(|_| not_yet())?;
         if !*is_running {
             if self.frontend.shards().is_some() {
                 let mut apart = Apart::new(self);
@@ -91,7 +130,7 @@ impl Notifications {
             }
             *is_running = true;
         }
-        Ok(wanted)
+        Ok(())
     }
 
     /// The numbers that SELECT takes now. Those above the limit of a watch are left out.
@@ -113,12 +152,45 @@ impl Notifications {
     /// lock.
     async fn have_ended(&self, end: impl FnOnce()) -> bool {
         let mut is_running = self.is_running.lock().await;
-        *is_running = Arc::strong_count(&self.wanted) > 1;
+        *is_running = self.has_listeners() || Arc::strong_count(&self.waiters) > 1;
         if !*is_running {
             end();
         }
         !*is_running
     }
+
+    /// Whether the partitions of a keyspace may be on several shards.
+    fn is_spread(&self, keyspace: u32) -> bool {
+        self.frontend.shards().is_some_and(|shards| shards.partition_map(keyspace).is_some())
+    }
+
+    /// Tells the clients that cache keys how far the changes have arrived.
+    pub(super) fn follow(&self, databases: &[u32], partitions: PartitionSet, position: Position) {
+        let is_complete = position == Position::after(position.revision);
+        self.tracking.follow(databases, partitions, position.revision - u64::from(!is_complete));
+    }
+
+    /// Tells caches, blocked clients and subscribers of a change.
+    pub(super) fn notify(&self, database: u32, change: &KeyChange) {
+        self.tracking.changed(database, change);
+        let after = change.after().filter(|after| after.value_type.has_elements());
+        self.lines.changed(database, change.key(), after.as_ref().map(|one| &one.value[..]));
+        let (keyspace, key) = (keyspace_name(database), change.key());
+        for event in events(change) {
+            let of_key = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
+            let of_event = format!("__keyevent@{database}__:{event}");
+            for published in [
+                Published { channel: of_key.into(), message: Bytes::from_static(event.as_bytes()) },
+                Published { channel: of_event.into(), message: Bytes::copy_from_slice(key) },
+            ] {
+                self.channels.deliver(&Notice::notification(&published, &keyspace, key));
+            }
+        }
+    }
+}
+
+fn not_yet() -> Error {
+    Error::Unavailable("this node cannot send keyspace notifications yet; try again".into())
 }
 
 /// A watch for each database, because they may be on several shards.
@@ -152,6 +224,13 @@ impl Apart {
         let (all, late) = (self.shared.keyspaces(), std::mem::take(&mut self.late));
         let new = all.into_iter().filter(|(database, _)| !self.tasks.contains_key(database));
         let (shared, now) = (&self.shared, &self.looked_at);
+        let (spread, new): (Vec<_>, Vec<_>) = new.partition(|(_, id)| shared.is_spread(*id));
+        for (database, id) in spread {
+            // The revision of one shard says nothing about the partitions of another.
+            let after = after.or((!before.is_empty()).then_some(Position::after(0)));
+            let notifier = SpreadNotifier::new(shared, database, id, after);
+            self.tasks.insert(database, tokio::spawn(notifier.run()));
+        }
         let begin = async |(database, id): (u32, u32)| {
             let shard = shards.shard_of(id);
             let known = late.get(&database).copied().flatten();
@@ -162,8 +241,8 @@ impl Apart {
                 begun => begun.map_err(|_| (database, after.or(now.get(&shard).copied()))),
             }
         };
-        for begun in join_all(new.map(begin)).await {
-            let mut notifier = match begun {
+        for begun in join_all(new.into_iter().map(begin)).await {
+            let notifier = match begun {
                 Ok(notifier) => notifier,
                 Err((database, after)) => {
                     self.late.insert(database, after);
@@ -171,9 +250,7 @@ impl Apart {
                 }
             };
             notifier.follow(notifier.watch.position());
-            let database = notifier.databases[0];
-            let task = tokio::spawn(async move { while notifier.notify_next().await {} });
-            self.tasks.insert(database, task);
+            self.tasks.insert(notifier.databases[0], tokio::spawn(notifier.run_alone()));
         }
     }
 
@@ -183,7 +260,9 @@ impl Apart {
             sleep(FAILURE_PAUSE).await;
             let end = || {
                 self.tasks.values().for_each(JoinHandle::abort);
-                self.shared.tracking.lose(&self.tasks.keys().copied().collect::<Vec<_>>());
+                self.shared.demand.clear();
+                let databases: Vec<_> = self.tasks.keys().copied().collect();
+                self.shared.tracking.lose(&databases, PartitionSet::ALL);
             };
             if self.shared.have_ended(end).await {
                 return;
@@ -206,6 +285,8 @@ struct Notifier {
     looked_at: (Instant, Position),
     /// Changes of these keyspaces up to this position are known already.
     known: (BTreeMap<u32, u32>, Position),
+    /// Whether a shard has said that a database is spread, which this node may not know yet.
+    is_spread: bool,
 }
 
 impl Notifier {
@@ -217,7 +298,8 @@ impl Notifier {
         timeout: Duration,
     ) -> Result<Self> {
         let range = |number: &u32| {
-            Ok(WatchRange { keyspace: keyspace_of(*number)?, keys: WatchedRange::default() })
+            let keys = WatchedRange { partitions: Some(PartitionSet::ALL), ..Default::default() };
+            Ok(WatchRange { keyspace: keyspace_of(*number)?, keys })
         };
         let ranges = databases.iter().map(range).collect::<Result<_>>()?;
         // The subscribers' own rights count when a message is delivered.
@@ -232,7 +314,7 @@ impl Notifier {
         let numbers = ids.zip(databases.iter().copied()).collect();
         let looked_at = (Instant::now(), watch.position());
         let (shared, known) = (Arc::clone(shared), Default::default());
-        Ok(Self { shared, databases, numbers, watch, looked_at, known })
+        Ok(Self { shared, databases, numbers, watch, looked_at, known, is_spread: false })
     }
 
     /// Notifies of all databases until no client wants it.
@@ -245,7 +327,7 @@ impl Notifier {
                 return apart.run().await;
             }
             let has_dropped = !self.notify_next().await;
-            if self.shared.have_ended(|| self.shared.tracking.lose(&self.databases)).await {
+            if self.shared.have_ended(|| self.lose()).await {
                 return;
             }
             if has_dropped || self.looked_at.0.elapsed() >= DATABASES_PAUSE {
@@ -259,6 +341,19 @@ impl Notifier {
         }
     }
 
+    /// Notifies of its only database until that is dropped.
+    async fn run_alone(mut self) {
+        while self.notify_next().await {
+            let (database, id) = (self.databases[0], self.watch.ranges()[0].keyspace);
+            if self.is_spread || self.shared.is_spread(id) {
+                let after = Some(self.watch.position());
+                let next = SpreadNotifier::new(&self.shared, database, id, after);
+                drop(self);
+                return next.run().await;
+            }
+        }
+    }
+
     /// Notifies of the next changes. Returns false if a database was dropped.
     async fn notify_next(&mut self) -> bool {
         let error = match self.watch.next().await {
@@ -267,9 +362,13 @@ impl Notifier {
                 self.follow(found.position);
                 return true;
             }
+            Err(error) if error.apart().is_some() && self.shared.frontend.shards().is_some() => {
+                self.is_spread = true;
+                return true;
+            }
             Err(error) => error,
         };
-        self.shared.tracking.lose(&self.databases);
+        self.lose();
         match error {
             Error::Rejected(Rejection::NoKeyspace) => return false,
             // Later subscribers miss nothing, because the new watch has begun.
@@ -302,11 +401,12 @@ impl Notifier {
         }
     }
 
-    /// Tells the clients that cache keys how far the changes have arrived.
     fn follow(&self, position: Position) {
-        let is_complete = position == Position::after(position.revision);
-        let revision = position.revision - u64::from(!is_complete);
-        self.shared.tracking.follow(&self.databases, revision);
+        self.shared.follow(&self.databases, PartitionSet::ALL, position);
+    }
+
+    fn lose(&self) {
+        self.shared.tracking.lose(&self.databases, PartitionSet::ALL);
     }
 
     fn notify(&self, change: &KeyChange) {
@@ -314,24 +414,8 @@ impl Notifier {
         if change.position() <= *position && keyspaces.contains_key(&change.keyspace()) {
             return;
         }
-        let Some(database) = self.numbers.get(&change.keyspace()) else { return };
-        self.shared.tracking.changed(*database, change);
-        let after = change.after().filter(|after| after.value_type.has_elements());
-        self.shared.lines.changed(
-            *database,
-            change.key(),
-            after.as_ref().map(|one| &one.value[..]),
-        );
-        let (keyspace, key) = (keyspace_name(*database), change.key());
-        for event in events(change) {
-            let of_key = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
-            let of_event = format!("__keyevent@{database}__:{event}");
-            for published in [
-                Published { channel: of_key.into(), message: Bytes::from_static(event.as_bytes()) },
-                Published { channel: of_event.into(), message: Bytes::copy_from_slice(key) },
-            ] {
-                self.shared.channels.deliver(&Notice::notification(&published, &keyspace, key));
-            }
+        if let Some(database) = self.numbers.get(&change.keyspace()) {
+            self.shared.notify(*database, change);
         }
     }
 }

@@ -11,7 +11,9 @@
 //! # Invariants
 //! - A key is remembered before it is read, and until the reply has been sent. So no change after
 //!   the read is missed.
-//! - A client drops at once what it reads in a database whose changes this node does not follow.
+//! - A client drops at once what it reads in a database, or in a partition of a spread one, whose
+//!   changes this node does not follow.
+//! - A revision is compared only with others of the same key. Those rise from shard to shard.
 //! - If this node may have missed changes, its clients drop everything.
 //! - A client learns only of keys that its role may read.
 
@@ -29,7 +31,7 @@ use bytes::Bytes;
 use crate::{
     api::redis::session::clients::ClientHandle,
     service::{Access, SoftLimit},
-    state::{Cause, DEFAULT_KEYSPACE_NAME, Extent, KeyChange, Right},
+    state::{Cause, DEFAULT_KEYSPACE_NAME, Extent, KeyChange, PartitionSet, Right, partition},
 };
 
 /// What a key takes in the table besides its bytes, and what each of its readers takes.
@@ -71,11 +73,22 @@ struct Table {
     held: Arc<SoftLimit>,
     /// Where to look next for a key that makes room.
     hand: Option<TrackedKey>,
-    /// The databases whose changes arrive, each with the revision up to which all have.
-    databases: BTreeMap<u32, u64>,
-    /// The clients know the latest changes of these keys up to these revisions. Each change comes
-    /// twice, in any order.
-    notified: BTreeMap<TrackedKey, u64>,
+    /// The databases whose changes arrive, each with the partitions whose changes do.
+    databases: BTreeMap<u32, PartitionSet>,
+    /// The latest changes of keys that the clients know. Each change comes twice, in any order.
+    notified: BTreeMap<TrackedKey, Notified>,
+}
+
+/// How far the clients know the changes of a key.
+struct Notified {
+    revision: u64,
+    /// Whether the notifications have passed that revision.
+    has_arrived: bool,
+}
+
+/// Whether a key is in one of these partitions.
+fn is_in(partitions: PartitionSet, key: &[u8]) -> bool {
+    partitions == PartitionSet::ALL || partitions.has(partition(key))
 }
 
 /// A client that tracks keys.
@@ -173,7 +186,7 @@ impl Table {
     /// Tells all clients that may have cached a key.
     fn notify(&mut self, access: &Access, key: &TrackedKey, revision: u64, author: Author) {
         let mut has_any = false;
-        let known = self.notified.get(key).copied().unwrap_or(0);
+        let known = self.notified.get(key).map_or(0, |notified| notified.revision);
         let Self { clients, readers, prefixes, held, .. } = self;
         // Returns whether the client may cache the key again without another read.
         let notify = |id: u64, has_read: bool| {
@@ -207,7 +220,7 @@ impl Table {
         }
         let is_write = matches!(author, Author::Client(..) | Author::Anyone);
         if has_any && is_write && revision > known && self.notified.len() < MAX_NOTIFIED {
-            self.notified.insert(key.clone(), revision);
+            self.notified.insert(key.clone(), Notified { revision, has_arrived: false });
         }
     }
 
@@ -302,11 +315,12 @@ impl Tracking {
         let mut table = self.lock();
         let Table { clients, readers, held, databases, .. } = &mut *table;
         let Some(tracker) = clients.get_mut(&peer.id) else { return };
-        if !databases.contains_key(&database) {
-            return tracker.uncacheable.extend(keys);
-        }
-        let mut tries = 0;
+        let (followed, mut tries) = (databases.get(&database).copied().unwrap_or_default(), 0);
         for key in keys {
+            if !is_in(followed, &key) {
+                tracker.uncacheable.push(key);
+                continue;
+            }
             tries += MAX_TRIES;
             let (length, key) = (key.len(), (database, key));
             tracker.reading.insert(key.clone());
@@ -333,7 +347,7 @@ impl Tracking {
     }
 
     /// Tells the clients of this node that one of them has written these keys. `revision` is that
-    /// of the last write.
+    /// of the last write, on the shard that has them all.
     pub(crate) fn wrote(&self, id: u64, database: u32, keys: Vec<WrittenKey>, revision: u64) {
         let mut table = self.lock();
         for WrittenKey { key, version } in keys {
@@ -358,21 +372,28 @@ impl Tracking {
         self.lock().notify(&self.access, &key, change.position().revision, author);
     }
 
-    /// Notes that the changes in these databases arrive, and have arrived up to this revision.
-    pub(crate) fn follow(&self, databases: &[u32], revision: u64) {
+    /// Notes that the changes in these partitions of some databases arrive, and have arrived up to
+    /// this revision of their shard.
+    pub(crate) fn follow(&self, databases: &[u32], partitions: PartitionSet, revision: u64) {
         let mut table = self.lock();
-        if !databases.iter().any(|one| table.databases.contains_key(one)) {
+        let mut before = databases.iter().filter_map(|one| table.databases.get(one));
+        if !before.any(|followed| (partitions - *followed).is_empty()) {
             // What these clients have read meanwhile is not known.
             let all = table.clients.values();
             all.filter(|one| one.options.prefixes.is_some()).for_each(Tracker::invalidate_all);
         }
         // The writers of the latest changes may still be about to report them.
-        let Table { notified, databases: arrived, .. } = &mut *table;
-        notified.retain(|(database, _), notified| {
-            let has_arrived = |before: &u64| databases.contains(database) && *notified <= *before;
-            arrived.get(database).is_some_and(|before| !has_arrived(before))
+        let Table { notified, databases: followed, .. } = &mut *table;
+        notified.retain(|(database, key), notified| {
+            if !followed.get(database).is_some_and(|followed| is_in(*followed, key)) {
+                return false;
+            }
+            let is_passed = notified.revision <= revision
+                && databases.contains(database)
+                && is_in(partitions, key);
+            !(is_passed && std::mem::replace(&mut notified.has_arrived, true))
         });
-        arrived.extend(databases.iter().map(|database| (*database, revision)));
+        databases.iter().for_each(|database| *followed.entry(*database).or_default() |= partitions);
     }
 
     /// Makes all clients drop everything, because many keys have changed.
@@ -380,11 +401,17 @@ impl Tracking {
         self.lock().clients.values().for_each(Tracker::invalidate_all);
     }
 
-    /// Makes all clients drop everything, because changes in these databases may be missing from
-    /// now on.
-    pub(crate) fn lose(&self, databases: &[u32]) {
-        let mut table = self.lock();
-        if databases.iter().filter_map(|one| table.databases.remove(one)).count() > 0 {
+    /// Makes all clients drop everything, because changes in these partitions of some databases
+    /// may be missing from now on.
+    pub(crate) fn lose(&self, databases: &[u32], partitions: PartitionSet) {
+        let (mut table, mut has_lost) = (self.lock(), false);
+        for database in databases {
+            let Some(followed) = table.databases.remove(database) else { continue };
+            let left = followed - partitions;
+            has_lost |= left != followed;
+            table.databases.extend((!left.is_empty()).then_some((*database, left)));
+        }
+        if has_lost {
             table.clients.values().for_each(Tracker::invalidate_all);
         }
     }
@@ -441,7 +468,7 @@ mod tests {
     #[test]
     fn a_key_stays_known_while_its_reply_is_on_its_way() {
         let (clients, tracking) = both();
-        tracking.follow(&[0], 1);
+        tracking.follow(&[0], PartitionSet::ALL, 1);
         let peer = client(&clients, &tracking, TrackingOptions::default());
         let key = [Bytes::from_static(b"a")];
         tracking.reads(&peer, 0, &key);
@@ -460,7 +487,7 @@ mod tests {
         assert_eq!(received(&peer), 0, "the reply comes first");
         tracking.has_read(peer.id);
         assert_eq!(received(&peer), 1);
-        tracking.lose(&[0]);
+        tracking.lose(&[0], PartitionSet::ALL);
         assert_eq!(received(&peer), 1);
         tracking.reads(&peer, 0, &key);
         tracking.has_read(peer.id);
@@ -470,9 +497,32 @@ mod tests {
     }
 
     #[test]
+    fn a_shard_that_is_not_followed_concerns_only_its_partitions() {
+        let (clients, tracking) = both();
+        let ([a, b], of_a) = (["a", "b"].map(|key| [Bytes::from(key)]), PartitionSet::of_key(b"a"));
+        tracking.follow(&[0], PartitionSet::ALL, 1);
+        let peer = client(&clients, &tracking, TrackingOptions::default());
+        tracking.lose(&[0], of_a);
+        assert_eq!(received(&peer), 1, "it drops everything");
+        tracking.lose(&[0], of_a);
+        assert_eq!(received(&peer), 0, "only once");
+        for (key, dropped) in [(&a, 1), (&b, 0)] {
+            tracking.reads(&peer, 0, key);
+            tracking.has_read(peer.id);
+            assert_eq!(received(&peer), dropped, "{key:?}");
+        }
+        // The revisions of the other shard say nothing about this write.
+        write(&tracking, 99, "b", 5);
+        (0..3).for_each(|_| tracking.follow(&[0], of_a, 1 << 40));
+        assert_eq!(tracking.lock().notified.len(), 1);
+        (0..2).for_each(|_| tracking.follow(&[0], PartitionSet::ALL - of_a, 5));
+        assert!(tracking.lock().notified.is_empty());
+    }
+
+    #[test]
     fn the_table_has_a_limit_and_what_it_forgets_is_dropped() {
         let (clients, tracking) = both();
-        tracking.follow(&[0], 1);
+        tracking.follow(&[0], PartitionSet::ALL, 1);
         for skips_own in [false, true] {
             let options = TrackingOptions { skips_own, ..TrackingOptions::default() };
             let peer = client(&clients, &tracking, options);

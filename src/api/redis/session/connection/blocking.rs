@@ -106,7 +106,7 @@ impl Handler<'_> {
         let end = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         // Until then, the client looks at the state once a second.
         let notifications = Arc::clone(&self.node.notifications);
-        let _notifications = notifications.begin(TIMEOUT).await;
+        let _notifications = notifications.begin_for(database, keys, TIMEOUT).await;
         let peer = Arc::clone(&self.client.peer);
         let mut unblocked = peer.begin_wait();
         let inbox = self.client.subscriber.as_ref().map(|subscriber| subscriber.inbox.clone());

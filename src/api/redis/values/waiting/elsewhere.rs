@@ -19,6 +19,7 @@ use crate::{
     error::{Error, Result},
     proto::link::{StreamWait, redis_command::Work as Wanted},
     service::{Consistency, WorkBudget, consistency_of, freshness, route},
+    state::common_slot,
 };
 
 fn encode(after: &[After]) -> Vec<Bytes> {
@@ -49,7 +50,7 @@ impl Client {
         })
     }
 
-    /// As [`Self::take_in_turn`], on the shard that has the keyspace.
+    /// As [`Self::take_in_turn`], on the shard that has the keys.
     pub(crate) async fn take_anywhere(
         &mut self,
         wait: &Wait,
@@ -57,7 +58,7 @@ impl Client {
         consistency: Consistency,
         work: &mut WorkBudget,
     ) -> Result<Option<Found>> {
-        route!(
+        let found = route!(
             self.take_in_turn(wait, ticket, consistency, work).await,
             shard if wait.is_on_streams() => {
                 let asked = Wanted::Wait(StreamWait {
@@ -73,7 +74,12 @@ impl Client {
                     (!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into())
                 }))
             }
-        )
+        );
+        // The keyspace was spread while the client waited.
+        if found.as_ref().is_err_and(|error| error.apart().is_some()) {
+            common_slot(wait.keys.iter().map(|key| &key[..]))?;
+        }
+        found
     }
 
     /// Looks once for a client of another shard. Returns the reply if there is one, and the entries

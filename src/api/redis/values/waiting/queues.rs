@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::Kind;
-use crate::state::{Summary, ValueType};
+use crate::state::{PartitionSet, Summary, ValueType, partition};
 
 /// The clients of this node that wait, in a queue for each key.
 #[derive(Default)]
@@ -106,6 +106,21 @@ impl WaitQueues {
     /// The number of clients that wait.
     pub(crate) fn clients(&self) -> usize {
         self.clients.load(Relaxed)
+    }
+
+    /// The partitions of the keys for which clients wait in a database.
+    pub(crate) fn partitions(&self, database: u32) -> PartitionSet {
+        let queues = self.lock();
+        queues.keys().filter(|(of, _)| *of == database).map(|(_, key)| partition(key)).collect()
+    }
+
+    /// Wakes all clients that wait in these partitions, because their keys may have changed.
+    pub(crate) fn wake_all(&self, database: u32, partitions: PartitionSet) {
+        for ((of, key), queue) in &*self.lock() {
+            if *of == database && partitions.has(partition(key)) {
+                queue.waiting.iter().for_each(|client| client.wake.notify_one());
+            }
+        }
     }
 
     /// Wakes the oldest client that waits for what a key has after a change.

@@ -1,0 +1,309 @@
+//! Scan of a spread keyspace: a stream from each shard, merged in key order.
+//!
+//! Each stream is a *piece*: a frozen view of some partitions. A shard says which of the wanted
+//! partitions its piece has, and the others are asked for again. So each partition is in exactly
+//! one piece, however many move meanwhile. A piece that breaks is opened again after the last key.
+//!
+//! # Memory
+//! A piece holds one small chunk and the window of its stream. Two of them count as one scan.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Streaming;
+
+use super::{
+    context::Api,
+    convert::ScanRequest,
+    elsewhere::{RETRY_PAUSE, failure},
+    page_token::PageToken,
+    scan::{Chunks, needs_elements},
+    streams::Answers,
+};
+use crate::{
+    error::{Error, Rejection, Result},
+    proto::v1 as pb,
+    service::{ChunkEnd, Consistency, Ctx, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, Permit, Scan},
+    state::PartitionSet,
+    time::UnixMillis,
+};
+
+/// How often pieces may break while the scan returns no key.
+const MOST_BREAKS: usize = 8;
+
+/// A scan in progress.
+pub(super) struct MergedScan {
+    api: Arc<Api>,
+    ctx: Ctx,
+    /// The request for a piece. Its `start_after` is the last key that was returned.
+    request: pb::ScanRequest,
+    scan: Scan,
+    keyspace: u32,
+    /// The scan's hash if the client asked for one page, for the token of the next.
+    page_of: Option<u64>,
+    /// How many more keys to return; `None` for all.
+    left: Option<u64>,
+    pieces: Vec<Piece>,
+    permits: Vec<Permit>,
+    /// The highest revision of a piece, with its clock.
+    latest: (u64, UnixMillis),
+    /// Whether the last entry continues in the next one.
+    is_within_key: bool,
+    breaks: usize,
+    is_done: bool,
+}
+
+/// The keys of some partitions.
+struct Piece {
+    partitions: PartitionSet,
+    point: (u64, UnixMillis),
+    source: Source,
+    /// Read, but not returned yet.
+    entries: VecDeque<pb::Entry>,
+    /// Whether those are the last ones.
+    is_done: bool,
+}
+
+enum Source {
+    Own(Box<Chunks>),
+    Other(u32, Box<Streaming<pb::ScanResponse>>),
+}
+
+impl MergedScan {
+    /// Begins a scan, or the page after a token.
+    pub(super) async fn begin(
+        api: &Arc<Api>,
+        request: &pb::ScanRequest,
+        (page_of, token): (Option<u64>, Option<PageToken>),
+        permit: Permit,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        let mut request =
+            pb::ScanRequest { page: false, page_token: Bytes::new(), ..request.clone() };
+        let scan = ScanRequest::try_from(request.clone())?.scan;
+        let (keyspace, keys) = (api.frontend.keyspace(&scan.keyspace, ctx).await?, scan.keys());
+        api.frontend.check_range(&scan.keyspace, keys.extent(), ctx).await?;
+        if let Some(PageToken { point, after, .. }) = token {
+            if point.keyspace != keyspace {
+                return Err(Rejection::NoKeyspace.into());
+            }
+            request.start_after = after;
+        }
+        let mut merged = Self {
+            api: Arc::clone(api),
+            ctx,
+            request,
+            left: scan.limit,
+            scan,
+            keyspace,
+            page_of,
+            pieces: Vec::new(),
+            permits: vec![permit],
+            latest: (0, UnixMillis(0)),
+            is_within_key: false,
+            breaks: 0,
+            is_done: false,
+        };
+        merged.open(keys.needed_partitions()).await?;
+        Ok(merged)
+    }
+
+    /// Opens pieces until they have these partitions.
+    async fn open(&mut self, mut lacking: PartitionSet) -> Result<()> {
+        let (api, begun) = (Arc::clone(&self.api), Instant::now());
+        let shards = api.installation()?;
+        // One more key tells whether another page follows.
+        let further = u64::from(self.page_of.is_some());
+        self.request.limit = self.left.map_or(0, |left| left.saturating_add(further));
+        loop {
+            let ctx = self.ctx.remaining(begun);
+            if api.frontend.keyspace(&self.scan.keyspace, ctx).await? != self.keyspace {
+                return Err(Rejection::NoKeyspace.into());
+            }
+            // Another node has made the token, and knows more than this one.
+            let map = shards.partition_map(self.keyspace).ok_or(Rejection::OutOfStep)?;
+            let asked = map.pieces(lacking);
+            while 2 * self.permits.len() < self.pieces.len() + asked.len() {
+                self.permits.push(api.admission.scan(ctx)?);
+            }
+            let needs_quorum = !matches!(self.scan.consistency, Consistency::Local { .. });
+            for (shard, _) in asked.iter().filter(|(shard, _)| *shard != shards.number()) {
+                shards.check_up(*shard, needs_quorum).await?;
+            }
+            let opened = asked.iter().map(|piece| Piece::open(&api, *piece, &self.request, ctx));
+            let mut obstacle = Error::from(Rejection::Frozen);
+            for opened in join_all(opened).await {
+                match opened {
+                    Ok(piece) if piece.partitions.is_empty() => {}
+                    Ok(piece) => {
+                        lacking -= piece.partitions;
+                        self.latest = self.latest.max(piece.point);
+                        self.pieces.push(piece);
+                    }
+                    // The caller must not take it for the place of the whole keyspace.
+                    Err(error) if error.elsewhere().is_some() => {}
+                    Err(error) if may_pass(&error) => obstacle = error,
+                    Err(error) => return Err(error),
+                }
+            }
+            if lacking.is_empty() {
+                return Ok(());
+            }
+            if self.ctx.remaining(begun).timeout <= 2 * RETRY_PAUSE {
+                return Err(obstacle);
+            }
+            sleep(RETRY_PAUSE).await;
+            let (refusing, ctx) = (map.pieces(lacking).into_iter(), self.ctx.remaining(begun));
+            // If a shard does not answer, the next attempt says why.
+            join_all(refusing.map(|(shard, _)| shards.learn_from(shard, ctx))).await;
+        }
+    }
+
+    /// Reads until each piece has an entry. Those that have ended go.
+    async fn fill(&mut self) -> Result<()> {
+        while let Some(at) = self.pieces.iter().position(|piece| piece.entries.is_empty()) {
+            if self.pieces[at].is_done {
+                self.pieces.swap_remove(at);
+            } else if let Err(error) = self.pieces[at].read(self.ctx).await {
+                self.breaks += 1;
+                if !may_pass(&error) || self.is_within_key || self.breaks > MOST_BREAKS {
+                    return Err(error);
+                }
+                let partitions = self.pieces.swap_remove(at).partitions;
+                self.open(partitions).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The piece with the next entry. All pieces must have one.
+    fn first(&mut self) -> Option<&mut VecDeque<pb::Entry>> {
+        let all = self.pieces.iter_mut().map(|piece| &mut piece.entries);
+        match self.request.reverse {
+            true => all.max_by(|one, other| one[0].key.cmp(&other[0].key)),
+            false => all.min_by(|one, other| one[0].key.cmp(&other[0].key)),
+        }
+    }
+
+    /// The next entries, and why they end there.
+    async fn chunk(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        loop {
+            if self.left == Some(0) && self.page_of.is_none() {
+                return Ok((entries, ChunkEnd::Limit));
+            }
+            self.fill().await?;
+            let is_at_limit = self.left == Some(0);
+            let Some(first) = self.first() else { return Ok((entries, ChunkEnd::Exhausted)) };
+            if is_at_limit {
+                return Ok((entries, ChunkEnd::Limit));
+            }
+            bytes += first[0].encoded_len();
+            let is_full = bytes > MAX_CHUNK_BYTES || entries.len() == MAX_CHUNK_ENTRIES;
+            let Some(entry) = first.pop_front_if(|_| !is_full || entries.is_empty()) else {
+                return Ok((entries, ChunkEnd::Full));
+            };
+            if entry.elements.is_some() && !self.request.elements {
+                return Err(needs_elements(&entry.key));
+            }
+            self.is_within_key = entry.continues;
+            if entry.continues {
+                entries.push(entry);
+                return Ok((entries, ChunkEnd::Full));
+            }
+            (self.request.start_after, self.breaks) = (entry.key.clone(), 0);
+            self.left = self.left.map(|left| left - 1);
+            entries.push(entry);
+        }
+    }
+}
+
+/// Whether another attempt may open or continue a piece.
+fn may_pass(error: &Error) -> bool {
+    match error {
+        Error::Rejected(rejection) => rejection.passes(),
+        error => matches!(error, Error::Unavailable(_) | Error::PageExpired { .. }),
+    }
+}
+
+impl Answers for MergedScan {
+    type Answer = pb::ScanResponse;
+
+    async fn next(&mut self) -> Result<Option<pb::ScanResponse>> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let (entries, end) = self.chunk().await?;
+        // The caller may have lost its rights since.
+        let (keyspace, keys) = (&self.scan.keyspace, self.scan.keys());
+        self.api.frontend.check_range(keyspace, keys.extent(), self.ctx).await?;
+        let next_page_token = match (end, self.page_of) {
+            (ChunkEnd::Limit, Some(scan)) => {
+                PageToken::of_spread(self.keyspace, scan, self.request.start_after.clone()).encode()
+            }
+            _ => Bytes::new(),
+        };
+        self.is_done = end != ChunkEnd::Full;
+        if self.is_done {
+            self.pieces.clear();
+        }
+        let header = self.api.header(self.latest.0, self.latest.1);
+        Ok(Some(pb::ScanResponse { header, entries, done: self.is_done, next_page_token }))
+    }
+}
+
+impl Piece {
+    /// Opens a piece with those of these partitions that the shard serves.
+    async fn open(
+        api: &Api,
+        (shard, wanted): (u32, PartitionSet),
+        request: &pb::ScanRequest,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        let (partitions, point, source) = if shard == api.cluster.shard() {
+            let chunks = Chunks::of_piece(api, request.clone(), wanted, ctx).await?;
+            let (partitions, point) = (chunks.scan.partitions(), chunks.scan.point());
+            (partitions, (point.revision, point.clock), Source::Own(Box::new(chunks)))
+        } else {
+            let opened = api.open_at(shard, request, Some(wanted.to_string()), ctx).await;
+            let mut stream = Box::new(opened.map_err(|status| failure(shard, &status))?);
+            let first = receive(shard, &mut stream, ctx).await?;
+            let partitions = PartitionSet::from_bytes(&first.next_page_token)
+                .filter(|partitions| (*partitions - wanted).is_empty())
+                .ok_or_else(|| broken(shard, "it has not named its partitions"))?;
+            let pb::ResponseHeader { revision, clock_ms, .. } = first.header.unwrap_or_default();
+            (partitions, (revision, UnixMillis(clock_ms)), Source::Other(shard, stream))
+        };
+        Ok(Self { partitions, point, source, entries: VecDeque::new(), is_done: false })
+    }
+
+    /// Reads the next chunk.
+    async fn read(&mut self, ctx: Ctx) -> Result<()> {
+        let entries;
+        (entries, self.is_done) = match &mut self.source {
+            Source::Own(chunks) => chunks.next().map(|(all, end)| (all, end != ChunkEnd::Full))?,
+            Source::Other(shard, stream) => {
+                receive(*shard, stream, ctx).await.map(|next| (next.entries, next.done))?
+            }
+        };
+        self.entries = entries.into();
+        Ok(())
+    }
+}
+
+async fn receive(
+    shard: u32,
+    stream: &mut Streaming<pb::ScanResponse>,
+    ctx: Ctx,
+) -> Result<pb::ScanResponse> {
+    let next = timeout(ctx.timeout, stream.message()).await;
+    let next = next.map_err(|_| broken(shard, "it has sent nothing in time"))?;
+    next.map_err(|status| failure(shard, &status))?.ok_or_else(|| broken(shard, "it ended early"))
+}
+
+fn broken(shard: u32, why: &str) -> Error {
+    Error::Unavailable(format!("the scan of shard {shard} has failed: {why}"))
+}

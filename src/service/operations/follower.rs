@@ -1,0 +1,256 @@
+//! Follows the changes of many partitions of a spread keyspace, on whichever shards they are.
+//!
+//! The revisions of two shards have no common order, but those of one partition rise from owner to
+//! owner. So the follower keeps a position for each partition. It reads in *pieces*: one watch for
+//! partitions of one shard. A piece is split when its shard refuses it, and pieces of one shard
+//! are merged again.
+//!
+//! # Invariants
+//! 1. Each wanted partition is in exactly one piece.
+//! 2. A piece reads from the lowest position of its partitions, and a change counts only if it
+//!    follows the position of its own. So no way to split or merge can skip or repeat a change.
+//! 3. Positions advance only when changes are returned, so a read may be cancelled at any time.
+
+use std::{future::poll_fn, mem::take, sync::Arc, task::Poll, time::Duration};
+
+use futures::{FutureExt, future::BoxFuture};
+use tokio::time::{Instant, sleep};
+
+use super::watch::Changes;
+use crate::{
+    error::{Error, Rejection, Result},
+    service::{Ctx, Frontend},
+    state::{Cause, KeyChange, PARTITIONS, PartitionSet, Position, WatchedRange, partition},
+};
+
+/// How often a piece without changes reports its position, and how often pieces are merged.
+const ROUND: Duration = Duration::from_secs(1);
+/// The pause after a failed read.
+const FAILURE_PAUSE: Duration = Duration::from_millis(200);
+
+/// The changes of some partitions of one keyspace, without the values of strings and small hashes.
+pub struct PartitionFollower {
+    frontend: Arc<Frontend>,
+    keyspace: u32,
+    ctx: Ctx,
+    wanted: PartitionSet,
+    /// All changes of a partition up to here were returned. `None` until it has begun.
+    positions: Box<[Option<Position>; PARTITIONS]>,
+    /// The partitions whose changes until they begin must be reported as missed.
+    gaps: PartitionSet,
+    pieces: Vec<Piece>,
+    merged_at: Instant,
+}
+
+/// What has happened to some partitions.
+#[derive(Debug)]
+pub struct Followed {
+    /// The partitions.
+    pub partitions: PartitionSet,
+    /// Their next changes, in order for each partition.
+    pub changes: Vec<KeyChange>,
+    /// The position after the changes, on the shard of these partitions. `None` if further changes
+    /// are delayed, because that shard is unavailable.
+    pub position: Option<Position>,
+    /// Whether earlier changes were missed. All later ones follow.
+    pub has_missed: bool,
+}
+
+/// A read of partitions that have all begun, or have all not.
+struct Piece {
+    partitions: PartitionSet,
+    /// Its position in the last round.
+    previous: Option<Position>,
+    /// Where it begins if its shard does not answer.
+    fallback: Option<Position>,
+    read: BoxFuture<'static, Result<Changes>>,
+}
+
+impl PartitionFollower {
+    /// Follows no partition yet. `ctx` is for each read.
+    pub fn new(frontend: Arc<Frontend>, keyspace: u32, ctx: Ctx) -> Self {
+        Self {
+            frontend,
+            keyspace,
+            ctx,
+            wanted: PartitionSet::EMPTY,
+            positions: Box::new([None; PARTITIONS]),
+            gaps: PartitionSet::EMPTY,
+            pieces: Vec::new(),
+            merged_at: Instant::now(),
+        }
+    }
+
+    /// Follows these partitions and no others. The new ones begin after a position, or else before
+    /// [`Self::next`] first names them.
+    pub fn follow(&mut self, wanted: PartitionSet, after: Option<Position>) {
+        let (new, gone) = (wanted - self.wanted, self.wanted - wanted);
+        self.wanted = wanted;
+        self.gaps -= gone;
+        new.iter().for_each(|one| self.positions[usize::from(one)] = after);
+        for piece in take(&mut self.pieces) {
+            if (piece.partitions & gone).is_empty() {
+                self.pieces.push(piece);
+            } else {
+                self.start(piece.partitions - gone, Duration::ZERO);
+            }
+        }
+        self.start(new, Duration::ZERO);
+    }
+
+    /// Waits for the next changes, or for news of a shard. The call may be cancelled.
+    ///
+    /// # Errors
+    /// `NoKeyspace` once the keyspace is dropped.
+    pub async fn next(&mut self) -> Result<Followed> {
+        loop {
+            if self.merged_at.elapsed() >= ROUND {
+                self.merge();
+            }
+            let (at, read) = poll_fn(|cx| {
+                let mut reads = self.pieces.iter_mut().map(|piece| piece.read.poll_unpin(cx));
+                let done = (0..).zip(&mut reads).find(|(_, read)| read.is_ready());
+                done.map_or(Poll::Pending, |(at, read)| read.map(|read| (at, read)))
+            })
+            .await;
+            // Its next read comes last, so that a busy shard delays no other.
+            let piece = self.pieces.remove(at);
+            let followed = match read {
+                Ok(found) => Some(self.advance(&piece, found)),
+                Err(error @ Error::Rejected(Rejection::NoKeyspace)) => return Err(error),
+                Err(error) => self.recover(&piece, &error),
+            };
+            if let Some(followed) = followed {
+                return Ok(followed);
+            }
+        }
+    }
+
+    /// Takes what a piece has read, and lets it go on.
+    fn advance(&mut self, piece: &Piece, found: Changes) -> Followed {
+        let (partitions, Changes { mut changes, position, .. }) = (piece.partitions, found);
+        changes.retain(|change| {
+            let known = match change.cause() {
+                Cause::Cleared => self.position_of(partitions),
+                _ => self.positions[usize::from(partition(change.key()))],
+            };
+            known < Some(change.position())
+        });
+        let has_missed = self.reach(partitions, position);
+        let read = self.read(partitions, false);
+        self.pieces.push(Piece { partitions, previous: piece.previous, fallback: None, read });
+        Followed { partitions, changes, position: Some(position), has_missed }
+    }
+
+    /// Raises the positions of some partitions. Returns whether that closes a gap.
+    fn reach(&mut self, partitions: PartitionSet, position: Position) -> bool {
+        for one in partitions.iter() {
+            let known = &mut self.positions[usize::from(one)];
+            *known = Some(position).max(*known);
+        }
+        let had_gap = !(self.gaps & partitions).is_empty();
+        self.gaps -= partitions;
+        had_gap
+    }
+
+    /// Replaces a piece whose read has failed. `None` if the caller need not know.
+    fn recover(&mut self, piece: &Piece, error: &Error) -> Option<Followed> {
+        let (mut partitions, mut has_missed) = (piece.partitions, false);
+        let alone = match error {
+            Error::Rejected(Rejection::Apart { partition }) => PartitionSet::of(*partition),
+            // Only a single partition can get its last changes from an earlier shard.
+            Error::Compacted { .. } => partitions.iter().take(partitions.len() / 2).collect(),
+            _ => PartitionSet::EMPTY,
+        } & partitions;
+        if !alone.is_empty() && alone != partitions {
+            self.start(alone, Duration::ZERO);
+            self.start(partitions - alone, Duration::ZERO);
+            return None;
+        }
+        if matches!(error, Error::Compacted { .. }) {
+            // The others would each report a gap of their own, one after the other.
+            (partitions, self.gaps) = (self.wanted, self.wanted);
+            self.positions.fill(None);
+            self.pieces.clear();
+            self.start(partitions, Duration::ZERO);
+        } else {
+            tracing::debug!(%error, ?partitions, "the changes of partitions are delayed");
+            match piece.fallback {
+                Some(position) => has_missed = self.reach(partitions, position),
+                None if self.position_of(partitions).is_none() => self.gaps |= partitions,
+                None => {}
+            }
+            self.start(partitions, FAILURE_PAUSE);
+        }
+        Some(Followed { partitions, changes: Vec::new(), position: None, has_missed })
+    }
+
+    /// Merges the pieces of each shard that have passed all their positions of the last round. A
+    /// piece that is further behind could ask for changes from before another one arrived there.
+    fn merge(&mut self) {
+        self.merged_at = Instant::now();
+        for owned in self.by_owner(self.wanted) {
+            let is_owned = |piece: &Piece| (piece.partitions - owned).is_empty();
+            let of_shard = || self.pieces.iter().filter(|piece| is_owned(piece));
+            let passed = of_shard().filter_map(|piece| piece.previous).max();
+            let is_level = |piece: &&Piece| {
+                piece.previous.is_some() && self.position_of(piece.partitions) >= passed
+            };
+            let level: Vec<_> = of_shard().filter(is_level).map(|one| one.partitions).collect();
+            if level.len() > 1 {
+                self.pieces.retain(|piece| !level.contains(&piece.partitions));
+                let all = level.into_iter().fold(PartitionSet::EMPTY, |all, one| all | one);
+                self.start(all, Duration::ZERO);
+            }
+        }
+        for at in 0..self.pieces.len() {
+            self.pieces[at].previous = self.position_of(self.pieces[at].partitions);
+        }
+    }
+
+    /// Adds a piece for each shard with some of these partitions. It answers right after the pause.
+    fn start(&mut self, partitions: PartitionSet, pause: Duration) {
+        for partitions in self.by_owner(partitions) {
+            let shards = self.frontend.shards().filter(|_| self.position_of(partitions).is_none());
+            let fallback = shards.and_then(|all| all.reported_position(self.keyspace, partitions));
+            let mut read = self.read(partitions, true);
+            if !pause.is_zero() {
+                read = sleep(pause).then(|()| read).boxed();
+            }
+            self.pieces.push(Piece { partitions, previous: None, fallback, read });
+        }
+    }
+
+    fn by_owner(&self, partitions: PartitionSet) -> Vec<PartitionSet> {
+        match self.frontend.shards().and_then(|shards| shards.partition_map(self.keyspace)) {
+            Some(map) => map.pieces(partitions).into_iter().map(|(_, piece)| piece).collect(),
+            None => Some(partitions).filter(|all| !all.is_empty()).into_iter().collect(),
+        }
+    }
+
+    /// The lowest position of some partitions; `None` if they have not begun.
+    fn position_of(&self, partitions: PartitionSet) -> Option<Position> {
+        partitions.iter().map(|one| self.positions[usize::from(one)]).min().flatten()
+    }
+
+    /// Reads the next changes of some partitions, or the position at which they begin.
+    fn read(&self, partitions: PartitionSet, at_once: bool) -> BoxFuture<'static, Result<Changes>> {
+        let (keyspace, ctx) = (self.keyspace, self.ctx);
+        let range = WatchedRange { keyspace, partitions: Some(partitions), ..Default::default() };
+        let (frontend, ranges) = (Arc::clone(&self.frontend), Arc::from([range]));
+        let Some(position) = self.position_of(partitions) else {
+            return async move { frontend.present_position(&ranges, ctx).await }.boxed();
+        };
+        let mut watch = frontend.resume_watch(ranges, position, ROUND, ctx).without_values();
+        if at_once {
+            watch.rewind(position);
+        }
+        async move {
+            match partitions.len() {
+                1 => watch.next().await,
+                _ => watch.next_of_owner().await,
+            }
+        }
+        .boxed()
+    }
+}
