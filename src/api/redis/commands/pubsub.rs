@@ -6,6 +6,8 @@
 //! ([`subscriptions`](crate::api::redis::messages::subscriptions)). Sharded channels are others
 //! with the same names, which patterns do not match.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use Topics::{Channels, Patterns, Sharded};
@@ -26,6 +28,7 @@ use crate::{
             client::Client,
             reply::{Reply, Version},
         },
+        topology::Port,
         values::pattern::Pattern,
     },
     service::Published,
@@ -152,6 +155,7 @@ impl Client {
         let (role, node, connection) = (self.role(), &self.node, &self.connection);
         self.subscriber.get_or_insert_with(|| {
             let inbox = Inbox::new(self.peer.id, role, connection.clone());
+            inbox.hears_one_shard.store(self.port != Port::Usual, Relaxed);
             Subscriber::new(node.channels.clone(), inbox)
         })
     }

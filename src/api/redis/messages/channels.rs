@@ -85,6 +85,8 @@ pub(crate) struct Notice<'a> {
     keyspace: &'a str,
     key: &'a [u8],
     is_notification: bool,
+    /// Whether another shard has the key's partition.
+    is_elsewhere: bool,
 }
 
 impl<'a> Notice<'a> {
@@ -92,12 +94,23 @@ impl<'a> Notice<'a> {
     pub(crate) fn published(published: &'a Published) -> Self {
         let channel = &published.channel;
         let key = channel.strip_prefix(SHARDED).unwrap_or(channel);
-        Self { published, keyspace: DEFAULT_KEYSPACE_NAME, key, is_notification: false }
+        Self {
+            published,
+            keyspace: DEFAULT_KEYSPACE_NAME,
+            key,
+            is_notification: false,
+            is_elsewhere: false,
+        }
     }
 
     /// A notification of a changed key.
     pub(crate) fn notification(published: &'a Published, keyspace: &'a str, key: &'a [u8]) -> Self {
-        Self { published, keyspace, key, is_notification: true }
+        Self { published, keyspace, key, is_notification: true, is_elsewhere: false }
+    }
+
+    /// Says whether another shard has the key's partition.
+    pub(crate) fn elsewhere(self, is_elsewhere: bool) -> Self {
+        Self { is_elsewhere, ..self }
     }
 }
 
@@ -274,7 +287,7 @@ impl Channels {
         let topics = self.lock();
         let (mut may_read, mut message, mut count) = (self.may_read(notice), None, 0);
         for (pattern, inbox) in topics.matching(notice) {
-            if may_read(inbox) {
+            if may_read(inbox) && !(notice.is_elsewhere && inbox.hears_one_shard.load(Relaxed)) {
                 let new = || Message::new(notice.published.clone(), &self.unread);
                 inbox.push(Delivery::new(message.get_or_insert_with(new), pattern.cloned()));
                 count += 1;

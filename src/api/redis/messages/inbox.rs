@@ -8,7 +8,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
 };
 
 use bytes::Bytes;
@@ -112,6 +112,9 @@ impl From<Delivery> for Reply {
 /// The messages that wait for one subscriber.
 pub(crate) struct Inbox {
     pub(crate) id: u64,
+    /// Set for a client of Redis Cluster, which subscribes on each primary. Of a spread keyspace,
+    /// it gets only the notifications of this node's shard.
+    pub(crate) hears_one_shard: AtomicBool,
     connection: Arc<Connection>,
     waiting: Mutex<UnreadMessages>,
     arrived: Notify,
@@ -129,7 +132,8 @@ impl Inbox {
     pub(crate) fn new(id: u64, role: RoleId, connection: Arc<Connection>) -> Arc<Self> {
         let waiting =
             UnreadMessages { role, messages: VecDeque::new(), bytes: 0, is_closed: false };
-        Arc::new(Self { id, connection, waiting: Mutex::new(waiting), arrived: Notify::new() })
+        let (waiting, hears_one_shard) = (Mutex::new(waiting), AtomicBool::new(false));
+        Arc::new(Self { id, hears_one_shard, connection, waiting, arrived: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, UnreadMessages> {

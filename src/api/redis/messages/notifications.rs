@@ -39,7 +39,7 @@ use crate::{
     service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
     state::{
         Cause, KeyChange, MAX_WATCHED_RANGES, PartitionSet, Position, ValueType, Versioned,
-        WatchedRange,
+        WatchedRange, partition,
     },
 };
 
@@ -176,6 +176,8 @@ impl Notifications {
         let after = change.after().filter(|after| after.value_type.has_elements());
         self.lines.changed(database, change.key(), after.as_ref().map(|one| &one.value[..]));
         let (keyspace, key) = (keyspace_name(database), change.key());
+        let map = self.frontend.shards().and_then(|shards| shards.partition_map(change.keyspace()));
+        let is_elsewhere = map.is_some_and(|map| !map.own().has(partition(key)));
         for event in events(change) {
             let of_key = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
             let of_event = format!("__keyevent@{database}__:{event}");
@@ -183,7 +185,9 @@ impl Notifications {
                 Published { channel: of_key.into(), message: Bytes::from_static(event.as_bytes()) },
                 Published { channel: of_event.into(), message: Bytes::copy_from_slice(key) },
             ] {
-                self.channels.deliver(&Notice::notification(&published, &keyspace, key));
+                self.channels.deliver(
+                    &Notice::notification(&published, &keyspace, key).elsewhere(is_elsewhere),
+                );
             }
         }
     }
