@@ -366,6 +366,9 @@ pub struct AskReport {
     /// Whether to ask the members for their hits and misses.
     #[prost(bool, tag = "1")]
     pub with_reads: bool,
+    /// Whether only `now_ms` is wanted. The call fails if that is not confirmed. From feature level 4.
+    #[prost(bool, tag = "2")]
+    pub only_clock: bool,
 }
 impl ::prost::Name for AskReport {
     const NAME: &'static str = "AskReport";

@@ -34,6 +34,7 @@ pub use admin::check::CheckArgs;
 pub use admin::events::{EventsArgs, Since};
 pub use admin::keyspace::{KeyspaceArgs, KeyspaceVerb, LimitsArgs, LimitsVerb, PolicyName};
 pub use admin::keyspace_move::MoveArgs;
+pub use admin::keyspace_spread::SpreadArgs;
 pub use admin::member::{MemberArgs, MemberVerb};
 pub use admin::recover::RecoverArgs;
 pub use admin::session::{SessionArgs, SessionVerb};

@@ -27,6 +27,8 @@ pub(crate) enum Unit {
     Bytes,
     /// Keys.
     Keys,
+    /// Partitions of a keyspace.
+    Partitions,
 }
 
 /// The display of one transfer. Dropping it clears the line on a terminal.
@@ -86,6 +88,7 @@ impl Progress {
         let shown = |amount: u64| match self.unit {
             Unit::Bytes => size(amount),
             Unit::Keys => count(amount, "key"),
+            Unit::Partitions => count(amount, "partition"),
         };
         let Some(total) = self.total else { return format!("{}, {details}", shown(done)) };
         let (begun, before) = self.begun;

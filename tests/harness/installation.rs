@@ -1,8 +1,9 @@
 //! An installation: a [`Cluster`] for each shard, and perhaps a bad network between the shards.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use larder::proto::v1 as pb;
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
     Cluster, Failure, Node, Options, PATIENCE, Rpc, converges, eventually, only,
@@ -185,7 +186,11 @@ impl Installation {
     pub async fn balanced(&self, name: &str) {
         let name = if name.is_empty() { "default" } else { name };
         for client in self.nodes().filter(|node| node.runs()).map(only) {
+            // A list costs about as much as a move.
+            let mut turns = interval(Duration::from_millis(250));
+            turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
             eventually(&format!("the last move of {name}"), 4 * PATIENCE, async || {
+                turns.tick().await;
                 let spread = client.call(pb::ListShardsRequest {}).await?.spread;
                 let is_done = spread.iter().any(|one| one.name == name && one.done);
                 is_done.then_some(()).ok_or(format!("{spread:?}"))

@@ -1,14 +1,23 @@
 //! What operators do with a spread keyspace: spread, rebalance, gather and drain it.
 
+use std::{cell::Cell, fs, path::PathBuf};
+
 use larder::{
     proto::v1::{self as pb, batch_operation::Operation},
     state::layout,
 };
+use serde_json::{Value, json};
 
 use crate::{
-    harness::{Installation, PATIENCE},
+    harness::{
+        Cluster, Installation, Node, Options, PATIENCE, Rpc, converges, eventually, larder, said,
+    },
+    resp::Redis,
     support::*,
 };
+
+const MIB: u64 = 1 << 20;
+const COUNTERS: usize = 20;
 
 /// Checks that each shard lists the partitions of the layout. Returns the keys of each shard.
 async fn assert_layout(all: &Installation, name: &str, active: u32) -> Vec<u64> {
@@ -31,16 +40,214 @@ async fn write_keys(all: &Installation, keyspace: &str, count: usize) {
     }
 }
 
+async fn restart(node: &mut Node) {
+    node.terminate();
+    node.exit(PATIENCE).await;
+    node.start();
+    node.wait_ready(PATIENCE).await;
+}
+
+/// Runs `larder`. The command must succeed. Returns all that it prints.
+async fn says(node: &Node, command: &str) -> String {
+    said(&cli(node, &command.split(' ').collect::<Vec<_>>()).await)
+}
+
+async fn json_of(node: &Node, command: &str) -> Value {
+    let arguments: Vec<_> = command.split(' ').chain(["--output", "json"]).collect();
+    serde_json::from_slice(&cli(node, &arguments).await.stdout).unwrap()
+}
+
+/// Checks that a command fails, and says why.
+fn assert_refused(node: &Node, command: &str, why: &str) {
+    let mut larder = larder();
+    let output = larder.args(["--endpoints", &node.endpoint()]).args(command.split(' ')).output();
+    let output = output.unwrap();
+    assert!(
+        !output.status.success() && said(&output).contains(why),
+        "{command}: {}",
+        said(&output)
+    );
+}
+
+/// Waits until a command prints this text. Returns all that it prints.
+async fn comes_to_say(node: &Node, command: &str, text: &str) -> String {
+    let mut turns = pace(250);
+    eventually(&format!("larder {command} to say {text}"), 4 * PATIENCE, async || {
+        turns.tick().await;
+        let said = says(node, command).await;
+        if said.contains(text) { Ok(said) } else { Err(said) }
+    })
+    .await
+}
+
+/// Increments counters in many partitions until some work ends. No increment fails or is lost.
+async fn count_during(client: &Rpc, counters: &mut [i64], work: impl Future) {
+    let (has_ended, mut turns) = (Cell::new(false), pace(20));
+    let count = async {
+        while !has_ended.get() {
+            for (number, counter) in counters.iter_mut().enumerate() {
+                turns.tick().await;
+                *counter += 1;
+                let found = client.call(increment("", &format!("n{number}"), None)).await;
+                assert_eq!(found.unwrap().value, *counter, "counter {number}");
+            }
+        }
+    };
+    tokio::join!(count, async {
+        work.await;
+        has_ended.set(true);
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn default_is_spread_over_three_shards_with_its_data() {
-    let all = Installation::start(&[1, 1, 1]).await;
-    write_keys(&all, "", 3000).await;
-    all.spread("default").await;
-    let keys = assert_layout(&all, "default", 3).await;
-    assert!(keys.iter().sum::<u64>() == 3000 && keys.iter().all(|keys| *keys > 900), "{keys:?}");
-    for shard in 0..3 {
-        let listed = keyspace(&all.at(shard), "default").await;
-        assert_eq!((listed.keys, listed.spread), (3000, true));
+async fn default_goes_from_one_shard_to_three_and_back_while_clients_use_it() {
+    let mut first = Cluster::prepare(&Options::default());
+    let files: Vec<PathBuf> =
+        (0..3).map(|node| first.home().join(format!("scale-{node}"))).collect();
+    let scale = |node: usize, active: u32| {
+        fs::write(&files[node], format!("seeds = \"0,1,2\"\nactive_shards = {active}\n")).unwrap();
+    };
+    for (number, node) in first.nodes.iter_mut().enumerate() {
+        scale(number, 3);
+        node.args.extend(["--scale-file".into(), files[number].display().to_string()]);
     }
+    let mut all = Installation::of(Vec::new());
+    all.shards.push(first);
+    all.start_all().await;
+    all.at(0).call(pb::SetLimitsRequest { cap_bytes: 64 * MIB, evict: false }).await.unwrap();
+    write_keys(&all, "", 3000).await;
+    let before = dump(&all.at(0), "").await;
+
+    // One shard has the slot rule, too.
+    all.spread("default").await;
+    assert_eq!(assert_layout(&all, "default", 1).await, [3000]);
+    Redis::at(&all, 0, 0).await.is("RENAME 1 2", "-CROSSSLOT").await;
+
+    let new = || Cluster::prepare(&Options { nodes: 1, ..Options::default() });
+    let mut all = Installation::of(vec![all.shards.remove(0), new(), new()]);
+    for node in &mut all.shards[0].nodes {
+        restart(node).await;
+    }
+    all.start_all().await;
+    let mut counters = [0; COUNTERS];
+    let grown = comes_to_say(all.node(0), "shards", "default is spread over 3 shards");
+    count_during(&all.at(1), &mut counters, grown).await;
+    all.balanced("default").await;
+    let keys = assert_layout(&all, "default", 3).await;
+    let sum: u64 = keys.iter().sum();
+    assert!(sum == 3000 + COUNTERS as u64 && keys.iter().all(|keys| *keys > 900), "{keys:?}");
+    for shard in all.list(0).await.unwrap() {
+        let listed = keyspace(&all.at(shard.number), "default").await;
+        assert_eq!((listed.keys, listed.spread, shard.cap_bytes), (sum, true, 64 * MIB));
+    }
+
+    says(all.node(0), "keyspace create jobs --max-memory 1MiB --shard 2").await;
+    all.at(0).call(set("jobs", "key", "value")).await.unwrap();
+    let leader = all.shards[0].leader().await;
+    scale(leader, 1);
+    let said = comes_to_say(all.node(1), "shards", "need the same setting `active_shards`").await;
+    assert!(!said.contains("drain"), "{said}");
+    (0..3).for_each(|node| scale(node, 1));
+    let drained = comes_to_say(all.node(0), "shards", "default is spread over 1 shard");
+    count_during(&all.at(2), &mut counters, drained).await;
+    count_during(&all.at(0), &mut counters, all.settled("jobs", 0)).await;
+    emptied(&all, 1).await;
+    emptied(&all, 2).await;
+    assert_eq!(says(all.node(2), "shards").await.matches("drained").count(), 2);
+    assert_refused(all.node(1), "keyspace move jobs --shard 1", "not among the 1 active shards");
+    assert_everywhere(&all, "jobs", "key", Some("value")).await;
+    let mut after = dump(&all.at(0), "").await;
+    after.retain(|entry| entry.key.iter().all(u8::is_ascii_digit));
+    assert_same(&after, &before);
     all.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spread_keyspace_has_one_set_of_settings_and_waits_for_memory() {
+    let mut all = Installation::start(&[1, 1]).await;
+    let (first, second) = (all.node(0), all.node(1));
+    says(first, "keyspace create 1 --max-memory 1MiB --policy noeviction --shard 1").await;
+    says(first, "keyspace create redis-scripts").await;
+    assert_refused(second, "keyspace spread redis-scripts", "every node reads it on shard 0");
+    assert_refused(second, "keyspace spread none", "none");
+
+    // The node that counts has nothing of the keyspace, and is not the one that is asked.
+    let mut redis = Redis::at(&all, 0, 1).await;
+    redis.script("SET a 1 => OK\nRENAME a b => OK\nDEL b => 1").await;
+    assert_refused(second, "keyspace spread 1", "keyspace spread 1 --force");
+    assert!(!keyspace(&all.at(1), "1").await.spread);
+    let spread = json_of(second, "keyspace spread 1 --force --split-multi").await;
+    let progress = json!({
+        "name": "1", "done": true, "undivided_keys": null, "moves_left": 0, "waiting": "",
+        "active_shards": 2, "gathers_at": null, "split_multi": true,
+    });
+    assert_eq!(spread, json!({ "spread": "1", "progress": progress }));
+    assert_eq!(json_of(first, "keyspace spread 1").await, spread, "nothing changes");
+    assert_refused(first, "keyspace move 1 --cancel", "cannot be cancelled");
+
+    // Each shard adds room.
+    fill(&all.at(0), "1", 300).await;
+    assert_eq!(assert_layout(&all, "1", 2).await.iter().sum::<u64>(), 300);
+    for key in 0..10 {
+        assert_everywhere(&all, "1", &format!("none-{key}"), None).await;
+    }
+    for node in [first, second] {
+        let listed = &json_of(node, "keyspace list").await["keyspaces"][0];
+        let found = ["keys", "misses", "cap_bytes", "effective_cap_bytes"].map(|it| &listed[it]);
+        assert_eq!(found, [300, 20, MIB, 2 * MIB], "{listed}");
+    }
+    assert_refused(first, "keyspace move 1 --shard 0", "less than a tenth");
+    assert_refused(first, "keyspace set 1 --max-memory 100KiB", "--evict");
+
+    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
+    restart(&mut all.shards[0].nodes[0]).await;
+    let (first, second) = (all.node(0), all.node(1));
+    let said = comes_to_say(first, "shards", "would leave less than a tenth").await;
+    assert!(said.contains("PARTITIONS") && said.contains("draining"), "{said}");
+    converges("the metric of the stalled move", PATIENCE, async || {
+        let (_, metrics) = first.http("/metrics").await?;
+        assert!(!metrics.contains("partition="), "{metrics}");
+        ensure(metrics.contains("larder_keyspace_move_waiting{keyspace=\"1\"} 1"), "it is not 1")
+    })
+    .await;
+    let page: Value = serde_json::from_str(&first.http("/status.json").await.unwrap().1).unwrap();
+    let drained = &page["shards"][1];
+    assert!(drained["draining"] == true && drained["keyspaces"][0]["moves_left"] != 0, "{drained}");
+    assert!(all.list(0).await.unwrap()[0].bytes <= MIB - MIB / 10);
+
+    says(second, "keyspace set 1 --max-memory 1100KiB").await;
+    let shards = all.list(1).await.unwrap();
+    let caps = Installation::places(&shards, "1").into_iter().map(|(_, found)| found.cap_bytes);
+    assert_eq!(caps.collect::<Vec<_>>(), [1100 << 10; 2]);
+    assert_eq!(dump(&all.at(1), "1").await.len(), 300);
+    says(second, "keyspace drop 1").await;
+    emptied(&all, 0).await;
+    emptied(&all, 1).await;
+    all.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_loss_names_its_partitions_and_a_gathered_keyspace_has_all_commands() {
+    let mut all = Installation::start(&[1, 1]).await;
+    write_keys(&all, "", 500).await;
+    all.spread("default").await;
+    let kept = assert_layout(&all, "default", 2).await[0];
+    comes_to_say(all.node(0), "events", "keyspace default is spread over 2 shards").await;
+
+    all.shards[1].kill_all();
+    all.shards[1].nodes[0].wipe();
+    all.start_all().await;
+    comes_to_say(all.node(1), "events", "partitions 128-255 of keyspace default begin empty").await;
+
+    let gathered = json_of(all.node(1), "keyspace move default --shard 0").await;
+    assert_eq!(gathered, json!({ "moved": "default", "shard": 0 }));
+    assert_eq!(assert_layout(&all, "default", 1).await, [kept]);
+    let events = comes_to_say(all.node(0), "events", "default has moved to shard 0").await;
+    assert_eq!(events.matches("is spread over").count(), 1, "{events}");
+    let mut redis = Redis::at(&all, 1, 0).await;
+    redis.script("SET a 1 => OK\nRENAME a b => OK").await;
+
+    assert_refused(all.node(0), "keyspace spread default", "--force");
+    says(all.node(0), "keyspace spread default --force --no-wait").await;
+    redis.is("RENAME b a", "-CROSSSLOT").await;
 }

@@ -16,15 +16,21 @@ pub(super) fn sample(own: u32, shards: Vec<ShardStatus>) -> Option<ShardsSample>
     let mut sample = ShardsSample { own, up: up.collect(), moves: Vec::new() };
     // The last word of a silent shard would show a move for ever.
     let keyspaces = shards.into_iter().filter(|shard| shard.answers).flat_map(|s| s.keyspaces);
-    for PlacedKeyspace { info, moving, .. } in keyspaces {
-        // Two shards may list a keyspace for a moment, and a scrape must not have a series twice.
-        let is_new = sample.moves.iter().all(|known| known.keyspace != info.name);
-        sample.moves.extend(moving.filter(|_| is_new).map(|moving| MoveSample {
-            keyspace: info.name,
-            waiting: moving.waiting.is_some(),
-            frozen: moving.frozen,
-            copied_bytes: moving.copied_bytes,
-        }));
+    for PlacedKeyspace { info, moving, partitions, .. } in keyspaces {
+        let Some(moving) = moving else { continue };
+        let waiting = moving.waiting.is_some();
+        // In a healthy rebalance, some partition is frozen much of the time.
+        let frozen = moving.frozen && (partitions.is_empty() || waiting);
+        // Several shards may list a keyspace, and a scrape must not have a series twice.
+        match sample.moves.iter_mut().find(|known| known.keyspace == info.name) {
+            Some(known) => {
+                (known.waiting, known.frozen) = (known.waiting || waiting, known.frozen || frozen);
+            }
+            None => {
+                let (keyspace, copied_bytes) = (info.name, moving.copied_bytes);
+                sample.moves.push(MoveSample { keyspace, waiting, frozen, copied_bytes });
+            }
+        }
     }
     Some(sample)
 }
@@ -46,6 +52,9 @@ pub(super) struct ShardJson {
     /// 0 for none.
     cap_bytes: u64,
     keyspaces: Vec<PlacedJson>,
+    draining: bool,
+    /// Why its drain, or a change of the active shards, does not go on.
+    waiting: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -53,6 +62,9 @@ struct PlacedJson {
     name: String,
     bytes: u64,
     moving: Option<MoveJson>,
+    /// How many partitions the shard has, and how many of them must move; 0 unless it is spread.
+    partitions: usize,
+    moves_left: u32,
 }
 
 #[derive(Serialize)]
@@ -66,16 +78,19 @@ struct MoveJson {
 /// A shard, with the keyspaces whose names the viewer `sees`.
 pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> ShardJson {
     let keyspaces = shard.keyspaces.into_iter().filter(|keyspace| sees(&keyspace.info.name));
-    let keyspaces = keyspaces.map(|PlacedKeyspace { info, moving, .. }| PlacedJson {
-        name: info.name,
-        bytes: info.bytes,
-        moving: moving.map(|moving| MoveJson {
-            target: moving.target,
-            copied_bytes: moving.copied_bytes,
-            frozen: moving.frozen,
-            waiting: moving.waiting,
-        }),
-    });
+    let keyspaces =
+        keyspaces.map(|PlacedKeyspace { info, moving, partitions, moves_left }| PlacedJson {
+            partitions: partitions.len(),
+            moves_left,
+            name: info.name,
+            bytes: info.bytes,
+            moving: moving.map(|moving| MoveJson {
+                target: moving.target,
+                copied_bytes: moving.copied_bytes,
+                frozen: moving.frozen,
+                waiting: moving.waiting,
+            }),
+        });
     ShardJson {
         number: shard.number,
         answers: shard.answers,
@@ -92,5 +107,7 @@ pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> Sha
         bytes: shard.bytes,
         cap_bytes: shard.cap_bytes,
         keyspaces: keyspaces.collect(),
+        draining: shard.draining,
+        waiting: shard.waiting,
     }
 }

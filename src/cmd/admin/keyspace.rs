@@ -3,11 +3,11 @@
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 
-use super::keyspace_move;
+use super::{keyspace_move, keyspace_spread};
 use crate::{
     client::{Client, ClientError, KeyspaceChange, KeyspaceOptions, Limits, Policy},
     cmd::{
-        Failure, MoveArgs, Printer,
+        Failure, MoveArgs, Printer, SpreadArgs,
         output::{count, table},
         progress::size_cell,
     },
@@ -110,6 +110,9 @@ Examples:
     },
     /// Move a keyspace to another shard, while clients use it.
     Move(MoveArgs),
+    /// Spread a keyspace over all shards, while clients use it.
+    #[command(hide = true)]
+    Spread(SpreadArgs),
     /// Drop a keyspace and all its keys.
     #[command(after_help = "\
 Examples:
@@ -180,6 +183,7 @@ pub(crate) async fn keyspace(
     match args.verb {
         KeyspaceVerb::List => list(client, printer).await,
         KeyspaceVerb::Move(args) => keyspace_move::run(client, printer, args).await,
+        KeyspaceVerb::Spread(args) => keyspace_spread::run(client, printer, args).await,
         KeyspaceVerb::Create { name, max_memory, policy, shard } => {
             let options = KeyspaceOptions { cap_bytes: max_memory.0, policy: policy.into() };
             let header = known(client.create_keyspace_on(&name, options, shard).await, LIST)?;
@@ -261,6 +265,9 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
                 if several {
                     value["shard"] = keyspace.shard.into();
                 }
+                if keyspace.spread {
+                    value["spread"] = true.into();
+                }
                 value
             })
             .collect();
@@ -299,7 +306,10 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
             keyspace.expirations.to_string(),
         ];
         if several {
-            row.insert(1, keyspace.shard.to_string());
+            row.insert(
+                1,
+                if keyspace.spread { "spread".into() } else { keyspace.shard.to_string() },
+            );
         }
         table.add_row(row);
     }

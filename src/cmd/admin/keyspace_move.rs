@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{keyspace::known, shards::problem};
+use super::{keyspace::known, keyspace_spread, shards::problem};
 use crate::{
     client::{Client, KeyspaceMove, Shard},
     cmd::{
@@ -24,14 +24,15 @@ use crate::{
 /// The pause between two lists of the shards.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the lists must show that a move has failed. A single one may be stale.
-const CERTAIN_AFTER: Duration = Duration::from_secs(5);
+pub(super) const CERTAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Move a keyspace to another shard, while clients use it.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 The command waits until the keyspace has arrived, and says why if the move is stalled. Ctrl-C
 ends only the command: the move continues, and larder shards shows it. \"default\" stays on shard
-0.
+0, unless it is spread. A spread keyspace is gathered: all its partitions move to the shard, and
+until the last one has arrived, requests that span hash slots are refused.
 
 Examples:
   larder keyspace move sessions --shard 1
@@ -133,6 +134,11 @@ async fn follow(
     let (mut said, mut failing_since) = (String::new(), None);
     loop {
         let seen = match client.shards().await {
+            Ok(answer) if answer.spread.iter().any(|one| one.name == name) => {
+                drop(progress);
+                let gathered = keyspace_spread::follow(client, printer, name, target).await?;
+                return Ok(gathered.gathers_at.unwrap_or(0));
+            }
             Ok(answer) => see(&answer.shards, name),
             Err(error) if error.is_unavailable() => Seen::Hidden(error.to_string()),
             Err(error) => return Err(error.into()),

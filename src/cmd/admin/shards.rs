@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{keyspace::cap, member::member_json};
+use super::{keyspace::cap, keyspace_spread::describe, member::member_json};
 use crate::{
-    client::{Client, PlacedKeyspace, Shard},
+    client::{Client, PlacedKeyspace, Shard, Shards, SpreadProgress},
     cmd::{
         Failure, Printer,
         output::table,
@@ -14,9 +14,13 @@ use crate::{
 
 /// Runs `shards`.
 pub(crate) async fn run(client: &Client, printer: Printer) -> Result<(), Failure> {
-    let shards = client.shards().await?.shards;
+    let Shards { shards, spread, .. } = client.shards().await?;
     if printer.is_json() {
-        return printer.json(&json!({ "shards": Value::from_iter(shards.iter().map(shard_json)) }));
+        let mut all = json!({ "shards": Value::from_iter(shards.iter().map(shard_json)) });
+        if !spread.is_empty() {
+            all["spread"] = spread.iter().map(spread_json).collect();
+        }
+        return printer.json(&all);
     }
     printer.bytes(tables(&shards).as_bytes())?;
     shards.iter().filter_map(problem).for_each(|problem| printer.note(&problem));
@@ -24,7 +28,12 @@ pub(crate) async fn run(client: &Client, printer: Printer) -> Result<(), Failure
         for name in &shard.silent_members {
             printer.note(&format!("node {name} of shard {} is unreachable", shard.number));
         }
+        if !shard.waiting.is_empty() {
+            let what = if shard.draining { "its drain" } else { "the number of active shards" };
+            printer.note(&format!("shard {}: {what} waits: {}", shard.number, shard.waiting));
+        }
     }
+    spread.iter().for_each(|progress| printer.note(&describe(progress)));
     Ok(())
 }
 
@@ -43,16 +52,21 @@ fn tables(shards: &[Shard]) -> String {
         &["SHARD", "STATE", "NODES", "LEADER", "KEYSPACES", "BYTES", "MAXMEMORY", "AVAILABLE"],
         &["NODES", "KEYSPACES", "BYTES", "MAXMEMORY", "AVAILABLE"],
     );
-    let mut keyspaces = table(
-        &["KEYSPACE", "SHARD", "KEYS", "BYTES", "MAXMEMORY", "MOVING"],
-        &["SHARD", "KEYS", "BYTES", "MAXMEMORY"],
-    );
+    let mut columns = vec!["KEYSPACE", "SHARD", "KEYS", "BYTES", "MAXMEMORY", "MOVING"];
+    let mut all = shards.iter().flat_map(|shard| &shard.keyspaces);
+    let has_partitions = all.any(|keyspace| !keyspace.partitions.is_empty());
+    if has_partitions {
+        columns.insert(2, "PARTITIONS");
+    }
+    let mut keyspaces = table(&columns, &["SHARD", "PARTITIONS", "KEYS", "BYTES", "MAXMEMORY"]);
     for shard in shards {
         let state = match (shard.answers, shard.problem.is_empty()) {
             (false, _) => "unreachable",
             (true, false) => "problem",
-            (true, true) if shard.silent_members.is_empty() => "ok",
-            (true, true) => "degraded",
+            (true, true) if !shard.silent_members.is_empty() => "degraded",
+            (true, true) if !shard.draining => "ok",
+            (true, true) if shard.keyspaces.is_empty() && shard.bytes == 0 => "drained",
+            (true, true) => "draining",
         };
         let leader = shard.members.iter().find(|member| member.leader && shard.answers);
         fill.add_row([
@@ -71,14 +85,20 @@ fn tables(shards: &[Shard]) -> String {
             shard.available_bytes.map_or_else(|| "-".to_owned(), size_cell),
         ]);
         for keyspace in &shard.keyspaces {
-            keyspaces.add_row([
+            let mut row = vec![
                 keyspace.name.clone(),
                 shard.number.to_string(),
                 keyspace.keys.to_string(),
                 size_cell(keyspace.bytes),
                 cap(keyspace.cap_bytes),
                 moving(keyspace),
-            ]);
+            ];
+            match keyspace.partitions.len() {
+                _ if !has_partitions => {}
+                0 => row.insert(2, "-".into()),
+                partitions => row.insert(2, partitions.to_string()),
+            }
+            keyspaces.add_row(row);
         }
     }
     format!("{fill}\n\n{keyspaces}")
@@ -88,7 +108,10 @@ fn tables(shards: &[Shard]) -> String {
 fn moving(keyspace: &PlacedKeyspace) -> String {
     let Some(moving) = &keyspace.moving else { return "-".into() };
     let (copied, all) = (size(moving.copied_bytes.min(keyspace.bytes)), size(keyspace.bytes));
-    let mut text = format!("to shard {}, {copied} of {all}", moving.target);
+    let mut text = match keyspace.partitions.is_empty() {
+        true => format!("to shard {}, {copied} of {all}", moving.target),
+        false => format!("{} left, the next to shard {}", keyspace.moves_left, moving.target),
+    };
     if moving.frozen {
         text.push_str(", frozen");
     }
@@ -98,9 +121,23 @@ fn moving(keyspace: &PlacedKeyspace) -> String {
     text
 }
 
+/// How far a keyspace is spread, for programs.
+pub(super) fn spread_json(progress: &SpreadProgress) -> Value {
+    json!({
+        "name": progress.name,
+        "done": progress.done,
+        "undivided_keys": progress.undivided_keys,
+        "moves_left": progress.moves_left,
+        "waiting": progress.waiting,
+        "active_shards": progress.active_shards,
+        "gathers_at": progress.gathers_at,
+        "split_multi": progress.split_multi,
+    })
+}
+
 fn shard_json(shard: &Shard) -> Value {
     let keyspace = |keyspace: &PlacedKeyspace| {
-        json!({
+        let mut value = json!({
             "name": keyspace.name,
             "keys": keyspace.keys,
             "bytes": keyspace.bytes,
@@ -111,7 +148,12 @@ fn shard_json(shard: &Shard) -> Value {
                 "frozen": moving.frozen,
                 "waiting": moving.waiting,
             })),
-        })
+        });
+        if !keyspace.partitions.is_empty() {
+            value["partitions"] = keyspace.partitions.clone().into();
+            value["moves_left"] = keyspace.moves_left.into();
+        }
+        value
     };
     json!({
         "number": shard.number,
@@ -123,6 +165,8 @@ fn shard_json(shard: &Shard) -> Value {
         "available_bytes": shard.available_bytes,
         "members": Value::from_iter(shard.members.iter().map(member_json)),
         "silent_members": shard.silent_members,
+        "draining": shard.draining,
+        "waiting": shard.waiting,
         "keyspaces": Value::from_iter(shard.keyspaces.iter().map(keyspace)),
     })
 }

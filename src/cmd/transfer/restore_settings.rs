@@ -99,7 +99,7 @@ fn candidates(shards: &[Shard], saved: &KeyspaceHead) -> Vec<u32> {
     order.sort_by_key(|shard| {
         let room = shard.available_bytes.unwrap_or(u64::MAX);
         let is_own = own.is_some_and(|own| own.number == shard.number);
-        (!shard.answers, room < cap_of(saved), !is_own, Reverse(room))
+        (!shard.answers || shard.draining, room < cap_of(saved), !is_own, Reverse(room))
     });
     order.into_iter().map(|shard| shard.number).collect()
 }

@@ -224,7 +224,8 @@ impl Answering {
                 Some(changes) => return Ok(self.changes(&changes, read.keys_only, asker).await),
                 None => Bytes::new(),
             },
-            Request::Report(pb::AskReport { with_reads }) => self.report(with_reads, ctx).await?,
+            Request::Report(asked) if asked.only_clock => encode(&shards.clock_report(ctx).await?),
+            Request::Report(asked) => self.report(asked.with_reads, ctx).await?,
             Request::Sessions(asked) => shards.answer_sessions(asked.used, ctx).await?,
             Request::RunChecked(_) if frontend.feature_level() < CHECKED_LEVEL => {
                 return Err(Error::Unimplemented("the shard is being upgraded".into()));

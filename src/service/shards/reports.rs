@@ -11,9 +11,10 @@ use crate::{
     error::{Error, Result},
     observe::ReadCount,
     proto::link::{self as pb, Report, call::Request},
+    raft::Node,
     service::{Cache, Ctx, Member, ReadCounts},
     state::{
-        LimitsInfo, ShardTable,
+        LimitsInfo, SPREAD_LEVEL, ShardTable,
         codec::{decode_table, encode_table},
     },
     store::ClusterId,
@@ -205,7 +206,7 @@ impl Shards {
         with_reads: bool,
         ctx: Ctx,
     ) -> Result<(ShardTable, Report)> {
-        let request = Request::Report(pb::AskReport { with_reads });
+        let request = Request::Report(pb::AskReport { with_reads, only_clock: false });
         let answer = self.call_any(shard, &request, Repeat::Safe, ctx).await;
         // It is kept for long, so it must not share the memory of the stream.
         let own = |answer: Bytes| decode::<Report>(Bytes::copy_from_slice(&answer));
@@ -280,18 +281,36 @@ impl Shards {
         Ok(self.ask_for_report(shard, false, ctx).await?.1)
     }
 
+    /// A report with nothing but the clock, as a majority confirms it.
+    pub(super) async fn clock_report(&self, ctx: Ctx) -> Result<Report> {
+        let node = self.node()?;
+        self.catch_up(ctx).await?;
+        check_clock(node)?;
+        Ok(Report { now_ms: node.clock_estimate().0, ..Report::default() })
+    }
+
+    /// The clock of another shard. A whole report with the rows of partitions would take longer,
+    /// and a freeze lasts as long as the answer is uncertain.
+    async fn clock_of(&self, shard: u32, ctx: Ctx) -> Result<i64> {
+        let level = lock(&self.heard).get(&shard).map_or(0, |heard| heard.report.feature_level);
+        if level < SPREAD_LEVEL {
+            return Ok(self.fresh_report(shard, ctx).await?.now_ms);
+        }
+        self.check_up(shard, true).await?;
+        let request = Request::Report(pb::AskReport { with_reads: false, only_clock: true });
+        Ok(decode::<Report>(self.call(shard, &request, Repeat::Safe, ctx).await?)?.now_ms)
+    }
+
     /// How far the clock of another shard is ahead, in milliseconds. A slow call widens the range.
     pub(super) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<RangeInclusive<i64>> {
         /// A wider range is worth another call, because keys would expire so much later.
         const NARROW_MS: i64 = 20;
         const CALLS: usize = 3;
         let (node, mut least, mut most) = (self.node()?, i64::MIN, i64::MAX);
-        if !node.peers().clock().is_settled() {
-            return Err(Error::Unavailable("the new leader has not set its clock yet".into()));
-        }
+        check_clock(node)?;
         for _ in 0..CALLS {
             let before = node.clock_estimate().0;
-            let theirs = self.fresh_report(shard, ctx).await?.now_ms;
+            let theirs = self.clock_of(shard, ctx).await?;
             (least, most) =
                 (least.max(theirs - node.clock_estimate().0), most.min(theirs - before));
             if most - least <= NARROW_MS {
@@ -326,6 +345,11 @@ impl Shards {
         let limits = lock(&self.heard).get(&shard).map(|heard| limits_of(&heard.report));
         limits.filter(|limits| *limits != LimitsInfo::default())
     }
+}
+
+fn check_clock(node: &Node) -> Result<()> {
+    let unset = || Error::Unavailable("a new leader has not set its clock yet".into());
+    node.peers().clock().is_settled().then_some(()).ok_or_else(unset)
 }
 
 /// Puts the counts of a shard's members into its report.
