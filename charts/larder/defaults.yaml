@@ -2,6 +2,7 @@
 mode: statefulset
 replicas: 3
 shards: 1
+activeShards: 0
 shardReplicas: {}
 keyspaces: {}
 roles: {}

@@ -10,9 +10,13 @@ mode: statefulset
 replicas: 3
 
 # Number of shards in mode `statefulset`, 1 to 32. Each is a StatefulSet with `replicas` nodes, and
-# holds whole keyspaces: see docs/shards.md. A change restarts the pods one by one. Lowering it is
-# refused while a shard that would be removed has a keyspace.
+# holds whole keyspaces, or partitions of spread ones: see docs/shards.md. A change restarts the
+# pods one by one. Lowering it drains the last shards, and a later upgrade removes the empty ones.
 shards: 1
+
+# Number of shards that hold data; 0 means all of `shards`. The others are drained. With tools that
+# cannot read the cluster, such as Argo CD, lower this first, and `shards` once they are empty.
+activeShards: 0
 
 # Number of nodes of individual shards, in place of `replicas`: `{"1": 5}`. `replicas: 0` still
 # stops all shards.

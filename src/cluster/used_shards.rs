@@ -1,6 +1,6 @@
-//! Notes in a ConfigMap which shards are in use, so that the chart can refuse to remove them.
+//! Notes in a ConfigMap which shards are in use, so that the chart keeps them.
 //!
-//! A shard is in use if it has a keyspace, or is the target of a move. The leader of shard 0 writes
+//! A shard is in use if it has data, or is the target of a move. The leader of shard 0 writes
 //! the note. The cluster works without it, so a failure is only logged.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -60,8 +60,8 @@ impl Note {
         let written = kubernetes.note_used_shards(&text).await;
         match (&written, self.has_failed) {
             (Err(error), false) => tracing::warn!(
-                "cannot note the shards in use ({text}): {error}; the chart cannot refuse to \
-                 remove them, so look at `larder shards` before you lower their number"
+                "cannot note the shards in use ({text}): {error}; the chart may remove them \
+                 with their data, so look at `larder shards` before you lower their number"
             ),
             (Ok(()), true) => tracing::info!("the shards in use ({text}) are noted again"),
             _ => {}

@@ -136,7 +136,7 @@ pub trait Kubernetes: Send + Sync + fmt::Debug {
     async fn adopt_bootstrap_record(&self) -> Result<bool, ApiError>;
 
     /// Writes the numbers of the shards in use, such as `0,2`, to the ConfigMap `NAME-shards`. The
-    /// chart creates it, and reads it to refuse fewer shards.
+    /// chart creates it, and reads it to keep these shards.
     ///
     /// # Errors
     /// As for [`Self::desired`]. Also fails if the ConfigMap does not exist.

@@ -147,6 +147,7 @@ def matrix():
             )
     cases["full-daemonset"] = read(HERE / "full-daemonset.yaml")
     cases["stopped"] = {"replicas": 0}
+    cases["drained-shards"] = {"shards": 2, "activeShards": 1}
     cases["stopped-shards"] = {**BASES["shards"], "replicas": 0}
     cases["shards-memory-norbac"] = {"shards": 2, "persistence": {"enabled": False}, **NO_RBAC}
     cases["two"] = {"replicas": 2}
@@ -572,6 +573,7 @@ def growing_changes_little_of_shard_0():
     existing = tuple(f"{name}." for name in by_name(template({})))
     found = [path for path in changed_by({}, {"shards": 2}) if path.startswith(existing)]
     wanted = [
+        "ConfigMap larder-scale.data.scale.toml",
         "Pod larder-check.spec.containers",
         "Role larder.rules",
         "Service larder.spec.selector.app.kubernetes.io/component",
@@ -590,25 +592,31 @@ def the_most_shards_fit_the_longest_name():
 
 
 @test
-def fewer_shards_are_refused_while_they_have_data():
+def fewer_shards_are_drained_before_they_are_removed():
     """A value stands in for the cluster's answer. tests/k8s has a real cluster."""
     chart = WORK / "noted"
     shutil.copytree(CHART, chart)
-    path = chart / "templates/validate.yaml"
+    path = chart / "templates/_helpers.tpl"
     path.write_text(path.read_text().replace(LOOKUP, ".Values.global.noted"))
-    for used, shards, refusal in (
-        (None, 1, None),
-        ("", 1, None),
-        ("0", 1, None),
-        ("0,2", 3, None),
-        ("0,1", 1, "move NAME --shard 0`, or keep shards=2"),
-        ("0,2", 2, "shards is 2, but shard 2 still has a keyspace"),
-        ("0,2,10", 2, "keep shards=11"),
+    for used, shards, kept in (
+        (None, 1, 1),
+        ("", 1, 1),
+        ("0", 1, 1),
+        ("0,2", 3, 3),
+        ("0,1", 1, 2),
+        ("0,2", 2, 3),
+        ("0,2,10", 2, 11),
     ):
         noted = {"kind": "ConfigMap"} | ({} if used is None else {"data": {"used": used}})
-        said = template({"shards": shards, "global": {"noted": noted}}, chart=chart, ok=not refusal)
-        if refusal and refusal not in said:
-            raise Failed(f"shards={shards} with data on {used} should say `{refusal}`:\n{said}")
+        found = by_name(template({"shards": shards, "global": {"noted": noted}}, chart=chart))
+        wanted = by_name(template({"shards": kept, "activeShards": shards}))
+        report(f"shards={shards}, data on {used}: {path}" for path in differences(wanted, found))
+
+
+@test
+def a_drain_restarts_no_pod():
+    found = changed_by({"shards": 3}, {"shards": 3, "activeShards": 1})
+    report(rules.unlike("what changes", sorted(found), ["ConfigMap larder-scale.data.scale.toml"]))
 
 
 def frozen(workload):
@@ -735,6 +743,8 @@ REFUSED = [
     ({"replicas": "3"}, "replicas: Invalid type. Expected: integer, given: string", None),
     ({"shards": 0}, "shards: Must be greater than or equal to 1", "set a number from 1 to 32"),
     ({"shards": 33}, "shards: Must be less than or equal to 32", "set a number from 1 to 32"),
+    ({"shards": 2, "activeShards": 3}, "set a number from 1 to 2, or 0 for all", None),
+    ({"extraEnv": [{"name": "LARDER_ACTIVE_SHARDS", "value": "1"}]}, "value activeShards", None),
     ({**SEEDS, "shards": 2}, "mode daemonset runs only one shard", None),
     ({"keyspaces": {"jobs": {"policy": "allkeys"}}}, "set keyspaces.jobs.maxMemory", None),
     ({"keyspaces": {"jobs": {"maxMemory": "1Mi", "shard": 1}}}, "or raise shards", None),
@@ -1325,6 +1335,7 @@ def the_notes_say_what_to_type_and_what_it_means():
             ["scale statefulset"],
         ),
         (bases()["full-shards"], ["volumes of shards other than 0 remain", "delete pvc"], []),
+        ({"shards": 3, "activeShards": 2}, ["shards from 2 on are drained", "set shards=2"], []),
         ({"shards": 2, **NO_RBAC}, ["cannot tell which shards have data"], []),
         (bases()["domain"], ["larder.cache.svc.example.internal:7400"], ["cluster.local"]),
     ]

@@ -922,6 +922,8 @@ def config_maps(render):
     values = render.values
     seeds = "0,1,2" if render.voters >= 3 else "0"
     scale = {"seeds": seeds, "replicas": render.replicas}
+    if render.shard == 0:
+        scale["active_shards"] = values["activeShards"] or values["shards"]
     if render.daemonset:
         scale = {"seeds": ",".join(values["daemonset"]["seedNodes"])}
     # Without an address, nodes listen on those of their pod.

@@ -6,7 +6,8 @@
 
      It also sets `.Shards`, one context for each shard. There, `.Shard` is the shard's number, and
      `.Values.replicas` its number of nodes. Elsewhere, names and selectors are those of
-     shard 0. `.Namespace` is the namespace of all objects. */}}
+     shard 0. `.Namespace` is the namespace of all objects. `.ShardCount` counts the shards, also
+     those beyond the value `shards` that still have data. `.ActiveShards` should have data. */}}
 {{- define "larder.defaults" -}}
 {{- $defaults := .Files.Get "defaults.yaml" | fromYaml -}}
 {{- include "larder.fill" (list .Values $defaults) -}}
@@ -27,12 +28,23 @@
 {{- $_ := unset .Values.metrics.dashboard.labels "grafana_dashboard" -}}
 {{- end -}}
 {{- $_ := set . "Namespace" (.Values.namespaceOverride | default .Release.Namespace) -}}
+{{- $_ := set . "ActiveShards" (int (.Values.activeShards | default .Values.shards)) -}}
+{{- /* All templates share one answer. `helm template` and `helm rollback` get none. */ -}}
+{{- if not (hasKey . "ShardCount") -}}
+{{- $fullname := include "larder.fullname" . -}}
+{{- $noted := lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname) -}}
+{{- $count := int .Values.shards -}}
+{{- range regexFindAll "[0-9]+" (dig "data" "used" "" $noted) -1 -}}
+{{- $count = max $count (add1 (atoi .)) | int -}}
+{{- end -}}
+{{- $_ := set . "ShardCount" $count -}}
+{{- end -}}
 {{- $shards := list -}}
-{{- range $number := until (int .Values.shards) -}}
+{{- range $number := until .ShardCount -}}
 {{- $own := get $.Values.shardReplicas (toString $number) | default $.Values.replicas -}}
 {{- $replicas := ternary 0 (int $own) (eq (int $.Values.replicas) 0) -}}
 {{- $values := set (omit $.Values "replicas") "replicas" $replicas -}}
-{{- $shard := set (pick $ "Chart" "Release" "Namespace") "Values" $values -}}
+{{- $shard := set (pick $ "Chart" "Release" "Namespace" "ShardCount") "Values" $values -}}
 {{- $shards = append $shards (set $shard "Shard" $number) -}}
 {{- end -}}
 {{- $_ := set . "Shards" $shards -}}
@@ -104,7 +116,7 @@
 
 {{/* "true" if there are several shards, else empty. */}}
 {{- define "larder.sharded" -}}
-{{- if gt (int .Values.shards) 1 }}true{{ end -}}
+{{- if gt .ShardCount 1 }}true{{ end -}}
 {{- end -}}
 
 {{/* The end of a shard's names. Shard 0 has none, so a release grows and renames nothing. */}}
@@ -121,7 +133,7 @@
      of a new shard become ready only after the other shards have reached them. */}}
 {{- define "larder.shardAddresses" -}}
 {{- $items := list -}}
-{{- range $number := until (int .Values.shards) -}}
+{{- range $number := until .ShardCount -}}
 {{- $service := include "larder.headless" (set (omit $ "Shard") "Shard" $number) -}}
 {{- $items = append $items (printf "%d=%s.:7400" $number (include "larder.dnsName" (list $ $service))) -}}
 {{- end -}}

@@ -42,12 +42,16 @@ data:
     seeds = {{ include "larder.seeds" . | quote }}
     {{- if eq .Values.mode "statefulset" }}
     replicas = {{ int .Values.replicas }}
+    {{- /* Also with one shard: pods that still list removed shards must not send data there. */}}
+    {{- if eq .Shard 0 }}
+    active_shards = {{ $.ActiveShards }}
+    {{- end }}
     {{- end }}
 {{- end }}
 {{- if include "larder.sharded" . }}
 ---
-# The leader of shard 0 lists the shards that have data in `data.used`, and the chart then refuses
-# to remove them. This manifest has no `data`, so an upgrade leaves the key alone.
+# The leader of shard 0 lists the shards that have data in `data.used`, and the chart then keeps
+# them. This manifest has no `data`, so an upgrade leaves the key alone.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -13,8 +13,12 @@
 {{- end -}}
 
 {{- $shards := len .Shards -}}
-{{- if or (lt $shards 1) (gt $shards 32) -}}
+{{- if or (lt (int $values.shards) 1) (gt $shards 32) -}}
 {{- fail (printf "shards is %d: set a number from 1 to 32" (int $values.shards)) -}}
+{{- end -}}
+{{- $active := .ActiveShards -}}
+{{- if or (lt $active 1) (gt $active (int $values.shards)) -}}
+{{- fail (printf "activeShards is %d, but shards is %d: set a number from 1 to %d, or 0 for all" $active (int $values.shards) (int $values.shards)) -}}
 {{- end -}}
 {{- if and (eq $values.mode "daemonset") (or (gt $shards 1) $values.shardReplicas) -}}
 {{- fail "shards or shardReplicas is set, but mode daemonset runs only one shard: remove them, or set mode to statefulset" -}}
@@ -27,20 +31,13 @@
 {{- end -}}
 {{- else if not $it.maxMemory -}}
 {{- fail (printf "the keyspace %s needs a max memory: set keyspaces.%s.maxMemory, such as 32Mi" $name $name) -}}
-{{- else if ge (int $it.shard) $shards -}}
-{{- fail (printf "keyspaces.%s.shard is %d, but the last shard is %d: lower it, or raise shards" $name (int $it.shard) (sub $shards 1)) -}}
+{{- else if ge (int $it.shard) $active -}}
+{{- fail (printf "keyspaces.%s.shard is %d, but the last active shard is %d: lower it, or raise shards or activeShards" $name (int $it.shard) (sub $active 1)) -}}
 {{- end -}}
 {{- end -}}
 {{- $longest := include "larder.shardName" (last .Shards) -}}
 {{- if gt (len $longest) 52 -}}
 {{- fail (printf "the name %q of the last shard has %d characters, but a StatefulSet allows at most 52: install a release with a shorter name or fullnameOverride" $longest (len $longest)) -}}
-{{- end -}}
-{{- /* `helm template` and `helm rollback` do not read the cluster, and cannot refuse this. */ -}}
-{{- $noted := lookup "v1" "ConfigMap" .Namespace (printf "%s-shards" $fullname) -}}
-{{- range regexFindAll "[0-9]+" (dig "data" "used" "" $noted) -1 | reverse -}}
-{{- if ge (atoi .) $shards -}}
-{{- fail (printf "shards is %d, but shard %s still has a keyspace or receives one: `larder shards` lists them; move each with `larder keyspace move NAME --shard 0`, or keep shards=%d" $shards . (add1 (atoi .))) -}}
-{{- end -}}
 {{- end -}}
 {{- range $number, $_ := $values.shardReplicas -}}
 {{- if ge (atoi $number) $shards -}}
@@ -172,6 +169,9 @@
 {{- end -}}
 {{- if has .name (list "LARDER_PEERS" "LARDER_SEEDS" "LARDER_NAME" "LARDER_CLIENT_ADDR" "LARDER_PEER_ADDR" "LARDER_HTTP_ADDR" "LARDER_REDIS_ADDR") -}}
 {{- fail (printf "extraEnv sets %s, but the chart's Services and probes depend on its default: remove it" .name) -}}
+{{- end -}}
+{{- if eq .name "LARDER_ACTIVE_SHARDS" -}}
+{{- fail "extraEnv sets LARDER_ACTIVE_SHARDS: set the value activeShards instead" -}}
 {{- end -}}
 {{- if has .name (list "LARDER_SHARD" "LARDER_SHARDS") -}}
 {{- fail (printf "extraEnv sets %s: set the value shards instead, which also creates the shards" .name) -}}

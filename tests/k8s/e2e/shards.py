@@ -227,13 +227,14 @@ def move_a_queue(both: Installation) -> None:
     both.has_ballast()
 
 
-def refuse_fewer_shards(both: Installation) -> None:
+def keep_a_shard_with_data(both: Installation) -> None:
     converges("shard 0 to note that both shards have data", lambda: both.used() == "0,1")
     helm = both.run.helm
-    lowered = ["--reuse-values", "--set", "shards=1"]
-    done = helm.run("upgrade", both.release, helm.chart, *lowered, check=False)
-    if done.returncode == 0 or "larder keyspace move NAME --shard 0" not in done.stderr:
-        raise Failed(f"shards=1: helm ended with {done.returncode}: {done.stderr}")
+    lowered = ["--reuse-values", "--set", "shards=1", "--dry-run=server"]
+    planned = helm.run("upgrade", both.release, helm.chart, *lowered).stdout
+    for wanted in (f'name: "{both.fleets[1].name}"', "active_shards = 1", "helm upgrade again"):
+        if wanted not in planned:
+            raise Failed(f"with shards=1, helm would not drain and keep shard 1: no `{wanted}`")
 
 
 def cut_the_power(both: Installation) -> None:
@@ -337,7 +338,7 @@ def shards(run: Run) -> None:
     for part in (
         grow,
         move_a_queue,
-        refuse_fewer_shards,
+        keep_a_shard_with_data,
         cut_the_power,
         replace_every_pod,
         lose_all_volumes,
