@@ -185,17 +185,23 @@ impl Installation {
     /// be: spread over the active shards, or gathered.
     pub async fn balanced(&self, name: &str) {
         let name = if name.is_empty() { "default" } else { name };
+        // A list costs about as much as a move.
+        let mut turns = interval(Duration::from_millis(250));
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for client in self.nodes().filter(|node| node.runs()).map(only) {
-            // A list costs about as much as a move.
-            let mut turns = interval(Duration::from_millis(250));
-            turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            eventually(&format!("the last move of {name}"), 4 * PATIENCE, async || {
-                turns.tick().await;
-                let spread = client.call(pb::ListShardsRequest {}).await?.spread;
-                let is_done = spread.iter().any(|one| one.name == name && one.done);
-                is_done.then_some(()).ok_or(format!("{spread:?}"))
-            })
-            .await;
+            let mut least = (true, u32::MAX);
+            // The patience is for each move, because a busy machine takes long for all of them.
+            while least != (false, 0) {
+                least = eventually(&format!("a move of {name}"), PATIENCE, async || {
+                    turns.tick().await;
+                    let spread = client.call(pb::ListShardsRequest {}).await?.spread;
+                    let found = spread.iter().find(|one| one.name == name);
+                    let left = found.map(|one| (!one.done, one.moves_left));
+                    let left = left.filter(|left| *left != (true, 0) && *left < least);
+                    left.ok_or(format!("{spread:?}"))
+                })
+                .await;
+            }
         }
     }
 

@@ -49,7 +49,8 @@ async fn restart(node: &mut Node) {
 
 /// Runs `larder`. The command must succeed. Returns all that it prints.
 async fn says(node: &Node, command: &str) -> String {
-    said(&cli(node, &command.split(' ').collect::<Vec<_>>()).await)
+    let output = cli(node, &command.split(' ').collect::<Vec<_>>()).await;
+    text(&output.stdout) + &said(&output)
 }
 
 async fn json_of(node: &Node, command: &str) -> Value {
@@ -78,6 +79,12 @@ async fn comes_to_say(node: &Node, command: &str, text: &str) -> String {
         if said.contains(text) { Ok(said) } else { Err(said) }
     })
     .await
+}
+
+/// Waits until "default" is spread over so many shards.
+async fn rebalanced(all: &Installation, active: u32) {
+    comes_to_say(all.node(0), "shards", &format!("spread over {active} shard")).await;
+    all.balanced("default").await;
 }
 
 /// Increments counters in many partitions until some work ends. No increment fails or is lost.
@@ -130,9 +137,7 @@ async fn default_goes_from_one_shard_to_three_and_back_while_clients_use_it() {
     }
     all.start_all().await;
     let mut counters = [0; COUNTERS];
-    let grown = comes_to_say(all.node(0), "shards", "default is spread over 3 shards");
-    count_during(&all.at(1), &mut counters, grown).await;
-    all.balanced("default").await;
+    count_during(&all.at(1), &mut counters, rebalanced(&all, 3)).await;
     let keys = assert_layout(&all, "default", 3).await;
     let sum: u64 = keys.iter().sum();
     assert!(sum == 3000 + COUNTERS as u64 && keys.iter().all(|keys| *keys > 900), "{keys:?}");
@@ -148,8 +153,7 @@ async fn default_goes_from_one_shard_to_three_and_back_while_clients_use_it() {
     let said = comes_to_say(all.node(1), "shards", "need the same setting `active_shards`").await;
     assert!(!said.contains("drain"), "{said}");
     (0..3).for_each(|node| scale(node, 1));
-    let drained = comes_to_say(all.node(0), "shards", "default is spread over 1 shard");
-    count_during(&all.at(2), &mut counters, drained).await;
+    count_during(&all.at(2), &mut counters, rebalanced(&all, 1)).await;
     count_during(&all.at(0), &mut counters, all.settled("jobs", 0)).await;
     emptied(&all, 1).await;
     emptied(&all, 2).await;
@@ -197,7 +201,7 @@ async fn a_spread_keyspace_has_one_set_of_settings_and_waits_for_memory() {
         assert_eq!(found, [300, 20, MIB, 2 * MIB], "{listed}");
     }
     assert_refused(first, "keyspace move 1 --shard 0", "less than a tenth");
-    assert_refused(first, "keyspace set 1 --max-memory 100KiB", "--evict");
+    assert_refused(first, "keyspace set 1 --max-memory 100KiB", "would evict");
 
     all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
     restart(&mut all.shards[0].nodes[0]).await;

@@ -23,6 +23,8 @@ use crate::{
 
 /// The pause between two lists of the shards.
 const PAUSE: Duration = Duration::from_millis(250);
+/// A shorter wait is not worth a message: the shards need a moment to learn a new plan.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// Spread a keyspace over all shards, while clients use it.
 #[derive(Debug, Clone, Args)]
@@ -102,6 +104,7 @@ pub(super) async fn follow(
 ) -> Result<SpreadProgress, Failure> {
     let mut display = Progress::new(printer, Unit::Partitions, None, 0);
     let (mut said, mut most_left, mut last_seen) = (String::new(), 0, Instant::now());
+    let mut last_moving = Instant::now();
     loop {
         let found = match client.shards().await {
             Ok(answer) => answer.spread.into_iter().find(|one| one.name == name),
@@ -118,10 +121,13 @@ pub(super) async fn follow(
                 display.set_total(most_left.into());
                 let doing = found.undivided_keys.map(|keys| count(keys, "key") + " to divide");
                 display.set((most_left - found.moves_left).into(), doing.unwrap_or("moved".into()));
-                if !found.waiting.is_empty() && found.waiting != said {
+                last_seen = Instant::now();
+                if found.waiting.is_empty() {
+                    (said, last_moving) = (String::new(), last_seen);
+                } else if found.waiting != said && last_moving.elapsed() >= STALLED_AFTER {
                     display.note(&format!("the moves are stalled: {}", found.waiting));
+                    said = found.waiting;
                 }
-                (said, last_seen) = (found.waiting, Instant::now());
             }
             _ if last_seen.elapsed() < CERTAIN_AFTER => {}
             Some(found) => {

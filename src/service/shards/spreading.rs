@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Repeat, Shards,
+    Shards,
     commands::SCRIPTS,
     rebalance::usable,
     reports::{REPORT_TIMEOUT, counts, table_of},
@@ -16,7 +16,7 @@ use crate::{
     history::size,
     proto::link::Report,
     service::{Ctx, Frontend, Write},
-    state::{Applied, Command, Operation, Policy, SPREAD_LEVEL, ShardStep, ShardTable},
+    state::{Applied, Operation, Policy, SPREAD_LEVEL, ShardStep, ShardTable},
 };
 
 /// The pause before a step is tried again, because partition 0 moves.
@@ -51,7 +51,8 @@ impl Shards {
         }
         self.check_upgraded(ctx).await?;
         if self.with_table(|_| ()).is_none() {
-            self.begin_table(ctx.remaining(begun)).await?;
+            let cluster = self.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
+            self.step(ShardStep::BeginTable(cluster), ctx.remaining(begun)).await?;
         }
         let step = |table: &ShardTable| step_to_spread(table, (id, name), options);
         self.step_at_owner(id, step, ctx.remaining(begun)).await
@@ -110,16 +111,6 @@ impl Shards {
             )))
         };
         try_join_all(shards.map(check)).await.map(drop)
-    }
-
-    /// Gives a cluster without other shards a table, which has the rows of partitions.
-    async fn begin_table(&self, ctx: Ctx) -> Result<()> {
-        let begun = Instant::now();
-        let cluster = self.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
-        let (shard, addresses) = (self.number, self.configured.clone());
-        let command = Command::new(Operation::SetShards { shard, cluster, addresses });
-        self.write_on(shard, command, Repeat::Safe, ctx).await?;
-        self.catch_up(ctx.remaining(begun)).await
     }
 
     /// Takes the step that follows from the table of the shard that changes a keyspace's settings.

@@ -279,6 +279,10 @@ pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
             put_maybe(out, gathers_at, |out, shard| out.varint(shard.into()));
         }
         &ShardStep::SetActive(shards) => put_numbers(out, &[14, shards.into()]),
+        ShardStep::BeginTable(cluster) => {
+            put_numbers(out, &[16]);
+            out.raw(cluster);
+        }
         ShardStep::Admit { shard, cluster, replaces } => {
             put_numbers(out, &[1, (*shard).into()]);
             out.raw(cluster);
@@ -370,6 +374,7 @@ pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
             gathers_at: get_maybe(reader, get_shard)?,
         },
         14 => ShardStep::SetActive(get_count(reader)?),
+        16 => ShardStep::BeginTable(reader.array()?),
         tag => return Err(reader.unknown("step", tag.into())),
     })
 }

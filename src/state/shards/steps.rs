@@ -123,6 +123,8 @@ pub enum ShardStep {
     },
     /// Say how many shards should have data. Only shard 0 does.
     SetActive(u32),
+    /// Give a cluster without other shards a table, for the rows of partitions. This is its id.
+    BeginTable([u8; 16]),
 }
 
 impl ShardStep {
@@ -140,6 +142,7 @@ impl ShardStep {
     pub(in crate::state) fn concerns_partitions(&self) -> bool {
         match self {
             Self::Divide { .. } | Self::SetSpread { .. } | Self::SetActive(_) => true,
+            Self::BeginTable(_) => true,
             Self::Learn(told) => told.concerns_partitions(),
             _ => self.partition().is_some(),
         }
@@ -432,6 +435,9 @@ impl Machine {
         if let Some(done) = self.step_of_sessions(step, hash) {
             return done.map(|()| Outcome::Done);
         }
+        if let (&ShardStep::BeginTable(cluster), None, true) = (step, &self.shards, self.open) {
+            return self.set_shards((0, cluster), &BTreeMap::new(), hash);
+        }
         let (mut table, mut revision) = (self.draft_table()?, self.revision);
         let hears_of_a_loss = matches!(step, ShardStep::Learn(told) if table.is_replacement(told));
         let mut changed = Vec::new();
@@ -521,7 +527,8 @@ impl Machine {
                 table.rules.drop_copy(part(keyspace, partition))?;
                 changed.push((part(keyspace, partition), Records::Drop));
             }
-            ShardStep::AdoptSession { .. }
+            ShardStep::BeginTable(_)
+            | ShardStep::AdoptSession { .. }
             | ShardStep::ForgetSessions(_)
             | ShardStep::KeepSessions(_) => {}
         }
