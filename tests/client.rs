@@ -692,7 +692,7 @@ async fn a_keyspace_has_its_own_handle() {
         [(&b"a"[..], Some(SECOND)), (&b"n"[..], None)]
     );
 
-    let counts = BTreeMap::from([(1, ReadCount { hits: 5, misses: 0 })]);
+    let counts = BTreeMap::from([(1, ReadCount { hits: 5, ..ReadCount::default() })]);
     *cluster.view.reads.lock().unwrap() = ReadCounts { counts, unanswered: vec!["2".into()] };
     let listed = client.keyspaces().await.unwrap();
     let [_default, keyspace] = &listed.keyspaces[..] else { panic!("{listed:?}") };

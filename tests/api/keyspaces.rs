@@ -335,7 +335,7 @@ async fn hits_and_misses_are_counted_where_a_read_is_served() {
     client.get(get("absent", "k")).await.unwrap_err();
     let reads = [get("other", "k"), get("other", "k"), get("other", "missing"), get("", "k")];
     client.batch(batch(reads.map(Op::Get))).await.unwrap();
-    let count = |hits, misses| ReadCount { hits, misses };
+    let count = |hits, misses| ReadCount { hits, misses, cross_slot: 0 };
     assert_eq!(server.metrics.reads.all(), [(0, count(2, 1)), (1, count(2, 1))]);
 
     // The response sums the members' counts and names the members that did not answer.
@@ -353,7 +353,7 @@ async fn hits_and_misses_are_counted_where_a_read_is_served() {
 
 #[test]
 fn the_counts_of_members_are_summed() {
-    let count = |hits, misses| ReadCount { hits, misses };
+    let count = |hits, misses| ReadCount { hits, misses, cross_slot: 0 };
     let mut all = ReadCounts::default();
     all.add([(0, count(1, 2)), (5, count(1, 0))]);
     all.add([(0, count(10, u64::MAX))]);
