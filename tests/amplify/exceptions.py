@@ -17,6 +17,7 @@ SKIPPED = {
     "grpc.transferleader": "changes the leader",
     "grpc.setlimits": "changes the max memory of the fixtures",
     "grpc.dropkeyspace": "drops a keyspace",
+    "grpc.spreadkeyspace": "spreads the keyspace of the fixtures",
 }
 
 #: Rows without an accepted shape. They are amplified all the same, with their shortest shape.
