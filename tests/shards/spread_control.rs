@@ -1,6 +1,6 @@
 //! What operators do with a spread keyspace: spread, rebalance, gather and drain it.
 
-use std::{cell::Cell, fs, path::PathBuf};
+use std::{cell::Cell, fs};
 
 use larder::{
     proto::v1::{self as pb, batch_operation::Operation},
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::{
     harness::{
         Cluster, Installation, Node, Options, PATIENCE, Rpc, converges, eventually, larder, said,
+        within,
     },
     resp::Redis,
     support::*,
@@ -95,7 +96,8 @@ async fn count_during(client: &Rpc, counters: &mut [i64], work: impl Future) {
             for (number, counter) in counters.iter_mut().enumerate() {
                 turns.tick().await;
                 *counter += 1;
-                let found = client.call(increment("", &format!("n{number}"), None)).await;
+                let found =
+                    client.send(within(PATIENCE, increment("", &format!("n{number}"), None))).await;
                 assert_eq!(found.unwrap().value, *counter, "counter {number}");
             }
         }
@@ -108,33 +110,18 @@ async fn count_during(client: &Rpc, counters: &mut [i64], work: impl Future) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn default_goes_from_one_shard_to_three_and_back_while_clients_use_it() {
-    let mut first = Cluster::prepare(&Options::default());
-    let files: Vec<PathBuf> =
-        (0..3).map(|node| first.home().join(format!("scale-{node}"))).collect();
-    let scale = |node: usize, active: u32| {
-        fs::write(&files[node], format!("seeds = \"0,1,2\"\nactive_shards = {active}\n")).unwrap();
-    };
-    for (number, node) in first.nodes.iter_mut().enumerate() {
-        scale(number, 3);
-        node.args.extend(["--scale-file".into(), files[number].display().to_string()]);
-    }
+    let new = || Cluster::prepare(&Options { nodes: 1, ..Options::default() });
     let mut all = Installation::of(Vec::new());
-    all.shards.push(first);
+    all.shards.push(new());
     all.start_all().await;
     all.at(0).call(pb::SetLimitsRequest { cap_bytes: 64 * MIB, evict: false }).await.unwrap();
     write_keys(&all, "", 3000).await;
     let before = dump(&all.at(0), "").await;
-
-    // One shard has the slot rule, too.
     all.spread("default").await;
     assert_eq!(assert_layout(&all, "default", 1).await, [3000]);
-    Redis::at(&all, 0, 0).await.is("RENAME 1 2", "-CROSSSLOT").await;
 
-    let new = || Cluster::prepare(&Options { nodes: 1, ..Options::default() });
     let mut all = Installation::of(vec![all.shards.remove(0), new(), new()]);
-    for node in &mut all.shards[0].nodes {
-        restart(node).await;
-    }
+    restart(&mut all.shards[0].nodes[0]).await;
     all.start_all().await;
     let mut counters = [0; COUNTERS];
     count_during(&all.at(1), &mut counters, rebalanced(&all, 3)).await;
@@ -146,24 +133,56 @@ async fn default_goes_from_one_shard_to_three_and_back_while_clients_use_it() {
         assert_eq!((listed.keys, listed.spread, shard.cap_bytes), (sum, true, 64 * MIB));
     }
 
-    says(all.node(0), "keyspace create jobs --max-memory 1MiB --shard 2").await;
-    all.at(0).call(set("jobs", "key", "value")).await.unwrap();
-    let leader = all.shards[0].leader().await;
-    scale(leader, 1);
-    let said = comes_to_say(all.node(1), "shards", "need the same setting `active_shards`").await;
-    assert!(!said.contains("drain"), "{said}");
-    (0..3).for_each(|node| scale(node, 1));
+    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
+    restart(&mut all.shards[0].nodes[0]).await;
     count_during(&all.at(2), &mut counters, rebalanced(&all, 1)).await;
-    count_during(&all.at(0), &mut counters, all.settled("jobs", 0)).await;
+    assert_eq!(assert_layout(&all, "default", 1).await, [sum]);
     emptied(&all, 1).await;
     emptied(&all, 2).await;
-    assert_eq!(says(all.node(2), "shards").await.matches("drained").count(), 2);
-    assert_refused(all.node(1), "keyspace move jobs --shard 1", "not among the 1 active shards");
-    assert_everywhere(&all, "jobs", "key", Some("value")).await;
     let mut after = dump(&all.at(0), "").await;
     after.retain(|entry| entry.key.iter().all(u8::is_ascii_digit));
     assert_same(&after, &before);
     all.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_spreads_a_keyspace_on_the_only_shard() {
+    let cluster = Cluster::start(&Options::default()).await;
+    let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
+    let said = says(follower, "keyspace spread default").await;
+    assert_eq!(said.trim(), "keyspace default is spread over 1 shard");
+    let mut redis = Redis::try_at(&follower.socket(3), "0").await.unwrap();
+    redis.script("SET {a}1 1 => OK\nRENAME {a}1 {a}2 => OK\nRENAME {a}2 b => -CROSSSLOT").await;
+    cluster.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_is_drained_once_all_voters_of_shard_0_agree() {
+    let mut all = Installation::prepare(&[3, 1], &[]);
+    let files = [0, 1, 2].map(|node| all.shards[0].home().join(format!("scale-{node}")));
+    let scale = |node: usize, active: u32| {
+        fs::write(&files[node], format!("seeds = \"0,1,2\"\nactive_shards = {active}\n")).unwrap();
+    };
+    for (number, node) in all.shards[0].nodes.iter_mut().enumerate() {
+        scale(number, 2);
+        node.args.extend(["--scale-file".into(), files[number].display().to_string()]);
+    }
+    all.start_all().await;
+    all.create("jobs", 1).await;
+    all.at(0).call(set("jobs", "key", "value")).await.unwrap();
+
+    let leader = all.shards[0].leader().await;
+    scale(leader, 1);
+    let leader = &all.shards[0].nodes[leader];
+    let said = comes_to_say(leader, "shards", "need the same setting `active_shards`").await;
+    assert!(!said.contains("draining"), "{said}");
+    (0..3).for_each(|node| scale(node, 1));
+    all.settled("jobs", 0).await;
+    assert_everywhere(&all, "jobs", "key", Some("value")).await;
+    comes_to_say(all.node(1), "shards", "drained").await;
+    for command in ["keyspace move jobs --shard 1", "keyspace create new --shard 1"] {
+        assert_refused(all.node(1), command, "not among the 1 active shards");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -130,7 +130,7 @@ impl Shards {
     }
 
     /// Why clients should ask other nodes: this shard is new or was recovered, and has nothing to
-    /// serve yet. Shard 0 always has "default".
+    /// serve yet. Shard 0 is ready once it knows its installation.
     pub fn why_not_ready(&self) -> Option<String> {
         let waits =
             self.number != 0 && self.with_table(|table| table.unheard().is_empty()) != Some(true);
