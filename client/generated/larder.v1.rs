@@ -4565,6 +4565,9 @@ pub struct PlacedKeyspace {
     /// How many of them must still move to other shards.
     #[prost(uint32, tag = "7")]
     pub moves_left: u32,
+    /// The cap that applies to it on this shard, in bytes; 0: none.
+    #[prost(uint64, tag = "8")]
+    pub effective_cap_bytes: u64,
 }
 impl ::prost::Name for PlacedKeyspace {
     const NAME: &'static str = "PlacedKeyspace";

@@ -63,6 +63,8 @@ pub struct PlacedKeyspace {
     pub bytes: u64,
     /// Its own cap in bytes; 0 means none.
     pub cap_bytes: u64,
+    /// The cap that applies to it on this shard, in bytes; 0 means none.
+    pub effective_cap_bytes: u64,
     /// Set while it moves to another shard, or one of these partitions does.
     pub moving: Option<KeyspaceMove>,
     /// The partitions on this shard, in ascending order. Empty unless the keyspace is spread.
@@ -142,6 +144,7 @@ impl Client {
             keys: keyspace.keys,
             bytes: keyspace.bytes,
             cap_bytes: keyspace.cap_bytes,
+            effective_cap_bytes: keyspace.effective_cap_bytes,
             ..PlacedKeyspace::default()
         });
         let cap_bytes = limits.effective_cap_bytes;
@@ -250,6 +253,7 @@ impl From<pb::Shard> for Shard {
             keys: keyspace.keys,
             bytes: keyspace.bytes,
             cap_bytes: keyspace.cap_bytes,
+            effective_cap_bytes: keyspace.effective_cap_bytes,
             moving: keyspace.moving.map(|moving| KeyspaceMove {
                 target: moving.target,
                 copied_bytes: moving.copied_bytes,

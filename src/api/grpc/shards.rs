@@ -107,6 +107,7 @@ fn shard(status: ShardStatus) -> pb::Shard {
         keys: placed.info.keys,
         bytes: placed.info.bytes,
         cap_bytes: placed.info.cap,
+        effective_cap_bytes: placed.info.effective_cap,
         moving: placed.moving.map(moving),
         partitions: placed.partitions.iter().collect(),
         moves_left: placed.moves_left,

@@ -481,18 +481,21 @@ impl Bulk {
     }
 }
 
-/// The bytes that a keyspace has room for, and its cap.
+/// The bytes that a keyspace has room for, and its cap. Those of a spread keyspace are the ones on
+/// its fullest shard, because the next keys may all go there.
 async fn room(client: &Client, name: &str) -> Result<(u64, u64), ClientError> {
     let all = client.keyspaces().await?.keyspaces;
-    // If the keyspace is missing, the write says so.
-    let found = all.iter().find(|keyspace| keyspace.name == name);
-    Ok(found.filter(|keyspace| keyspace.effective_cap_bytes > 0).map_or(
-        (u64::MAX, 0),
-        |keyspace| {
-            let cap = keyspace.effective_cap_bytes;
-            (cap.saturating_sub(keyspace.bytes), cap)
-        },
-    ))
+    let uses: Vec<_> = match all.iter().find(|keyspace| keyspace.name == name) {
+        Some(keyspace) if keyspace.spread => {
+            let placed = client.shards().await?.shards.into_iter().flat_map(|one| one.keyspaces);
+            let placed = placed.filter(|one| one.name == name);
+            placed.map(|one| (one.bytes, one.effective_cap_bytes)).collect()
+        }
+        // If the keyspace is missing, the write says so.
+        found => found.iter().map(|one| (one.bytes, one.effective_cap_bytes)).collect(),
+    };
+    let capped = uses.into_iter().filter(|(_, cap)| *cap > 0);
+    Ok(capped.map(|(bytes, cap)| (cap.saturating_sub(bytes), cap)).min().unwrap_or((u64::MAX, 0)))
 }
 
 /// By how many counted bytes the keyspace grows at most if these keys are written.
