@@ -251,6 +251,25 @@ impl WatchedRange {
         if is_key { Some(slot(&self.start)) } else { slot_of_prefix(&self.prefix) }
     }
 
+    /// Checks that a watch with `all` ranges may have this one if its keyspace is spread.
+    ///
+    /// # Errors
+    /// `CrossSlot`, unless all are in one slot of that keyspace, or it names its partitions.
+    pub fn check_slot_rule(&self, all: &[Self]) -> Result<(), Rejection> {
+        let slot = self.slot();
+        let why = if self.partitions.is_some() {
+            return Ok(());
+        } else if all.iter().any(|one| one.keyspace != self.keyspace) {
+            "the watch covers a spread keyspace and another keyspace"
+        } else if slot.is_none() || all.iter().any(|one| one.slot() != slot) {
+            "the watch covers several hash slots (one key, or a prefix with a whole hash tag, is \
+             in one)"
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::CrossSlot(why.into()))
+    }
+
     /// The partitions whose changes it can have.
     pub fn needed_partitions(&self) -> PartitionSet {
         let of_slot = || self.slot().map(|slot| PartitionSet::of(partition_of_slot(slot)));

@@ -56,29 +56,29 @@ async fn start_here(caller: &Caller, request: &pb::ScanRequest, ctx: Ctx) -> Res
     let hash = scan_hash(&api.cluster_id(), &scan);
     let token =
         (!page_token.is_empty()).then(|| PageToken::decode(&page_token, hash)).transpose()?;
-    let is_merged = match (&token, api.frontend.shards()) {
-        (Some(token), _) => token.is_of_spread(),
-        (None, Some(shards)) if !caller.is_node() => {
-            let keyspace = api.frontend.keyspace(&scan.keyspace, ctx).await?;
-            shards.partition_map(keyspace).is_some_and(|map| map.has_slot_rule())
+    let (page_of, elements) = (page.then_some(hash), scan.elements);
+    let has_slot_rule =
+        api.frontend.partition_map(&scan.keyspace).is_some_and(|map| map.has_slot_rule());
+    let here = match token.clone() {
+        Some(token) if token.is_of_spread() => None,
+        Some(PageToken { point, after, .. }) => {
+            Some(api.frontend.resume_scan(scan, point, after, ctx).await?)
         }
-        (None, _) => false,
+        None if caller.is_node() => Some(api.frontend.scan(scan, ctx).await?),
+        None if has_slot_rule => None,
+        None => match api.frontend.scan(scan, ctx).await {
+            // This node has just learned of the spread.
+            Err(refusal) if refusal.apart().is_some() => None,
+            scan => Some(scan?),
+        },
     };
-    if is_merged {
-        let page_of = page.then_some(hash);
+    let Some(scan) = here else {
         let merged = MergedScan::begin(api, request, (page_of, token), permit, ctx).await?;
         api.count(Method::Scan, Code::Ok, begun);
         return Ok(caller.pace(caller.stream(merged)).boxed());
-    }
-    let elements = scan.elements;
-    let scan = match token {
-        None => api.frontend.scan(scan, ctx).await?,
-        Some(PageToken { point, after, .. }) => {
-            api.frontend.resume_scan(scan, point, after, ctx).await?
-        }
     };
     let mut stream = ScanStream::new(api, Chunks::new(api, scan, elements), permit, begun);
-    stream.page_of = page.then_some(hash);
+    stream.page_of = page_of;
     Ok(caller.pace(stream).boxed())
 }
 

@@ -211,7 +211,7 @@ impl WatchAnswers {
     }
 
     fn response(&self, changes: Changes) -> pb::WatchResponse {
-        let Changes { changes, hashes, position, revision, clock } = changes;
+        let Changes { changes, hashes, position, revision, clock, .. } = changes;
         let ttl_clock = self.caller.api.frontend.ttl_clock(clock);
         pb::WatchResponse {
             header: self.caller.api.header(revision, clock),

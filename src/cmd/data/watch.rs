@@ -22,7 +22,7 @@ Prints one line per change, in order: the reason, the key, and the value if ther
 tabs between them. A hash is printed as {name: value, ...}. The reasons are set, touched (only
 the TTL changed), deleted, expired and evicted. A set, a list or another collection has no value,
 and its reason is changed instead of set. The command runs until Ctrl-C, also when nodes fail: no
-change is missed or repeated.
+change is missed or repeated. In a spread keyspace, the prefix needs a whole hash tag: {user7}:
 
 Examples:
   larder watch user:

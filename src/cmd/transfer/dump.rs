@@ -28,7 +28,8 @@ use crate::{
 Prints one line per key, in byte order: {\"key\":\"k\",\"value\":\"v\"}. Data that is not UTF-8 is
 in base64, as key_base64 or value_base64. A key that expires has \"ttl_ms\", its remaining time.
 All lines show the same revision. If the connection breaks, the dump continues at a later revision
-and prints a message, unless the output is a terminal.
+and prints a message, unless the output is a terminal. Of a spread keyspace, each shard is read at
+its own moment.
 
 A dump has one keyspace, and names the others that have keys. With --redis --all, it has each
 database and the function libraries. larder backup has all keyspaces.

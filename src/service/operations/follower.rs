@@ -49,6 +49,8 @@ pub struct Followed {
     pub partitions: PartitionSet,
     /// Their next changes, in order for each partition.
     pub changes: Vec<KeyChange>,
+    /// Whether these were made on another shard than this node's.
+    pub is_remote: bool,
     /// The position after the changes, on the shard of these partitions. `None` if further changes
     /// are delayed, because that shard is unavailable.
     pub position: Option<Position>,
@@ -128,7 +130,8 @@ impl PartitionFollower {
 
     /// Takes what a piece has read, and lets it go on.
     fn advance(&mut self, piece: &Piece, found: Changes) -> Followed {
-        let (partitions, Changes { mut changes, position, .. }) = (piece.partitions, found);
+        let (partitions, Changes { mut changes, position, is_remote, .. }) =
+            (piece.partitions, found);
         changes.retain(|change| {
             let known = match change.cause() {
                 Cause::Cleared => self.position_of(partitions),
@@ -139,7 +142,7 @@ impl PartitionFollower {
         let has_missed = self.reach(partitions, position);
         let read = self.read(partitions, false);
         self.pieces.push(Piece { partitions, previous: piece.previous, fallback: None, read });
-        Followed { partitions, changes, position: Some(position), has_missed }
+        Followed { partitions, changes, is_remote, position: Some(position), has_missed }
     }
 
     /// Raises the positions of some partitions. Returns whether that closes a gap.
@@ -182,7 +185,13 @@ impl PartitionFollower {
             }
             self.start(partitions, FAILURE_PAUSE);
         }
-        Some(Followed { partitions, changes: Vec::new(), position: None, has_missed })
+        Some(Followed {
+            partitions,
+            changes: Vec::new(),
+            is_remote: false,
+            position: None,
+            has_missed,
+        })
     }
 
     /// Merges the pieces of each shard that have passed all their positions of the last round. A

@@ -4,7 +4,11 @@
 //! this node's state. So a slow client costs no memory; it loses its place when the state no longer
 //! keeps the changes that follow.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{task::yield_now, time::Instant};
 
@@ -81,6 +85,8 @@ pub struct Changes {
     pub revision: u64,
     /// The replicated clock.
     pub clock: UnixMillis,
+    /// Whether they were made on another shard than this node's.
+    pub is_remote: bool,
 }
 
 impl Frontend {
@@ -105,9 +111,17 @@ impl Frontend {
             )));
         }
         let mut ranges = Vec::with_capacity(watch.ranges.len());
-        for WatchRange { keyspace, keys } in watch.ranges {
-            let keyspace = self.keyspace(&keyspace, ctx.remaining(begun)).await?;
-            ranges.push(WatchedRange { keyspace, ..keys });
+        for WatchRange { keyspace, keys } in &watch.ranges {
+            let keyspace = self.keyspace(keyspace, ctx.remaining(begun)).await?;
+            ranges.push(WatchedRange { keyspace, ..keys.clone() });
+        }
+        let mut seen = BTreeSet::new();
+        for (range, WatchRange { keyspace, .. }) in ranges.iter().zip(&watch.ranges) {
+            if seen.insert(range.keyspace)
+                && let Err(refusal) = range.check_slot_rule(&ranges)
+            {
+                self.allow_cross_slot(keyspace, ("Watch", refusal), ctx)?;
+            }
         }
         let ranges: Arc<[_]> = ranges.into();
         let now = self.present_position(&ranges, ctx.remaining(begun)).await?;
@@ -140,7 +154,8 @@ impl Frontend {
         };
         let position = |Answer { revision, clock, .. }| {
             let (changes, hashes) = Default::default();
-            Changes { changes, hashes, position: Position::after(revision), revision, clock }
+            let position = Position::after(revision);
+            Changes { changes, hashes, position, revision, clock, is_remote: false }
         };
         route!(here().await.map(position), shard => {
             let shards = self.shards().ok_or(Rejection::Elsewhere { shard })?;
@@ -238,7 +253,14 @@ impl RunningWatch {
             }
             if !changes.is_empty() || is_due {
                 self.reported = Some(Instant::now());
-                return Ok(Changes { changes, hashes, position, revision, clock });
+                return Ok(Changes {
+                    changes,
+                    hashes,
+                    position,
+                    revision,
+                    clock,
+                    is_remote: false,
+                });
             }
             if more {
                 // A long history without changes for this watch must not keep others waiting.

@@ -121,7 +121,7 @@ impl Shards {
         let answer = self.host.node()?.state().read().last_changes(ranges, after)?;
         let Answer { revision, clock, found } = answer;
         let Found::Changes { changes, hashes, position, .. } = found else { return None };
-        Some(Changes { changes, hashes, position, revision, clock })
+        Some(Changes { changes, hashes, position, revision, clock, is_remote: false })
     }
 }
 
@@ -149,7 +149,8 @@ fn changes_in(answer: Bytes) -> Result<Option<Changes>> {
     let pb::ChangesAnswer { revision, clock_ms, changes, position } = decode(answer)?;
     let Some(position) = position.map(position_of) else { return Ok(None) };
     let (changes, clock) = (decode_changes(changes).map_err(unreadable)?, UnixMillis(clock_ms));
-    Ok(Some(Changes { changes, hashes: Default::default(), position, revision, clock }))
+    let hashes = Default::default();
+    Ok(Some(Changes { changes, hashes, position, revision, clock, is_remote: true }))
 }
 
 fn position_of(position: pb::Position) -> Position {
@@ -178,6 +179,7 @@ pub(super) fn changes_answer(found: &Changes, keys_only: bool) -> Bytes {
         position: Position { revision: at, changes: count },
         revision,
         clock,
+        ..
     } = found;
     encode(&pb::ChangesAnswer {
         revision: *revision,

@@ -207,7 +207,7 @@ impl Machine {
                 })
             }
             Query::Changes { ranges, after } => {
-                ranges.iter().try_for_each(|range| self.check_watched(range, ranges))?;
+                self.check_watched(ranges)?;
                 ranges.iter().try_for_each(|range| {
                     match self.check_placement(range.keyspace, || range.needed_partitions()) {
                         // A watch gets the last changes, so that it can go on at the target.
@@ -229,19 +229,9 @@ impl Machine {
     }
 
     /// A watch has one position, so all its keys in a spread keyspace must stay together.
-    fn check_watched(&self, range: &WatchedRange, all: &[WatchedRange]) -> Result<(), Rejection> {
-        let map = self.partition_map(range.keyspace);
-        if range.partitions.is_some() || map.is_none_or(|map| !map.has_slot_rule) {
-            return Ok(());
-        }
-        let why = if all.iter().any(|one| one.keyspace != range.keyspace) {
-            "the watch covers a spread keyspace and another keyspace"
-        } else if range.slot().is_none() || range.slot() != all.first().and_then(|one| one.slot()) {
-            "the watch covers several hash slots (one key, or a prefix with a whole hash tag, is in \
-             one)"
-        } else {
-            return Ok(());
-        };
-        Err(Rejection::CrossSlot(why.into()))
+    fn check_watched(&self, all: &[WatchedRange]) -> Result<(), Rejection> {
+        let has_rule = |id| self.partition_map(id).is_some_and(|map| map.has_slot_rule);
+        let first = all.iter().find(|one| one.partitions.is_none() && has_rule(one.keyspace));
+        first.map_or(Ok(()), |range| range.check_slot_rule(all))
     }
 }

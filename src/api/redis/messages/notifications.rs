@@ -39,7 +39,7 @@ use crate::{
     service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
     state::{
         Cause, KeyChange, MAX_WATCHED_RANGES, PartitionSet, Position, ValueType, Versioned,
-        WatchedRange, partition,
+        WatchedRange,
     },
 };
 
@@ -170,14 +170,13 @@ impl Notifications {
         self.tracking.follow(databases, partitions, position.revision - u64::from(!is_complete));
     }
 
-    /// Tells caches, blocked clients and subscribers of a change.
-    pub(super) fn notify(&self, database: u32, change: &KeyChange) {
+    /// Tells caches, blocked clients and subscribers of a change. With `is_elsewhere`, another
+    /// shard of a spread database has made it, and tells its own clients of Redis Cluster.
+    pub(super) fn notify(&self, database: u32, change: &KeyChange, is_elsewhere: bool) {
         self.tracking.changed(database, change);
         let after = change.after().filter(|after| after.value_type.has_elements());
         self.lines.changed(database, change.key(), after.as_ref().map(|one| &one.value[..]));
         let (keyspace, key) = (keyspace_name(database), change.key());
-        let map = self.frontend.shards().and_then(|shards| shards.partition_map(change.keyspace()));
-        let is_elsewhere = map.is_some_and(|map| !map.own().has(partition(key)));
         for event in events(change) {
             let of_key = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
             let of_event = format!("__keyevent@{database}__:{event}");
@@ -419,7 +418,7 @@ impl Notifier {
             return;
         }
         if let Some(database) = self.numbers.get(&change.keyspace()) {
-            self.shared.notify(*database, change);
+            self.shared.notify(*database, change, false);
         }
     }
 }

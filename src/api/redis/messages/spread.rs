@@ -141,12 +141,13 @@ impl SpreadNotifier {
         self.follower.follow(wanted, after);
     }
 
-    fn notify(&mut self, Followed { partitions, changes, position, has_missed }: Followed) {
+    fn notify(&mut self, followed: Followed) {
+        let Followed { partitions, changes, is_remote, position, has_missed } = followed;
         let (shared, database) = (&self.shared, self.database);
         if has_missed {
             shared.channels.lose_notifications();
         }
-        changes.iter().for_each(|change| shared.notify(database, change));
+        changes.iter().for_each(|change| shared.notify(database, change, is_remote));
         match position {
             Some(position) => {
                 shared.follow(&[database], partitions, position);

@@ -19,7 +19,7 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
-    state::{self, Answer, EntryId, Query, Summary, ValueType, Versioned},
+    state::{self, Answer, EntryId, Query, Summary, ValueType, Versioned, partition},
 };
 
 /// The values in an answer, and their elements if they have some.
@@ -41,6 +41,12 @@ impl Client {
             client: self.peer.id,
             ctx: Ctx { timeout: Ctx::DEFAULT_TIMEOUT, ..self.ctx() },
         }
+    }
+
+    /// False for a key of a spread database that another shard has.
+    fn is_on_own_shard(&self, key: &[u8]) -> bool {
+        let map = self.node.frontend.partition_map(&self.keyspace);
+        map.is_none_or(|map| map.own().has(partition(key)))
     }
 
     /// Notes the last entries of streams, if the client waits for those after them.
@@ -120,6 +126,7 @@ impl Client {
             if let Some(ticket) = ticket
                 && count > older.saturating_add(wait.wants())
                 && self.node.leads()
+                && self.is_on_own_shard(key)
             {
                 ticket.wake_next(key);
             }
