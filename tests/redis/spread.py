@@ -144,21 +144,21 @@ def redirects(nodes: Installation) -> None:
 
 def notifications(nodes: Installation) -> None:
     """A subscriber hears of the keys of its node's shard, or on the usual port of all keys."""
-    leader, pattern = nodes.leaders()[1], "__keyevent@0__:set"
-    heard = {}
-    for kind in (3, 4):
-        client = redis.Redis(nodes.address, nodes.port(leader, kind))
-        client.config_set("notify-keyspace-events", "E$")
-        heard[kind] = client.pubsub()
-        heard[kind].subscribe(pattern)
-        assert heard[kind].get_message(timeout=LIMIT)["type"] == "subscribe"
+    leader = nodes.leaders()[1]
+    usual, of_cluster = (Connection(nodes.address, nodes.port(leader, kind)) for kind in (3, 4))
+    for subscriber in usual, of_cluster:
+        assert subscriber.ask("SUBSCRIBE", "__keyevent@0__:set").endswith(b":1\r\n")
+
+    def heard(subscriber: Connection, count: int) -> list[str]:
+        return [subscriber.reply().split()[-1].decode() for _ in range(count)]
+
     for key in KEYS:
         assert nodes.ask(0, "SET", key, 1, kind=3) == b"+OK\r\n"
-    assert {heard[3].get_message(timeout=LIMIT)["data"].decode() for _ in KEYS} == set(KEYS)
+    assert set(heard(usual, len(KEYS))) == set(KEYS)
     assert nodes.ask(0, "SET", "{foo}last", 1, kind=3) == b"+OK\r\n"
-    assert [heard[4].get_message(timeout=LIMIT)["data"] for _ in range(2)] == [b"foo", b"{foo}last"]
-    for subscriber in heard.values():
-        subscriber.close()
+    assert heard(of_cluster, 2) == ["foo", "{foo}last"]
+    usual.close()
+    of_cluster.close()
 
 
 def beside_redis(nodes: Installation, home: Path, stack: ExitStack, cluster: RealCluster) -> None:

@@ -15,8 +15,10 @@ def is_comparable(command: list) -> bool:
     """Whether a command names all its keys. A page of SCAN ends with the partitions of a shard."""
     if command[0] == "EVAL":
         return command[2] != "0" and not re.search(r"'(none|h)'\)", command[1])
-    has_pattern = command[0] in ("SORT", "SORT_RO") and not {"BY", "GET"}.isdisjoint(command)
-    return command[0] != "SCAN" and not has_pattern
+    if command[0] in ("SORT", "SORT_RO"):
+        # After an incomplete LIMIT, Redis does not take the word after STORE for a key.
+        return {"BY", "GET"}.isdisjoint(command) and command[2:5] != ["LIMIT", "1", "STORE"]
+    return command[0] != "SCAN"
 
 
 def tagged(command: list, tag: str, redis: Connection) -> list:

@@ -88,8 +88,8 @@ def main(*arguments: str) -> None:
     begun = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="larder-library-") as home:
         output = Path(home) / "output"
-        where = (os.environ["LARDER_BIN"], Path(home))
-        with Installation(*where, [1, 1, 3]) if name.endswith("-spread") else Nodes(*where) as nodes:
+        where, is_spread = (os.environ["LARDER_BIN"], Path(home)), name.endswith("-spread")
+        with Installation(*where, [1, 1, 3]) if is_spread else Nodes(*where) as nodes:
             try:
                 result = run(name, command, nodes, output, followers)
             except (AssertionError, subprocess.TimeoutExpired) as error:
