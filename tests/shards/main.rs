@@ -35,6 +35,7 @@ mod redis_moves;
 mod resp;
 mod rig;
 mod sessions;
+mod spread_changes;
 mod spread_cluster;
 mod spread_control;
 mod spread_histories;
