@@ -329,15 +329,19 @@ async fn caches_follow_each_shard(all: &Installation) {
         Client::new(vec![all.node(0).endpoint().parse().unwrap()], Options::default()).unwrap();
     assert!(client.near_cache(NearOptions::default()).await.unwrap_err().is_cross_slot());
     let (mut cache, mut writer) = (Redis::connect(all, 0).await, Redis::connect(all, 0).await);
+    // A write that is just older than a read could still cause an invalidation.
+    for tag in &tags {
+        writer.is(&format!("SET {tag}low first"), "OK").await;
+    }
     cache.ask("HELLO 3").await;
     cache.is("CLIENT TRACKING ON", "OK").await;
     for (ahead, behind) in [(2, 1), (0, 2)] {
         run_ahead(all, ahead).await;
-        let [high, low] = [ahead, behind].map(|shard| format!("{}cached", tags[shard as usize]));
+        let high = format!("{}high", tags[ahead as usize]);
+        let low = format!("{}low", tags[behind as usize]);
         // One pipeline writes on both shards. The next change of `low` has a far lower revision
         // than the other shard had then.
         let mut owner = Redis::connect(all, behind).await;
-        owner.is(&format!("SET {low} first"), "OK").await;
         cache.is(&format!("GET {low}"), "first").await;
         writer.send(&format!("SET {high} value\nDEL {low}")).await;
         writer.gets("OK").await;
