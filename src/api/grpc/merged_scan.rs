@@ -123,7 +123,11 @@ impl MergedScan {
             if api.frontend.keyspace(&self.scan.keyspace, ctx).await? != self.keyspace {
                 return Err(Rejection::NoKeyspace.into());
             }
-            // Another node has made the token, and knows more than this one.
+            if shards.partition_map(self.keyspace).is_none() {
+                // Another node has made the token, and has heard of the spread before this one.
+                // One shard that answers is enough.
+                drop(shards.learn_from_all(ctx).await);
+            }
             let map = shards.partition_map(self.keyspace).ok_or(Rejection::OutOfStep)?;
             let asked = map.pieces(lacking);
             while 2 * self.permits.len() < self.pieces.len() + asked.len() {

@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_elements_gather_in_the_slot_of_their_key() {
-        assert_eq!(tags().map(|tag| slot(&tag)).collect::<BTreeSet<_>>().len(), SLOTS.into());
+        assert_eq!(tags().map(|tag| slot(&tag)).collect::<BTreeSet<_>>().len(), usize::from(SLOTS));
         for target in ["list", "{user7}:list", "a}b", "{}", "{"] {
             let Gathering { target, key, .. } = Gathering::new(target.into(), ElementsType::List);
             assert_eq!(slot(&key), slot(&target), "{key:?}");
