@@ -22,8 +22,8 @@
 //! `limits`, `sizes`, `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
 //! `staged` (large transactions), `eviction` (expiry and eviction), `keyspace`, `ghost` and `map`
 //! (keys and their eviction order), `sessions` (exactly-once writes), `leases` (locks), `history`
-//! and `changes` (for watches), `view`, `optimistic_txn`, `victims`, `partitions`, `shards`, `codec`,
-//! `snapshot`.
+//! and `changes` (for watches), `view`, `optimistic_txn`, `victims`, `partitions`, `shards`,
+//! `codec`, `snapshot`.
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf

@@ -144,8 +144,8 @@ impl View {
 
     /// The keys after a cursor, each with the cursor after it. Those that have been in their
     /// partition for the longest time come last there. That order is the same on every node and
-    /// shard, so a scan finds each key that was there all the time: exactly once, unless the keyspace
-    /// was being divided.
+    /// shard, so a scan finds each key that was there all the time: exactly once, unless the
+    /// keyspace was being divided.
     pub fn after(&self, cursor: ScanCursor) -> impl Iterator<Item = (ViewEntry<'_>, ScanCursor)> {
         let (clock, (from, order)) = (self.clock, cursor.position());
         let places = self.keyspace.places(self.keyspace.scope()).filter(move |one| *one >= from);

@@ -12,9 +12,6 @@ use crate::{
     support::*,
 };
 
-/// Commands that no help lists.
-const HIDDEN: [&str; 1] = ["spread"];
-
 fn files_below(path: PathBuf, found: &mut Vec<PathBuf>) {
     if path.is_dir() {
         fs::read_dir(path).unwrap().for_each(|entry| files_below(entry.unwrap().path(), found));
@@ -63,8 +60,7 @@ fn every_recommended_flag_exists() {
         let (mut depth, mut found) = (0, commands.clone());
         while let Some(word) = words.get(depth)
             && let Some((_, listed)) = found.split_once("Commands:")
-            && (listed.lines().any(|line| line.starts_with(&format!("  {word} ")))
-                || HIDDEN.contains(&word.as_str()))
+            && listed.lines().any(|line| line.starts_with(&format!("  {word} ")))
             && let Some(own) =
                 helps.entry(words[..=depth].to_vec()).or_insert_with(|| help(&words[..=depth]))
         {

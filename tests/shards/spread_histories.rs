@@ -71,7 +71,9 @@ async fn run(length: Duration) {
             println!("{}: {} moves left {}", progress.name, progress.moves_left, progress.waiting);
             let at = NAMES.iter().position(|name| *name == progress.name).unwrap();
             // An operator may turn around before the last move.
-            if progress.moves_left < 40 && progress.undivided_keys.is_none() {
+            let is_time = progress.moves_left < 40 || length.is_zero() && unused.len() < 3;
+            let may_turn = turns[at] == 0 || !length.is_zero();
+            if is_time && may_turn && progress.undivided_keys.is_none() {
                 turns[at] += 1;
                 let shard = (turns[at] % 2 == 1).then_some(2 * at as u32);
                 ask_for(&rig.all, NAMES[at], shard).await;

@@ -230,7 +230,7 @@ spec:
             summary: '{{ `The move of keyspace {{ $labels.keyspace }} makes no progress` }}'
             description: >-
               `larder shards` says what the move waits for. `larder keyspace move NAME --cancel`
-              aborts it.
+              aborts it, unless the keyspace is spread.
         - alert: LarderKeyspaceFrozen
           # A move freezes its keyspace for some milliseconds, so two samples in a row are a fault.
           expr: max by (keyspace) (larder_keyspace_move_frozen{{ printf "{%s}" $all }}) == 1

@@ -111,7 +111,6 @@ Examples:
     /// Move a keyspace to another shard, while clients use it.
     Move(MoveArgs),
     /// Spread a keyspace over all shards, while clients use it.
-    #[command(hide = true)]
     Spread(SpreadArgs),
     /// Drop a keyspace and all its keys.
     #[command(after_help = "\

@@ -60,7 +60,7 @@ impl Frontend {
                 keyspace = name,
                 request,
                 %client,
-                "a request needs several hash slots; it would be refused if the keyspace were spread"
+                "a request needs several hash slots; a spread keyspace would refuse it"
             );
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Splits work in a spread keyspace by shard.
 //!
 //! A shard serves all partitions of a request, or refuses it whole. After the refusal `Apart`, the
-//! piece is split again, and the partition that was named goes alone: it may be frozen, and must not
-//! delay the others. So the work ends even with an outdated map, and no partition is done twice.
+//! piece is split again, and the partition that was named goes alone: it may be frozen, and must
+//! not delay the others. So the work ends even with an outdated map, and does no partition twice.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -35,8 +35,8 @@ impl Keyspace {
     }
 
     /// The next key to evict, skipping spared ones. If more than
-    /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go. The
-    /// key stays until [`Self::evict`] removes it.
+    /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go.
+    /// The key stays until [`Self::evict`] removes it.
     pub(in crate::state) fn victim(
         &mut self,
         spared: impl Fn(&Record) -> bool + Copy,

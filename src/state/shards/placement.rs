@@ -67,7 +67,7 @@ impl PartitionMap {
         self.has_slot_rule
     }
 
-    /// Whether a MULTI with plain commands in several slots is atomic for each slot, and not refused.
+    /// Whether a MULTI with plain commands in several slots is atomic for each slot, not refused.
     pub fn splits_multi(&self) -> bool {
         self.splits_multi
     }

@@ -384,7 +384,7 @@ impl Machine {
         self.claims.forget(id, partitions_at(place));
     }
 
-    /// Removes a spread keyspace of which nothing is left here, so that it takes no part of the cap.
+    /// Removes a spread keyspace of which nothing is left here, so that it takes none of the cap.
     pub(super) fn discard_if_unused(&mut self, table: &ShardTable, id: u32) {
         if id != 0 && !table.rules.holds(id) {
             self.discard_keyspace(id);

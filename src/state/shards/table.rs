@@ -129,7 +129,7 @@ impl ShardTable {
         keyspace < self.next_keyspace
     }
 
-    /// Where a keyspace is; `None` for "default", for a spread one, and for one that does not exist.
+    /// Where a keyspace is; `None` for "default", for a spread one, and for an unknown one.
     pub fn placement(&self, id: u32) -> Option<Placement<'_>> {
         self.placement_at(id, None)
     }

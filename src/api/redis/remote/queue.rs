@@ -108,7 +108,7 @@ impl BatchQueue {
         }
     }
 
-    /// The next commands, in one piece for each shard. Empty if the first one cannot go to a leader.
+    /// The next commands, in one piece for each shard. Empty if the first needs several slots.
     pub(crate) fn pieces(&self, map: Option<&PartitionMap>) -> Vec<Piece> {
         let mut pieces: Vec<Piece> = Vec::new();
         for (place, waiting) in self.waiting.iter().enumerate() {
