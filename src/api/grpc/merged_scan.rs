@@ -207,7 +207,8 @@ impl MergedScan {
             }
             bytes += first[0].encoded_len();
             let is_full = bytes > MAX_CHUNK_BYTES || entries.len() == MAX_CHUNK_ENTRIES;
-            let Some(entry) = first.pop_front_if(|_| !is_full || entries.is_empty()) else {
+            let fits = !is_full || entries.is_empty();
+            let Some(entry) = fits.then(|| first.pop_front()).flatten() else {
                 return Ok((entries, ChunkEnd::Full));
             };
             if entry.elements.is_some() && !self.request.elements {

@@ -219,7 +219,7 @@ impl Frontend {
                 kept = now;
             }
             polling
-                .wait_for_change((end - now).min(keep_after).min(self.longest_pause(id, &name)))
+                .wait_for_change((end - now).min(keep_after).min(self.longest_pause(id, name)))
                 .await;
         }
     }
