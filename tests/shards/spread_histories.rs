@@ -75,7 +75,7 @@ async fn run(length: Duration) {
             let may_turn = turns[at] == 0 || !length.is_zero();
             if is_time && may_turn && progress.undivided_keys.is_none() {
                 turns[at] += 1;
-                let shard = (turns[at] % 2 == 1).then_some(2 * at as u32);
+                let shard = (turns[at] % 2 == 1).then_some(at as u32);
                 ask_for(&rig.all, NAMES[at], shard).await;
             }
         }
