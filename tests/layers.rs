@@ -307,9 +307,11 @@ fn bad_path(module: &str, path: &[String]) -> Option<String> {
             ));
         }
     }
-    if module == "state" && path[0] == "larder_client" && path.get(1).is_some_and(|p| p != "terms")
-    {
-        return Some(format!("`{shown}` in `state`: only `terms` of the client's crate is pure"));
+    let is_impure = |name: &String| name != "terms" && name != "slots";
+    if module == "state" && path[0] == "larder_client" && path.get(1).is_some_and(is_impure) {
+        return Some(format!(
+            "`{shown}` in `state`: only `terms` and `slots` of the client's crate are pure"
+        ));
     }
     if module == "state" && BANNED_IN_STATE.iter().any(|banned| starts_with(path, banned)) {
         return Some(format!("`{shown}` in `state`, which is pure"));

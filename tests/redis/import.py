@@ -16,7 +16,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
 import redis  # noqa: E402
 from redis.crc import key_slot  # noqa: E402
 
-from installation import Installation  # noqa: E402
+from sharded import Installation  # noqa: E402
 from nodes import Nodes, converges, eventually, run_test  # noqa: E402
 from real_cluster import SLOTS, TLS_OFFSET, RealCluster  # noqa: E402
 

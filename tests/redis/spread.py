@@ -12,9 +12,9 @@ sys.path.insert(0, str(HERE.parent / "foreign"))
 
 import redis  # noqa: E402
 import spread_compare  # noqa: E402
-from installation import LIMIT, Installation  # noqa: E402
 from real_cluster import SLOTS, RealCluster  # noqa: E402
 from redis.crc import key_slot  # noqa: E402
+from sharded import LIMIT, RANGES, Installation  # noqa: E402
 from wire import Connection  # noqa: E402
 
 from nodes import converges, eventually, run_test  # noqa: E402
@@ -22,8 +22,7 @@ from nodes import converges, eventually, run_test  # noqa: E402
 SEQUENCES = int(os.environ.get("REDIS_SEQUENCES", "40"))
 FIRST_SEED = int(os.environ.get("REDIS_SEED", "0"))
 PROGRAMS = HERE / "libraries" / "python"
-# The slots of three shards, and a key of each.
-RANGES = [[(0, 5503)], [(8192, 13631)], [(5504, 8191), (13632, 16383)]]
+# A key of each shard.
 KEYS = ["b", "foo", "c"]
 
 
@@ -65,9 +64,26 @@ def rebalance_and_failover(nodes: Installation, home: Path, stack: ExitStack) ->
     assert ours.set("leader-killed", "yes")
     assert program.wait(LIMIT) == 0, said.read_text()
     print(f"redis-py on a spread keyspace: {said.read_text().splitlines()[-1]}")
-    before = nodes.sets()
-    subprocess.run(benchmark(nodes, "-n", "300"), capture_output=True, timeout=LIMIT, check=True)
-    assert nodes.went_straight(before), (before, nodes.sets())
+    command = benchmark(nodes, "-n", "300")
+    assert nodes.goes_straight(
+        lambda: subprocess.run(command, capture_output=True, timeout=LIMIT, check=True)
+    )
+
+
+def detours_are_noticed(nodes: Installation) -> None:
+    """The check of the clients fails for one SET that is redirected, or that a proxy takes."""
+    leaders = nodes.leaders()
+    follower = next(one for one in nodes.processes if one not in leaders)
+
+    def passes(*more: tuple[int, str, int]) -> bool:
+        sets = [(leader, key, 4) for leader, key in zip(leaders, KEYS, strict=True)] + [*more]
+        return nodes.goes_straight(
+            lambda: [nodes.ask(ordinal, "SET", key, 1, kind=kind) for ordinal, key, kind in sets]
+        )
+
+    assert passes()
+    for detour in (leaders[0], KEYS[1], 3), (leaders[0], KEYS[1], 4), (follower, KEYS[2], 3):
+        assert not passes(detour), detour
 
 
 def topology(nodes: Installation) -> None:
@@ -192,6 +208,7 @@ def main() -> None:
             nodes.start_all()
             rebalance_and_failover(nodes, home, stack)
             topology(nodes)
+            detours_are_noticed(nodes)
             redirects(nodes)
             notifications(nodes)
             beside_redis(nodes, home, stack, cluster)

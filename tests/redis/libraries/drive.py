@@ -22,10 +22,10 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
 
-from installation import Installation  # noqa: E402
 from nodes import Nodes, eventually, exit_with  # noqa: E402
 from partition import Network, assert_is_down  # noqa: E402
 from service import Service, leader  # noqa: E402
+from sharded import Installation  # noqa: E402
 from wire import Connection  # noqa: E402
 
 LIMIT = 120.0  # seconds for each step of a program

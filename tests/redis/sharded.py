@@ -3,6 +3,9 @@
 import os
 import re
 import subprocess
+from binascii import crc_hqx
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from wire import Connection
@@ -11,6 +14,19 @@ from nodes import Nodes, converges, eventually
 
 LIMIT = 120.0  # seconds for each step
 WRITES = 20  # that show that a client uses a node
+#: The slots of each of three shards.
+RANGES = [[(0, 5503)], [(8192, 13631)], [(5504, 8191), (13632, 16383)]]
+
+
+def slot_of(key: bytes) -> int:
+    tag = re.match(rb"[^{]*{([^}]+)}", key)
+    return crc_hqx(tag[1] if tag else key, 0) % 16384
+
+
+def shard_of(key: bytes) -> int:
+    """The owner of a key in a keyspace that is spread over three shards."""
+    slot = slot_of(key)
+    return next(at for at, own in enumerate(RANGES) if any(a <= slot <= b for a, b in own))
 
 
 class Installation(Nodes):
@@ -67,27 +83,41 @@ class Installation(Nodes):
 
         return {ordinal: counts(ordinal) for ordinal in self.processes}
 
-    def went_straight(self, before: dict[int, tuple[int, int]]) -> bool:
-        """Whether all leaders and no other nodes have run SETs since `before`, without MOVED."""
-        leaders, now = self.leaders(), self.sets()
-        return all(
-            redirected == before[ordinal][1] and (ran > before[ordinal][0]) == (ordinal in leaders)
-            for ordinal, (ran, redirected) in now.items()
-        )
+    def keys_set_during(self, write: Callable[[], object]) -> dict[int, list[bytes]]:
+        """The keys of the SETs that each node takes from clients, also as a proxy."""
+        with ExitStack() as stack:
+            monitors = {}
+            for ordinal in self.processes:
+                monitor = Connection(self.address, self.port(ordinal, 3))
+                monitors[ordinal] = stack.enter_context(closing(monitor))
+                assert monitor.ask("MONITOR") == b"+OK\r\n"
+            write()
+            for ordinal in monitors:
+                self.ask(ordinal, "ECHO", "the end")
+            found = {ordinal: [] for ordinal in monitors}
+            for ordinal, monitor in monitors.items():
+                while b'"the end"' not in (line := monitor.reply()):
+                    found[ordinal] += re.findall(rb'(?i)\] "set" "([^"]*)"', line)
+            return found
+
+    def goes_straight(self, write: Callable[[], object]) -> bool:
+        """Whether all leaders get SETs during `write`, each only for its own keys, and no MOVED."""
+        before, keys = self.sets(), self.keys_set_during(write)
+        redirects = any(now[1] != before[ordinal][1] for ordinal, now in self.sets().items())
+        taken = {(shard_of(key), ordinal) for ordinal, own in keys.items() for key in own}
+        return not redirects and taken == set(enumerate(self.leaders()))
 
     def wait_for_straight_writes(self) -> None:
         """Returns once the clients, which go on writing, send each SET to the owner of its key."""
 
-        def total(counts: dict[int, tuple[int, int]]) -> int:
-            return sum(ran for ran, _ in counts.values())
+        def total() -> int:
+            return sum(ran for ran, _ in self.sets().values())
 
-        def goes_straight() -> bool:
-            before = self.sets()
-            enough = total(before) + WRITES * len(self.shards)
-            eventually("more writes", lambda: total(self.sets()) >= enough)
-            return self.went_straight(before)
+        def more_writes() -> None:
+            enough = total() + WRITES * len(self.shards)
+            eventually("more writes", lambda: total() >= enough)
 
-        converges("writes that go straight to the owners", goes_straight, LIMIT)
+        converges("writes straight to the owners", lambda: self.goes_straight(more_writes), LIMIT)
 
     def fail_over(self) -> None:
         """Kills the leader of the last shard."""
