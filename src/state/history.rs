@@ -192,7 +192,26 @@ impl WatchedRange {
     }
 }
 
-type Chunk = Arc<VecDeque<KeyChange>>;
+type Changes = Arc<VecDeque<KeyChange>>;
+
+/// Consecutive changes. Never empty.
+#[derive(Debug, Clone, Default)]
+struct Chunk {
+    changes: Changes,
+    /// Those that the changes may concern, so that the move of a partition skips most chunks.
+    partitions: PartitionSet,
+}
+
+impl Chunk {
+    fn push(&mut self, change: KeyChange) {
+        self.partitions |= change.partition.map_or(PartitionSet::ALL, PartitionSet::of);
+        Arc::make_mut(&mut self.changes).push_back(change);
+    }
+
+    fn may_concern(&self, partitions: PartitionSet) -> bool {
+        !(self.partitions & partitions).is_empty()
+    }
+}
 
 /// The latest changes, the oldest first. A clone is a cheap, frozen copy.
 #[derive(Debug, Clone, Default)]
@@ -208,7 +227,7 @@ pub(super) struct History {
     excess: u64,
 }
 
-impl Dismantle for Vec<Chunk> {
+impl Dismantle for Vec<Changes> {
     fn dismantle(self: Box<Self>, rest: &mut dyn FnMut()) {
         for chunk in *self {
             drop(chunk);
@@ -236,12 +255,13 @@ impl History {
     }
 
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &KeyChange> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter())
+        self.chunks.iter().flat_map(|chunk| chunk.changes.iter())
     }
 
     /// All changes. The iterator retains only those that are still to come.
     pub(super) fn into_changes(self) -> impl Iterator<Item = KeyChange> {
-        self.chunks.into_iter().flat_map(|chunk| (0..chunk.len()).map(move |at| chunk[at].clone()))
+        let chunks = self.chunks.into_iter().map(|chunk| chunk.changes);
+        chunks.flat_map(|chunk| (0..chunk.len()).map(move |at| chunk[at].clone()))
     }
 
     /// Says which limit the end of the next entry has at most.
@@ -258,7 +278,7 @@ impl History {
         before: Option<Record>,
         after: Option<Record>,
     ) {
-        let last = self.chunks.back().and_then(|chunk| chunk.back());
+        let last = self.chunks.back().and_then(|chunk| chunk.changes.back());
         let same = last.filter(|last| last.at.revision == revision);
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
         let change = KeyChange { after, partition, ..KeyChange::new(at, keyspace, cause, before) };
@@ -280,7 +300,7 @@ impl History {
     fn shed(&mut self, present: u64, most: u64) {
         self.excess = 0;
         let mut later = BTreeMap::<(u32, bool), u64>::new();
-        for chunk in self.chunks.iter_mut().rev() {
+        for Chunk { changes: chunk, .. } in self.chunks.iter_mut().rev() {
             for at in (0..chunk.len()).rev() {
                 let change = &chunk[at];
                 let later = later.entry((change.keyspace, change.at.revision == present));
@@ -299,11 +319,12 @@ impl History {
         self.bytes += change.counted();
         self.len += 1;
         match self.chunks.back_mut() {
-            Some(chunk) if chunk.len() < CHUNK => Arc::make_mut(chunk).push_back(change),
+            Some(chunk) if chunk.changes.len() < CHUNK => chunk.push(change),
             _ => {
-                let mut chunk = VecDeque::with_capacity(CHUNK);
-                chunk.push_back(change);
-                self.chunks.push_back(Arc::new(chunk));
+                let changes = Arc::new(VecDeque::with_capacity(CHUNK));
+                let mut chunk = Chunk { changes, partitions: PartitionSet::EMPTY };
+                chunk.push(change);
+                self.chunks.push_back(chunk);
             }
         }
     }
@@ -311,7 +332,7 @@ impl History {
     /// Takes the latest changes back until `len` are left.
     pub(super) fn truncate(&mut self, len: usize) {
         while self.len > len
-            && let Some(chunk) = self.chunks.back_mut()
+            && let Some(Chunk { changes: chunk, .. }) = self.chunks.back_mut()
         {
             let last = Arc::make_mut(chunk).pop_back();
             if chunk.is_empty() {
@@ -324,7 +345,7 @@ impl History {
     /// Forgets the oldest changes until at most `limit` bytes are left.
     pub(super) fn trim(&mut self, limit: u64) {
         while self.bytes > limit
-            && let Some(chunk) = self.chunks.front_mut()
+            && let Some(Chunk { changes: chunk, .. }) = self.chunks.front_mut()
         {
             let first = Arc::make_mut(chunk).pop_front();
             if chunk.is_empty() {
@@ -345,47 +366,69 @@ impl History {
 
     /// Forgets the changes of a keyspace, or of some of its partitions, that were dropped or
     /// cleared. Returns them, because freeing them takes a while.
-    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) -> Vec<Chunk> {
-        let is_all = partitions == PartitionSet::ALL;
-        if !is_all {
-            // What was shed must not outlast the later changes that were to push it out.
-            self.trim(self.most.unwrap_or(MAX_HISTORY_BYTES));
+    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) -> Vec<Changes> {
+        if partitions != PartitionSet::ALL {
+            return self.forget_partitions(keyspace, partitions);
         }
-        let goes = |change: &KeyChange| {
-            change.concerns(keyspace, partitions) && (is_all || change.cause != Cause::Cleared)
-        };
+        let goes = |change: &KeyChange| change.keyspace == keyspace;
         // Clients wait meanwhile. So the changes of mixed chunks go into those that were emptied,
         // which is much faster than new memory.
-        let (mut gone, mut emptied) = (VecDeque::new(), Vec::new());
+        let (mut gone, mut emptied) = (VecDeque::new(), Vec::<Chunk>::new());
         for mut chunk in std::mem::take(&mut self.chunks) {
-            let theirs = chunk.iter().filter(|change| goes(change));
+            let theirs = chunk.changes.iter().filter(|change| goes(change));
             let (count, bytes) =
                 theirs.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.counted()));
             self.len -= count;
             self.bytes -= bytes;
             if count == 0 {
                 self.chunks.push_back(chunk);
-            } else if count == chunk.len() {
+            } else if count == chunk.changes.len() {
                 gone.push_back(chunk);
             } else {
-                for change in Arc::make_mut(&mut chunk).drain(..) {
+                for change in Arc::make_mut(&mut chunk.changes).drain(..) {
                     let row = if goes(&change) { &mut gone } else { &mut self.chunks };
-                    if row.back().is_none_or(|last| last.len() >= CHUNK) {
+                    if row.back().is_none_or(|last| last.changes.len() >= CHUNK) {
                         row.push_back(emptied.pop().unwrap_or_default());
                     }
                     let last = row.len() - 1;
-                    Arc::make_mut(&mut row[last]).push_back(change);
+                    row[last].push(change);
                 }
-                emptied.push(chunk);
+                emptied.push(Chunk { partitions: PartitionSet::EMPTY, ..chunk });
             }
         }
-        gone.into_iter().chain(emptied).collect()
+        gone.into_iter().chain(emptied).map(|chunk| chunk.changes).collect()
+    }
+
+    /// A rebalance does this for each partition. Few changes go, so the others stay where they are.
+    fn forget_partitions(&mut self, keyspace: u32, partitions: PartitionSet) -> Vec<Changes> {
+        // What was shed must not outlast the later changes that were to push it out.
+        self.trim(self.most.unwrap_or(MAX_HISTORY_BYTES));
+        let goes =
+            |one: &KeyChange| one.cause != Cause::Cleared && one.concerns(keyspace, partitions);
+        let mut gone = Vec::new();
+        for chunk in self.chunks.iter_mut().filter(|chunk| chunk.may_concern(partitions)) {
+            for at in (0..chunk.changes.len()).rev() {
+                if goes(&chunk.changes[at]) {
+                    gone.extend(Arc::make_mut(&mut chunk.changes).remove(at));
+                }
+            }
+            if chunk.changes.len() <= chunk.changes.capacity() / 2 {
+                Arc::make_mut(&mut chunk.changes).shrink_to_fit();
+            }
+        }
+        self.chunks.retain(|chunk| !chunk.changes.is_empty());
+        self.len -= gone.len();
+        self.bytes -= gone.iter().map(KeyChange::counted).sum::<u64>();
+        let mut gone = gone.into_iter().peekable();
+        let next = || gone.peek().is_some().then(|| Arc::new(gone.by_ref().take(CHUNK).collect()));
+        std::iter::from_fn(next).collect()
     }
 
     /// The revision of the last change in some partitions, if that is still here.
     pub(super) fn last_change_of(&self, keyspace: u32, partitions: PartitionSet) -> Option<u64> {
-        let last = self.iter().rfind(|change| change.concerns(keyspace, partitions));
-        last.map(|change| change.at.revision)
+        let chunks = self.chunks.iter().filter(|chunk| chunk.may_concern(partitions));
+        let mut changes = chunks.flat_map(|chunk| chunk.changes.iter());
+        changes.rfind(|change| change.concerns(keyspace, partitions)).map(|last| last.at.revision)
     }
 
     /// The changes after a position; `None` if some of them are no longer here.
@@ -394,9 +437,9 @@ impl History {
             return None;
         }
         let is_known = |change: &KeyChange| change.at <= position;
-        let first = self.chunks.partition_point(|chunk| chunk.back().is_some_and(is_known));
-        let known = self.chunks.get(first).map_or(0, |chunk| chunk.partition_point(is_known));
-        Some(self.chunks.range(first..).flat_map(|chunk| chunk.iter()).skip(known))
+        let first = self.chunks.partition_point(|chunk| chunk.changes.back().is_some_and(is_known));
+        let known = self.chunks.get(first).map_or(0, |one| one.changes.partition_point(is_known));
+        Some(self.chunks.range(first..).flat_map(|chunk| chunk.changes.iter()).skip(known))
     }
 
     /// The first broken invariant.
@@ -455,5 +498,31 @@ mod tests {
         assert_eq!(history.violation(2200), None);
         assert_eq!(history.len() + gone.iter().map(|chunk| chunk.len()).sum::<usize>(), 2199);
         assert!(frozen.iter().map(|change| change.at.revision).eq(1..2200));
+    }
+
+    #[test]
+    fn a_partition_is_forgotten_without_the_changes_of_others() {
+        let record = |at: u64| Record::new(&at.to_le_bytes(), b"", ValueType::String, at, None, 0);
+        let of = |at: u64| partition(&at.to_le_bytes());
+        let mut history = History::default();
+        for at in 1..5000 {
+            // A restored change does not know its partition.
+            let place = (u32::from(at % 7 == 0), Some(of(at)).filter(|_| at > 500));
+            history.note(at, place, Cause::Set, None, Some(record(at)));
+        }
+        let frozen = history.clone();
+        for number in 0..=u8::MAX {
+            let (only, is_own) = (PartitionSet::of(number), |at: &u64| !at.is_multiple_of(7));
+            let own: Vec<_> = (1..5000).filter(|at| is_own(at) && of(*at) == number).collect();
+            assert_eq!(history.last_change_of(0, only), own.last().copied());
+            assert_eq!(
+                history.forget(0, only).iter().map(|one| one.len()).sum::<usize>(),
+                own.len()
+            );
+            let kept = history.since(Position::after(99)).unwrap().map(|change| change.at.revision);
+            assert!(kept.eq((100..5000).filter(|at| !is_own(at) || of(*at) > number)));
+            assert_eq!((history.violation(5000), history.iter().count()), (None, history.len()));
+        }
+        assert!(frozen.iter().map(|change| change.at.revision).eq(1..5000));
     }
 }
