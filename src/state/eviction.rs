@@ -173,7 +173,7 @@ impl Change<'_> {
 }
 
 /// The most that the caps of all keyspaces may add up to.
-pub(super) fn most_given(whole: u64) -> u64 {
+pub(crate) fn most_given(whole: u64) -> u64 {
     whole - whole / SHARED_PART
 }
 
@@ -209,7 +209,6 @@ impl Machine {
         if !self.is_due(self.clock) {
             return;
         }
-        self.divide_and_spread(hash);
         let has_small_ticks = self.feature_level >= 3;
         let mut steps = if idle && !has_small_ticks { TICK_REMOVALS } else { ENTRY_REMOVALS };
         while steps > 0

@@ -129,11 +129,13 @@ impl Machine {
     ) -> Vec<Applied> {
         let mut hash = self.enter(at, EntryKind::Commands);
         hash.stamp(stamp);
+        let passed_ms = stamp.now.0.saturating_sub(self.clock.0);
         self.clock = self.clock.max(stamp.now);
         let sets_budget = |one: &Command| matches!(one.operation, Operation::SetBudget(_));
         let limit = (!commands.iter().any(sets_budget)).then(|| self.history_limit());
         self.history.expect_limit(limit);
         self.apply_access_hints(&stamp.access_hints);
+        self.divide_and_spread((!commands.is_empty()).then_some(passed_ms), &mut hash);
         self.expire_and_evict(commands.is_empty(), &mut hash);
         let mut applied = Vec::with_capacity(commands.len());
         for command in commands {

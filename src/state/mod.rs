@@ -71,6 +71,7 @@ pub use elements::{
     CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, Score, ScoreRule, Span,
     Summary, Take, Wanted,
 };
+pub(crate) use eviction::most_given;
 pub use fields::{Field, Fields};
 pub use footprint::Footprint;
 pub use garbage::Garbage;

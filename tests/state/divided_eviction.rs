@@ -65,11 +65,12 @@ fn the_cap_holds_under_every_policy_while_a_full_keyspace_is_divided() {
         assert!(machine.undivided_keys(0).is_some_and(|keys| keys > 3000));
         for first in (KEYS..KEYS + 2000).step_by(400) {
             let writes = || (first..first + 400).map(write).collect();
-            let applied = apply(&mut machine, 0, writes());
+            let now = first as i64;
+            let applied = apply(&mut machine, now, writes());
             restored = restore(&sections(&restored)).unwrap();
-            assert_eq!(apply(&mut restored, 0, writes()), applied, "{policy:?}");
+            assert_eq!(apply(&mut restored, now, writes()), applied, "{policy:?}");
             assert!(sections(&restored) == sections(&machine), "{policy:?}: other victims");
-            apply(&mut whole, 0, writes());
+            apply(&mut whole, now, writes());
             for one in applied {
                 let is_refused = matches!(one.outcome, Outcome::Rejected(Rejection::NoRoom { .. }));
                 assert_eq!(is_refused, policy == Policy::NoEviction, "{:?}", one.outcome);
@@ -86,6 +87,22 @@ fn the_cap_holds_under_every_policy_while_a_full_keyspace_is_divided() {
         } else if policy != Policy::AllKeys {
             assert!(left == keys(&whole), "{policy:?} leaves no choice");
         }
+    }
+}
+
+#[test]
+fn a_key_with_the_last_deadline_is_evicted() {
+    let write = |number| match set(&key(number), "v") {
+        Operation::Set { key, value, condition, value_type, return_previous, .. } => {
+            let ttl = Ttl::At(UnixMillis(i64::MAX));
+            Operation::Set { key, value, condition, value_type, return_previous, ttl }
+        }
+        _ => unreachable!(),
+    };
+    let whole = capped(10, Policy::VolatileTtl);
+    for mut machine in [divided(whole.clone()), whole] {
+        (0..20).for_each(|number| done(&mut machine, write(number)));
+        assert_eq!(machine.keyspaces()[0].evictions, 10);
     }
 }
 

@@ -118,9 +118,20 @@ fn a_scan_finds_every_key_while_the_keyspace_is_divided() {
 }
 
 #[test]
+fn many_small_entries_divide_no_faster_than_the_clock() {
+    let [mut machine, _] = shards(5000);
+    done(&mut machine, Operation::Step(DIVIDE));
+    for (now, left) in [(0, 4968), (10, 4488), (1000, 3464)] {
+        apply(&mut machine, now, set("new", "value"));
+        assert_eq!(machine.undivided_keys(0), Some(left));
+    }
+}
+
+#[test]
 fn a_partition_moves_as_it_is_and_only_its_owner_serves_it() {
     let [mut source, mut target] = shards(1000);
     done(&mut source, Operation::Step(DIVIDE));
+    apply_commands(&mut source, stamp(0), Vec::new());
     done(&mut source, Operation::Step(ShardStep::SetActive(2)));
     learn(&mut target, &source);
     let mut keys = (0..).map(|n| format!("old-{n}"));

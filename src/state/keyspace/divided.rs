@@ -348,9 +348,11 @@ impl Keyspace {
     /// The keys of the scope that have a deadline, the earliest first.
     pub(super) fn by_deadline(&self) -> impl Iterator<Item = &Record> {
         let partitions = self.divided.iter().flat_map(|divided| divided.in_set(divided.scope));
+        // A deadline may equal `NEVER`.
+        let partitions = partitions.filter(|(_, one)| one.keys[1] > 0);
         let firsts = partitions.map(|(number, one)| (one.first[0], Some(number)));
-        let firsts = firsts.chain([(first_deadlines(&self.whole)[0], None)]);
-        let mut heap: BinaryHeap<_> = firsts.filter(|(at, _)| *at != NEVER).map(Reverse).collect();
+        let whole = self.whole.deadlines.first().and_then(Record::deadline).map(|at| (at, None));
+        let mut heap: BinaryHeap<_> = firsts.chain(whole).map(Reverse).collect();
         // Few partitions have one of the next keys, so each is opened when its turn comes.
         let mut opened = std::collections::BTreeMap::new();
         std::iter::from_fn(move || {

@@ -18,8 +18,11 @@ use crate::{
     },
 };
 
-/// The most keys that an entry transfers to their partitions, for each keyspace.
-const DIVIDED_KEYS: usize = 1024;
+/// The fewest and the most keys that an entry transfers to their partitions, for each keyspace.
+const DIVIDED_KEYS: (i64, i64) = (32, 1024);
+/// An entry with commands transfers so many for each millisecond since the entry before it. With a
+/// fixed number, a leader that makes many small entries would have little time left for clients.
+const DIVIDED_KEYS_PER_MS: i64 = 48;
 
 impl Machine {
     /// Begins to spread a keyspace of this shard.
@@ -92,11 +95,16 @@ impl Machine {
         self.to_divide().next().is_some()
     }
 
-    /// Does an entry's part of each spread.
-    pub(in crate::state) fn divide_and_spread(&mut self, hash: &mut EntryHash) {
+    /// Does an entry's part of each spread. `passed_ms` is `None` for an entry without commands.
+    pub(in crate::state) fn divide_and_spread(
+        &mut self,
+        passed_ms: Option<i64>,
+        hash: &mut EntryHash,
+    ) {
+        let count = passed_ms.unwrap_or(i64::MAX).saturating_mul(DIVIDED_KEYS_PER_MS);
         for id in self.to_divide().collect::<Vec<_>>() {
             let Some(keyspace) = self.keyspaces.get_mut(&id) else { continue };
-            keyspace.divide_some(DIVIDED_KEYS);
+            keyspace.divide_some(count.clamp(DIVIDED_KEYS.0, DIVIDED_KEYS.1) as usize);
             if keyspace.is_dividing() || keyspace.standing != Standing::Served {
                 continue;
             }
