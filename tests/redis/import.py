@@ -381,18 +381,19 @@ def cluster_import(nodes: Installation, source: RealCluster, certificate: Path) 
     # It needs several requests.
     theirs.rpush("backlog", *range(40_000))
     # The address is that of a node without slots.
-    report = json.loads(larder(nodes, "--output", "json", "import", urls[3]))
+    report = json.loads(larder(nodes, "--output", "json", "import", "--cluster", urls[3]))
     assert report["keys"] == report["copied"] == same_as_cluster(source.nodes[:3], nodes), report
     assert report["keys"] == CLUSTER_KEYS + 3 and not report["left_out"]["databases"], report
 
     gone = [f"key:{number}" for number in range(100)]
     theirs.delete(*gone), theirs.set("key:100", "new")
-    assert "deletes 100 keys" in larder(nodes, "import", "--verify", urls[0], code=3)
+    assert "deletes 100 keys" in larder(nodes, "import", "--cluster", "--verify", urls[0], code=3)
     # A single node leaves the keys of the others alone.
     own = sum(key_slot(key.encode()) < SLOTS // 3 for key in gone)
-    assert f"deleted {own}," in larder(nodes, "import", "--single-node", "--delete", urls[0])
+    said = larder(nodes, "import", "--delete", urls[0])
+    assert f"deleted {own}," in said and "add --cluster" in said, said
     tls = [f"rediss://:{PASSWORD}@{source.address}:{source.ports[1] + TLS_OFFSET}", "--source-ca", str(certificate)]
-    said = larder(nodes, "import", "--replace", "--delete", *tls)
+    said = larder(nodes, "import", "--cluster", "--replace", "--delete", *tls)
     assert f"copied 1 key, deleted {100 - own}," in said and said.count("copied") == 1, said
     assert f"{source.address}:{source.ports[2] + TLS_OFFSET}" in said, said
     same_as_cluster(source.nodes[:3], nodes)
@@ -404,21 +405,21 @@ def cluster_refused(nodes: Installation, source: RealCluster) -> None:
     source.nodes[0].set("b", "new")
     last.execute_command("CLUSTER SETSLOT", SLOTS - 1, "MIGRATING", source.id(1))
     for flags in [], ["--follow"]:
-        assert f"is migrating hash slot {SLOTS - 1}; wait" in larder(nodes, "import", *flags, url, code=1)
+        assert f"is migrating hash slot {SLOTS - 1}; wait" in larder(nodes, "import", "--cluster", *flags, url, code=1)
     last.execute_command("CLUSTER SETSLOT", SLOTS - 1, "STABLE")
     last.execute_command("CLUSTER DELSLOTS", SLOTS - 1)
-    assert f"no primary for 1 of its {SLOTS} hash slots" in larder(nodes, "import", url, code=1)
+    assert f"no primary for 1 of its {SLOTS} hash slots" in larder(nodes, "import", "--cluster", url, code=1)
     last.execute_command("CLUSTER ADDSLOTS", SLOTS - 1)
     eventually("Redis Cluster", source.is_formed)
     rights = ["on", ">letter", "~*", "+@read", "+@connection", "+@transaction", "+info"]
     for node in source.nodes:
         node.execute_command("ACL SETUSER", "reader", *rights)
     url = f"redis://reader:letter@{source.address}:{source.ports[0]}"
-    assert "+cluster|nodes" in larder(nodes, "import", url, code=1)
+    assert "+cluster|nodes" in larder(nodes, "import", "--cluster", url, code=1)
     assert nodes.ask(0, "EXISTS", "b", kind=3) == b":0\r\n"
     for node in source.nodes:
         node.execute_command("ACL SETUSER", "reader", "+cluster|nodes")
-    assert "copied 1 key," in larder(nodes, "import", url)
+    assert "copied 1 key," in larder(nodes, "import", "--cluster", url)
 
 
 def cluster_follow(nodes: Installation, source: RealCluster) -> None:
@@ -428,7 +429,7 @@ def cluster_follow(nodes: Installation, source: RealCluster) -> None:
     others = [f"other:{number}" for number in range(300)]  # keys of another program
     ours = redis.Redis(nodes.address, nodes.port(0, 3))
     ours.mset(dict.fromkeys(others, "stays"))
-    moving = Import(nodes, "--follow", f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}")
+    moving = Import(nodes, "--cluster", "--follow", f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}")
     try:
         moving.until("Following the source")
         theirs = redis.RedisCluster(source.address, source.ports[1], password=PASSWORD)

@@ -58,8 +58,8 @@ in Larder keeps its value, unless --replace is given. Keys that do not fit are s
 listed at the end; the exit code is then 3. The command is safe to interrupt and to repeat. It
 copies one database, unless --all is given, and names the other databases and the functions.
 
-For a Redis Cluster, give the address of any node. The command copies the keys of all primaries.
-It refuses a cluster with hash slots that have no primary, or that are being migrated.
+With --cluster, the address may be that of any node of a Redis Cluster. The command copies the keys
+of all primaries. It refuses a cluster with hash slots that have no primary, or are being migrated.
 
 With --follow, the source's writers may keep running. The command copies all keys, and then each
 change, until you press Ctrl-C. Stop the writers first: a final comparison then makes both sides
@@ -99,9 +99,9 @@ pub struct ImportArgs {
     /// Let Larder evict other keys if the keyspace is full.
     #[arg(long)]
     pub evict: bool,
-    /// Of a Redis Cluster, copy only the keys of the given node.
+    /// Copy the keys of all primaries of a Redis Cluster, not only those of the given node.
     #[arg(long)]
-    pub single_node: bool,
+    pub cluster: bool,
     /// Only keys with this prefix.
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub prefix: OsString,
@@ -118,7 +118,7 @@ pub struct ImportArgs {
 
 impl ImportArgs {
     fn discovery(&self, address: Address) -> Result<Discovery, Failure> {
-        Ok(Discovery::new(Source::new(address, self.source_ca.clone())?, self.single_node))
+        Ok(Discovery::new(Source::new(address, self.source_ca.clone())?, self.cluster))
     }
 }
 
@@ -172,6 +172,11 @@ pub(crate) async fn run(
             "the source is a Redis Cluster with the primaries {}",
             servers.join(", ")
         ));
+    } else if !args.cluster && links[0].has_other_primaries().await? {
+        printer.note(
+            "the source is a node of a Redis Cluster and has only a part of the keys; add \
+             --cluster to import from the other primaries, too",
+        );
     }
     let mut left_out = LeftOut::ask(&mut links).await?;
     drop(links);

@@ -22,8 +22,8 @@ pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// Finds the primaries from one address.
 pub(super) struct Discovery {
     pub(super) seed: Source,
-    /// Whether only the keys of `seed` are wanted.
-    is_single_node: bool,
+    /// Whether the keys of all primaries are wanted, not only those of `seed`.
+    is_whole_cluster: bool,
     /// The primaries that were found last. They name the others if `seed` has failed.
     known: RefCell<Vec<Source>>,
 }
@@ -38,8 +38,8 @@ pub(super) struct Primaries {
 }
 
 impl Discovery {
-    pub(super) fn new(seed: Source, is_single_node: bool) -> Self {
-        Self { seed, is_single_node, known: RefCell::default() }
+    pub(super) fn new(seed: Source, is_whole_cluster: bool) -> Self {
+        Self { seed, is_whole_cluster, known: RefCell::default() }
     }
 
     /// Connects to all primaries.
@@ -48,7 +48,7 @@ impl Discovery {
     /// Also if a hash slot has no primary, or is being migrated.
     pub(super) async fn connect(&self) -> Result<Primaries, Trouble> {
         let mut link = self.any_node().await?;
-        let slots = if self.is_single_node { None } else { link.slot_map().await? };
+        let slots = if self.is_whole_cluster { link.slot_map().await? } else { None };
         let mut links = Vec::new();
         match slots.as_ref().filter(|slots| slots.primaries.len() > 1) {
             // The given address is enough, and may be the only one that leads there.
@@ -90,7 +90,7 @@ impl Discovery {
         self.seed.at(server, certified)?.connect().await.map_err(|trouble| match trouble {
             Trouble::Source(why) => Trouble::Source(format!(
                 "{why}. The Redis Cluster names this primary; if its nodes have other addresses \
-                 from here, import each primary with --single-node"
+                 from here, import each primary without --cluster"
             )),
             other @ Trouble::Final(_) => other,
         })
@@ -175,6 +175,17 @@ fn is_redirect(error: &str) -> bool {
 }
 
 impl Link {
+    /// Whether this is a node of a cluster in which others have slots.
+    pub(super) async fn has_other_primaries(&mut self) -> Result<bool, Trouble> {
+        self.send(&[b"CLUSTER", b"NODES"]);
+        // Without a cluster, this is an error.
+        let Reply::Text(nodes) = self.reply().await? else { return Ok(false) };
+        Ok(SlotMap::parse(&String::from_utf8_lossy(&nodes))
+            .primaries
+            .iter()
+            .any(|it| !it.is_myself))
+    }
+
     /// The slots as this node knows them; `None` unless it is a node of a cluster.
     async fn slot_map(&mut self) -> Result<Option<SlotMap>, Trouble> {
         self.send(&[b"CLUSTER", b"NODES"]);

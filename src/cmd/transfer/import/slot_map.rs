@@ -53,7 +53,7 @@ impl SlotMap {
         let first = unowned.next()?;
         Some(format!(
             "has no primary for {} of its {SLOTS} hash slots, such as slot {first}; repair it with \
-             redis-cli --cluster fix, or import each primary with --single-node",
+             redis-cli --cluster fix, or import each primary without --cluster",
             unowned.count() + 1
         ))
     }
