@@ -140,11 +140,8 @@ pub enum Rejection {
         /// One that this shard does not serve.
         partition: u8,
     },
-    /// A spread keyspace has the request's keys in several hash slots. The text says which.
-    #[error(
-        "{0}, and the keyspace is spread; nothing was applied; give keys that are used together \
-         the same hash tag, as in {{user7}}:a and {{user7}}:b"
-    )]
+    /// A spread keyspace has the request's keys in several hash slots: [`Self::cross_slot`].
+    #[error("{0}")]
     CrossSlot(Box<str>),
     /// The keyspace waits for the end of its move, and so does the node with the request.
     #[error(
@@ -229,6 +226,12 @@ impl fmt::Display for Bounded {
 }
 
 impl Rejection {
+    /// A request needs several hash slots for this reason. `advice` says what to do.
+    pub fn cross_slot(why: &str, advice: &str) -> Self {
+        let text = format!("{why}, and the keyspace is spread; nothing was applied; {advice}");
+        Self::CrossSlot(text.into())
+    }
+
     /// Whether the same request may succeed a moment later.
     pub fn passes(&self) -> bool {
         matches!(

@@ -148,8 +148,32 @@ impl Frontend {
     /// # Errors
     /// As [`Cache::write`], [`Rejection::NoKeyspace`], and [`Rejection::CrossSlot`].
     pub async fn write(&self, write: Write, ctx: Ctx) -> Result<(u32, Applied)> {
-        self.check_slots(&write.keyspace, &write.operation, ctx)?;
-        self.write_in_any_slots(write, ctx).await
+        match self.check_slots(&write.keyspace, &write.operation, ctx) {
+            Ok(()) => self.write_in_any_slots(write, ctx).await,
+            Err(refusal) if write.session.is_none() => Err(refusal),
+            Err(refusal) => Box::pin(self.outcome_before_spread(write, refusal, ctx)).await,
+        }
+    }
+
+    /// The outcome of a write in a session that breaks the slot rule. An earlier attempt may have
+    /// been applied before the keyspace was spread.
+    ///
+    /// # Errors
+    /// `refusal` if none was.
+    async fn outcome_before_spread(
+        &self,
+        Write { keyspace, session, operation }: Write,
+        refusal: Error,
+        ctx: Ctx,
+    ) -> Result<(u32, Applied)> {
+        let (begun, id) = (Instant::now(), self.keyspace(&keyspace, ctx).await?);
+        // Without a keyspace it changes nothing, and gets the outcome that the session has kept.
+        let command = Command { keyspace: NO_KEYSPACE, session, ..Command::new(operation) };
+        match self.cache.write(command, ctx.remaining(begun)).await {
+            Err(error) if is_no_keyspace(&error) => Err(refusal),
+            Ok(Applied { outcome: Outcome::Rejected(Rejection::NoKeyspace), .. }) => Err(refusal),
+            written => Ok((id, written?)),
+        }
     }
 
     /// The same for a caller that has applied the slot rule.

@@ -191,7 +191,10 @@ pub fn common_slot<'a>(keys: impl IntoIterator<Item = &'a [u8]>) -> Result<Optio
 /// The refusal of a request with these two keys.
 pub fn cross_slot(one: &[u8], other: &[u8]) -> Rejection {
     let (one, other) = (shown_key(one), shown_key(other));
-    Rejection::CrossSlot(format!("the keys {one} and {other} are in different hash slots").into())
+    Rejection::cross_slot(
+        &format!("the keys {one} and {other} are in different hash slots"),
+        "give keys that are used together the same hash tag, as in {user7}:a and {user7}:b",
+    )
 }
 
 /// The beginning of a key, in quotes.
@@ -257,17 +260,21 @@ impl WatchedRange {
     /// `CrossSlot`, unless all are in one slot of that keyspace, or it names its partitions.
     pub fn check_slot_rule(&self, all: &[Self]) -> Result<(), Rejection> {
         let slot = self.slot();
-        let why = if self.partitions.is_some() {
-            return Ok(());
+        if self.partitions.is_some() {
+            Ok(())
         } else if all.iter().any(|one| one.keyspace != self.keyspace) {
-            "the watch covers a spread keyspace and another keyspace"
+            Err(Rejection::cross_slot(
+                "the watch covers more than one keyspace",
+                "open one watch for each keyspace",
+            ))
         } else if slot.is_none() || all.iter().any(|one| one.slot() != slot) {
-            "the watch covers several hash slots (one key, or a prefix with a whole hash tag, is \
-             in one)"
+            Err(Rejection::cross_slot(
+                "the watch covers several hash slots",
+                "watch one key, or a prefix with a whole hash tag, such as {user7}:",
+            ))
         } else {
-            return Ok(());
-        };
-        Err(Rejection::CrossSlot(why.into()))
+            Ok(())
+        }
     }
 
     /// The partitions whose changes it can have.

@@ -1,6 +1,6 @@
 //! Every node is a proxy for a spread keyspace: what works across slots, and what is refused.
 
-use std::{cell::Cell, collections::BTreeSet};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use larder::{
     proto::v1::{self as pb, batch_operation::Operation, batch_result::Result as One},
@@ -56,6 +56,8 @@ async fn the_slot_rule_holds(client: &mut Redis) {
         EVAL "return redis.call('GET', ARGV[1])" 0 A => -CROSSSLOT the script uses the key "A"
         EVAL "return redis.call('INCR', '{' .. KEYS[1] .. '}y')" 1 B => 1
         EVAL "return #redis.call('KEYS', '*')" 1 B => 2
+        EVAL "return redis.call('KEYS', '*')" 0 => -CROSSSLOT the script looks at all keys
+        EVAL "return redis.pcall('DBSIZE')" 0 => -CROSSSLOT the script looks at all keys
         EVAL "return 7" 0 => 7
         RENAME {B}y {B}z => OK
         MULTI => OK
@@ -113,8 +115,16 @@ async fn one_shard_has_the_slot_rule_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_are_split_by_shard_and_only_those_of_a_dead_shard_fail() {
     let mut all = Installation::start(&[1, 1]).await;
+    let txn = pb::TxnRequest {
+        then: operations(&[0, 1].map(|on| Operation::Set(set("", key_on(on, "early"), "x")))),
+        session: nth(open_session(&all.at(0)).await, 1),
+        ..Default::default()
+    };
+    let first = all.at(0).call(txn.clone()).await.unwrap();
     no_command_fails_while_the_keyspace_is_spread(&all).await;
     for shard in 0..2 {
+        let retried = all.at(shard).call(txn.clone()).await.unwrap();
+        assert_eq!(retried.results, first.results, "it was applied before the slot rule began");
         let mut client = Redis::connect(&all, shard).await;
         the_slot_rule_holds(&mut client).await;
         surveys_find_each_key_once(&mut client).await;
@@ -147,6 +157,56 @@ async fn requests_are_split_by_shard_and_only_those_of_a_dead_shard_fail() {
          -MASTERDOWN\nMGET {a} {b} => -MASTERDOWN\nDBSIZE => -MASTERDOWN\nGET {a} => nil"
     );
     client.script(&script).await;
+    let batch = vec![Operation::Get(get("", &b)), Operation::Set(set("", &a, 7))];
+    let results = all.at(0).batch(batch, PATIENCE).await.unwrap();
+    let results: Vec<_> = results.into_iter().flat_map(|one| one.result).collect();
+    assert!(matches!(results[..], [One::Error(_), One::Set(_)]), "{results:?}");
+}
+
+fn operations(all: &[Operation]) -> Vec<pb::BatchOperation> {
+    all.iter().cloned().map(|one| pb::BatchOperation { operation: Some(one) }).collect()
+}
+
+/// Each call takes a while, so a proxy that reads key by key misses the deadline.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_values_take_few_calls_on_a_small_node() {
+    const KEYS: usize = 3000;
+    let all = Installation::prepare(&[1, 1], &["--memory-limit", "256MiB"]);
+    let all = all.with_network(1).started().await;
+    all.spread("default").await;
+    let value = |n: usize| format!("{n:8000}");
+    let writes: Vec<_> = (0..KEYS).map(|n| Operation::Set(set("", n, value(n)))).collect();
+    for writes in writes.chunks(100) {
+        all.at(0).batch(writes.to_vec(), PATIENCE).await.unwrap();
+    }
+    all.calls_to(1).set_latency(Duration::from_millis(100));
+    let keys: String = (0..KEYS).map(|n| format!(" {n}")).collect();
+    let values = Redis::connect(&all, 0).await.reply(&format!("MGET{keys}")).await;
+    assert!(values.items().iter().map(Reply::to_string).eq((0..KEYS).map(value)));
+
+    // Half of them exceed the answer of a batch.
+    let reads = (0..1000).map(|n| Operation::Get(get("", n))).collect();
+    let results = all.at(0).batch(reads, PATIENCE).await.unwrap();
+    let is_read = |(n, one): &(usize, pb::BatchResult)| match one.result.as_ref().unwrap() {
+        One::Get(got) => got.value == value(*n),
+        One::Error(error) if error.message.contains("in another request") => false,
+        other => panic!("{other:?}"),
+    };
+    assert!((480..530).contains(&results.into_iter().enumerate().filter(is_read).count()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_with_many_writes_evicts_in_a_spread_keyspace() {
+    let all = Installation::start(&[1, 1]).await;
+    cli(all.node(0), &["keyspace", "create", "1", "--max-memory", "2MiB"]).await;
+    cli(all.node(0), &["keyspace", "set", "1", "--policy", "allkeys"]).await;
+    all.spread("1").await;
+    let mut client = Redis::at(&all, 0, 1).await;
+    let script = "for n = 1, 2000 do redis.call('SET', KEYS[1] .. n, string.rep('x', 300)) end";
+    for round in 0..6 {
+        client.is(&format!("EVAL \"{script} return 1\" 1 {{a}}{round}-"), "1").await;
+    }
+    assert!(client.ask("DBSIZE").await.parse::<u32>().unwrap() < 6000);
 }
 
 async fn no_command_fails_while_the_keyspace_is_spread(all: &Installation) {
@@ -212,11 +272,10 @@ async fn large_values_keep_their_order(client: &mut Redis) {
 async fn grpc_has_the_rule(all: &Installation, shard: u32) {
     let (client, a, b) = (all.at(shard), key_on(0, "g"), key_on(1, "g"));
     let writes = || [&a, &b].map(|key| Operation::Set(set("", key, shard)));
-    let operations: Vec<_> = writes().map(|one| pb::BatchOperation { operation: Some(one) }).into();
-    let txn = pb::TxnRequest { then: operations.clone(), ..Default::default() };
+    let txn = pb::TxnRequest { then: operations(&writes()), ..Default::default() };
     assert_eq!(client.call(txn).await.unwrap_err().reason, "CROSS_SLOT");
     let session = nth(open_session(&client).await, 1);
-    let batch = pb::BatchRequest { operations, session, read: None };
+    let batch = pb::BatchRequest { operations: operations(&writes()), session, read: None };
     assert_eq!(client.call(batch).await.unwrap_err().reason, "CROSS_SLOT");
     assert_everywhere(all, "", &a, None).await;
 
@@ -225,6 +284,14 @@ async fn grpc_has_the_rule(all: &Installation, shard: u32) {
     for result in &results[2..] {
         let value = shard.to_string();
         assert!(matches!(&result.result, Some(One::Get(got)) if got.value == value), "{results:?}");
+    }
+    // Whichever shard has the last operation, the header has the highest revision.
+    for (written, read) in [(&a, &b), (&b, &a)] {
+        let both = [Operation::Set(set("", written, 1)), Operation::Get(get("", read))];
+        let batch = pb::BatchRequest { operations: operations(&both), ..Default::default() };
+        let done = client.call(batch).await.unwrap();
+        let Some(One::Set(first)) = &done.results[0].result else { panic!("{done:?}") };
+        assert!(done.header.unwrap().revision >= first.version);
     }
     let delete = pb::DeletePrefixRequest { prefix: "g".into(), ..Default::default() };
     assert_eq!(client.call(delete).await.unwrap().deleted, 2);

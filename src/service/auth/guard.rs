@@ -31,7 +31,7 @@ use super::{access::Access, audit::Refusal, tables::Tables};
 use crate::{
     error::{Error, Result},
     observe::{Denial, Metrics},
-    service::{CHECKED_LEVEL, Cache, Consistency, Ctx, Shards, TxnResult},
+    service::{CHECKED_LEVEL, Cache, Consistency, Ctx, Shards, TxnResult, frontend::NO_KEYSPACE},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
     },
@@ -76,9 +76,12 @@ impl Guard {
     /// Checks all that a command touches.
     fn check_command(&self, command: &Command, ctx: Ctx) -> Result<()> {
         let mut checked = Ok(());
+        // It can only get the outcome that its session has kept, as any other write could.
+        let only_asks = command.keyspace == NO_KEYSPACE && command.session.is_some();
         command.operation.touches(&mut |touched| {
             if checked.is_ok() {
                 checked = match touched {
+                    Touched::Data(..) if only_asks && self.access.writes(ctx.role) => Ok(()),
                     Touched::Data(extent, right) => {
                         self.check(ctx, command.keyspace, [extent], right)
                     }

@@ -211,6 +211,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<BatchResult> {
         if let Operations::Writes(writes) = &group.operations
+            && writes.session.is_none()
             && let Err(refusal) = writes.operations.iter().try_for_each(|one| match one {
                 TxnOperation::Write(write) => self.check_slots(&group.keyspace, write, ctx),
                 TxnOperation::Get(_) | TxnOperation::Query(..) => Ok(()),
@@ -410,7 +411,10 @@ impl Frontend {
         let (operation, count) = as_command(operations, in_place);
         let is_expected = operation.expected_outcome();
         let write = Write { keyspace: keyspace.clone(), session, operation };
-        let written = self.write_in_any_slots(write, ctx).await;
+        let written = match session {
+            Some(_) => self.write(write, ctx).await,
+            None => self.write_in_any_slots(write, ctx).await,
+        };
         // A full disk refuses only the writes.
         if let (Err(Error::ResourceExhausted(_)), Some(writes)) = (&written, &apart) {
             return Ok(BatchResult::deferring(writes.clone().apart(&keyspace)));
@@ -503,7 +507,7 @@ impl Frontend {
     /// If a group fails because its keyspace does not exist, the caller may not run it, or the
     /// cluster does not know it yet, its requests get that error and the batch continues. After any
     /// other failure nothing more is executed, and the remaining requests say so. The answer still
-    /// has the results up to there.
+    /// has the results up to there. In a spread keyspace, only an unknown outcome ends the batch.
     ///
     /// A client cannot get what a write has removed a second time. So a Take for which the answer
     /// has no room takes nothing.
@@ -528,13 +532,17 @@ impl Frontend {
         let promised: usize = groups.iter().map(RequestBatch::previous_bytes).sum();
         while let Some(mut group) = groups.pop_front() {
             group.limit_takes(room.saturating_sub(used + promised));
-            let count = group.results();
+            let (count, is_write) = (group.results(), group.is_write());
+            let keyspace = group.keyspace.clone();
+            let is_spread = || self.partition_map(&keyspace).is_some();
             let ctx = ctx.remaining(begun);
             let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(pool));
             match self.execute_in_turn(group, &mut value_bytes, overflow, work, ctx).await {
                 Ok(done) => {
-                    if !done.results.is_empty() {
-                        point = Some((done.revision, done.clock));
+                    // A shard may have applied writes whose results come later.
+                    if !done.results.is_empty() || is_write && !done.revisions.is_empty() {
+                        let highest = point.filter(|_| is_spread());
+                        point = highest.max(Some((done.revision, done.clock)));
                     }
                     used += done.results.iter().map(Completed::answer_bytes).sum::<usize>();
                     // A later write must not overtake one that a shard may still apply.
@@ -552,6 +560,11 @@ impl Frontend {
                     | Error::PermissionDenied(_)
                     | Error::Unimplemented(_)),
                 ) => {
+                    results.extend(repeat_n(error.clone(), count).map(Completed::failed));
+                    rejected.get_or_insert(error);
+                }
+                // The later requests may be for other shards.
+                Err(error) if error.applied() == Some(false) && is_spread() => {
                     results.extend(repeat_n(error.clone(), count).map(Completed::failed));
                     rejected.get_or_insert(error);
                 }

@@ -1,4 +1,4 @@
-//! Executes a group in a spread keyspace: one piece on each shard, all at the same time.
+//! Executes a group in a spread keyspace: one piece on each shard.
 //!
 //! # Invariants
 //! - The requests of a partition are in one piece, so they keep their order.
@@ -15,6 +15,7 @@ use crate::{
     error::{Error, Result},
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, WorkBudget,
+        shards::Pieces,
     },
     state::{PartitionSet, TxnOperation, partition},
 };
@@ -61,6 +62,47 @@ impl Places {
         }
         Ok((results, all))
     }
+
+    /// The same for reads, up to the first one that is deferred or has no room.
+    fn first_that_fit(
+        &self,
+        pieces: Vec<(PartitionSet, Result<BatchResult>)>,
+        (value_bytes, overflow): Room<'_>,
+    ) -> Result<BatchResult> {
+        let (results, mut all) = self.gather(pieces)?;
+        for one in results.into_iter().map_while(|one| one) {
+            let bytes = one.counted_bytes(overflow);
+            // A large collection gets a group of its own.
+            if bytes > *value_bytes && !(overflow == Overflow::Defer && all.results.is_empty()) {
+                break;
+            }
+            *value_bytes = value_bytes.saturating_sub(bytes);
+            all.results.push(one);
+        }
+        Ok(all)
+    }
+}
+
+/// The reads of a group.
+struct Reads<'a> {
+    keyspace: &'a KeyspaceName,
+    consistency: Consistency,
+    all: &'a [KeyRead],
+    places: Places,
+}
+
+impl Reads<'_> {
+    /// A group of those at these places.
+    fn at(&self, places: impl IntoIterator<Item = usize>) -> RequestBatch {
+        let reads = places.into_iter().map(|place| self.all[place].clone()).collect();
+        let operations = Operations::Reads { consistency: self.consistency, reads };
+        RequestBatch { keyspace: self.keyspace.clone(), operations }
+    }
+
+    /// The part of the room for those at these places.
+    fn share(&self, room: usize, places: &[usize]) -> usize {
+        room / self.all.len() * places.len()
+    }
 }
 
 fn failed(error: &Error, count: usize) -> BatchResult {
@@ -105,8 +147,9 @@ impl Frontend {
         let (room, ctx) = ((value_bytes, overflow), ctx.remaining(begun));
         match copy {
             Some(Operations::Reads { consistency, reads }) => {
-                Box::pin(self.scatter_reads((&keyspace, consistency), &reads, room, work, ctx))
-                    .await
+                let places = Places(reads.iter().map(|(key, ..)| partition(key)).collect());
+                let reads = Reads { keyspace: &keyspace, consistency, all: &reads, places };
+                Box::pin(self.scatter_reads(reads, room, work, ctx)).await
             }
             Some(Operations::Writes(writes)) => {
                 Box::pin(self.scatter_writes(&keyspace, &writes, room, ctx)).await
@@ -161,49 +204,84 @@ impl Frontend {
         Ok(all)
     }
 
+    /// Few values come from all shards at once. Further ones come in turn, within the budget of the
+    /// request: once that has its memory, the pieces may get none of their own.
     async fn scatter_reads(
         &self,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
-        reads: &[KeyRead],
+        reads: Reads<'_>,
         (value_bytes, overflow): Room<'_>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        let group = |reads: Vec<KeyRead>| {
-            let operations = Operations::Reads { consistency, reads };
-            RequestBatch { keyspace: keyspace.clone(), operations }
-        };
-        let (begun, places) =
-            (Instant::now(), Places(reads.iter().map(|(key, ..)| partition(key)).collect()));
+        let (begun, places, before) = (Instant::now(), &reads.places, work.bytes());
         let mut all = BatchResult::deferring(VecDeque::new());
-        if !work.is_long() {
+        if work.is_fresh() {
             let (room, parent) = (*value_bytes, &*work);
             let run = async |piece| {
-                let own: Vec<_> =
-                    places.of(piece).into_iter().map(|at| reads[at].clone()).collect();
-                let mut share = room / reads.len() * own.len();
-                let (work, ctx) = (&mut parent.sibling(), ctx.remaining(begun));
-                self.execute_whole(group(own), &mut share, Overflow::Defer, work, ctx).await
+                let (own, ctx) = (places.of(piece), ctx.remaining(begun));
+                let (share, work) = (&mut reads.share(room, &own), &mut parent.sibling());
+                self.execute_whole(reads.at(own), share, Overflow::Defer, work, ctx).await
             };
-            let results;
-            (results, all) = places.gather(self.split(keyspace, places.partitions(), run).await)?;
-            let fits = |one: Option<Completed>| {
-                let one = one?;
-                *value_bytes = value_bytes.checked_sub(one.counted_bytes(overflow))?;
-                Some(one)
-            };
-            all.results = results.into_iter().map_while(fits).collect();
+            let pieces = self.split(reads.keyspace, places.partitions(), run).await;
+            all = places.first_that_fit(pieces, (value_bytes, overflow))?;
             work.received(all.memory_bytes());
         }
-        // The first read is large or long, so it gets all the room, and the request's own budget.
         if all.results.is_empty() {
-            let run = places.0.iter().take_while(|one| **one == places.0[0]).count();
-            let (first, ctx) = (group(reads[..run].to_vec()), ctx.remaining(begun));
-            let done = self.execute_whole(first, value_bytes, overflow, work, ctx).await;
-            all = done.unwrap_or_else(|error| failed(&error, run));
+            let room = (*value_bytes, overflow);
+            let pieces = self.read_in_turn(&reads, room, work, ctx.remaining(begun)).await;
+            all = places.first_that_fit(pieces, (value_bytes, overflow))?;
+            work.keeps_at_most(before + all.memory_bytes());
         }
-        let rest = &reads[all.results.len()..];
-        all.deferred = (!rest.is_empty()).then(|| group(rest.to_vec())).into_iter().collect();
+        // The first value exceeds the share of its shard.
+        if all.results.is_empty() && !work.must_wait() {
+            let (first, ctx) = (reads.at(0..1), ctx.remaining(begun));
+            let done = self.execute_whole(first, value_bytes, overflow, work, ctx).await;
+            all = done.unwrap_or_else(|error| failed(&error, 1));
+        }
+        let rest = all.results.len()..places.0.len();
+        all.deferred = (!rest.is_empty()).then(|| reads.at(rest)).into_iter().collect();
         Ok(all)
+    }
+
+    /// Reads one piece after the other, in the order of their first reads. A read after a deferred
+    /// one is left out.
+    async fn read_in_turn(
+        &self,
+        reads: &Reads<'_>,
+        (mut room, overflow): (usize, Overflow),
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Vec<(PartitionSet, Result<BatchResult>)> {
+        let (begun, places, mut pieces) = (Instant::now(), &reads.places, Vec::new());
+        let (mut left, mut alone, mut end) =
+            (places.partitions(), PartitionSet::EMPTY, places.0.len());
+        while let Some(&first) = places.0[..end].iter().find(|one| left.has(**one))
+            && !work.must_wait()
+        {
+            let mut of_shards =
+                Pieces::of(left - alone, self.partition_map(reads.keyspace).as_deref());
+            let piece = of_shards.find(|one| one.has(first)).unwrap_or(PartitionSet::of(first));
+            let mut own = places.of(piece);
+            own.retain(|place| *place < end);
+            let share = match overflow {
+                Overflow::Defer => &mut reads.share(room, &own),
+                Overflow::Refuse => &mut room,
+            };
+            let (group, ctx) = (reads.at(own.clone()), ctx.remaining(begun));
+            let done = self.execute_whole(group, share, overflow, work, ctx).await;
+            let apart = done.as_ref().err().and_then(Error::apart);
+            if let Some(apart) = apart.filter(|one| piece.has(*one) && piece.len() > 1) {
+                alone |= PartitionSet::of(apart);
+                continue;
+            }
+            end = done
+                .as_ref()
+                .ok()
+                .and_then(|done| own.get(done.results.len()))
+                .map_or(end, |at| *at);
+            left -= piece;
+            pieces.push((piece, done));
+        }
+        pieces
     }
 }

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::reach::Reach;
 use crate::{
     error::{Error, Result},
     service::{
@@ -30,6 +31,8 @@ const PACKED_BYTES: usize = 16;
 pub struct CheckedTxn<'a> {
     txn: &'a mut OptimisticTxn,
     check: Check<'a>,
+    /// Set where the slot rule holds.
+    reach: Option<&'a Reach>,
     /// The first right that was missing. Nothing is allowed afterwards.
     denied: &'a mut Option<Error>,
     /// The number of writes by other changes before this one.
@@ -44,7 +47,14 @@ impl<'a> CheckedTxn<'a> {
         denied: &'a mut Option<Error>,
     ) -> Self {
         let others = txn.writes();
-        Self { txn, check, denied, others }
+        Self { txn, check, reach: None, denied, others }
+    }
+
+    /// Limits it to these keys if its keyspace has the slot rule.
+    #[must_use]
+    pub fn within(self, reach: &'a Reach) -> Self {
+        let has_slot_rule = self.txn.spread().is_some_and(|(_, has_rule)| has_rule);
+        Self { reach: has_slot_rule.then_some(reach), ..self }
     }
 
     /// Why the whole change fails: it lacked a right, or has exceeded a limit.
@@ -142,9 +152,9 @@ impl<'a> CheckedTxn<'a> {
         &mut self,
         run: impl FnOnce(&mut CheckedTxn<'_>) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let Self { txn, check, denied, others } = self;
-        let (check, others) = (*check, *others);
-        txn.attempt_part(|txn| run(&mut CheckedTxn { txn, check, denied, others }))
+        let Self { txn, check, reach, denied, others } = self;
+        let (check, reach, others) = (*check, *reach, *others);
+        txn.attempt_part(|txn| run(&mut CheckedTxn { txn, check, reach, denied, others }))
     }
 
     /// Whether the state was so when the change began. It must be asked before its first operation.
@@ -177,8 +187,12 @@ impl<'a> CheckedTxn<'a> {
     }
 
     /// The number of keys after the operations so far.
-    pub fn keys(&mut self) -> u64 {
-        self.txn.view().keys()
+    ///
+    /// # Errors
+    /// `CrossSlot`.
+    pub fn keys(&mut self) -> Result<u64> {
+        self.allow_slots(&Extent::prefix(b""))?;
+        Ok(self.txn.view().keys())
     }
 
     fn allow(&mut self, part: &Extent<'_>, right: Right) -> Result<()> {
@@ -186,6 +200,13 @@ impl<'a> CheckedTxn<'a> {
         budget::check()?;
         if self.denied.is_none() {
             *self.denied = (self.check)(part, right).err();
+        }
+        self.allow_slots(part)
+    }
+
+    fn allow_slots(&mut self, part: &Extent<'_>) -> Result<()> {
+        if let (None, Some(reach)) = (&self.denied, self.reach) {
+            *self.denied = reach.check(part).err();
         }
         self.denied.clone().map_or(Ok(()), Err)
     }

@@ -22,7 +22,7 @@ impl ReplicatedCache {
     /// state refuses the transaction, which says why.
     pub(crate) async fn evict_for(&self, keyspace: u32, txn: &Txn, deadline: Instant) {
         for _ in 0..ATTEMPTS {
-            let found = self.state().read(&Query::Scan { keyspace }).found;
+            let found = self.state().read(&Query::Partitions { keyspace, partitions: None }).found;
             let Found::View(view) = found else { return };
             let victims = view.victims_of(txn);
             if victims.is_empty() {

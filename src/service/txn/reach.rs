@@ -12,7 +12,7 @@ use crate::{
 pub enum Reach {
     /// Those in the slot of this key. Ranges show its partition.
     SlotOf(Bytes),
-    /// None. Ranges show partition 0.
+    /// None. It runs on the shard of partition 0.
     NoKeys,
     /// All of these partitions, which one shard must serve.
     Partitions(PartitionSet),
@@ -42,8 +42,13 @@ impl Reach {
             (Self::SlotOf(first), Some(key)) if key != first && slot(key) != slot(first) => {
                 cross_slot(first, key)
             }
-            (Self::NoKeys, Some(key)) => Rejection::CrossSlot(
-                format!("the script uses the key {}, but declares no key", shown_key(key)).into(),
+            (Self::NoKeys, Some(key)) => Rejection::cross_slot(
+                &format!("the script uses the key {}, but declares no key", shown_key(key)),
+                "pass a key of that hash slot in KEYS",
+            ),
+            (Self::NoKeys, None) => Rejection::cross_slot(
+                "the script looks at all keys, but declares no key",
+                "let the client send SCAN, or pass a key in KEYS to see those with its hash tag",
             ),
             _ => return Ok(()),
         };

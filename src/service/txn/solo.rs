@@ -180,13 +180,11 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<T> {
-        let has_slot_rule = optimistic.spread().is_some_and(|(_, has_rule)| has_rule);
-        let check = |part: &Extent<'_>, right| {
-            self.cache.check_right(id, part, right, ctx)?;
-            if has_slot_rule { reach.check(part) } else { Ok(()) }
-        };
+        let check = |part: &Extent<'_>, right| self.cache.check_right(id, part, right, ctx);
         let (now, mut denied) = (optimistic.clock(), None);
-        let done = work.run(|| change(&mut CheckedTxn::new(optimistic, &check, &mut denied), now));
+        let done = work.run(|| {
+            change(&mut CheckedTxn::new(optimistic, &check, &mut denied).within(reach), now)
+        });
         denied.map_or(done, Err)
     }
 
@@ -357,7 +355,7 @@ pub(crate) mod tests {
                 .1
                 .is_some()
         );
-        let keys = |optimistic: &mut CheckedTxn<'_>, _| optimistic.keys();
+        let keys = |optimistic: &mut CheckedTxn<'_>, _| optimistic.keys().unwrap();
         assert_eq!(
             frontend
                 .run_solo((&keyspace, &Reach::NoKeys), keys, &mut WorkBudget::default(), ctx)

@@ -299,7 +299,7 @@ fn randomkey(_: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn dbsize(_: &Arguments) -> Result<Plan, Reply> {
-    Ok(Plan::Change(Box::new(|txn, _| Ok(Reply::Integer(txn.keys() as i64)))))
+    Ok(Plan::Change(Box::new(|txn, _| Ok(Reply::Integer(txn.keys()? as i64)))))
 }
 
 fn flushdb<'a>(

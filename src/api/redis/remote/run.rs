@@ -207,13 +207,15 @@ fn run_one(
     }
     let allow = |keys: &Extent<'_>, right| {
         let is_allowed = allows_all || node.access.allows(role_id, keyspace, [keys.clone()], right);
-        is_allowed.then_some(()).ok_or_else(|| Error::PermissionDenied(String::new()))?;
-        reach.as_ref().map_or(Ok(()), |(_, reach)| reach.check(keys))
+        is_allowed.then_some(()).ok_or_else(|| Error::PermissionDenied(String::new()))
     };
     let mut caller = Caller::on_leader(now, &node.channels, (role_id, role));
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     caller.script_calls = all.is_monitored.then(ScriptCalls::default);
     let mut checked = CheckedTxn::new(optimistic, &allow, &mut denied);
+    if let Some((_, reach)) = &reach {
+        checked = checked.within(reach);
+    }
     let reply = WorkBudget::default().run(|| transactions::run(plan, &mut checked, &mut caller));
     // A range must show one partition, and the copy of the batch has many.
     if denied.is_some() || reach.is_some() && !optimistic.is_complete() {

@@ -58,10 +58,11 @@ impl Client {
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         let mut all = PartitionSet::ALL;
-        match self.node.frontend.partition_map(&self.keyspace).filter(|map| map.has_slot_rule()) {
+        match self.node.frontend.partition_map(&self.keyspace) {
+            // These clients ask every primary, also those without slots.
             Some(map) if self.port != Port::Usual => all = map.own(),
-            Some(_) => {}
-            None => {
+            Some(map) if map.has_slot_rule() => {}
+            _ => {
                 let kind = (&Reach::Partitions(all), CostClass::of(self.role(), words));
                 match self.change_whole(change, (origin, false), kind, work).await {
                     // The owner of a keyspace may know before this node that it is spread.

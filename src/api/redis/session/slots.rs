@@ -62,9 +62,9 @@ impl RemoteCommand {
     /// # Errors
     /// `CrossSlot`.
     pub(crate) fn slot(&self) -> Result<Option<u16>, Rejection> {
-        let survey = "KEYS, SCAN, DBSIZE and RANDOMKEY need all hash slots, so they cannot be in a \
-                      transaction";
-        let keys = self.keys().ok_or_else(|| Rejection::CrossSlot(survey.into()))?;
+        let why = "KEYS, SCAN, DBSIZE and RANDOMKEY need all hash slots";
+        let survey = || Rejection::cross_slot(why, "send them outside of the transaction");
+        let keys = self.keys().ok_or_else(survey)?;
         common_slot(keys.iter().map(|key| &key[..]))
     }
 }
@@ -96,7 +96,8 @@ impl Client {
     pub(crate) fn check_transaction(&self, all: &RemoteCommand, is_plain: bool) -> Result<bool> {
         let Err(refusal) = all.slot() else { return Ok(false) };
         let map = self.node.frontend.partition_map(&self.keyspace);
-        if is_plain && all.watched().is_empty() && map.is_some_and(|map| map.splits_multi()) {
+        let splits = map.is_some_and(|map| map.has_slot_rule() && map.splits_multi());
+        if is_plain && all.watched().is_empty() && splits {
             return Ok(true);
         }
         self.allow_cross_slot("exec", refusal).map(|()| false)

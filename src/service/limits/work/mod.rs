@@ -130,6 +130,16 @@ impl WorkBudget {
         Self { pool: self.pool.clone(), ..Self::default() }
     }
 
+    /// Whether the request is short, and keeps too little to need a permit.
+    pub(crate) fn is_fresh(&self) -> bool {
+        !self.is_long() && self.bytes() <= FEW_BYTES
+    }
+
+    /// Notes that the request has dropped all results beyond so many bytes.
+    pub(crate) fn keeps_at_most(&mut self, bytes: usize) {
+        self.retained = self.retained.min(bytes as i64);
+    }
+
     /// Makes short work wait for cheaper requests: see [`WorkPool::throttle`].
     pub fn set_expensive(&mut self, is_expensive: bool) {
         self.is_expensive = is_expensive;
