@@ -40,6 +40,7 @@ mod spread_cluster;
 mod spread_control;
 mod spread_histories;
 mod spread_proxy;
+mod spread_zones;
 mod support;
 mod watch;
 mod witnesses;

@@ -274,3 +274,65 @@ async fn a_loss_names_its_partitions_and_a_gathered_keyspace_has_all_commands() 
     says(all.node(0), "keyspace spread default --force --no-wait").await;
     redis.is("RENAME b a", "-CROSSSLOT").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_keeps_a_keyspace_gathered_and_passes_one_that_fits_nowhere() {
+    let mut all = Installation::start(&[1, 1]).await;
+    let first = all.node(0);
+    says(first, "limits set --max-memory 64MiB").await;
+    says(first, "keyspace create large --max-memory 40MiB --shard 1").await;
+    says(first, "keyspace create small --max-memory 1MiB --shard 1").await;
+    says(first, "keyspace create other --max-memory 40MiB").await;
+    says(first, "keyspace spread default --split-multi").await;
+    says(first, "keyspace move default --shard 1").await;
+
+    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
+    restart(&mut all.shards[0].nodes[0]).await;
+    all.settled("small", 0).await;
+    comes_to_say(all.node(0), "shards", "too little free memory for the keyspace large").await;
+    comes_to_say(all.node(0), "events", "default has moved to shard 0").await;
+    let mut redis = Redis::at(&all, 1, 0).await;
+    redis.becomes("MSETNX a 1 b 2", "1").await;
+
+    all.shards[0].nodes[0].set_arg("--active-shards", "2".into());
+    restart(&mut all.shards[0].nodes[0]).await;
+    converges("two active shards", PATIENCE, async || {
+        let progress = json_of(all.node(0), "shards").await["spread"][0].clone();
+        assert_eq!(progress["gathers_at"], 0, "{progress}");
+        ensure(progress["active_shards"] == 2, progress)
+    })
+    .await;
+    redis.is("RENAME a b", "OK").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_does_not_fit_leaves_room_for_clients() {
+    let all = Installation::start(&[1, 1]).await;
+    let first = all.node(0);
+    // Keys without a TTL cannot be evicted.
+    says(first, "keyspace create 1 --max-memory 1MiB --policy volatile").await;
+    says(first, "keyspace spread 1").await;
+    fill(&all.at(0), "1", 300).await;
+    says(first, "keyspace move 1 --shard 0 --no-wait").await;
+    comes_to_say(first, "shards", "is at its max memory on shard 0").await;
+    assert!(all.list(0).await.unwrap()[0].bytes <= MIB - MIB / 20);
+    // This key is in partition 51.
+    all.at(1).call(set("1", "b", "x".repeat(20_000))).await.unwrap();
+    assert_eq!(dump(&all.at(1), "1").await.len(), 301);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_max_memory_must_fit_on_each_shard_and_four_keyspaces_are_spread() {
+    let all = Installation::start(&[1, 1]).await;
+    let first = all.node(0);
+    says(first, "limits set --max-memory 64MiB").await;
+    says(first, "keyspace create large --max-memory 40MiB --shard 1").await;
+    for (name, shard) in [("a", 0), ("b", 1), ("c", 0), ("d", 1)] {
+        says(first, &format!("keyspace create {name} --max-memory 1MiB --shard {shard}")).await;
+        says(first, &format!("keyspace spread {name} --no-wait")).await;
+    }
+    assert_refused(first, "keyspace spread large", "4");
+    all.balanced("a").await;
+    assert_refused(first, "keyspace set a --max-memory 30MiB --evict", "available");
+    says(first, "keyspace set a --max-memory 10MiB --evict").await;
+}

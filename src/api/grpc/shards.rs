@@ -28,10 +28,7 @@ impl Api {
     ) -> Result<pb::ListShardsResponse> {
         let shards = self.installation()?;
         shards.ask_all(false, ctx).await;
-        let shown = |mut status: ShardStatus| {
-            status.keyspaces.retain(|one| self.access.sees(ctx.role, &one.info.name));
-            shard(status)
-        };
+        let shown = |one: ShardStatus| shard(one.seen_by(|name| self.access.sees(ctx.role, name)));
         // The progress first, so that the partitions are at least as far.
         let spread = shards.spread_progress().into_iter();
         let spread = spread.filter(|one| self.access.sees(ctx.role, &one.name)).map(progress);

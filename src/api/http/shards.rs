@@ -77,7 +77,8 @@ struct MoveJson {
 
 /// A shard, with the keyspaces whose names the viewer `sees`.
 pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> ShardJson {
-    let keyspaces = shard.keyspaces.into_iter().filter(|keyspace| sees(&keyspace.info.name));
+    let shard = shard.seen_by(sees);
+    let keyspaces = shard.keyspaces.into_iter();
     let keyspaces =
         keyspaces.map(|PlacedKeyspace { info, moving, partitions, moves_left }| PlacedJson {
             partitions: partitions.len(),

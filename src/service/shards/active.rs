@@ -22,7 +22,7 @@ use super::{
     reports::limits_of,
 };
 use crate::{
-    error::{Error, Result},
+    error::{Error, Rejection, Result},
     raft::{Node, hello},
     state::{Command, Operation, ShardStep, ShardTable},
 };
@@ -54,8 +54,10 @@ impl Shards {
             loop {
                 sleep(ROUND).await;
                 let done = match self.host.node().filter(|node| node.is_leader()) {
-                    Some(node) if self.number == 0 => self.propose_active(node).await,
-                    Some(_) => self.drain().await,
+                    Some(node) if self.number == 0 => {
+                        self.gather_elsewhere().await.and(self.propose_active(node).await)
+                    }
+                    Some(_) => self.gather_elsewhere().await.and(self.drain().await),
                     None => Ok(()),
                 };
                 let why = done.err().map(|error| cause(&error));
@@ -95,12 +97,13 @@ impl Shards {
         }
         self.check_voters(node, wanted).await?;
         if !is_in_use {
-            self.check_upgraded(STEP).await?;
+            self.upgraded_reports(STEP).await?;
         }
         let cap = node.state().read().limits().cap;
         for shard in 1..wanted {
             let limits = limits_of(&self.serving_report(shard, STEP).await?);
-            if cap > 0 && limits.cap == 0 && shard >= present.unwrap_or(1) {
+            // A shard with data has its settings from the operator.
+            if cap > 0 && limits.cap == 0 && limits.bytes == 0 && shard >= present.unwrap_or(1) {
                 let set = Command::new(Operation::SetLimits { cap, evict: false });
                 self.write_on(shard, set, Repeat::Safe, STEP).await.map_err(|error| {
                     let why = cause(&error);
@@ -135,26 +138,62 @@ impl Shards {
         Err(Error::Unavailable(why))
     }
 
+    /// Lets a keyspace that was gathered on a drained shard stay on shard 0, also if that shard
+    /// comes back. The owner of partition 0 does.
+    async fn gather_elsewhere(&self) -> Result<()> {
+        let step = self.with_table(|table| {
+            let is_own = |id: &u32| table.first_owner(*id) == Some(self.number);
+            let mut drained = table.spread_keyspaces().filter(|id| table.gathers_at_drained(*id));
+            let keyspace = drained.find(is_own)?;
+            let splits_multi = table.splits_multi(keyspace)?;
+            Some(ShardStep::SetSpread { keyspace, splits_multi, gathers_at: Some(0) })
+        });
+        let Some(step) = step.flatten() else { return Ok(()) };
+        match self.step(step, STEP).await {
+            // Its next owner does it.
+            Err(Error::Rejected(Rejection::Frozen | Rejection::Elsewhere { .. })) => Ok(()),
+            done => done,
+        }
+    }
+
     /// If this shard is not active, sends its next ordinary keyspace to the shard with the most
     /// free memory. One at a time, so that the reports are current.
     async fn drain(&self) -> Result<()> {
-        let next = self.with_table(|table| {
+        let own = self.with_table(|table| {
             let active = table.active_shards().filter(|active| self.number >= *active)?;
-            let own = || table.placements().filter(|one| one.shard == self.number);
-            let next = own().find(|one| !table.is_dividing(one.id))?;
-            let is_idle = own().all(|one| one.target().is_none());
-            is_idle.then(|| (next.id, next.name.to_owned(), active))
+            let own = table.placements().filter(|one| one.shard == self.number);
+            let own = own.filter(|one| !table.is_dividing(one.id));
+            let own = own.map(|one| (one.id, one.name.to_owned(), one.target(), one.frozen));
+            Some((active, own.collect::<Vec<_>>()))
         });
-        let Some((id, name, active)) = next.flatten() else { return Ok(()) };
-        let target = {
-            let heard = lock(&self.heard);
-            let serving = heard.range(..active).filter(|(_, heard)| heard.serving().is_ok());
-            let roomiest = serving.min_by_key(|(_, heard)| {
-                let available = heard.report.available_bytes.unwrap_or(u64::MAX);
-                (Reverse(available), limits_of(&heard.report).bytes)
-            });
-            roomiest.map_or(0, |(shard, _)| *shard)
-        };
-        self.want((id, &name), Some(target), STEP).await
+        let Some((active, own)) = own.flatten() else { return Ok(()) };
+        let targets = self.targets_by_room(active);
+        if let Some((id, name, Some(target), frozen)) = own.iter().find(|one| one.2.is_some()) {
+            // Its target may be down, or drained too by now.
+            let has_better = frozen.is_none() && !targets.is_empty() && !targets.contains(target);
+            return if has_better { self.want((*id, name), None, STEP).await } else { Ok(()) };
+        }
+        // A keyspace that fits nowhere does not hold up the others.
+        let mut first_error = None;
+        for (id, name, ..) in &own {
+            match self.want((*id, name), targets.first().copied().or(Some(0)), STEP).await {
+                Ok(()) => return Ok(()),
+                Err(error @ Error::Invalid(_)) => _ = first_error.get_or_insert(error),
+                Err(error) => return Err(error),
+            }
+        }
+        first_error.map_or(Ok(()), Err)
+    }
+
+    /// The active shards that serve. That with the most free memory comes first.
+    fn targets_by_room(&self, active: u32) -> Vec<u32> {
+        let heard = lock(&self.heard);
+        let mut all: Vec<_> =
+            heard.range(..active).filter(|(_, it)| it.serving().is_ok()).collect();
+        all.sort_by_key(|(_, heard)| {
+            let available = heard.report.available_bytes.unwrap_or(u64::MAX);
+            (Reverse(available), limits_of(&heard.report).bytes)
+        });
+        all.into_iter().map(|(shard, _)| *shard).collect()
     }
 }

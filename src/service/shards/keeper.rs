@@ -179,10 +179,18 @@ impl Shards {
 
     /// Takes a step on this shard.
     pub(super) async fn step(&self, step: ShardStep, ctx: Ctx) -> Result<()> {
-        let lost = if let ShardStep::Learn(told) = &step { self.lost_by(told) } else { None };
+        let (lost, spread) = match &step {
+            ShardStep::Learn(told) => (self.lost_by(told), told.spread_keyspaces().collect()),
+            _ => (None, Vec::new()),
+        };
         let done = self.local.write(Command::new(Operation::Step(step)), ctx).await;
         let done = done.and_then(accepted).map(drop);
-        if done.as_ref().err().is_none_or(|error| error.applied().is_none()) {
+        // A shard that must first divide its keys learns the table again afterwards.
+        let is_put_off = || {
+            let divides = |table: &ShardTable| spread.iter().any(|id| table.is_dividing(*id));
+            self.with_table(divides) == Some(true)
+        };
+        if done.as_ref().err().is_none_or(|error| error.applied().is_none()) && !is_put_off() {
             self.record_losses(lost.unwrap_or_default());
         }
         done

@@ -137,14 +137,14 @@ impl Shards {
         let (keyspace, mut throttle) = (name.flatten().unwrap_or_default(), Throttle::FIRST);
         let whole = Moved::whole(id);
         while let Some((target, frozen)) = self.destination(whole).filter(|_| node.is_leader()) {
-            let moved = match (frozen, turn.try_acquire()) {
-                (Some(number), _) => self.decide(whole, number, target).await,
-                (None, Ok(_turn)) => self.copy(node, whole, target, &mut throttle).await,
-                (None, Err(_)) => {
-                    note("another keyspace of its shard moves first".into());
-                    sleep(ROUND).await;
-                    continue;
-                }
+            let moved = if let Some(number) = frozen {
+                self.decide(whole, number, target).await
+            } else if let Ok(_turn) = timeout(ROUND, turn.acquire()).await {
+                // Waiting in the queue gives it the turn between two partitions of a rebalance.
+                self.copy(node, whole, target, &mut throttle).await
+            } else {
+                note("another keyspace of its shard moves first".into());
+                continue;
             };
             let Err(error) = moved else { continue };
             if self.destination(whole).is_none() {
@@ -183,9 +183,27 @@ impl Shards {
         target: u32,
         throttle: &mut Throttle,
     ) -> Result<()> {
+        let (Moved { keyspace, partition }, run) = (moved, rand::random());
+        let copied = self.run_copy(node, (moved, run), target, throttle).await;
+        if partition.is_some() && matches!(copied, Err(Error::Rejected(Rejection::NoRoom { .. }))) {
+            // The copy takes memory from the clients of the target. The next run drops it, too.
+            drop(
+                self.step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP).await,
+            );
+        }
+        copied
+    }
+
+    async fn run_copy(
+        &self,
+        node: &Node,
+        (moved, run): (Moved, u64),
+        target: u32,
+        throttle: &mut Throttle,
+    ) -> Result<()> {
         self.call(target, &Request::LearnFrom(self.number), Repeat::Safe, STEP).await?;
         let Moved { keyspace, partition } = moved;
-        let run = Some(CopyRun::new(rand::random(), 0));
+        let run = Some(CopyRun::new(run, 0));
         let (revision, latest_ms) = (0, i64::MIN);
         let mut copy = Copying { shards: self, node, moved, target, run, revision, latest_ms };
         let (begun, mut before) = (Instant::now(), usize::MAX);

@@ -17,7 +17,7 @@ use crate::{
 /// No election takes so long.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Before it is refused, a request asks whether the shard has just come back.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The time in which no quorum of a shard has answered.
 #[derive(Debug, Clone)]

@@ -80,16 +80,11 @@ pub(super) fn misplaced(table: &ShardTable, id: u32) -> impl Iterator<Item = Pla
     table.partitions(id).filter(|one| one.target().is_some())
 }
 
-/// The shard on which a keyspace is gathered. One that is drained gathers nothing.
-fn gathers_at(table: &ShardTable, id: u32) -> Option<u32> {
-    table.gathers_at(id).filter(|shard| table.is_active(*shard))
-}
-
 /// For each spread keyspace without moves, the event that says where it is.
 fn ended_moves(table: &ShardTable) -> BTreeMap<u32, Kind> {
     let event = |id| {
         let keyspace = table.name(id)?.to_owned();
-        Some(match gathers_at(table, id) {
+        Some(match table.gathers_at(id) {
             Some(shard) => Kind::KeyspaceMoved { keyspace, shard },
             None => Kind::KeyspaceSpread { keyspace, shards: table.active_shards()? },
         })
@@ -113,7 +108,7 @@ fn progress(reports: &Reports<'_>, own: &ShardTable, id: u32) -> Option<SpreadPr
             ..SpreadProgress::default()
         });
     };
-    let (active_shards, gathers_at) = (table.active_shards(), gathers_at(table, id));
+    let (active_shards, gathers_at) = (table.active_shards(), table.gathers_at(id));
     let follows_setting =
         gathers_at.is_some() || active_shards == Some(reports.of(0).report.active_shards);
     let trouble =

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Mutex,
+    time::Duration,
 };
 
 use futures::future::join_all;
@@ -22,6 +23,7 @@ use super::{
     reports::Heard,
 };
 use crate::{
+    error::{Error, Rejection},
     history::size,
     raft::Node,
     state::{Placement, Policy, ShardTable},
@@ -32,7 +34,10 @@ const MAX_SOURCES: usize = 2;
 /// A keyspace that cannot evict keeps this part of its cap free for the writes of clients.
 const FREE_PART: u64 = 10;
 
-/// Failed attempts by keyspace and target, each with its time and its cause.
+/// The pause after a copy has not fitted into its target, where it may have evicted keys.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
+
+/// Failed attempts by keyspace and target, each with the time of the next one, and its cause.
 type Failures = BTreeMap<(u32, u32), (Instant, String)>;
 
 impl Shards {
@@ -53,8 +58,9 @@ impl Shards {
                 let sent = self.copy(node, moved, target, &mut { Throttle::FIRST }).await;
                 *lock(sending) = None;
                 if let Err(error) = sent {
-                    let why = obstacle(target, error);
-                    failures.insert((moved.keyspace, target), (Instant::now(), why));
+                    let is_full = matches!(error, Error::Rejected(Rejection::NoRoom { .. }));
+                    let next = Instant::now() + if is_full { NO_ROOM_PAUSE } else { FAILURE_PAUSE };
+                    failures.insert((moved.keyspace, target), (next, obstacle(target, error)));
                 }
             }
         }
@@ -87,7 +93,7 @@ impl Shards {
 
     /// The first misplaced partition that can move now, and its target. Notes why others cannot.
     fn next_partition(&self, node: &Node, failures: &mut Failures) -> Option<(Moved, u32)> {
-        failures.retain(|_, (at, _)| at.elapsed() < FAILURE_PAUSE);
+        failures.retain(|_, (next, _)| Instant::now() < *next);
         let is_misplaced = |one: &Placement<'_>| one.shard == self.number && one.target().is_some();
         let table = self.with_table(|table| {
             let has_work =

@@ -9,14 +9,16 @@ use super::{
     Shards,
     commands::SCRIPTS,
     rebalance::usable,
-    reports::{REPORT_TIMEOUT, counts, table_of},
+    reports::{REPORT_TIMEOUT, counts, limits_of, table_of},
 };
 use crate::{
-    error::{Error, Rejection, Result},
+    error::{Bounded, Error, Rejection, Result},
     history::size,
     proto::link::Report,
     service::{Ctx, Frontend, Write},
-    state::{Applied, Operation, Policy, SPREAD_LEVEL, ShardStep, ShardTable},
+    state::{
+        Applied, MAX_SPREAD, Operation, Policy, SPREAD_LEVEL, ShardStep, ShardTable, most_given,
+    },
 };
 
 /// The pause before a step is tried again, because partition 0 moves.
@@ -49,7 +51,16 @@ impl Shards {
                  spread the keyspace that has the data"
             )));
         }
-        self.check_upgraded(ctx).await?;
+        // A shard knows only its own divisions.
+        let mut others = BTreeSet::new();
+        for report in self.upgraded_reports(ctx).await? {
+            others.extend(report.spread.iter().map(|one| one.id));
+        }
+        if !others.remove(&id) && others.len() >= MAX_SPREAD {
+            return Err(
+                Rejection::TooMany { what: Bounded::Spread, limit: MAX_SPREAD as u64 }.into()
+            );
+        }
         if self.with_table(|_| ()).is_none() {
             let cluster = self.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
             self.step(ShardStep::BeginTable(cluster), ctx.remaining(begun)).await?;
@@ -98,19 +109,20 @@ impl Shards {
         self.step_at_owner(id, step, ctx.remaining(begun)).await
     }
 
-    /// Checks that all shards serve, and can read a table with partitions.
-    pub(super) async fn check_upgraded(&self, ctx: Ctx) -> Result<()> {
+    /// The reports of all shards, if they serve, and can read a table with partitions.
+    pub(super) async fn upgraded_reports(&self, ctx: Ctx) -> Result<Vec<Report>> {
         let shards = 0..=self.numbers().into_iter().fold(0, u32::max);
         let check = |shard| async move {
-            if self.serving_report(shard, ctx).await?.feature_level >= SPREAD_LEVEL {
-                return Ok(());
+            let report = self.serving_report(shard, ctx).await?;
+            if report.feature_level >= SPREAD_LEVEL {
+                return Ok(report);
             }
             Err(Error::Invalid(format!(
                 "shard {shard} can still roll back to a release without spread keyspaces and \
                  drains; once all its nodes run this release, run `larder upgrade finish`"
             )))
         };
-        try_join_all(shards.map(check)).await.map(drop)
+        try_join_all(shards.map(check)).await
     }
 
     /// Takes the step that follows from the table of the shard that changes a keyspace's settings.
@@ -172,8 +184,12 @@ impl Shards {
         for report in self.reports_of_owners(id, ctx).await? {
             let (stored, present) = (own_bytes(&report, id), counts(&report, id));
             let present = present.map_or(0, |counts| counts.cap);
-            let available = report.available_bytes.map(|more| present + more);
-            if let Some(available) = available.filter(|most| cap == 0 || !evict && cap > *most) {
+            // Eviction frees what keyspaces without a cap use, but not the caps of the others.
+            let given: u64 = report.keyspaces.iter().map(|counts| counts.cap).sum();
+            let unassigned = most_given(limits_of(&report).effective_cap).saturating_sub(given);
+            let more = report.available_bytes.map(|free| if evict { unassigned } else { free });
+            let available = more.map(|more| present + more);
+            if let Some(available) = available.filter(|most| cap == 0 || cap > *most) {
                 return Err(Rejection::CapsTooLarge { available }.into());
             }
             if !evict && (1..stored).contains(&cap) {

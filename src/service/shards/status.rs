@@ -45,6 +45,20 @@ pub struct ShardStatus {
     pub waiting: Option<String>,
 }
 
+impl ShardStatus {
+    /// The same without the keyspaces that a role does not see.
+    #[must_use]
+    pub fn seen_by(mut self, sees: impl Fn(&str) -> bool) -> Self {
+        let all = self.keyspaces.len();
+        self.keyspaces.retain(|one| sees(&one.info.name));
+        // The reason may name any of them.
+        if self.draining && self.keyspaces.len() < all && self.waiting.is_some() {
+            self.waiting = Some("a keyspace cannot move; an administrator sees why".into());
+        }
+        self
+    }
+}
+
 /// A keyspace on its shard, or the partitions that a shard has of a spread one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacedKeyspace {

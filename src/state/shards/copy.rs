@@ -21,6 +21,9 @@ use crate::{
     time::UnixMillis,
 };
 
+/// The copy of a partition leaves this part of the cap free or evictable, for the writes of clients.
+const WRITABLE_PART: u64 = 20;
+
 /// A part of a keyspace on its way to another shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyBatch {
@@ -231,9 +234,10 @@ impl Machine {
             let keys = batch.pieces.iter().filter(is_key);
             let needed: u64 = keys.map(|piece| Keyspace::counted(piece.bytes())).sum();
             let cap = keyspace.effective_cap.unwrap_or(u64::MAX);
+            let most = cap - cap / WRITABLE_PART;
             let can_evict = keyspace.policy != Policy::NoEviction
-                && cap.checked_sub(needed).is_some_and(|to| keyspace.can_shrink(to, None));
-            if needed > 0 && keyspace.bytes() + needed > cap && !can_evict {
+                && most.checked_sub(needed).is_some_and(|to| keyspace.can_shrink(to, None));
+            if needed > 0 && keyspace.bytes() + needed > most && !can_evict {
                 return Err(Rejection::NoRoom { needed, cap });
             }
         } else {

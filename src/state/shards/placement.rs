@@ -101,7 +101,7 @@ impl ShardTable {
         }
         let is_at = |shard| owners.iter().all(|owner| u32::from(*owner) == shard);
         let (has_slot_rule, splits_multi) =
-            (!spread.gathers_at.is_some_and(is_at), spread.splits_multi);
+            (!self.gathers_at(id).is_some_and(is_at), spread.splits_multi);
         Some(PartitionMap { shard, owners, owned, served, is_closed, has_slot_rule, splits_multi })
     }
 }

@@ -142,11 +142,9 @@ impl ShardTable {
         let (cap, policy, shard) = (*cap, *policy, row.owner.shard);
         let wanted = match spread.zip(partition) {
             None => *wanted,
-            Some((spread, number)) => {
+            Some((_, number)) => {
                 let by_layout = |(_, shards)| layout(shards)[usize::from(number)].into();
-                // A shard that is drained gathers nothing.
-                let gathers_at = spread.gathers_at.filter(|shard| self.is_active(*shard));
-                gathers_at.or(self.active.map(by_layout)).filter(|wanted| *wanted != shard)
+                self.gathers_at(id).or(self.active.map(by_layout)).filter(|wanted| *wanted != shard)
             }
         };
         Some(Placement { id, partition, name, cap, policy, shard, wanted, frozen })
@@ -213,9 +211,16 @@ impl ShardTable {
         spread(self) == spread(told) && self.active_shards() == told.active_shards()
     }
 
-    /// The shard on which an operator gathers a spread keyspace.
+    /// The shard on which an operator gathers a spread keyspace, or shard 0 if that one is drained.
+    /// Its clients may rely on all commands, so a drain must not spread it.
     pub fn gathers_at(&self, id: u32) -> Option<u32> {
-        self.listed.get(&id)?.spread?.gathers_at
+        let shard = self.listed.get(&id)?.spread?.gathers_at?;
+        Some(if self.is_active(shard) { shard } else { 0 })
+    }
+
+    /// Whether the settings of a keyspace gather it on a shard that is drained.
+    pub fn gathers_at_drained(&self, id: u32) -> bool {
+        self.listed.get(&id).and_then(|listed| listed.spread?.gathers_at) != self.gathers_at(id)
     }
 
     /// How many shards should have data; `None` until shard 0 has said so.
