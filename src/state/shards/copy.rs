@@ -21,7 +21,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The copy of a partition leaves this part of the cap free or evictable, for the writes of clients.
+/// The copy of a partition leaves this part of the cap free or evictable, for clients' writes.
 const WRITABLE_PART: u64 = 20;
 
 /// A part of a keyspace on its way to another shard.
