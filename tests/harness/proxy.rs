@@ -80,7 +80,7 @@ impl Wire {
         self.way.send_replace(way);
     }
 
-    /// Delays all bytes of later connections, without limiting their rate.
+    /// Delays all bytes from now on, without limiting their rate.
     pub fn set_latency(&self, latency: Duration) {
         self.latency.set(latency).unwrap();
     }
@@ -141,28 +141,36 @@ impl Wire {
     /// Carries bytes until their sender closes the connection. Fails if some are lost.
     async fn carry(
         &self,
-        from: impl AsyncReadExt + Unpin,
-        to: impl AsyncWriteExt + Unpin,
+        mut from: impl AsyncReadExt + Unpin,
+        mut to: impl AsyncWriteExt + Unpin,
     ) -> io::Result<()> {
-        let Some(latency) = self.latency.get() else { return self.relay(from, to).await };
+        let has_latency = || self.latency.get().is_some();
+        let Some(first) = self.relay(&mut from, &mut to, has_latency).await? else { return Ok(()) };
         let (near, far) = tokio::io::duplex(PIECE);
-        tokio::try_join!(self.relay(from, near), delay(far, to, *latency)).map(drop)
+        let rest = self.relay(first.as_slice().chain(from), near, || false);
+        tokio::try_join!(rest, delay(far, to, *self.latency.wait())).map(drop)
     }
 
+    /// Passes on pieces until the connection ends, or returns the first one that is read when
+    /// `stops` holds.
     async fn relay(
         &self,
         mut from: impl AsyncReadExt + Unpin,
         mut to: impl AsyncWriteExt + Unpin,
-    ) -> io::Result<()> {
+        stops: impl Fn() -> bool,
+    ) -> io::Result<Option<Vec<u8>>> {
         let mut piece = vec![0; PIECE];
         loop {
             // A connection that breaks ends like one that was closed.
             let count = from.read(&mut piece).await.unwrap_or(0);
+            if stops() {
+                return Ok(Some(piece[..count].to_vec()));
+            }
             self.spend(count);
             self.pass().await?;
             if count == 0 || to.write_all(&piece[..count]).await.is_err() {
                 let _ = to.shutdown().await;
-                return Ok(());
+                return Ok(None);
             }
         }
     }
