@@ -6,15 +6,28 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from functools import partial
+from contextlib import ExitStack
+from functools import cache, partial
 from pathlib import Path
 
+from contents import Contents
 from nodes import verdict
-from routes import WITH_REDIS, WITHIN_LARDER, Setting, contents
+from routes import WITH_REDIS, WITH_SPREAD, WITHIN_LARDER, Setting, contents
 from servers import Larder, Redis
 from values import Values
 
 SHOWN_FAULTS = 12
+#: The routes of spread keyspaces that a short run has.
+SHORT_SPREAD = (
+    "spread-to-ordinary:backup",
+    "ordinary-to-spread:backup",
+    "spread-to-spread:backup",
+    "spread-to-spread:dump_and_load",
+    "spread-to-spread:export_and_import:newer-redis",
+)
+
+#: Whether the source is spread, and whether the target is.
+Ends = tuple[bool, bool]
 
 
 def with_redis(route: Callable, binary: str, setting: Setting) -> list[str]:
@@ -38,17 +51,49 @@ def passes(name: str, route: Callable, setting: Setting) -> bool:
     return not faults
 
 
-def run(seed: int, routes: dict[str, Callable], home: Path) -> list[bool]:
+def run(seed: int, routes: dict[str, tuple[Ends, Callable]], home: Path) -> list[bool]:
+    """A spread source has three shards, and gets its keys before it is spread. Others have two."""
     binary = os.environ["LARDER_BIN"]
-    with (
-        Larder(os.environ.get("EARLIER_BIN", binary), home / "source") as source,
-        Larder(binary, home / "target") as target,
-    ):
-        commands = Values(seed, int(time.time() * 1000)).databases()
-        source.write(commands)
-        setting = Setting(source, target, commands, contents(source), home)
-        print(f"seed {seed}: {len(setting.expected)} keys", flush=True)
-        return [passes(name, route, setting) for name, route in routes.items()]
+    commands = Values(seed, int(time.time() * 1000)).databases()
+
+    @cache
+    def source(is_spread: bool) -> tuple[Larder, Contents]:
+        own = binary if is_spread else os.environ.get("EARLIER_BIN", binary)
+        larder = stack.enter_context(Larder(own, home / f"source-{is_spread}", 2 + is_spread))
+        larder.write(commands)
+        expected = contents(larder)
+        print(f"seed {seed}: {len(expected)} keys", flush=True)
+        if is_spread:
+            larder.spread()
+        return larder, expected
+
+    @cache
+    def target(is_spread: bool) -> Larder:
+        larder = stack.enter_context(Larder(binary, home / f"target-{is_spread}"))
+        if is_spread:
+            larder.spread()
+        return larder
+
+    def setting(ends: Ends) -> Setting:
+        larder, expected = source(ends[0])
+        return Setting(larder, target(ends[1]), commands, expected, home)
+
+    with ExitStack() as stack:
+        return [passes(name, route, setting(ends)) for name, (ends, route) in routes.items()]
+
+
+def all_routes(servers: list[str]) -> dict[str, tuple[Ends, Callable]]:
+    found = {}
+    for ends, routes in {(False, False): WITHIN_LARDER + WITH_REDIS, **WITH_SPREAD}.items():
+        kinds = "-to-".join("spread" if is_spread else "ordinary" for is_spread in ends)
+        for route in routes:
+            name = f"{kinds}:{route.__name__}" if any(ends) else route.__name__
+            if route not in WITH_REDIS:
+                found[name] = ends, route
+                continue
+            for server, _, binary in (one.partition("=") for one in servers):
+                found[f"{name}:{server}"] = ends, partial(with_redis, route, binary)
+    return found
 
 
 def main() -> int:
@@ -59,11 +104,15 @@ def main() -> int:
     parser.add_argument("--server", action="append", default=[], metavar="NAME=PATH")
     parser.add_argument("names", nargs="*")
     options = parser.parse_args()
-    routes = {route.__name__: route for route in WITHIN_LARDER}
-    for server, _, binary in (one.partition("=") for one in options.server):
-        for route in WITH_REDIS:
-            routes[f"{route.__name__}:{server}"] = partial(with_redis, route, binary)
-    routes = {name: one for name, one in routes.items() if name.startswith((*options.names,) or "")}
+    routes = all_routes(options.server)
+    if options.names:
+        routes = {name: one for name, one in routes.items() if name.startswith((*options.names,))}
+    elif not options.long:
+        routes = {
+            name: (ends, route)
+            for name, (ends, route) in routes.items()
+            if not any(ends) or name.startswith(SHORT_SPREAD)
+        }
     if not routes:
         parser.error(f"no route begins with {' or '.join(options.names)}")
     results = []

@@ -1,14 +1,17 @@
 """The routes out of Larder and back in. Each returns what has gone wrong."""
 
+import itertools
 import json
 import socket
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from contents import FUNCTIONS, Contents, describe, differences, read
 from resp import ReplyError
 from servers import DATABASES, SPARE, Larder, Redis, Server
+from sharded import slot_of
 
 #: A command may have so many bytes, and a transaction about as many on a node of 512 MiB. RESTORE,
 #: MOVE and COPY with DB refuse a larger value.
@@ -16,6 +19,8 @@ COMMAND_BYTES = 4 * 1024 * 1024
 #: The releases of Redis disagree on the encoding of a listpack element of this length, so Larder
 #: writes a payload that they all refuse.
 AMBIGUOUS_BYTES = 16378
+#: A database and a key on each shard of the ordinary source, and of the spread one.
+FILLERS, SPREAD_FILLERS = [(0, "filler"), (1, "filler")], [(0, "b"), (0, "foo"), (0, "c")]
 
 
 @dataclass
@@ -96,6 +101,15 @@ def dump_and_restore(setting: Setting) -> list[str]:
     return by_payloads(setting.source, setting.target, setting.expected)
 
 
+@cache
+def keys_by_slot() -> dict[int, bytes]:
+    found, names = {}, (b"copy:%d" % number for number in itertools.count())
+    while len(found) < 16384:
+        name = next(names)
+        found[slot_of(name)] = name
+    return found
+
+
 def copy_and_move(setting: Setting) -> list[str]:
     """Copies each key of database 0 to another shard, and moves it back."""
     setting.target.write({0: setting.commands[0]})
@@ -108,8 +122,9 @@ def copy_and_move(setting: Setting) -> list[str]:
             client.pipeline([["SELECT", 0], ["MOVE", key, SPARE], ["SELECT", SPARE]])
             client.pipeline([["MOVE", key, 0]])
             continue
-        commands = [["SELECT", 0], ["COPY", key, "copy"], ["COPY", "copy", key, "DB", SPARE]]
-        commands += [["DEL", key, "copy"], ["SELECT", SPARE], ["MOVE", key, 0]]
+        copy = keys_by_slot()[slot_of(key)]
+        commands = [["SELECT", 0], ["COPY", key, copy], ["COPY", copy, key, "DB", SPARE]]
+        commands += [["DEL", key, copy], ["SELECT", SPARE], ["MOVE", key, 0]]
         if (replies := client.pipeline(commands)) != [b"OK", 1, 1, 2, b"OK", 1]:
             faults.append(f"{describe(place)}: {replies}")
     return faults + differences(expected, contents(setting.target, [0, SPARE]))
@@ -125,13 +140,25 @@ def between_shards(setting: Setting) -> list[str]:
     return faults
 
 
+def gather_and_spread(setting: Setting) -> list[str]:
+    """All partitions of the source move to its last shard, and apart again."""
+    source = setting.source
+    source.tool("keyspace", "move", keyspace(0), "--shard", str(len(source.nodes) - 1))
+    faults = differences(setting.expected, contents(source))
+    if source.owners() != 1:
+        faults.append("several shards have slots of the gathered keyspace")
+    source.spread()
+    return faults + differences(setting.expected, contents(source))
+
+
 def snapshot_and_restart(setting: Setting) -> list[str]:
     source = setting.source
     # These writes cause a snapshot that has all keys.
-    for database in 0, 1:
-        source.write({database: [["SET", "filler", b"x" * 1_000_000], ["DEL", "filler"]] * 24})
+    for database, key in SPREAD_FILLERS if source.is_spread else FILLERS:
+        source.write({database: [["SET", key, b"x" * 1_000_000], ["DEL", key]] * 24})
     source.kill_and_restart()
-    assert list(source.home.glob("shard-0-*/**/*.snap*")), "the node has no snapshot"
+    for node in source.nodes:
+        assert list(source.home.glob(f"{node.name}/**/*.snap*")), f"{node.name} has no snapshot"
     return differences(setting.expected, contents(source))
 
 
@@ -198,3 +225,17 @@ WITHIN_LARDER = [
     snapshot_and_restart,
 ]
 WITH_REDIS = [export_and_import, payloads_to, payloads_from]
+#: The routes of spread keyspaces, by whether the source and the target are spread.
+TRANSFERS = [backup_and_restore, dump_and_load]
+WITH_SPREAD = {
+    (True, False): TRANSFERS,
+    (False, True): TRANSFERS,
+    (True, True): [
+        *TRANSFERS,
+        *WITH_REDIS,
+        dump_and_restore,
+        copy_and_move,
+        gather_and_spread,
+        snapshot_and_restart,
+    ],
+}

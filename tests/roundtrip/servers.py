@@ -1,4 +1,4 @@
-"""The servers between which data travel: Larder with two shards, and Redis or Valkey."""
+"""The servers between which data travel: Larder with several shards, and Redis or Valkey."""
 
 import socket
 import subprocess
@@ -44,12 +44,12 @@ class Server:
 
 
 class Larder(Installation, Server):
-    """Two shards of one node each, with the chart's memory."""
+    """Shards of one node each, with the chart's memory."""
 
     flags = ("--snapshot-log-bytes", "4Mi")
 
-    def __init__(self, binary: str, home: Path):
-        super().__init__(binary, home, [1, 1])
+    def __init__(self, binary: str, home: Path, shards: int = 2):
+        super().__init__(binary, home, [1] * shards)
         self.address = self.owner.address()
 
     def create_keyspaces(self) -> None:
@@ -61,6 +61,22 @@ class Larder(Installation, Server):
     def tool(self, *arguments, stdin: bytes = b"") -> bytes:
         line = [self.binary, *arguments, "--endpoints", self.owner.endpoint()]
         return run(line, env=self.env, input=stdin)
+
+    def spread(self) -> None:
+        """Spreads databases 0 and 1 over all shards. Database 3 stays an ordinary keyspace."""
+        for name in "default", "1":
+            self.tool("keyspace", "spread", name, "--force", "--no-wait")
+        for name in "default", "1":
+            self.tool("keyspace", "spread", name, "--force")
+        self.is_spread = True
+        assert self.owners() == len(self.nodes), "some shards have no slots"
+
+    def owners(self) -> int:
+        """How many shards have slots of database 0."""
+        client = Client(self.owner.address("redis-cluster"))
+        ranges = client.call("CLUSTER", "SLOTS")
+        client.close()
+        return len({primary[1] for _, _, primary in ranges})
 
     def kill_and_restart(self) -> None:
         self.kill()

@@ -89,6 +89,9 @@ class Values:
             yield ["ZADD", "zset:many", *(word for name in names for word in (name, name))]
             yield ["HSET", "hash:many", *(word for name in names for word in (name, ""))]
         yield ["HPEXPIREAT", "hash:many", self.now_ms + FIELD_TTLS[2], "FIELDS", 2, 0, MANY - 1]
+        # The tools gather these under another key, which needs the hash slot of the name.
+        for key in b"list:{tag}:many", b"list:{}:}{many", b"list:many:".ljust(KEY_BYTES, b"{"):
+            yield from (["RPUSH", key, *range(at, at + 3000)] for at in range(0, MANY, 3000))
         for _ in range(100):
             yield ["XADD", "stream:large-entries", "1-*", "f", self.text(11_000)]
         # Its JSON has six bytes for each byte.
