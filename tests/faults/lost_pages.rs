@@ -44,10 +44,12 @@ pub async fn after_any_failed_sync() {
     let ended = found.iter().filter(|ended| *ended.as_ref().unwrap()).count();
     assert!(ended > found.len() / 2, "most failed syncs end the process, not {ended}");
     if cfg!(feature = "planted-bugs") {
-        let found: Vec<_> = stream::iter(running())
+        // Only some syncs are of the log, and which ones varies. Two of five cases miss the bug.
+        let found: Vec<_> = stream::iter(running().cycle().take(25))
             .map(|when| one_failed_sync(when, &["--plant", "trusted-page-cache"]))
             .buffer_unordered(AT_ONCE)
             .filter_map(async |found| found.err())
+            .take(1)
             .collect()
             .await;
         assert!(!found.is_empty(), "the test misses the bug");
