@@ -238,6 +238,8 @@ def end_to_end_run_renders_every_step(_: Path) -> None:
     assert done.stdout.count("test k8s::planted::") == 4, done.stdout
     wrong = run(ROOT / "tests/k8s/run", "--dry-run", "--only", "no-such-step")
     assert wrong.returncode == 2 and "--list names them" in wrong.stderr, wrong.stderr
+    wrong = run(ROOT / "tests/k8s/run", "--list", "--earlier-image", "larder:no-commit")
+    assert wrong.returncode == 2 and "6a37dd9=NAME:TAG" in wrong.stderr, wrong.stderr
     assert (
         run(
             ROOT / "tests/k8s/run", "--dry-run", "--only", "install", "--image", "no-tag"

@@ -6,10 +6,11 @@
 | `watch` | the current pods of a release, and a way to reach each of them |
 | `load` | the client: writers, readers, and the ledger of acknowledged writes |
 | `jobs` | a Redis queue with producers and workers, and the record of its jobs |
+| `bench` | `larder bench` in a pod, and its figures |
 | `fleet` | one installation of the chart with its load |
 | `run` | a step, the run of all steps, and the table of results |
 | `planted` | the client against a faulty server, to show that its checks can fail |
-| `steps`, `faults`, `examples`, `roles`, `shards` | the steps |
+| `steps`, `faults`, `examples`, `roles`, `shards`, `spread` | the steps |
 
 The run works on any cluster. The program given by `--node-tool` stops and disconnects machines.
 """

@@ -8,11 +8,12 @@ import sys
 import traceback
 from pathlib import Path
 
-from . import examples, faults, planted, roles, shards, steps  # noqa: F401  (most register steps)
+from . import examples, faults, planted, roles, shards, spread, steps  # noqa: F401  (for the steps)
 from .kube import Failed, command
 from .run import STEPS, Run
 
 CHART = Path(__file__).parents[3] / "charts" / "larder"
+IMAGE = r".+:[A-Za-z0-9_][A-Za-z0-9_.-]*"
 
 
 def options() -> argparse.Namespace:
@@ -32,9 +33,11 @@ def options() -> argparse.Namespace:
     )
     parser.add_argument(
         "--earlier-image",
-        metavar="NAME:TAG",
-        help=f"the image of the commit {shards.EARLIER}, which the step `shards` upgrades; without "
-        "it, that step is skipped",
+        action="append",
+        default=[],
+        metavar="COMMIT=NAME:TAG",
+        help="the image of an earlier release; may be repeated. The step `shards` upgrades "
+        f"{shards.EARLIER}, and `spread` {spread.EARLIER}; without its image, a step is skipped",
     )
     parser.add_argument(
         "--namespace",
@@ -83,9 +86,17 @@ def options() -> argparse.Namespace:
     )
     parser.add_argument("--helm", default="helm", help=argparse.SUPPRESS)
     chosen = parser.parse_args()
-    for flag, image in (("--image", chosen.image), ("--earlier-image", chosen.earlier_image)):
-        if image is not None and not re.fullmatch(r".+:[A-Za-z0-9_][A-Za-z0-9_.-]*", image):
-            parser.error(f"{flag} {image}: write it as NAME:TAG")
+    if not re.fullmatch(IMAGE, chosen.image):
+        parser.error(f"--image {chosen.image}: write it as NAME:TAG")
+    chosen.earlier_images = {}
+    for given in chosen.earlier_image:
+        commit, _, image = given.partition("=")
+        if commit not in (shards.EARLIER, spread.EARLIER) or not re.fullmatch(IMAGE, image):
+            parser.error(
+                f"--earlier-image {given}: write it as {shards.EARLIER}=NAME:TAG or "
+                f"{spread.EARLIER}=NAME:TAG"
+            )
+        chosen.earlier_images[commit] = image
     names = [step.name for step in STEPS]
     wanted = [name for name in (chosen.only or "").split(",") if name]
     unknown = [name for name in wanted if name not in names]

@@ -22,11 +22,11 @@ DEADLINE = 10.0  # seconds for one command
 REST = 0.02  # seconds between two jobs of a producer, and after an error
 
 
-def connect(pod: Pod, password: str) -> redis.Redis:
+def connect(pod: Pod, password: str, database: int = DATABASE) -> redis.Redis:
     """A client of one pod that never repeats a command."""
     return redis.Redis(
         pod.ip,
-        db=DATABASE,
+        db=database,
         password=password,
         decode_responses=True,
         socket_connect_timeout=1.0,

@@ -161,16 +161,15 @@ class Mover:
         self.endpoint.channel.close()
 
 
-def install_earlier(run: Run) -> Fleet:
-    """Installs the earlier release with its own chart, and starts the load."""
+def install_earlier(run: Run, commit: str, token: str = "password") -> Fleet:
+    """Installs an earlier release with its own chart, and starts the load."""
     folder = Path(run.undo.enter_context(tempfile.TemporaryDirectory()))
     archive = folder / "chart.tar"
-    command("git", "-C", REPOSITORY, "archive", "--output", archive, EARLIER, "charts/larder")
+    command("git", "-C", REPOSITORY, "archive", "--output", archive, commit, "charts/larder")
     command("tar", "--extract", "--file", archive, "--directory", folder)
-    repository, _, tag = run.options.earlier_image.rpartition(":")
+    repository, _, tag = run.options.earlier_images[commit].rpartition(":")
     fleet = run.prepare(run.values(*SETTINGS, f"image.repository={repository}", f"image.tag={tag}"))
-    # The Secret of that release has no `password`.
-    fleet.endpoints.token = "token"
+    fleet.endpoints.token = token
     earlier = Helm(run.options.helm, folder / "charts/larder", run.namespace)
     earlier.install(fleet.release, fleet.values)
     fleet.whole(3)
@@ -330,11 +329,12 @@ def shrink(both: Installation) -> None:
     values=lambda run: [run.values(*SETTINGS, "shards=2")],
 )
 def shards(run: Run) -> None:
-    if not run.options.earlier_image:
-        raise Skipped(f"needs --earlier-image, built from the commit {EARLIER}")
+    if EARLIER not in run.options.earlier_images:
+        raise Skipped(f"needs --earlier-image {EARLIER}=NAME:TAG")
     if len([node for node in run.kube.items("nodes") if ready(node)]) < 3:
         raise Skipped("needs three machines")
-    both = Installation(run, install_earlier(run))
+    # The Secret of that release has no `password`.
+    both = Installation(run, install_earlier(run, EARLIER, token="token"))
     for part in (
         grow,
         move_a_queue,
