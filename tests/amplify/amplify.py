@@ -2,7 +2,8 @@
 
 No case is written for a particular command. `plan` asks the server for its rows, finds arguments
 that each accepts, and amplifies them. `sweep` runs the cases, and `measure` takes the figures.
-`fixtures` explains the keys `1`, `2` and `3` in the descriptions of findings.
+`fixtures` explains the keys `1`, `2` and `3` in the descriptions of findings. `spread_cases`
+repeats cases in a spread keyspace.
 """
 
 import argparse
@@ -14,7 +15,9 @@ import tempfile
 from pathlib import Path
 
 import busy_scripts
+import spread_cases
 from case import Case
+from exceptions import ONLY_SPREAD
 from fixtures import KINDS
 from installation import Installation
 from plan import Plan
@@ -29,6 +32,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/amplify/run")
     parser.add_argument("--short", action="store_true", help="the default")
     parser.add_argument("--long", action="store_true", help="run all cases")
+    parser.add_argument("--spread", action="store_true", help="only in a spread keyspace")
     parser.add_argument("--verbose", action="store_true", help="print each request")
     parser.add_argument("rows", nargs="*", type=str.lower, help="only these rows")
     return parser.parse_args()
@@ -51,16 +55,25 @@ def run(options: argparse.Namespace, home: Path, report: Report) -> None:
         is_sampled = kind in FOLLOWER_KINDS and case.rank % FOLLOWER_SAMPLE == 0
         return case.is_core and not case.takes_detour and (has_all_cases or is_sampled)
 
+    def is_planned(row: str) -> bool:
+        is_needed = has_all_cases or not options.spread or row in spread_cases.SPLIT
+        return is_selected(row) and is_needed and row not in ONLY_SPREAD
+
     binary = os.environ["LARDER_BIN"]
     with Installation(binary, home / "shards", [1, 1]) as installation:
         sweep = Sweep(installation, report, options.long, has_all_cases)
-        plan = Plan(sweep, is_selected)
+        plan = Plan(sweep, is_planned)
         report.progress(f"discovered {sum(map(len, plan.cases.values()))} cases")
         # Discovery has changed settings, and left sessions and locks.
         sweep.restart()
         selected = plan.cases if has_all_cases else plan.selection()
-        for kind in KINDS:
+        for kind in [] if options.spread else KINDS:
             sweep.run(kind, selected[kind.name])
+    with Installation(binary, home / "spread", [1, 1, 1]) as installation:
+        plan.sweep = Sweep(installation, report, options.long, has_all_cases)
+        spread_cases.run(plan, is_selected)
+    if options.spread:
+        return
     with Installation(binary, home / "replicas", [3]) as installation:
         if is_selected(busy_scripts.ROW):
             busy_scripts.run(installation, report)

@@ -17,7 +17,13 @@ SKIPPED = {
     "grpc.transferleader": "changes the leader",
     "grpc.setlimits": "changes the max memory of the fixtures",
     "grpc.dropkeyspace": "drops a keyspace",
-    "grpc.spreadkeyspace": "spreads the keyspace of the fixtures",
+}
+
+#: Rows that are sent only where the keyspace is spread, in this order.
+ONLY_SPREAD = {
+    "cluster.countkeysinslot": "is refused in other keyspaces",
+    "cluster.getkeysinslot": "is refused in other keyspaces",
+    "grpc.spreadkeyspace": "spreads database 1, whose moves would count against later cases",
 }
 
 #: Rows without an accepted shape. They are amplified all the same, with their shortest shape.

@@ -144,8 +144,8 @@ SCRIPT_SHA1 = hashlib.sha1(SCRIPT).hexdigest().encode()
 
 
 def source(fixture: str) -> bytes:
-    """The key from which a fixture is copied."""
-    return b"fixture:" + fixture.encode()
+    """The key from which a fixture is copied. It has the hash slot of key `1`."""
+    return b"fixture:{1}" + fixture.encode()
 
 
 class Store:

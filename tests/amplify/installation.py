@@ -13,10 +13,12 @@ from resp import Client
 
 MEMORY_LIMIT = "512Mi"
 PORTS = ("client", "peer", "http", "redis", "redis-cluster")
-#: The Redis database of the probes on shard 0. The next one is on shard 1.
-PROBE_DATABASE = 14
+#: The Redis database of the probes on shard 0. Each further shard has the next one.
+PROBE_DATABASE = 13
 #: A node's threads follow its CPUs. With a fixed number, two clients can occupy all of them.
 CPUS = 2
+#: Spreads the keyspace of the cases, whatever they have sent. The proxy then splits MULTI, too.
+SPREAD = ("keyspace", "spread", "default", "--force", "--split-multi")
 
 
 class Node:
@@ -67,6 +69,8 @@ class Installation:
 
     #: More flags of each node.
     flags: tuple[str, ...] = ()
+    #: Whether `default` is spread over all shards. Then `owner` has only a part of it.
+    is_spread = False
 
     def __init__(self, binary: str, home: Path, sizes: list[int]):
         self.binary, self.home, self.sizes = binary, home, sizes
@@ -105,6 +109,8 @@ class Installation:
         for name, shard, size in keyspaces:
             settings = ["--shard", str(shard), "--max-memory", size, "--policy", "noeviction"]
             self.command(first, "keyspace", "create", str(name), *settings)
+        if self.is_spread:
+            self.command(first, *SPREAD)
 
     def spawn(self, node: Node) -> None:
         peers = [f"{n.ordinal}={n.endpoint('peer')}" for n in self.nodes if n.shard == node.shard]

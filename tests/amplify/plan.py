@@ -10,7 +10,7 @@ import redis_rows
 import redis_shapes
 from case import Case
 from exceptions import REFUSED, SKIPPED
-from fixtures import ALL_TINY, KEYSPACE, KINDS, STRING, source
+from fixtures import ALL_TINY, KEYSPACE, KINDS, STRING, Kind, source
 from redis_cases import RedisCases
 from redis_trials import Trials
 from resp import Client
@@ -23,12 +23,12 @@ KIND_NAMED = {kind.name: kind for kind in KINDS}
 class Plan:
     """The cases by the name of their kind of value."""
 
-    def __init__(self, sweep: Sweep, is_selected: Callable[[str], bool]):
+    def __init__(self, sweep: Sweep, is_selected: Callable[[str], bool], tiny: Kind = ALL_TINY):
         self.sweep, self.report, self.is_selected = sweep, sweep.report, is_selected
         self.cases: dict[str, list[Case]] = defaultdict(list)
         #: The sweep's store when a case runs: the plan outlives the nodes of its discovery.
         self.dump = lambda fixture: self.sweep.store.client.call("DUMP", source(fixture))
-        sweep.store.load(ALL_TINY)
+        sweep.store.load(tiny)
         self.add_redis()
         self.add_lua()
         self.add_grpc()
@@ -68,12 +68,13 @@ class Plan:
         node, store = self.sweep.installation.owner, self.sweep.store
         # Only this port knows the subcommands of CLUSTER.
         client = Client(node.address("redis-cluster"))
-        rows, names = redis_rows.rows(client), redis_rows.special_values(client)
+        rows = redis_rows.rows(client)
+        names = redis_rows.special_values(client, self.dump("string"))
         client.close()
         for row in rows:
             if not self.is_sent(row.name):
                 continue
-            trials = Trials(node, store, row)
+            trials = Trials(node, store, row, self.sweep.installation.is_spread)
             found = {}
             if row.name not in REFUSED:
                 found = redis_shapes.Discovery(trials, list(names)).shapes()

@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 
 from exceptions import SKIPPED
-from fixtures import LARGE_KEY, LIBRARY, SCRIPT, SCRIPT_SHA1, source
+from fixtures import LARGE_KEY, LIBRARY, SCRIPT, SCRIPT_SHA1
 from resp import Client
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -91,13 +91,13 @@ def keywords(command: bytes) -> list[bytes]:
     return sorted({(option or setting).upper() for option, setting in found})
 
 
-def special_values(client: Client) -> dict[bytes, str]:
+def special_values(client: Client, payload: bytes) -> dict[bytes, str]:
     """Arguments that no search could guess, each with its name in descriptions."""
     return {
         SCRIPT: "<script>",
         SCRIPT_SHA1: "<sha1>",
         LIBRARY: "<library>",
-        client.call("DUMP", source("string")): "<payload>",
+        payload: "<payload>",
         client.call("FUNCTION", "DUMP"): "<payload>",
         client.call("CLUSTER", "MYID"): "<node>",
     }

@@ -64,15 +64,17 @@ def refusal(error: bytes) -> Outcome:
 class Trials:
     """Tries the commands of one row."""
 
-    def __init__(self, node: Node, store: Store, row: Row):
+    def __init__(self, node: Node, store: Store, row: Row, is_spread: bool):
         self.node, self.store, self.row = node, store, row
         #: The kind whose tiny fixture is under key `1`.
         self.kind = "string"
         self.port = "redis"
         plain = (b"1",) * row.least
         store.prepare(store.current or self.kind)
-        (outcome,) = self.in_script([plain])
-        self.runs_in_scripts = b"script" not in (outcome.error or b"")
+        # The script has keys of several slots.
+        self.runs_in_scripts = not is_spread and b"script" not in (
+            self.in_script([plain])[0].error or b""
+        )
         if b"cluster support" in (self([plain])[0].error or b""):
             self.port = "redis-cluster"
 

@@ -57,17 +57,20 @@ class Sweep:
         self.connect()
         self.store.load(kind)
 
-    def run(self, kind: Kind, cases: list[Case]) -> None:
+    def run(self, kind: Kind, cases: list[Case]) -> dict[Case, Figures]:
+        """Returns the run with the largest reply of each case."""
+        largest: dict[Case, Figures] = {}
         if not cases:
-            return
+            return largest
         self.store.load(kind)
         for case in cases:
             size, figures = self.climb(case)
+            largest[case] = figures
             if figures.reply_bytes >= LARGE_REPLY_BYTES and not case.takes_detour:
                 self.stall(case, size, figures)
-        self.report.progress(
-            f"{len(cases)} cases on {kind.name}, beside {self.installation.detour}"
-        )
+        where = "spread" if self.installation.is_spread else f"beside {self.installation.detour}"
+        self.report.progress(f"{len(cases)} cases on {kind.name}, {where}")
+        return largest
 
     def stall(self, case: Case, size: int, figures: Figures) -> None:
         """Repeats a case with clients that do not read. The default run has a sample of these."""
@@ -121,7 +124,8 @@ class Sweep:
         # Reads come from a client for each thread of the node. Writes would only conflict.
         clients = CPUS if case.has_size and size > case.first_size and not case.writes else 1
         clients = STALLED_CLIENTS if case.is_stalled else clients
-        probes = [probe for probe in self.probes if probe.node in (node, installation.owner)]
+        involved = installation.nodes if installation.is_spread else (node, installation.owner)
+        probes = [probe for probe in self.probes if probe.node in involved]
         start = case.build(size)
         figures = measure(
             installation.nodes, probes, lambda: start(node, clients, not case.is_stalled)
@@ -163,6 +167,8 @@ class Sweep:
         parts = [case.text.replace("{n}", str(size))]
         if self.store.kind is not KEYSPACE:
             parts.append(f"key 1 is {self.store.kind.name}/{case.fixture}")
+        if self.installation.is_spread:
+            parts.append("in a spread keyspace")
         if case.is_stalled:
             parts.append(f"{STALLED_CLIENTS} clients that do not read")
         if case.takes_detour:
