@@ -19,7 +19,7 @@ use crate::{
     },
     error::{Error, Rejection},
     net::HostPort,
-    service::{ClusterView, offload, wrong_answer},
+    service::{ClusterView, budget, wrong_answer},
     state::{
         DEFAULT_KEYSPACE_NAME, Found, PartitionMap, PartitionSet, Query, Range, Right, SLOTS,
         SLOTS_OF_PARTITION, View, partition_of_slot, slot,
@@ -210,7 +210,7 @@ fn describe(
 
 /// COUNTKEYSINSLOT and GETKEYSINSLOT. As in Redis, a node has no keys in the slots of other shards.
 async fn keys_in_slot(
-    client: &Client,
+    client: &mut Client,
     keyspace: u32,
     name: &str,
     arguments: &Arguments,
@@ -224,22 +224,40 @@ async fn keys_in_slot(
         return Err(Reply::Error(format!("ERR Invalid slot{or_count}")));
     };
     client.check_right(client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME), Right::Read)?;
-    let view = own_partition(client, keyspace, partition_of_slot(wanted)).await?;
-    // Keys with a popular hash tag make a partition large.
-    offload(view.as_ref().map_or(0, |view| 100 * view.keys() as usize), || {
-        let entries = view.iter().flat_map(|view| view.range(Range::default()));
-        let keys = entries.map(|entry| entry.key()).filter(|key| slot(key) == wanted);
-        if is_count {
-            return Ok(Reply::Integer(keys.count() as i64));
+    let reply = |view: Option<View>| {
+        let (mut count, mut keys, mut bytes) = (0_usize, Vec::new(), 0);
+        // Keys with a popular hash tag make a partition large.
+        for entry in view.iter().flat_map(|view| view.range(Range::default())) {
+            budget::step(1 + entry.key().len() / 256)?;
+            if slot(entry.key()) != wanted {
+                continue;
+            }
+            count += 1;
+            if !is_count {
+                if count > most {
+                    break;
+                }
+                bytes += entry.key().len() + size_of::<Reply>();
+                if bytes > MAX_KEYS_BYTES {
+                    return Err(Reply::error("ERR the slot has too many keys; ask for fewer"));
+                }
+                keys.push(Reply::bulk(entry.key()));
+            }
         }
-        let mut bytes = 0;
-        let reply = |key: &[u8]| {
-            bytes += key.len() + size_of::<Reply>();
-            let too_many = || Reply::error("ERR the slot has too many keys; ask for fewer");
-            (bytes <= MAX_KEYS_BYTES).then(|| Reply::bulk(key)).ok_or_else(too_many)
-        };
-        keys.take(most).map(reply).collect::<Result<_, _>>().map(Reply::Array)
-    })
+        if is_count { Ok(count.into()) } else { Reply::Array(keys).within_budget() }
+    };
+    let mut work = client.work();
+    loop {
+        let view = own_partition(client, keyspace, partition_of_slot(wanted)).await?;
+        match work.run(|| reply(view)) {
+            Err(_) if work.must_wait() => {}
+            done => {
+                client.work_of_reply = Some(Box::new(work));
+                return done?;
+            }
+        }
+        client.wait_for_turn(&mut work, None).await?;
+    }
 }
 
 /// The keys of a partition; `None` if another shard has it.

@@ -30,7 +30,7 @@ use crate::{
     observe::Denial,
     service::{
         Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, MemoryPool, Permit, Refusal,
-        RoleId, record_command, wrong_answer,
+        RoleId, WorkBudget, record_command, wrong_answer,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, Found, KeyspaceInfo, Query, Right},
 };
@@ -68,6 +68,8 @@ pub(crate) struct Client {
     pub(crate) reads_locally: bool,
     /// Whether its present command shares the read index of the command before it.
     pub(crate) read_index: ReadIndex,
+    /// The work of a [`Run::Node`] that has ended, if it has a permit for the reply.
+    pub(crate) work_of_reply: Option<Box<WorkBudget>>,
     /// The revision of its last write.
     written: u64,
     /// Whether it has written anything since [`Self::run_steps`] began.
@@ -140,6 +142,7 @@ impl Client {
             keyspace: KeyspaceName::default(),
             reads_locally: false,
             read_index: ReadIndex::Own,
+            work_of_reply: None,
             written: 0,
             has_written: false,
             written_keys: None,
@@ -382,6 +385,7 @@ impl Client {
             keyspace: _,
             reads_locally: _,
             read_index: _,
+            work_of_reply: _,
             written: _,
             has_written: _,
             written_keys: _,

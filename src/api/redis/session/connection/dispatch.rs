@@ -185,6 +185,9 @@ impl Handler<'_> {
             Ok(Run::Node(run)) => {
                 self.begin().await?;
                 let reply = self.client.run_steps(run, arguments).await;
+                if let Some(mut work) = self.client.work_of_reply.take() {
+                    self.take_permit(&mut work, &reply);
+                }
                 self.answer(reply).await?;
                 return Ok(None);
             }
