@@ -486,10 +486,17 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let mut frames = self.frames();
             let (unanswered, term) = (frames.unanswered.clone(), first.vote.leader_id.term);
             let previous = first.prev_log_id.map_or(0, |previous| previous.index);
+            // openraft also tells a member of commits while it gets a snapshot. If that failed, the
+            // backoff would delay the entries after the snapshot, until these are purged too.
+            let only_commits =
+                first.entries.is_empty() && self.context.transfers.is_too_far_behind(previous);
             let requests = stream::iter([first]).chain(self.context.commit_news.join(input));
             let requests = requests.map(move |request| frames.next(request));
-            let answers = self.open(requests, unanswered, &option).await?;
-            Ok(self.hold_back(term, self.end_if_too_far_behind(previous, answers)))
+            let mut answers = self.open(requests, unanswered, &option).await?;
+            if !only_commits {
+                answers = self.end_if_too_far_behind(previous, answers);
+            }
+            Ok(self.hold_back(term, answers))
         })
     }
 

@@ -39,6 +39,11 @@ impl SnapshotTransfers {
         self.forced.send_if_modified(|forced| std::mem::replace(forced, wanted) != wanted);
     }
 
+    /// Whether a member with this last entry must get a snapshot instead of entries.
+    pub(crate) fn is_too_far_behind(&self, matched: u64) -> bool {
+        matched < *self.forced.borrow()
+    }
+
     /// Returns once a member must get a snapshot instead of entries. `matched` is its last entry.
     pub(crate) async fn until_too_far_behind(&self, matched: &AtomicU64) {
         // The sender lives as long as self: waiting cannot fail.
