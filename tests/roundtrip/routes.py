@@ -58,6 +58,9 @@ def backup_and_restore(setting: Setting) -> list[str]:
     file = setting.home / "larder.backup"
     file.unlink(missing_ok=True)
     setting.source.tool("backup", file)
+    # In an empty cluster, the restore would spread what was spread.
+    if setting.source.is_spread:
+        setting.target.write({SPARE: [["SET", "other", "key"]]})
     setting.target.tool("restore", file, "--restart")
     return differences(setting.expected, contents(setting.target))
 

@@ -96,7 +96,7 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// If another command has changed the plan, or the keyspace was dropped.
-pub(super) async fn follow(
+pub(in crate::cmd) async fn follow(
     client: &Client,
     printer: Printer,
     name: &str,
@@ -148,7 +148,7 @@ pub(super) async fn follow(
 }
 
 /// Says how far a keyspace is spread or gathered, and why it waits.
-pub(super) fn describe(progress: &SpreadProgress) -> String {
+pub(in crate::cmd) fn describe(progress: &SpreadProgress) -> String {
     let SpreadProgress { name, done, moves_left, waiting, active_shards, .. } = progress;
     let shards = count(u64::from(*active_shards), "shard");
     let left = count(u64::from(*moves_left), "move");
@@ -163,5 +163,6 @@ pub(super) fn describe(progress: &SpreadProgress) -> String {
         (None, None) => format!("is being spread over {shards}: {left} left"),
     };
     let why = if waiting.is_empty() { String::new() } else { format!("; waits: {waiting}") };
-    format!("keyspace {name} {state}{why}")
+    let multi = if progress.split_multi { " (with --split-multi)" } else { "" };
+    format!("keyspace {name} {state}{multi}{why}")
 }

@@ -31,11 +31,11 @@ use super::{gathering::Gathering, long_ttl, sending::Sender, versions::Versions}
 use crate::{
     client::{
         AnyEntry, AnyValue, Applied, BatchOutcome, Client, ClientError, Condition, Consistency,
-        Element, ElementsType, Hash, Operation, Refusal, SetOptions, Ttl,
+        Element, ElementsType, Hash, Operation, PlacedKeyspace, Refusal, SetOptions, Ttl,
     },
     state::{
-        ENTRY_OVERHEAD_BYTES, Fields, MAX_HASH_FIELDS, MAX_VALUE_BYTES, validate_key,
-        validate_value,
+        ENTRY_OVERHEAD_BYTES, Fields, MAX_HASH_FIELDS, MAX_VALUE_BYTES, PartitionSet, partition,
+        validate_key, validate_value,
     },
 };
 
@@ -422,9 +422,12 @@ impl Bulk {
         if self.options.evict {
             return Ok(());
         }
-        let (room, cap) = room(self.client(), &self.keyspace).await?;
+        let rooms = rooms(self.client(), &self.keyspace).await?;
         self.room = None;
-        if room < key.counted() { Err(no_room(&self.keyspace, cap)) } else { Ok(()) }
+        match rooms.iter().find(|room| room.partitions.has(partition(&key.key))) {
+            Some(room) if room.bytes < key.counted() => Err(no_room(&self.keyspace, room.cap)),
+            _ => Ok(()),
+        }
     }
 
     /// Waits until at most so many batches are in flight.
@@ -467,13 +470,18 @@ impl Bulk {
         if self.room.is_none_or(|room| room < needed) {
             // Only then do the counted bytes include all that was sent.
             self.drain(0).await?;
-            let (room, cap) = room(self.client(), &self.keyspace).await?;
-            self.room = Some(room);
-            // Some of the keys may exist already, and take no further room.
-            if room < needed
-                && growth(self.client(), &self.keys, self.options.replace).await? > room
-            {
-                return Err(no_room(&self.keyspace, cap));
+            let rooms = rooms(self.client(), &self.keyspace).await?;
+            // The next keys may all go to the fullest shard.
+            self.room = Some(rooms.iter().map(|room| room.bytes).min().unwrap_or(u64::MAX));
+            for Room { partitions, bytes, cap } in rooms {
+                let keys = self.keys.iter().filter(|one| partitions.has(partition(&one.key)));
+                let keys: Vec<_> = keys.collect();
+                // Some of the keys may exist already, and take no further room.
+                if keys.iter().map(|one| one.counted()).sum::<u64>() > bytes
+                    && growth(self.client(), &keys, self.options.replace).await? > bytes
+                {
+                    return Err(no_room(&self.keyspace, cap));
+                }
             }
         }
         self.room = self.room.map(|room| room.saturating_sub(needed));
@@ -481,25 +489,38 @@ impl Bulk {
     }
 }
 
-/// The bytes that a keyspace has room for, and its cap. Those of a spread keyspace are the ones on
-/// its fullest shard, because the next keys may all go there.
-async fn room(client: &Client, name: &str) -> Result<(u64, u64), ClientError> {
+/// The free bytes of a keyspace on one shard, and its cap there.
+struct Room {
+    partitions: PartitionSet,
+    bytes: u64,
+    cap: u64,
+}
+
+/// The room on each shard where the keyspace has a cap.
+async fn rooms(client: &Client, name: &str) -> Result<Vec<Room>, ClientError> {
+    let room = |partitions, used, cap: u64| {
+        (cap > 0).then_some(Room { partitions, bytes: cap.saturating_sub(used), cap })
+    };
     let all = client.keyspaces().await?.keyspaces;
-    let uses: Vec<_> = match all.iter().find(|keyspace| keyspace.name == name) {
+    Ok(match all.iter().find(|keyspace| keyspace.name == name) {
         Some(keyspace) if keyspace.spread => {
             let placed = client.shards().await?.shards.into_iter().flat_map(|one| one.keyspaces);
-            let placed = placed.filter(|one| one.name == name);
-            placed.map(|one| (one.bytes, one.effective_cap_bytes)).collect()
+            let of_shard = |one: PlacedKeyspace| {
+                room(one.partitions.into_iter().collect(), one.bytes, one.effective_cap_bytes)
+            };
+            placed.filter(|one| one.name == name).filter_map(of_shard).collect()
         }
         // If the keyspace is missing, the write says so.
-        found => found.iter().map(|one| (one.bytes, one.effective_cap_bytes)).collect(),
-    };
-    let capped = uses.into_iter().filter(|(_, cap)| *cap > 0);
-    Ok(capped.map(|(bytes, cap)| (cap.saturating_sub(bytes), cap)).min().unwrap_or((u64::MAX, 0)))
+        found => {
+            let whole =
+                found.and_then(|it| room(PartitionSet::ALL, it.bytes, it.effective_cap_bytes));
+            whole.into_iter().collect()
+        }
+    })
 }
 
 /// By how many counted bytes the keyspace grows at most if these keys are written.
-async fn growth(client: &Client, keys: &[BulkKey], replace: bool) -> Result<u64, ClientError> {
+async fn growth(client: &Client, keys: &[&BulkKey], replace: bool) -> Result<u64, ClientError> {
     let mut growth = 0;
     for some in keys.chunks(READS_IN_FLIGHT) {
         let reads = some.iter().map(|key| client.get_any(key.key.clone(), Consistency::default()));
@@ -524,8 +545,8 @@ fn no_room(keyspace: &str, cap: u64) -> ClientError {
         applied: Applied::No,
         message: format!(
             "the keyspace {keyspace:?} is full ({cap} bytes), and the next keys would evict \
-             others; give it more memory (larder keyspace set, larder limits set), or allow it \
-             with --evict"
+             others; give it more memory (larder keyspace set, larder limits set) or more shards \
+             (larder keyspace spread), or allow it with --evict"
         ),
         leader: None,
         retry_after: None,

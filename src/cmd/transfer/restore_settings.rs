@@ -9,13 +9,16 @@ use tonic::Code;
 
 use crate::{
     backup::{Head, KeyspaceHead},
-    client::{Applied, Client, ClientError, KeyspaceChange, KeyspaceOptions, Policy, Shard},
-    cmd::{Failure, PolicyName, Printer},
+    client::{
+        Applied, Client, ClientError, KeyspaceChange, KeyspaceOptions, Policy, Shard, SpreadOptions,
+    },
+    cmd::{Failure, PolicyName, Printer, admin::keyspace_spread},
     state::DEFAULT_KEYSPACE_NAME,
 };
 
 /// Creates the missing keyspaces with their settings. An empty cluster also takes the total cap and
-/// the policy of "default", if `whole` is set.
+/// the policy of "default", if `whole` is set. With several shards, these keyspaces are spread if
+/// they were before.
 ///
 /// # Errors
 /// If the cluster refuses a setting. Each error says what to do before the next attempt.
@@ -41,13 +44,19 @@ pub(crate) async fn apply(
     }
     for (saved, target) in head.keyspaces.iter().zip(targets) {
         let Some(name) = target else { continue };
-        if !existing.iter().any(|keyspace| keyspace.name == **name) {
-            let shards =
-                if several { candidates(&client.shards().await?.shards, saved) } else { vec![0] };
-            let shard = create(client, name, saved, &shards).await?.filter(|_| several);
+        let present = existing.iter().find(|keyspace| keyspace.name == **name);
+        let takes_default = whole && is_empty && **name == *DEFAULT_KEYSPACE_NAME;
+        let spreads = several && saved.spread_over > 1 && !present.is_some_and(|one| one.spread);
+        if present.is_none() {
+            let all = if several { client.shards().await?.shards } else { Vec::new() };
+            let shards = if several { candidates(&all, saved) } else { vec![0] };
+            let active = if spreads { all.iter().filter(|one| !one.draining).count() } else { 1 };
+            let cap_bytes = cap_of(saved, active);
+            let options = KeyspaceOptions { cap_bytes, policy: policy(saved)? };
+            let shard = create(client, name, options, &shards).await?.filter(|_| several);
             let place = shard.map(|shard| format!(" on shard {shard}")).unwrap_or_default();
             printer.note(&format!("created the keyspace {name}{place}"));
-        } else if whole && is_empty && **name == *DEFAULT_KEYSPACE_NAME {
+        } else if takes_default {
             let change = KeyspaceChange { policy: Some(policy(saved)?), ..Default::default() };
             match client.set_keyspace(name, change).await {
                 Ok(_) => {}
@@ -59,6 +68,34 @@ pub(crate) async fn apply(
                     return Err(stopped(what, cause, "run the same command again"));
                 }
             }
+        }
+        if spreads && (present.is_none() || takes_default) {
+            spread(client, printer, name).await?;
+        } else if spreads {
+            printer.note(&format!(
+                "the keyspace {name} was spread over {} shards, and is on one here; if it does not \
+                 fit, run larder keyspace spread {name}",
+                saved.spread_over
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Spreads an empty keyspace. If the cluster refuses that, its keys may still fit on one shard.
+async fn spread(client: &Client, printer: Printer, name: &str) -> Result<(), Failure> {
+    // Its clients have kept the slot rule before.
+    match client.spread_keyspace(name, SpreadOptions { force: true, split_multi: None }).await {
+        Ok(_) => {
+            let reached = keyspace_spread::follow(client, printer, name, None).await?;
+            printer.note(&keyspace_spread::describe(&reached));
+        }
+        Err(error) if error.applied() == Applied::No && !error.is_unavailable() => {
+            printer.warn(&format!("the keyspace {name} is not spread again: {error}"));
+        }
+        Err(cause) => {
+            let again = format!("run larder keyspace spread {name}, and the same command again");
+            return Err(stopped(&format!("cannot spread the keyspace {name}"), cause, &again));
         }
     }
     Ok(())
@@ -82,9 +119,10 @@ fn cap_of_each(head: &Head, shards: usize) -> u64 {
     head.cap_bytes.saturating_mul(used.div_ceil(shards.max(1) as u64))
 }
 
-/// The cap of a keyspace that is created on one shard. That of a spread one applied on each.
-fn cap_of(saved: &KeyspaceHead) -> u64 {
-    saved.cap_bytes.saturating_mul(saved.spread_over.max(1).into())
+/// The cap of a keyspace that gets so many shards. That of a spread one applies on each.
+fn cap_of(saved: &KeyspaceHead, shards: usize) -> u64 {
+    let before = u64::from(saved.spread_over.max(1));
+    saved.cap_bytes.saturating_mul(before.div_ceil(shards.max(1) as u64))
 }
 
 /// The numbers of all shards, in the order in which to try them for this keyspace.
@@ -99,7 +137,7 @@ fn candidates(shards: &[Shard], saved: &KeyspaceHead) -> Vec<u32> {
     order.sort_by_key(|shard| {
         let room = shard.available_bytes.unwrap_or(u64::MAX);
         let is_own = own.is_some_and(|own| own.number == shard.number);
-        (!shard.answers || shard.draining, room < cap_of(saved), !is_own, Reverse(room))
+        (!shard.answers || shard.draining, room < cap_of(saved, 1), !is_own, Reverse(room))
     });
     order.into_iter().map(|shard| shard.number).collect()
 }
@@ -109,10 +147,9 @@ fn candidates(shards: &[Shard], saved: &KeyspaceHead) -> Vec<u32> {
 async fn create(
     client: &Client,
     name: &str,
-    saved: &KeyspaceHead,
+    options: KeyspaceOptions,
     shards: &[u32],
 ) -> Result<Option<u32>, Failure> {
-    let options = KeyspaceOptions { cap_bytes: cap_of(saved), policy: policy(saved)? };
     let mut refusal = None;
     for &shard in shards {
         match client.create_keyspace_on(name, options, shard).await {
@@ -167,7 +204,7 @@ mod tests {
         let head = Head { cap_bytes: 100, keyspaces: keyspaces.into(), ..Head::default() };
         assert_eq!([1, 2, 3, 4].map(|shards| cap_of_each(&head, shards)), [300, 200, 100, 100]);
         let spread = KeyspaceHead { spread_over: 3, cap_bytes: 10, ..KeyspaceHead::default() };
-        assert_eq!(cap_of(&spread), 30);
+        assert_eq!([1, 2, 3, 4].map(|shards| cap_of(&spread, shards)), [30, 20, 10, 10]);
         let head = Head { keyspaces: vec![spread], ..head };
         assert_eq!([1, 2, 3, 4].map(|shards| cap_of_each(&head, shards)), [300, 200, 100, 100]);
     }
