@@ -54,6 +54,12 @@ async fn says(node: &Node, command: &str) -> String {
     text(&output.stdout) + &said(&output)
 }
 
+/// Drains all shards into shard 0, which has one node.
+async fn drain(all: &mut Installation) {
+    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
+    restart(&mut all.shards[0].nodes[0]).await;
+}
+
 async fn json_of(node: &Node, command: &str) -> Value {
     let arguments: Vec<_> = command.split(' ').chain(["--output", "json"]).collect();
     serde_json::from_slice(&cli(node, &arguments).await.stdout).unwrap()
@@ -133,8 +139,7 @@ async fn default_goes_from_one_shard_to_three_and_back_while_clients_use_it() {
         assert_eq!((listed.keys, listed.spread, shard.cap_bytes), (sum, true, 64 * MIB));
     }
 
-    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
-    restart(&mut all.shards[0].nodes[0]).await;
+    drain(&mut all).await;
     count_during(&all.at(2), &mut counters, rebalanced(&all, 1)).await;
     assert_eq!(assert_layout(&all, "default", 1).await, [sum]);
     emptied(&all, 1).await;
@@ -197,7 +202,7 @@ async fn a_spread_keyspace_has_one_set_of_settings_and_waits_for_memory() {
     // The node that counts has nothing of the keyspace, and is not the one that is asked.
     let mut redis = Redis::at(&all, 0, 1).await;
     redis.script("SET a 1 => OK\nRENAME a b => OK\nDEL b => 1").await;
-    assert_refused(second, "keyspace spread 1", "keyspace spread 1 --force");
+    assert_refused(second, "keyspace spread 1 --split-multi", "spread 1 --force --split-multi");
     assert!(!keyspace(&all.at(1), "1").await.spread);
     let spread = json_of(second, "keyspace spread 1 --force --split-multi").await;
     let progress = json!({
@@ -206,6 +211,7 @@ async fn a_spread_keyspace_has_one_set_of_settings_and_waits_for_memory() {
     });
     assert_eq!(spread, json!({ "spread": "1", "progress": progress }));
     assert_eq!(json_of(first, "keyspace spread 1").await, spread, "nothing changes");
+    assert!(says(first, "shards").await.contains("over 2 shards (with --split-multi)"));
     assert_refused(first, "keyspace move 1 --cancel", "cannot be cancelled");
 
     // Each shard adds room.
@@ -222,8 +228,7 @@ async fn a_spread_keyspace_has_one_set_of_settings_and_waits_for_memory() {
     assert_refused(first, "keyspace move 1 --shard 0", "less than a tenth");
     assert_refused(first, "keyspace set 1 --max-memory 100KiB", "would evict");
 
-    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
-    restart(&mut all.shards[0].nodes[0]).await;
+    drain(&mut all).await;
     let (first, second) = (all.node(0), all.node(1));
     let said = comes_to_say(first, "shards", "would leave less than a tenth").await;
     assert!(said.contains("PARTITIONS") && said.contains("draining"), "{said}");
@@ -286,8 +291,7 @@ async fn a_drain_keeps_a_keyspace_gathered_and_passes_one_that_fits_nowhere() {
     says(first, "keyspace spread default --split-multi").await;
     says(first, "keyspace move default --shard 1").await;
 
-    all.shards[0].nodes[0].args.extend(["--active-shards", "1"].map(str::to_owned));
-    restart(&mut all.shards[0].nodes[0]).await;
+    drain(&mut all).await;
     all.settled("small", 0).await;
     comes_to_say(all.node(0), "shards", "too little free memory for the keyspace large").await;
     comes_to_say(all.node(0), "events", "default has moved to shard 0").await;
@@ -307,14 +311,14 @@ async fn a_drain_keeps_a_keyspace_gathered_and_passes_one_that_fits_nowhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_does_not_fit_leaves_room_for_clients() {
-    let all = Installation::start(&[1, 1]).await;
+    let mut all = Installation::start(&[1, 1]).await;
     let first = all.node(0);
     // Keys without a TTL cannot be evicted.
     says(first, "keyspace create 1 --max-memory 1MiB --policy volatile").await;
     says(first, "keyspace spread 1").await;
     fill(&all.at(0), "1", 300).await;
-    says(first, "keyspace move 1 --shard 0 --no-wait").await;
-    comes_to_say(first, "shards", "is at its max memory on shard 0").await;
+    drain(&mut all).await;
+    comes_to_say(all.node(0), "shards", "is at its max memory on shard 0").await;
     assert!(all.list(0).await.unwrap()[0].bytes <= MIB - MIB / 20);
     // This key is in partition 51.
     all.at(1).call(set("1", "b", "x".repeat(20_000))).await.unwrap();
@@ -335,4 +339,46 @@ async fn a_max_memory_must_fit_on_each_shard_and_four_keyspaces_are_spread() {
     all.balanced("a").await;
     assert_refused(first, "keyspace set a --max-memory 30MiB --evict", "available");
     says(first, "keyspace set a --max-memory 10MiB --evict").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_spreads_what_was_spread_and_a_gather_evicts_nothing() {
+    let (old, new) = tokio::join!(Installation::start(&[1, 1]), Installation::start(&[1, 1]));
+    let backup = old.shards[0].home().join("spread.backup").display().to_string();
+    says(old.node(0), "keyspace create 1 --max-memory 1MiB --policy allkeys").await;
+    for name in ["default", "1"] {
+        old.spread(name).await;
+        fill(&old.at(0), name, 300).await;
+    }
+    assert_refused(old.node(0), "keyspace move 1 --shard 0", "would evict keys");
+    let refused = Redis::connect(&old, 0).await.try_ask("MULTI\nSET a 1\nSET b 1\nEXEC").await;
+    assert!(refused.unwrap().contains("--split-multi"));
+    says(old.node(0), &format!("backup {backup}")).await;
+
+    says(new.node(0), &format!("restore {backup}")).await;
+    for name in ["default", "1"] {
+        assert_eq!(assert_layout(&new, name, 2).await.iter().sum::<u64>(), 300);
+    }
+    assert_eq!(keyspace(&new.at(0), "1").await.cap_bytes, MIB);
+    says(new.node(0), "keyspace create plain --max-memory 8MiB").await;
+    let said = says(new.node(0), &format!("restore {backup} --keyspace 1=plain")).await;
+    assert!(said.contains("larder keyspace spread plain"), "{said}");
+    assert!(!keyspace(&new.at(0), "plain").await.spread);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_cannot_fit_evicts_nothing() {
+    let mut all = Installation::start(&[1, 1]).await;
+    says(all.node(0), "limits set --max-memory 8MiB").await;
+    says(all.node(0), "keyspace create large --max-memory 7MiB").await;
+    all.spread("default").await;
+    fill(&all.at(0), "", 100).await;
+    // These keys are in partition 190, on shard 1.
+    for key in 0..3 {
+        all.at(1).call(set("", format!("{{foo}}{key}"), "x".repeat(500_000))).await.unwrap();
+    }
+    drain(&mut all).await;
+    comes_to_say(all.node(0), "shards", "partition 190 has").await;
+    let found = keyspace(&all.at(0), "default").await;
+    assert_eq!((found.keys, found.evictions), (103, 0));
 }

@@ -32,7 +32,8 @@ pub(super) const CERTAIN_AFTER: Duration = Duration::from_secs(5);
 The command waits until the keyspace has arrived, and says why if the move is stalled. Ctrl-C
 ends only the command: the move continues, and larder shards shows it. \"default\" stays on shard
 0, unless it is spread. A spread keyspace is gathered: all its partitions move to the shard, and
-until the last one has arrived, requests that span hash slots are refused.
+until the last one has arrived, requests that span hash slots are refused. That cannot be
+cancelled, but larder keyspace spread reverses it.
 
 Examples:
   larder keyspace move sessions --shard 1
@@ -102,7 +103,7 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: MoveArgs) -> Re
         signal = signals.next() => {
             printer.note(&format!(
                 "no longer waiting; a move that has begun continues: see larder shards, or cancel \
-                 it with larder keyspace move {name} --cancel"
+                 it with larder keyspace move {name} --cancel, unless the keyspace is spread"
             ));
             return Err(ended_by(signal.as_raw()));
         }

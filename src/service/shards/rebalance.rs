@@ -171,7 +171,18 @@ fn check_move(
     if one.policy == Policy::NoEviction && bytes > 0 && used + bytes > usable(cap) {
         return Err(format!(
             "the keyspace cannot evict, and a partition of {} would leave less than a tenth of \
-             its max memory of {} free on shard {target}; delete keys, or raise the max memory",
+             its max memory of {} free on shard {target}; delete keys, raise the max memory, or \
+             use more shards",
+            size(bytes),
+            size(cap)
+        ));
+    }
+    // Its copy would evict all other keys there, and then fail.
+    if bytes > usable(cap) {
+        return Err(format!(
+            "partition {} has {}, too much for the keyspace's max memory of {} on shard {target}; \
+             give that shard more memory, or delete the partition's large keys",
+            one.partition.unwrap_or(0),
             size(bytes),
             size(cap)
         ));

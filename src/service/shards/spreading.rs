@@ -103,6 +103,14 @@ impl Shards {
                     size(cap)
                 )));
             }
+            if elsewhere.is_some() && (1..bytes).contains(&cap) {
+                return Err(Error::Invalid(format!(
+                    "the keyspace {name} has {}, so its max memory of {} on shard {target} would \
+                     evict keys; delete keys, or raise the max memory",
+                    size(bytes),
+                    size(cap)
+                )));
+            }
             let splits_multi = table.splits_multi(id) == Some(true);
             Ok(Some(ShardStep::SetSpread { keyspace: id, splits_multi, gathers_at: Some(target) }))
         };
@@ -248,11 +256,13 @@ fn step_to_spread(
     let splits_multi = splits_multi.or(present) == Some(true);
     let has_begun = present.is_some() && table.gathers_at(keyspace).is_none();
     if cross_slot > 0 && !has_begun {
+        let flag = if splits_multi { " --split-multi" } else { "" };
         return Err(Error::Invalid(format!(
             "the keyspace {name} was not spread: since they started, nodes have counted requests \
              in it that span hash slots ({cross_slot}), and these would fail with CROSSSLOT; the \
-             nodes' logs name their clients; give such keys a common hash tag, then run `larder \
-             keyspace spread {name} --force`"
+             nodes' logs name their clients (restore, load and import count too, but keep \
+             working); give such keys a common hash tag, then run `larder keyspace spread {name} \
+             --force{flag}`"
         )));
     }
     Ok(match table.is_spread(keyspace) {

@@ -97,9 +97,13 @@ impl Client {
         let Err(refusal) = all.slot() else { return Ok(false) };
         let map = self.node.frontend.partition_map(&self.keyspace);
         let splits = map.is_some_and(|map| map.has_slot_rule() && map.splits_multi());
-        if is_plain && all.watched().is_empty() && splits {
-            return Ok(true);
-        }
+        let refusal = match refusal {
+            _ if !(is_plain && all.watched().is_empty()) => refusal,
+            _ if splits => return Ok(true),
+            other => Rejection::CrossSlot(
+                format!("{other}; if this need not be atomic, spread with --split-multi").into(),
+            ),
+        };
         self.allow_cross_slot("exec", refusal).map(|()| false)
     }
 
