@@ -13,6 +13,9 @@ collections: A queue and a large set move, each while 64 clients change it.
 hop: 64 clients send Gets and Sets to the nodes of another shard, to the nodes of the owner, and to
 the owner's leader. The three take short turns, so that a change of the machine's speed affects all.
 
+spread: On three shards of one node each, a large keyspace is spread and gathered again, while 64
+clients use it through all nodes.
+
 The binary is $LARDER_BIN, or else that of `cargo build --release`. The figures are also written to
 target/shards/report.json. The exit code is 1 if a target is missed. Each node of a shard holds the
 keyspace, so a move needs about 8 times its size in memory, and more than that on disk.
@@ -30,6 +33,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -41,6 +45,7 @@ HOST = f"127.251.{os.getpid() // 250 % 250}.{1 + os.getpid() % 250}"
 CLIENT, PEER, HTTP, REDIS = range(4)
 # The nodes of each shard.
 SHARDS = [[0, 1, 2], [3, 4, 5]]
+SINGLE_NODES = [[0], [1], [2]]
 CLIENTS = 64
 # As in load.c. A key has 12 bytes, and each entry counts 96 more.
 VALUE_BYTES, JOB_BYTES = 1000, 100
@@ -52,6 +57,7 @@ AFTERMATH, AFTERMATH_PER_GB = 3, 45
 STEADY_MS = 25
 
 MOST_WAIT_MS, LEAST_SHARE, LEAST_HOP_RATIO = 100, 0.7, 0.6
+MOST_REBALANCE_WAIT_MS = 150
 
 
 class Failure(Exception):
@@ -78,12 +84,12 @@ def http(node, path):
 
 
 class Installation:
-    """Six new nodes. They end with `stack`."""
+    """New nodes. They end with `stack`."""
 
-    def __init__(self, stack, binary, home):
+    def __init__(self, stack, binary, home, shards: list[list[int]]):
         self.binary, self.home, self.stack = binary, home, stack
-        listed = [f"{s}={address(n, CLIENT)}" for s, nodes in enumerate(SHARDS) for n in nodes]
-        for shard, nodes in enumerate(SHARDS):
+        listed = [f"{s}={address(n, CLIENT)}" for s, nodes in enumerate(shards) for n in nodes]
+        for shard, nodes in enumerate(shards):
             peers = [f"{name}={address(node, PEER)}" for name, node in enumerate(nodes)]
             for name, node in enumerate(nodes):
                 data = home / f"data-{node}"
@@ -104,7 +110,7 @@ class Installation:
                     process = subprocess.Popen([binary, "serve", *flags], stdout=log, stderr=log)
                 stack.callback(end, process)
         deadline = time.monotonic() + 60
-        for node in sum(SHARDS, []):
+        for node in sum(shards, []):
             while True:
                 try:
                     http(node, "/readyz")
@@ -194,8 +200,11 @@ class Load:
         return max((wait for at, _, _, wait in self.lines if begin < at <= until), default=0)
 
 
-def move_under(installation, options, database, loads, aftermath=AFTERMATH, control=False):
-    """Moves a database to shard 1. The first load uses it. Returns what the clients saw.
+def move_under(
+    installation, options, database, loads, aftermath=AFTERMATH, control=False, command=()
+):
+    """Moves a database to shard 1, or by `command`. The first load uses it. Returns what the
+    clients saw.
 
     With `control`, they then go on for as long again.
     """
@@ -203,7 +212,7 @@ def move_under(installation, options, database, loads, aftermath=AFTERMATH, cont
     before = time.monotonic()
     time.sleep(options.seconds_before)
     begin = time.monotonic()
-    installation.larder("keyspace", "move", database, "--shard", 1)
+    installation.larder(*command or ["keyspace", "move", database, "--shard", 1])
     arrival = time.monotonic()
     settled = arrival + aftermath
     time.sleep(aftermath + control * (settled - begin))
@@ -332,11 +341,31 @@ def measure_hop(installation, options, judge):
     return report
 
 
+def measure_spread(
+    installation: Installation, options: argparse.Namespace, judge: Callable[[str, bool], None]
+) -> dict[str, dict[str, float]]:
+    keys, report = options.megabytes * 1_000_000 // ENTRY_BYTES, {}
+    fill(0, keys)
+    for name, *flags in [["spread"], ["move", "--shard", "0"]]:
+        load = Load(installation, options, "keys", 0, CLIENTS, keys, sum(SINGLE_NODES, []))
+        command = ["keyspace", name, "default", *flags]
+        seen = report[name] = move_under(installation, options, 0, [load], command=command)
+        describe(f"With `{name}`, the partitions of {options.megabytes:,} MB", seen)
+        wait, most = seen["longest_wait_ms"], MOST_REBALANCE_WAIT_MS
+        judge(f"longest wait {wait:.0f} ms, at most {most} ms", wait <= most)
+        share = seen["share_of_before"]
+        judge(f"throughput {share:.0%} of before, at least {LEAST_SHARE:.0%}", share >= LEAST_SHARE)
+        found, errors = int(redis(0, [["DBSIZE"]])), seen["errors"]
+        judge(f"{found:,} of {keys:,} keys, {errors} errors", (found, errors) == (keys, 0))
+    return report
+
+
 PARTS = {
     "move": measure_move,
     "steady": measure_steady,
     "collections": measure_collections,
     "hop": measure_hop,
+    "spread": measure_spread,
 }
 
 
@@ -398,7 +427,9 @@ def main():
     try:
         for name in options.only or PARTS:
             with ExitStack() as stack:
-                report[name] = PARTS[name](Installation(stack, binary, home), options, judge)
+                shards = SINGLE_NODES if name == "spread" else SHARDS
+                installation = Installation(stack, binary, home, shards)
+                report[name] = PARTS[name](installation, options, judge)
             (OUT / "report.json").write_text(json.dumps(report, indent=2) + "\n")
     except (Failure, OSError, subprocess.SubprocessError) as error:
         sys.exit(f"benches/shards/run: {error}\nThe nodes' logs are in {home}")
