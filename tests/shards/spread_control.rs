@@ -202,7 +202,7 @@ async fn a_spread_keyspace_has_one_set_of_settings_and_waits_for_memory() {
     // The node that counts has nothing of the keyspace, and is not the one that is asked.
     let mut redis = Redis::at(&all, 0, 1).await;
     redis.script("SET a 1 => OK\nRENAME a b => OK\nDEL b => 1").await;
-    assert_refused(second, "keyspace spread 1 --split-multi", "spread 1 --force --split-multi");
+    assert_refused(second, "keyspace spread 1 --split-multi", "repeat the command with --force");
     assert!(!keyspace(&all.at(1), "1").await.spread);
     let spread = json_of(second, "keyspace spread 1 --force --split-multi").await;
     let progress = json!({

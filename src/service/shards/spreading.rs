@@ -256,13 +256,11 @@ fn step_to_spread(
     let splits_multi = splits_multi.or(present) == Some(true);
     let has_begun = present.is_some() && table.gathers_at(keyspace).is_none();
     if cross_slot > 0 && !has_begun {
-        let flag = if splits_multi { " --split-multi" } else { "" };
         return Err(Error::Invalid(format!(
             "the keyspace {name} was not spread: since they started, nodes have counted requests \
              in it that span hash slots ({cross_slot}), and these would fail with CROSSSLOT; the \
              nodes' logs name their clients (restore, load and import count too, but keep \
-             working); give such keys a common hash tag, then run `larder keyspace spread {name} \
-             --force{flag}`"
+             working); give such keys a common hash tag, then repeat the command with --force"
         )));
     }
     Ok(match table.is_spread(keyspace) {
