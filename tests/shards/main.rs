@@ -41,6 +41,7 @@ mod spread_control;
 mod spread_histories;
 mod spread_proxy;
 mod spread_zones;
+mod stale_address;
 mod support;
 mod watch;
 mod witnesses;

@@ -13,6 +13,7 @@ use super::{
     changes::changes_answer,
     frames::Outbox,
     inbound::{CALL_BYTES, Inbound, InboundCall},
+    link::WRONG_NODE,
     reads::{group_of, read_answer},
     unreadable,
     wire::{encode, reply},
@@ -138,13 +139,13 @@ impl Answering {
         let (number, theirs) = (self.shards.number, &call.installation);
         if call.shard != number {
             return Err(Error::Unavailable(format!(
-                "the node belongs to shard {number}; correct the setting `shards`"
+                "{WRONG_NODE} shard {number}; correct the setting `shards`"
             )));
         }
         match self.shards.installation() {
             Some(own) if own[..] == theirs[..] => Ok(()),
             Some(own) if !theirs.is_empty() => Err(Error::Unavailable(format!(
-                "the node belongs to another installation, {}; correct the setting `shards`",
+                "{WRONG_NODE} another installation, {}; correct the setting `shards`",
                 ClusterId(own)
             ))),
             _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),

@@ -34,6 +34,9 @@ use crate::{
 /// The path of the stream.
 pub const LINK_PATH: &str = "/larder.link.v1/Link";
 
+/// How a node begins its refusal of a call that is meant for another shard or installation.
+pub(super) const WRONG_NODE: &str = "the node belongs to";
+
 /// After so much silence the node gets a ping, and has so long to answer it.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
 /// How long the node may take to accept the stream.
@@ -78,6 +81,7 @@ pub(super) struct Link {
     opening: tokio::sync::Mutex<Option<(Instant, String)>>,
     /// When the node was last of no use.
     pub(super) failed_at: Mutex<Option<Instant>>,
+    pub(super) made_at: Instant,
 }
 
 /// A stream, with the calls that wait for their replies.
@@ -146,7 +150,8 @@ impl Link {
             .initial_connection_window_size(WINDOW_BYTES.1)
             .connect_with_connector_lazy(to.or_where_seen(move || *lock(&where_seen)));
         let (open, opening, failed_at) = Default::default();
-        Some(Self { address: address.to_owned(), channel, seen, open, opening, failed_at })
+        let (address, made_at) = (address.to_owned(), Instant::now());
+        Some(Self { address, channel, seen, open, opening, failed_at, made_at })
     }
 
     /// Lets callers prefer other nodes for a while.

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use super::{
     Shards,
-    link::{Failed, Link, Repeat},
+    link::{Failed, Link, Repeat, WRONG_NODE},
     lock,
     outages::needs_quorum,
 };
@@ -32,6 +32,9 @@ use crate::{
 const DISTRUST: Duration = Duration::from_secs(3);
 /// The pause before a node is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// How often an address that leads to a wrong node is resolved again.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The links to the nodes of all other shards.
 pub(super) struct Links {
@@ -66,10 +69,7 @@ impl Links {
             if links.iter().any(|link| has_address(&link)) {
                 continue;
             }
-            let link = before.iter().find(has_address).cloned().or_else(|| {
-                let to = Connector::to(Arc::clone(&self.resolver), address);
-                Link::new(address, to.with_tls(self.tls.clone())).map(Arc::new)
-            });
+            let link = before.iter().find(has_address).cloned().or_else(|| self.link(address));
             if let (Some(link), Some(_)) = (&link, seen) {
                 *lock(&link.seen) = seen;
             }
@@ -77,6 +77,27 @@ impl Links {
         }
         if !links.is_empty() {
             by_shard.insert(shard, links);
+        }
+    }
+
+    fn link(&self, address: &str) -> Option<Arc<Link>> {
+        let to = Connector::to(Arc::clone(&self.resolver), address);
+        Link::new(address, to.with_tls(self.tls.clone())).map(Arc::new)
+    }
+
+    /// Replaces a link that has reached a wrong node, because its connection would last. DNS may
+    /// still name an IP address that a pod of another shard has got since.
+    fn renew(&self, shard: u32, wrong: &Arc<Link>) {
+        if wrong.made_at.elapsed() < RENEWAL_PAUSE {
+            return;
+        }
+        let mut by_shard = self.by_shard.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = by_shard.get_mut(&shard).into_iter().flatten();
+        if let Some(place) = links.find(|link| Arc::ptr_eq(link, wrong))
+            && let Some(new) = self.link(&wrong.address)
+        {
+            new.fail();
+            *place = new;
         }
     }
 
@@ -196,7 +217,12 @@ impl Shards {
                     return Err(Error::OutcomeUnknown(why));
                 }
                 Err(Failed::NotSent(why) | Failed::Lost(why)) => why,
-                Err(Failed::Refused(Error::Unavailable(why))) => format!("{}: {why}", link.address),
+                Err(Failed::Refused(Error::Unavailable(why))) => {
+                    if why.contains(WRONG_NODE) {
+                        self.links.renew(shard, &link);
+                    }
+                    format!("{}: {why}", link.address)
+                }
                 Err(Failed::Refused(error)) => return Err(error),
             };
             link.fail();
