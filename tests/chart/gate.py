@@ -497,6 +497,8 @@ def two_renders_are_equal():
         if (path.name, action) != ("_helpers.tpl", f"$noted := {LOOKUP} -")
         and not (path.name == "_roles.tpl" and 'lookup "v1" "Secret"' in action)
     ]
+    if any("templates/validate.yaml" in text for _, _, text in once()):
+        raise Failed("validate.yaml renders something")
     report(
         f"a template asks the cluster: {action}"
         for action in actions
