@@ -30,7 +30,7 @@ ELSEWHERE = {
     r"docker ": "image",
     r"python3 -m venv|venv/": "clients",
     r"sudo |systemctl ": "packages",
-    r"cargo |tests/|benches/": "the test run itself",
+    r'(\w+=(\w+|"[^"]*") )?(cargo |tests/|benches/)': "the test run itself",
     r"alias larder|larder dev|larder serve .* \.\.\.": "the nodes of this test",
 }
 #: What a reader replaces.
@@ -220,10 +220,6 @@ def quoted_commands_work(home: Path) -> None:
 def main() -> int:
     with tempfile.TemporaryDirectory(prefix="larder-manual-") as directory:
         home = Path(directory)
-        (home / "hosts").write_text("127.0.0.1 localhost a\n")
-        network = "ip link set lo up; ip addr add 10.0.0.1 dev lo; ip addr add 10.0.0.5 dev lo"
-        files = "mount --bind hosts /etc/hosts; mount -t tmpfs none /var/lib; mkdir /var/lib/larder"
-        subprocess.run(["bash", "-ec", f"{network}; {files}"], cwd=home, check=True)
         tests = {page.stem: partial(page_works, page) for page in PAGES if blocks(page)}
         tests["quoted_commands"] = quoted_commands_work
         chosen, failed = sys.argv[1:] or list(tests), 0
@@ -240,4 +236,5 @@ def main() -> int:
     return 1 if failed else 0
 
 
-sys.exit(main())
+if __name__ == "__main__":
+    sys.exit(main())
