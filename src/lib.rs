@@ -5,7 +5,7 @@
 //!
 //! | layer | module | purpose |
 //! |---|---|---|
-//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`proto`] | shared by all layers |
+//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
 //! | 1 | [`state`] | PURE: what each command does. No clock, file, socket, thread or random numbers |
 //! | 1 | [`store`] | files on disk: log, vote, identity, snapshots. Handles bytes, not commands |
 //! | 1 | [`history`] | this node's event history on disk: starts, elections, limits, commands |
@@ -26,7 +26,7 @@
 //! | crate | modules | depends on |
 //! |---|---|---|
 //! | `client` | `client`, `text` | |
-//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted` | `client` |
+//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `client` |
 //! | `crates/state` | `state`, `backup` | `base` |
 //! | `crates/store` | `store`, `history` | `base` |
 
@@ -58,7 +58,7 @@ pub mod service;
 
 #[cfg(any(test, fuzzing))]
 use larder_base::fuzz;
-pub use larder_base::{error, memory, planted, table, time};
+pub use larder_base::{error, memory, planted, table, threshold, time};
 #[doc(inline)]
 pub use larder_client as client;
 #[doc(hidden)]

@@ -18,5 +18,6 @@ mod hostile;
 mod pods;
 mod releases;
 mod shards;
+mod sim;
 
 use larder_harness as harness;

@@ -12,6 +12,7 @@ pub struct ResponseHeader {
     #[prost(message, optional, tag = "3")]
     pub node: ::core::option::Option<Node>,
     /// The replicated clock at that revision, in milliseconds since 1970-01-01 UTC.
+    /// A LOCAL read without a leader may have a later time, by which it hides expired keys.
     #[prost(int64, tag = "4")]
     pub clock_ms: i64,
 }

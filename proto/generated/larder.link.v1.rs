@@ -159,7 +159,9 @@ pub struct Read {
     pub keyspace: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub freshness: ::core::option::Option<Freshness>,
-    /// The reads, as operations of a transaction.
+    /// The reads, as operations of a transaction. An empty item stands before and after reads that
+    /// must see one state. Such a group has one result, a transaction's outcome. Empty items count
+    /// in ValuePart.read. Release 0.4 and earlier ones refuse them.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub reads: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// The most bytes of values in the answer.
@@ -436,6 +438,10 @@ pub struct Report {
     /// With `with_reads`: the keyspaces of any shard in which its members have counted such requests.
     #[prost(message, repeated, tag = "18")]
     pub cross_slot: ::prost::alloc::vec::Vec<CrossSlot>,
+    /// How many more bytes of data the disks can hold. Only the leader knows those of other voters.
+    /// Unset before release 0.5.
+    #[prost(uint64, optional, tag = "19")]
+    pub disk_capacity_bytes: ::core::option::Option<u64>,
 }
 impl ::prost::Name for Report {
     const NAME: &'static str = "Report";
@@ -673,6 +679,9 @@ pub struct RedisCommand {
     /// As in Range. The commands see only these partitions. Empty: those of their keys.
     #[prost(bytes = "bytes", tag = "12")]
     pub partitions: ::prost::bytes::Bytes,
+    /// As in Read. Only set if the work only reads.
+    #[prost(message, optional, tag = "13")]
+    pub freshness: ::core::option::Option<Freshness>,
     #[prost(oneof = "redis_command::Work", tags = "11, 5, 6, 7, 8")]
     pub work: ::core::option::Option<redis_command::Work>,
 }

@@ -157,6 +157,12 @@ pub struct HelloResponse {
     /// How many shards should have data, by this node's settings; 0 if it does not say.
     #[prost(uint32, tag = "12")]
     pub active_shards: u32,
+    /// Whether the node has a leader and does not lag behind it. False before release 0.5.
+    #[prost(bool, tag = "13")]
+    pub caught_up: bool,
+    /// How many more bytes of data the node's disk can hold. Unset before release 0.5.
+    #[prost(uint64, optional, tag = "14")]
+    pub disk_capacity_bytes: ::core::option::Option<u64>,
 }
 impl ::prost::Name for HelloResponse {
     const NAME: &'static str = "HelloResponse";
@@ -262,6 +268,9 @@ pub struct AppendRequest {
     /// microseconds; unset: unknown.
     #[prost(uint32, optional, tag = "11")]
     pub round_trip_us: ::core::option::Option<u32>,
+    /// In heartbeats: whether a quorum of the voters is caught up. A member that lags is unready then.
+    #[prost(bool, optional, tag = "12")]
+    pub quorum_caught_up: ::core::option::Option<bool>,
 }
 impl ::prost::Name for AppendRequest {
     const NAME: &'static str = "AppendRequest";
@@ -772,6 +781,10 @@ pub struct ChangeMemberRequest {
     /// How long the sender waits, in milliseconds.
     #[prost(uint32, tag = "6")]
     pub timeout_ms: u32,
+    /// The memory limit of the node that wants to join; 0 if it has none. Release 0.4 and earlier ones
+    /// do not send it.
+    #[prost(uint64, tag = "9")]
+    pub newcomer_memory_limit_bytes: u64,
     #[prost(oneof = "change_member_request::Change", tags = "2, 3, 4, 5, 7, 8")]
     pub change: ::core::option::Option<change_member_request::Change>,
 }

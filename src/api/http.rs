@@ -225,6 +225,7 @@ fn refresh(metrics: &Metrics, status: &Status) {
     gauges.committed_index.set(raft.committed_index);
     gauges.last_log_index.set(raft.last_log_index);
     gauges.lag.set(raft.committed_index.saturating_sub(raft.applied_index));
+    gauges.lag_seconds.set(status.replication_lag.as_secs());
     metrics.state.keys.set(status.keys);
     metrics.state.bytes.set(status.bytes);
     metrics.state.revision.set(status.revision);

@@ -87,12 +87,17 @@ impl MemoryBudget {
         let rounding = usage.allocated_bytes.saturating_sub(usage.bytes);
         let others = history + rounding + usage.session_bytes + usage.claims_bytes;
         let excess = others.saturating_sub(self.state - self.entries);
-        let step = (self.entries / STEP_PART).max(1);
+        let step = self.step();
         let lowered = self.entries.saturating_sub(excess.next_multiple_of(step));
         let usable = lowered.max(self.entries_of_release_0_3());
         // It rises again only by several steps, or it would change with each write.
         let is_near = (usable.saturating_sub(2 * step)..usable).contains(&usage.budget);
         if is_near && usable < self.entries { usage.budget } else { usable }
+    }
+
+    /// The usable memory changes in multiples of this.
+    pub(super) fn step(&self) -> u64 {
+        (self.entries / STEP_PART).max(1)
     }
 
     /// Nodes of release 0.3 need the data twice, and a cluster can roll back to it.

@@ -15,7 +15,8 @@
 //!   around it.
 //! - [`settings`]: the feature level and the memory budget, which the leader derives from its
 //!   members; [`upgrade`]: how long the way back to an earlier release is open;
-//!   [`memory_budget`]: how a node's memory limit is divided.
+//!   [`memory_budget`]: how a node's memory limit is divided; `rounding`: which keyspace pays for
+//!   the allocator's rounding.
 //! - [`self_check`]: whether the other members consider this node retired, superseded or healthy.
 //! - `replicas`: how many nodes are wanted; [`record_owner`]: who owns the bootstrap record.
 //!
@@ -32,6 +33,7 @@ pub mod reconciler;
 pub mod record_owner;
 pub mod recovery;
 mod replicas;
+mod rounding;
 pub mod scale_file;
 pub mod self_check;
 pub mod settings;

@@ -163,7 +163,53 @@ pub fn next(input: &PlanInput) -> Plan {
         .or_else(|| promote(input, &mut plan.blocked))
         .or_else(|| resize(input, &mut plan.blocked))
         .or_else(|| add(input, &mut plan.blocked));
+    if cfg!(debug_assertions)
+        && let Some(change) = &plan.change
+    {
+        assert_invariants(input, change);
+    }
     plan
+}
+
+/// Checks a change against the invariants in the module's head, whichever rule has planned it.
+fn assert_invariants(input: &PlanInput, change: &Change) {
+    let Some(voters) = input.configs.last() else { return };
+    match change {
+        _ if input.configs.len() == 2 => debug_assert!(
+            matches!(change, Change::Voters { ids, .. } if ids == voters),
+            "{change:?} overtakes a joint change"
+        ),
+        Change::Add(newcomer) => debug_assert!(
+            !is_name_responsive(input, &newcomer.name),
+            "{change:?} takes the name of a responsive member"
+        ),
+        Change::Remove(id) => debug_assert!(!is_voter(input, *id), "{change:?} removes a voter"),
+        Change::TransferLeader(name) => {
+            debug_assert!(votes_in(input, voters, name), "{change:?} names no voter")
+        }
+        Change::Voters { ids, keep_removed } => {
+            let responds = |id: &u64| is_responsive(input, *id);
+            let may_vote =
+                |member: &MemberHealth| member.caught_up && !is_read_replica(member.incarnation);
+            debug_assert!(
+                is_majority(ids.iter().copied().filter(responds).count(), ids.len()),
+                "{change:?} leaves no responsive majority"
+            );
+            debug_assert!(
+                ids.len() == voters.len() || ids.len() == voters_among(ids.len(), input.max_voters),
+                "{change:?} leads to an even number of voters, or to too many"
+            );
+            debug_assert!(
+                ids.difference(voters).all(|id| input.members.get(id).is_some_and(may_vote)),
+                "{change:?} promotes a read replica or a lagging learner"
+            );
+            debug_assert!(
+                *keep_removed || !voters.difference(ids).any(responds),
+                "{change:?} replaces a responsive incarnation"
+            );
+            debug_assert!(input.open || !keep_removed, "{change:?} precedes the activation");
+        }
+    }
 }
 
 /// Whether a member votes in any of the configs.

@@ -36,11 +36,13 @@ use super::{
     bootstrap::decision::FOUNDING_INDEX,
     plan::{self, Blocked, Change, MemberHealth, PlanInput},
     replicas::ReplicaSource,
+    rounding::RoundingBaseline,
     settings,
     upgrade::{self, MemberRelease, Next},
 };
 use crate::{
     error::{Error, Result},
+    history::History,
     kubernetes::ApiError,
     raft::{MembershipRequest, MembershipView, Newcomer, Node, PendingRequest},
     state::{BootRecord, Command, Operation, codec::encode_command},
@@ -77,6 +79,7 @@ pub struct Reconciler {
     node: Arc<Node>,
     replicas: Arc<ReplicaSource>,
     options: Options,
+    history: History,
     incoming: mpsc::Receiver<PendingRequest>,
     requests: Vec<PendingRequest>,
     /// State of the current term of leadership.
@@ -125,13 +128,15 @@ impl Reconciler {
         node: Arc<Node>,
         replicas: Arc<ReplicaSource>,
         options: Options,
+        history: History,
         incoming: mpsc::Receiver<PendingRequest>,
     ) -> Self {
-        Self { node, replicas, options, incoming, requests: Vec::new(), leader_term: None }
+        Self { node, replicas, options, history, incoming, requests: Vec::new(), leader_term: None }
     }
 
     /// Runs until the task is aborted.
     pub async fn run(mut self) {
+        let mut baseline = RoundingBaseline::of(&self.node.state().read());
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -139,6 +144,7 @@ impl Reconciler {
             listen(&mut self.incoming, &mut self.requests);
             if !self.node.is_leader() {
                 self.leader_term = None;
+                baseline = RoundingBaseline::of(&self.node.state().read());
                 let leader = self.node.leader();
                 self.requests.drain(..).for_each(|pending| {
                     reply(pending, Err(Error::NotLeader { leader: leader.clone() }))
@@ -153,8 +159,10 @@ impl Reconciler {
             self.record_starts(&view).await;
             // Before activation, the activation task maintains the settings.
             if self.node.state().read().is_open() {
-                if let Err(error) = settings::keep_budget(&self.node).await {
-                    tracing::debug!(%error, "the usable memory is not recorded yet");
+                match settings::keep_budget(&self.node, &mut baseline).await {
+                    Ok(Some(event)) => self.history.record(event),
+                    Ok(None) => {}
+                    Err(error) => tracing::debug!(%error, "the usable memory is not recorded yet"),
                 }
                 self.finish_upgrade(&view).await;
             }
@@ -456,7 +464,7 @@ fn reply(pending: PendingRequest, answer: Result<()>) {
 
 fn name_of(request: &MembershipRequest) -> Option<&str> {
     match request {
-        MembershipRequest::Join(newcomer) => Some(&newcomer.name),
+        MembershipRequest::Join { newcomer, .. } => Some(&newcomer.name),
         MembershipRequest::Promote { name } | MembershipRequest::Retire { name } => Some(name),
         MembershipRequest::Leave { .. } | MembershipRequest::FinishUpgrade => None,
     }
@@ -491,7 +499,7 @@ fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resol
     match request {
         // `finish_upgrade` answers it.
         MembershipRequest::FinishUpgrade => Resolution::Pending(request.clone()),
-        MembershipRequest::Join(newcomer)
+        MembershipRequest::Join { newcomer, .. }
             if node.state().read().retired().contains(&newcomer.raft_id) =>
         {
             refused(
@@ -500,7 +508,7 @@ fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resol
                     .into(),
             )
         }
-        MembershipRequest::Join(newcomer)
+        MembershipRequest::Join { newcomer, .. }
             if is_read_replica(newcomer.incarnation)
                 && node.state().read().feature_level() < MemberKind::REPLICA_LEVEL =>
         {
@@ -510,7 +518,13 @@ fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resol
                     .into(),
             )
         }
-        MembershipRequest::Join(newcomer) => done_if(input.members.contains_key(&newcomer.raft_id)),
+        MembershipRequest::Join { newcomer, memory_limit_bytes } => {
+            let has_joined = input.members.contains_key(&newcomer.raft_id);
+            match settings::check_memory_limit(node, *memory_limit_bytes) {
+                Err(refusal) if !has_joined => Resolution::Done(Err(refusal)),
+                _ => done_if(has_joined),
+            }
+        }
         MembershipRequest::Leave { raft_id } => done_if(!input.members.contains_key(raft_id)),
         MembershipRequest::Retire { name } => match member_in(input, name) {
             None => unknown(name),
@@ -538,7 +552,7 @@ fn refused(sentence: String) -> Resolution {
 /// Adds a pending request to the input of the plan.
 fn add_to_plan(input: &mut PlanInput, request: &MembershipRequest) {
     match request {
-        MembershipRequest::Join(newcomer) => {
+        MembershipRequest::Join { newcomer, .. } => {
             input.newcomers.insert(newcomer.name.clone(), newcomer.clone());
         }
         MembershipRequest::Leave { raft_id } => {

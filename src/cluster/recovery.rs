@@ -35,7 +35,7 @@ use uuid::Uuid;
 use crate::{
     error::{Error, NodeRef, Result},
     raft::{GROUP, HelloAnswer, Node, Recovered, hello},
-    state::{Membership, has_quorum},
+    state::{Membership, ShardTable, has_quorum},
     store::{Binding, ClusterId, IdentityFile, MemberKind, Snapshots, is_read_replica},
 };
 
@@ -235,6 +235,10 @@ pub async fn check(node: &Node, cluster_id: &str) -> Result<()> {
     let present = node.peers().cluster().map(|id| id.to_string()).unwrap_or_default();
     if present != cluster_id {
         return refuse(Refusal::OtherCluster { present, confirmed: cluster_id.to_owned() });
+    }
+    // A replaced cluster of a shard serves nothing, even with a quorum.
+    if node.state().read().shard_table().is_some_and(ShardTable::is_fenced) {
+        return Ok(());
     }
     if let Some(leader) = confirmed_leader(node).await {
         return refuse(Refusal::HasLeader(leader));

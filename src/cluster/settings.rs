@@ -10,26 +10,29 @@
 //!   never falls, and does not rise while a member has not reported yet.
 //! - The budget is the [usable memory](MemoryBudget::usable) of the smallest memory limit. Members
 //!   without a limit do not count. While a member has not reported, the budget only falls: that
-//!   member may have the smallest limit.
+//!   member may have the smallest limit. The surcharges of keyspaces (`rounding`) are added to it.
+//! - A node does not join if its budget would evict keys.
 //! - A new cluster has both settings before its activation, so before the first client write.
 //!
 //! # Not here
 //! The effects of the level and the budget (`state`), and when the level rises after an upgrade
 //! (`upgrade`).
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, iter::successors, time::Duration};
 
 use tokio::time::Instant;
 
-use super::memory_budget::MemoryBudget;
+use super::{memory_budget::MemoryBudget, rounding::RoundingBaseline};
 use crate::{
-    error::Result,
+    error::{Error, Result},
+    history::{Kind, size},
     raft::{Node, handshake::MemberCapabilities},
-    state::{Command, LimitsInfo, Operation, codec::encode_command, highest_level},
+    state::{Command, LimitsInfo, Machine, Operation, codec::encode_command, highest_level},
 };
 
 /// How long one proposal may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
+const MIB: u64 = 1 << 20;
 
 /// Proposes the settings of a new cluster. Has an effect only on the leader.
 ///
@@ -41,7 +44,7 @@ pub async fn found(node: &Node) -> Result<()> {
     if let Some(level) = level_to_raise(level, &members) {
         raise_level(node, level).await?;
     }
-    keep_budget(node).await
+    keep_budget(node, &mut RoundingBaseline::default()).await.map(drop)
 }
 
 /// Raises the feature level.
@@ -54,21 +57,79 @@ pub async fn raise_level(node: &Node, level: u32) -> Result<()> {
     Ok(())
 }
 
-/// Proposes the memory budget if it needs to change.
+/// Proposes the memory budget if it needs to change. Returns an event if the memory limit of a
+/// member has lowered it.
 ///
 /// # Errors
 /// As [`found`].
-pub async fn keep_budget(node: &Node) -> Result<()> {
-    let members: Vec<_> = capabilities(node).into_values().collect();
-    let (level, usage) = {
+pub(super) async fn keep_budget(
+    node: &Node,
+    baseline: &mut RoundingBaseline,
+) -> Result<Option<Kind>> {
+    let reported = capabilities(node);
+    let members: Vec<_> = reported.values().copied().collect();
+    let limits = reported.into_iter().filter_map(|(id, it)| Some((it?.memory_limit_bytes, id)));
+    let smallest = limits.filter(|(limit, _)| *limit > 0).min();
+    let (usage, budget, operations, next_baseline) = {
         let machine = node.state().read();
-        (machine.feature_level(), machine.limits())
+        let (usage, next_baseline) = (net_usage(&machine), RoundingBaseline::of(&machine));
+        let Some(budget) = budget_to_set(machine.feature_level(), &usage, &members) else {
+            *baseline = next_baseline;
+            return Ok(None);
+        };
+        let step = smallest.map_or(0, |(limit, _)| MemoryBudget::of(limit).step());
+        (usage, budget, baseline.plan(&machine, budget, step), next_baseline)
     };
-    if let Some(budget) = budget_to_set(level, &usage, &members) {
-        propose(node, Operation::SetBudget(budget)).await?;
-        tracing::info!(budget, "set the usable memory to that of the smallest member");
+    debug_assert!(
+        members.iter().all(Option::is_some) || lowers(budget, &usage),
+        "the usable memory rises before every member has reported its limit"
+    );
+    for operation in operations {
+        propose(node, operation).await?;
     }
-    Ok(())
+    *baseline = next_baseline;
+    tracing::info!(budget, "set the usable memory to that of the smallest member");
+    // Sessions and locks also move the budget, but never above `entries`.
+    let cause = smallest.filter(|(limit, _)| lowers(MemoryBudget::of(*limit).entries, &usage));
+    Ok(cause.and_then(|(memory_limit_bytes, id)| {
+        let member = node.membership().nodes.remove(&id)?.name;
+        Some(Kind::UsableMemoryLowered { member, memory_limit_bytes, usable_bytes: budget })
+    }))
+}
+
+/// Checks that a node with this memory limit can join without an eviction. 0 means no limit.
+///
+/// # Errors
+/// `Invalid`, with the memory limit that the node needs.
+pub(super) fn check_memory_limit(node: &Node, limit: u64) -> Result<()> {
+    let machine = node.state().read();
+    let (level, usage) = (machine.feature_level(), net_usage(&machine));
+    let usable = |limit| MemoryBudget::of(limit).usable(level, &usage) + machine.surcharges();
+    if limit == 0 || machine.fits_budget(usable(limit)) {
+        return Ok(());
+    }
+    // Steps of an eighth, in whole MiB.
+    let larger = successors(Some(limit), |limit| {
+        limit.checked_add((limit / 8).next_multiple_of(MIB).max(MIB))
+    });
+    let needed = larger.skip(1).find(|limit| machine.fits_budget(usable(*limit)));
+    Err(Error::Invalid(format!(
+        "the memory limit of {} gives {} of usable memory, too little for the cluster's keys; \
+         give this node a memory limit of at least {}Mi, or delete keys",
+        size(limit),
+        size(usable(limit)),
+        needed.unwrap_or(u64::MAX).div_ceil(MIB)
+    )))
+}
+
+/// The usage, with the budget that the surcharges leave.
+fn net_usage(machine: &Machine) -> LimitsInfo {
+    let usage = machine.limits();
+    LimitsInfo { budget: usage.budget.saturating_sub(machine.surcharges()), ..usage }
+}
+
+fn lowers(budget: u64, usage: &LimitsInfo) -> bool {
+    usage.budget == 0 || budget < usage.budget
 }
 
 async fn propose(node: &Node, operation: Operation) -> Result<()> {

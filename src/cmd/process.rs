@@ -29,14 +29,21 @@ const ALLOCATOR: (&str, &str) = (
     "_RJEM_MALLOC_CONF",
     "narenas:1,background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,cache_oblivious:false",
 );
+/// The last setting, also after those of an operator. With transparent huge pages, the kernel fills
+/// the pages that the allocator has returned, and an idle node grows beyond its limit.
+const NO_HUGE_PAGES: &str = if cfg!(target_os = "linux") { ",thp:never" } else { "" };
 
-/// Executes this program again with that variable, unless it is set. The process id stays the same.
+/// Executes this program again with that variable, unless it is complete. The process id stays the
+/// same.
 fn settle_allocator() {
-    let (name, settings) = ALLOCATOR;
+    let (name, defaults) = ALLOCATOR;
+    let present = env::var(name).ok().filter(|settings| !settings.is_empty());
+    if present.as_ref().is_some_and(|settings| settings.ends_with(NO_HUGE_PAGES)) {
+        return;
+    }
+    let settings = [present.as_deref().unwrap_or(defaults), NO_HUGE_PAGES].concat();
     let mut arguments = env::args_os();
-    if let (None, Ok(program), Some(own_name)) =
-        (env::var_os(name), env::current_exe(), arguments.next())
-    {
+    if let (Ok(program), Some(own_name)) = (env::current_exe(), arguments.next()) {
         // `exec` returns only on failure. The node then runs with more memory.
         let error = process::Command::new(program)
             .arg0(own_name)

@@ -226,6 +226,11 @@ pub struct Settings {
     #[arg(long, value_name = "BUG", hide = true)]
     #[serde(skip)]
     pub plant: Option<crate::planted::Bug>,
+    /// Shrink internal thresholds by this seed, so that tests reach the slow paths.
+    #[cfg(debug_assertions)]
+    #[arg(long, value_name = "SEED", hide = true)]
+    #[serde(skip)]
+    pub threshold_seed: Option<u64>,
 }
 
 impl Default for Settings {

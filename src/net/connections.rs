@@ -3,17 +3,20 @@
 //! # Purpose
 //! A client may connect and say nothing, or ask and never read the answers. Neither is an error:
 //! a pool keeps idle connections, and a person reads a scan page by page. So there is no time
-//! limit. But when another client needs the memory or the place, the client that was inactive for
-//! the longest loses its connection.
+//! limit. But when another client needs the place, the client that was inactive for the longest
+//! loses its connection. [`stalls`] and [`footprint`] decide the same for memory.
 //!
 //! # Invariants
 //! - A connection that is closing still counts, so a flood of new ones exceeds the limit by an
 //!   eighth at most.
 //! - An address that holds fewer connections than another one loses none to a newcomer.
 
+mod footprint;
+mod stalls;
+
 use std::{
     cmp::Reverse,
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, OnceLock, Weak,
@@ -27,16 +30,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::stalls::Looks;
+pub use self::{
+    footprint::Footprint,
+    stalls::{ClientsTurn, HeldRequest, Shortage},
+};
 use super::log_rate::LogRate;
+use crate::memory::SocketCharge;
 
-/// The most unread answers and unfinished requests of all clients together.
-const MAX_WAITING: usize = 16 * 1024;
 /// A connection ends after this many wrong tokens.
 const MAX_WRONG_TOKENS: usize = 10;
-/// The time between two connections that end because their clients are inactive. It lets others use
-/// the memory of the first one. A client that keeps the node waiting for less is not cut off: on a
-/// busy machine, any client does so for a moment.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The time between two looks at all connections.
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How long a new connection may be silent before it counts as an idle one.
 const NEW: Duration = Duration::from_secs(5);
 
@@ -50,18 +55,19 @@ struct GroupState {
     ports: Mutex<Vec<Weak<Connections>>>,
     /// How often any client has sent or read something so far.
     activities: AtomicU64,
-    /// The time of the last look for a client to cut off, and how many activities there had been.
-    looked: Mutex<Option<(Instant, u64)>>,
+    looks: Mutex<Looks>,
     closings: LogRate,
 }
 
 /// The open connections of one port.
 pub(super) struct Connections {
     limit: usize,
+    /// The memory of each connection; 0 if the port is not for clients.
+    idle_bytes: usize,
     open: Mutex<Open>,
     group: Arc<GroupState>,
-    /// The sum of [`Connection::waiting`].
-    waiting: AtomicUsize,
+    /// The number of all [`Connection::turns`].
+    turns: AtomicUsize,
     /// The number of open connections that were asked to end.
     ending: AtomicUsize,
     /// Cancelled when the port closes.
@@ -122,12 +128,16 @@ pub struct Connection {
     wrong_tokens: AtomicUsize,
     /// Requests in progress.
     requests: AtomicUsize,
-    /// Answers that the client has not read, and requests that it has not finished sending.
-    waiting: AtomicUsize,
     /// When the client last sent or read something, as a number in the order of all activities.
     last_activity: AtomicU64,
-    /// When `waiting` last rose from 0, as such a number.
-    waiting_since: AtomicU64,
+    /// When its socket last made progress, and when each [`ClientsTurn`] began, as such numbers.
+    last_progress: AtomicU64,
+    turns: Mutex<BTreeSet<u64>>,
+    /// The bytes that its socket has moved.
+    transferred: AtomicUsize,
+    held_requests: AtomicUsize,
+    /// Set while its send queue is full.
+    backlog: Mutex<Option<SocketCharge>>,
 }
 
 impl GroupState {
@@ -136,37 +146,35 @@ impl GroupState {
         self.activities.fetch_add(1, Relaxed)
     }
 
-    /// Cuts off the least active client of those that have kept the node waiting since the last
-    /// look, or of those at one address.
-    fn cut_least_active(&self, at: Option<IpAddr>) {
-        let now = Instant::now();
-        let mut looked = self.looked.lock();
-        if looked.is_some_and(|(at, _)| now.duration_since(at) < PAUSE) {
-            return;
-        }
-        let before = looked.replace((now, self.activities.load(Relaxed)));
-        drop(looked);
-        let before = before.map_or(0, |(_, activities)| activities);
-        let ports = self.ports.lock().clone();
-        let ports: Vec<_> = ports.iter().filter_map(Weak::upgrade).collect();
-        let found = ports.iter().filter_map(|port| port.least_active(before, at));
-        let Some(connection) = found.min_by_key(|connection| connection.last_activity()) else {
-            return;
+    fn ports(&self) -> Vec<Arc<Connections>> {
+        self.ports.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+impl Open {
+    /// Asks the least active connection to end, because the port is at this limit.
+    fn end_one(&mut self, limit: usize) {
+        let all = || {
+            let open = self.connections.values().filter(|one| !one.is_ending());
+            let (new, others): (Vec<_>, Vec<_>) = open.partition(|one| one.is_new());
+            // A few may take their time to speak, or a new client would always go first.
+            let may_stay = new.len() <= limit / 4 && !others.is_empty();
+            if may_stay { others } else { new }
         };
-        connection.cut_off(
-            "its client does not read its replies or does not finish its request, and other \
-             clients need the memory",
-        );
+        if let Some(one) = self.next_to_end.next(1 + limit / 64, |one| !one.is_ending(), all) {
+            one.end("the port is at its limit of connections, and this one is the least active");
+        }
     }
 }
 
 impl Connections {
-    pub(super) fn new(limit: usize, group: &PortGroup) -> Arc<Self> {
+    pub(super) fn new(limit: usize, idle_bytes: usize, group: &PortGroup) -> Arc<Self> {
         let port = Arc::new(Self {
             limit,
+            idle_bytes,
             open: Mutex::default(),
             group: Arc::clone(&group.0),
-            waiting: AtomicUsize::new(0),
+            turns: AtomicUsize::new(0),
             ending: AtomicUsize::new(0),
             closing: CancellationToken::new(),
         });
@@ -183,24 +191,16 @@ impl Connections {
     /// Adds a connection. At the limit, another one is asked to end. If too many of those that were
     /// asked are still there, one of them is cut off.
     pub(super) fn open(self: &Arc<Self>, address: SocketAddr) -> Arc<Connection> {
+        let is_crowded = self.is_crowded();
         let mut guard = self.lock();
         let open = &mut *guard;
         let (count, at_once) = (open.connections.len(), 1 + self.limit / 64);
-        if count >= self.limit + self.ending.load(Relaxed) {
-            let all = || {
-                let open = open.connections.values().filter(|one| !one.is_ending());
-                let (new, others): (Vec<_>, Vec<_>) = open.partition(|one| one.is_new());
-                // A few may take their time to speak, or a new client would always go first.
-                let may_stay = new.len() <= self.limit / 4 && !others.is_empty();
-                if may_stay { others } else { new }
-            };
-            if let Some(connection) = open.next_to_end.next(at_once, |one| !one.is_ending(), all) {
-                connection.end(
-                    "the port is at its limit of connections, and this one is the least active",
-                );
-            }
+        let staying = count.saturating_sub(self.ending.load(Relaxed));
+        let limit = if is_crowded { staying.min(self.limit) } else { self.limit };
+        if staying >= limit {
+            open.end_one(limit);
         }
-        if count >= self.limit + self.limit / 8 {
+        if count >= limit + limit / 8 {
             let may_go = |one: &Connection| one.is_ending() && !one.cut.is_cancelled();
             let all = || open.connections.values().filter(|one| may_go(one)).collect();
             if let Some(connection) = open.next_to_cut.next(at_once, may_go, all) {
@@ -231,24 +231,15 @@ impl Connections {
             has_spoken: AtomicBool::new(false),
             wrong_tokens: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
+            turns: Mutex::default(),
             last_activity: AtomicU64::new(self.group.next()),
-            waiting_since: AtomicU64::new(0),
+            last_progress: AtomicU64::new(0),
+            transferred: AtomicUsize::new(0),
+            held_requests: AtomicUsize::new(0),
+            backlog: Mutex::default(),
         });
         open.connections.insert(id, Arc::clone(&connection));
         connection
-    }
-
-    /// The least active of the clients that have kept the node waiting since before this activity.
-    fn least_active(&self, before: u64, at: Option<IpAddr>) -> Option<Arc<Connection>> {
-        let open = self.lock();
-        let waiting = open.connections.values().filter(|connection| {
-            connection.waiting.load(Relaxed) > 0
-                && connection.waiting_since.load(Relaxed) < before
-                && !connection.cut.is_cancelled()
-                && at.is_none_or(|at| connection.address.ip() == at)
-        });
-        waiting.min_by_key(|connection| connection.last_activity()).cloned()
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
@@ -303,7 +294,7 @@ impl Connection {
     /// The only connection of a port, from this address, for tests.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn alone_from(address: [u8; 4]) -> Arc<Self> {
-        Connections::new(1, &PortGroup::default()).open(SocketAddr::from((address, 1000)))
+        Connections::new(1, 0, &PortGroup::default()).open(SocketAddr::from((address, 1000)))
     }
 
     /// The client's end of the connection.
@@ -372,26 +363,19 @@ impl Connection {
         (taken < limit).then_some(place)
     }
 
-    /// Cuts off the client that has kept the node waiting for the longest, because others need
-    /// the memory that its answers take. It may be this one.
-    pub fn cut_least_active(&self) {
-        self.port.group.cut_least_active(None);
-    }
-
-    /// The same among the clients at this one's address, because they have taken its share.
-    pub fn cut_least_active_neighbour(&self) {
-        self.port.group.cut_least_active(Some(self.address.ip()));
-    }
-
     /// Notes that the client is a node of another shard. Its connection carries the calls of many
     /// clients, and may always have unread answers. So it is not cut off as long as it reads.
     pub fn mark_as_link(&self) {
         self.is_link.store(true, Relaxed);
     }
 
+    pub(super) fn is_link(&self) -> bool {
+        self.is_link.load(Relaxed)
+    }
+
     /// Notes that the connection has reached its maximum age. False for a link, which has none.
     pub(super) fn mark_as_aged(&self) -> bool {
-        let ages = !self.is_link.load(Relaxed);
+        let ages = !self.is_link();
         if ages {
             self.aged.cancel();
         }
@@ -406,8 +390,15 @@ impl Connection {
     /// Closes the connection if the node runs out of memory, and never returns. For a connection
     /// whose replies wait: they may retain values that writes have replaced.
     pub async fn give_way(&self) -> std::convert::Infallible {
-        if !self.is_link.load(Relaxed) {
+        if !self.is_link() {
             crate::memory::exhaustion().await;
+            // Clients that only wait for the node go last.
+            while self.turns.lock().is_empty()
+                && !self.has_backlog()
+                && crate::memory::has_room_for(0)
+            {
+                crate::memory::exhaustion().await;
+            }
             self.cut_off("its replies are unread or wait for memory, and the node has none left");
         }
         std::future::pending().await
@@ -437,17 +428,6 @@ impl Connection {
         InProgress(Arc::clone(self))
     }
 
-    /// Counts something that the client must read or send, until the result is dropped.
-    pub fn wait(self: &Arc<Self>) -> ClientsTurn {
-        if self.waiting.fetch_add(1, Relaxed) == 0 {
-            self.waiting_since.store(self.port.group.next(), Relaxed);
-        }
-        if self.port.waiting.fetch_add(1, Relaxed) >= MAX_WAITING {
-            self.cut_least_active();
-        }
-        ClientsTurn(Arc::clone(self))
-    }
-
     /// Returns when the connection must end.
     pub(super) async fn ended(&self) {
         self.ending.cancelled().await;
@@ -470,6 +450,7 @@ impl Connection {
         if self.is_ending.swap(true, Relaxed) {
             self.port.ending.fetch_sub(1, Relaxed);
         }
+        *self.backlog.lock() = None;
         // Nothing is left to cut, if it was chosen for that.
         self.cut.cancel();
         if self.client.connections.fetch_sub(1, Relaxed) == 1 {
@@ -478,7 +459,7 @@ impl Connection {
     }
 
     /// Records that the client has sent or read something.
-    pub fn record_activity(&self) {
+    fn record_activity(&self) {
         self.last_activity.store(self.port.group.next(), Relaxed);
     }
 
@@ -498,7 +479,7 @@ pub struct InProgress(Arc<Connection>);
 impl InProgress {
     /// The same data, which counts as unread until it is written to the socket.
     pub(super) fn unread(&self, data: Bytes) -> Bytes {
-        Bytes::from_owner(Unread { data, waiting: self.0.wait() })
+        Bytes::from_owner(Unread { data, _turn: self.0.wait() })
     }
 }
 
@@ -528,29 +509,9 @@ impl Drop for StreamPlace {
     }
 }
 
-/// Something that the client must read or send, and that the node waits for.
-pub struct ClientsTurn(Arc<Connection>);
-
-impl Drop for ClientsTurn {
-    fn drop(&mut self) {
-        self.0.record_activity();
-        self.0.waiting.fetch_sub(1, Relaxed);
-        self.0.port.waiting.fetch_sub(1, Relaxed);
-    }
-}
-
 struct Unread {
     data: Bytes,
-    waiting: ClientsTurn,
-}
-
-impl Drop for Unread {
-    fn drop(&mut self) {
-        let connection = &self.waiting.0;
-        if connection.is_link.load(Relaxed) {
-            connection.waiting_since.store(connection.port.group.next(), Relaxed);
-        }
-    }
+    _turn: ClientsTurn,
 }
 
 impl AsRef<[u8]> for Unread {
@@ -561,10 +522,10 @@ impl AsRef<[u8]> for Unread {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{stalls::*, *};
 
     fn port(limit: usize) -> Arc<Connections> {
-        Connections::new(limit, &PortGroup::default())
+        Connections::new(limit, 0, &PortGroup::default())
     }
 
     fn from(last: u8) -> SocketAddr {
@@ -630,65 +591,59 @@ mod tests {
         assert_eq!(ending([&unused, &first]), [true, false]);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_client_that_reads_keeps_its_connection() {
-        let port = port(9);
-        let [idle, slow, still, mute] = [1, 2, 3, 4].map(|last| port.open(from(last)));
-        let answer = still.request().unread(Bytes::from_static(b"answer"));
-        let part = answer.slice(3..);
-        let [first, _second] = [slow.wait(), slow.wait()];
-        let _upload = mute.wait();
-        mute.record_activity();
-        drop(first);
-        drop(answer);
-        idle.cut_least_active();
-        assert_eq!(cut([&still]), [false], "it may read at this moment");
-        tokio::time::advance(PAUSE).await;
-        idle.cut_least_active();
-        assert_eq!(cut([&idle, &slow, &still, &mute]), [false, false, true, false]);
-        assert_eq!(part, b"wer"[..]);
-        drop(part);
-        assert_eq!(still.waiting.load(Relaxed), 0);
-        idle.cut_least_active();
-        assert_eq!(cut([&slow, &mute]), [false, false], "the first one was cut off just now");
-        tokio::time::advance(PAUSE).await;
-        idle.cut_least_active();
-        assert_eq!(cut([&slow, &mute]), [false, true]);
-        // A byte now and then is no excuse.
-        slow.record_activity();
-        tokio::time::advance(PAUSE).await;
-        idle.cut_least_active();
-        assert_eq!(cut([&slow]), [true]);
+    /// Takes some looks, while one connection makes progress.
+    async fn look(count: usize, shortage: Shortage, moving: &Connection) {
+        for _ in 0..count {
+            moving.record_transfer(PROGRESS_BYTES);
+            moving.port.group.cut_stalled(shortage);
+            tokio::time::advance(PAUSE).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_of_one_port_gives_way_to_those_of_another() {
+    async fn a_client_that_reads_keeps_its_connection() {
+        let port = port(9);
+        let [idle, reader, still, trickler] = [1, 2, 3, 4].map(|last| port.open(from(last)));
+        let _part = still.request().unread(Bytes::from_static(b"answer")).slice(3..);
+        let _turns = [reader.wait(), trickler.wait()];
+        look(1, Shortage::Replies, &reader).await;
+        tokio::time::advance(1000 * PAUSE).await;
+        look(STALL_LOOKS - 1, Shortage::Replies, &reader).await;
+        assert_eq!(cut([&still, &trickler]), [false; 2], "the node itself has paused");
+        trickler.record_transfer(1);
+        look(STALL_LOOKS, Shortage::Replies, &reader).await;
+        assert_eq!(cut([&idle, &reader, &still, &trickler]), [false, false, true, true]);
+        look(TURN_LOOKS, Shortage::Replies, &reader).await;
+        assert_eq!(cut([&idle, &reader]), [false, true], "it reads only its other streams");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_close_only_stalled_holders_of_their_memory_on_any_port() {
         let group = PortGroup::default();
-        let [one, other] = [(); 2].map(|()| Connections::new(9, &group));
-        let [stalled, later, honest] =
-            [one.open(from(1)), other.open(from(2)), other.open(from(3))];
-        let _waiting = [stalled.wait(), later.wait()];
-        honest.cut_least_active_neighbour();
-        tokio::time::advance(PAUSE).await;
-        honest.cut_least_active_neighbour();
-        assert_eq!(cut([&stalled, &later]), [false, false], "they have other addresses");
-        tokio::time::advance(PAUSE).await;
-        honest.cut_least_active();
-        assert_eq!(cut([&stalled, &later]), [true, false]);
+        let [one, other] = [(); 2].map(|()| Connections::new(9, 0, &group));
+        let [stalled, paused, running] = [1; 3].map(|last| one.open(from(last)));
+        let waiting = other.open(from(2));
+        let _turns = [stalled.wait(), paused.wait()];
+        let _held = [stalled.hold_request(), running.hold_request()];
+        look(2 * REQUEST_LOOKS, Shortage::Requests(Some(from(2).ip())), &waiting).await;
+        assert_eq!(cut([&stalled]), [false], "it has another address");
+        look(1, Shortage::Requests(None), &waiting).await;
+        assert_eq!(cut([&stalled, &paused, &running]), [true, false, false]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn unread_answers_are_limited() {
         let port = port(9);
         let (greedy, honest) = (port.open(from(1)), port.open(from(2)));
-        let unread: Vec<_> = (0..MAX_WAITING).map(|_| greedy.wait()).collect();
-        drop(honest.wait());
-        assert_eq!(cut([&greedy]), [false]);
-        tokio::time::advance(PAUSE).await;
-        drop(honest.wait());
+        let unread: Vec<_> = (0..MAX_TURNS).map(|_| greedy.wait()).collect();
+        for _ in 0..=STALL_LOOKS {
+            assert_eq!(cut([&greedy]), [false]);
+            drop(honest.wait());
+            tokio::time::advance(PAUSE).await;
+        }
         assert_eq!(cut([&greedy, &honest]), [true, false]);
         drop(unread);
-        assert_eq!(port.waiting.load(Relaxed), 0);
+        assert_eq!(port.turns.load(Relaxed), 0);
     }
 
     #[test]
@@ -704,16 +659,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_link_with_a_backlog_stays_as_long_as_it_reads() {
-        let link = Connection::alone();
+        let port = port(9);
+        let [link, other] = [1, 2].map(|last| port.open(from(last)));
         link.mark_as_link();
-        let (request, mut backlog) = (link.request(), Vec::new());
-        backlog.resize_with(5, || request.unread(Bytes::from_static(b"reply")));
-        for reads in [true, true, true, false] {
-            assert!(!link.cut.is_cancelled());
-            backlog.truncate(backlog.len() - usize::from(reads));
-            link.cut_least_active();
-            tokio::time::advance(PAUSE).await;
-        }
-        assert!(link.cut.is_cancelled());
+        let _backlog = link.wait();
+        look(2 * TURN_LOOKS, Shortage::Replies, &link).await;
+        assert_eq!(cut([&link]), [false]);
+        look(STALL_LOOKS, Shortage::Replies, &other).await;
+        assert_eq!(cut([&link]), [true]);
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     CoalescingWriter, Stream,
-    connections::{Connection, InProgress},
+    connections::{Connection, Footprint, InProgress},
     one_task::{InPlace, OneTask},
 };
 use bytes::Bytes;
@@ -29,9 +29,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 /// Beyond it, h2 ends the connection with all its calls. A cancelled request does not count as a
 /// concurrent stream, so while a node is busy, clients with short deadlines leave any number. tokio
 /// reads at most 1 MiB before the node looks at them, and each takes at least some 64 bytes.
-const CANCELLED_REQUESTS: usize = 16 * 1024;
+pub(super) const CANCELLED_REQUESTS: usize = 16 * 1024;
 
-/// What the HTTP/2 ports have in common.
+/// HTTP/2 with fixed windows, for the members of a cluster.
 pub fn http2_builder() -> http2::Builder<InPlace> {
     let mut builder = http2::Builder::new(InPlace);
     builder.timer(TokioTimer::new()).max_pending_accept_reset_streams(CANCELLED_REQUESTS);
@@ -39,7 +39,7 @@ pub fn http2_builder() -> http2::Builder<InPlace> {
 }
 
 /// Answers the requests of a port.
-pub trait Handler: Send + Sync + 'static {
+pub trait Handler<B = Incoming>: Send + Sync + 'static {
     /// The body of a response.
     type Body: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>>
         + Send
@@ -59,7 +59,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Answers a request that came over `connection`.
-    fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Self::Answer;
+    fn answer(&self, request: Request<B>, connection: &Arc<Connection>) -> Self::Answer;
 }
 
 /// What a port speaks.
@@ -68,6 +68,9 @@ pub trait Protocol: Send + Sync + 'static {
     type Error: Display + Send;
     /// A connection, as a future that ends with it.
     type Connection<'a>: Future<Output = Result<(), Self::Error>> + Send;
+
+    /// What a connection costs, if the port is for clients.
+    const FOOTPRINT: Option<Footprint> = None;
 
     /// Begins to serve requests on an accepted connection.
     fn connection<'a>(

@@ -1,7 +1,8 @@
 //! The ports of a node: accepts connections and serves them.
 //!
 //! [`serve`] accepts connections on a port. `connections` decides which of them gives way when
-//! there are too many, `http` speaks HTTP on them, and `linger` closes them without losing answers.
+//! there are too many, `http` and `http2` speak HTTP on them, and `linger` closes them without
+//! losing answers.
 //!
 //! Connections in the other direction come from the client's crate: [`Connector`] and
 //! [`UnaryCall`], with a [`Resolver`] for the names. [`RedisConnection`] speaks the protocol of
@@ -12,6 +13,7 @@
 
 mod connections;
 mod http;
+mod http2;
 mod linger;
 mod log_rate;
 mod one_task;
@@ -24,10 +26,14 @@ pub use larder_client::net::{
     SystemResolver, TableResolver, UnaryCall,
 };
 
-pub use connections::{AddressPlace, ClientsTurn, Connection, InProgress, PortGroup, StreamPlace};
+pub use connections::{
+    AddressPlace, ClientsTurn, Connection, Footprint, HeldRequest, InProgress, PortGroup, Shortage,
+    StreamPlace,
+};
 pub use http::{Handler, Http1, Http2, Protocol, http2_builder};
+pub use http2::{ClientHttp2, RequestBody};
 pub use one_task::InPlace;
-pub use port::{Options as PortOptions, serve};
+pub use port::{Options as PortOptions, serve, socket};
 #[cfg(any(test, fuzzing))]
 pub(crate) use redis::fuzz;
 pub use redis::{RedisConnection, RedisReply, redis_request};

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     Stream,
-    connections::{Connection, Connections, PortGroup},
+    connections::{Connection, Connections, PAUSE, PortGroup},
     http::Protocol,
     linger,
     tls::{self, PortTls},
@@ -37,6 +37,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// The pause after a failed accept, which usually means that the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Fewer connections are not worth a look at the memory.
+const MANY_CONNECTIONS: usize = 32;
+
 /// The rules of a port.
 #[derive(Clone)]
 pub struct Options {
@@ -52,19 +55,27 @@ pub struct Options {
 
 /// Serves a bound socket until `shutdown` is ready, then drains. Dropping the future ends all
 /// connections at once. Errors of clients do not end it.
-pub async fn serve(
+pub async fn serve<P: Protocol>(
     listener: TcpListener,
     options: Options,
-    protocol: impl Protocol,
+    protocol: P,
     shutdown: impl Future<Output = ()>,
 ) {
-    let port = Connections::new(options.connections, &options.group);
+    let idle_bytes = P::FOOTPRINT.map_or(0, |footprint| footprint.bytes(options.tls.is_some()));
+    let sheds = idle_bytes > 0 && crate::memory::watermarks().is_some();
+    let mut looks = time::interval(PAUSE);
+    looks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
+    let port = Connections::new(options.connections, idle_bytes, &options.group);
     let protocol = Arc::new(protocol);
     let mut tasks = JoinSet::new();
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            _ = looks.tick(), if sheds && tasks.len() >= MANY_CONNECTIONS => {
+                port.shed();
+                continue;
+            }
             Some(_) = tasks.join_next() => continue,
             () = &mut shutdown => break,
         };
@@ -89,13 +100,14 @@ pub async fn serve(
 }
 
 /// Speaks the port's protocol on a connection, and closes it.
-async fn serve_connection(
+async fn serve_connection<P: Protocol>(
     stream: TcpStream,
-    protocol: &impl Protocol,
+    protocol: &P,
     connection: &Arc<Connection>,
     options: &Options,
 ) {
-    if let Err(error) = prepare(&stream) {
+    let bounded = P::FOOTPRINT.map_or(Ok(()), |footprint| footprint.bound_queues(&stream));
+    if let Err(error) = prepare(&stream).and(bounded) {
         tracing::debug!(%error, "cannot set the options of a connection");
     }
     let begun = tokio::select! {
@@ -106,7 +118,10 @@ async fn serve_connection(
         Ok(mut stream) => {
             let plaintext = options.tls.as_ref().and_then(|tls| tls.plaintext.as_ref());
             let _counted = plaintext.filter(|_| !connection.has_tls()).map(|count| count());
-            let deadline = speak(&mut stream, protocol, connection, options).await;
+            let mut open = Open { stream: &mut stream, connection, is_done: false };
+            let deadline = speak(open.stream, protocol, connection, options).await;
+            open.is_done = true;
+            drop(open);
             linger::close(stream, deadline).await;
         }
         Err(Refused::NeedsTls(mut stream)) => {
@@ -118,6 +133,30 @@ async fn serve_connection(
         Err(Refused::Failed(why)) => {
             tracing::debug!(address = %connection.address(), "refused a connection: {why}");
         }
+    }
+}
+
+/// A socket that is reset if it is cut off with a full send queue. After a plain close, the kernel
+/// would keep that queue for minutes.
+struct Open<'a> {
+    stream: &'a mut Stream,
+    connection: &'a Connection,
+    is_done: bool,
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        if !self.is_done && self.connection.has_backlog() {
+            let _ = SockRef::from(socket(self.stream)).set_linger(Some(Duration::ZERO));
+        }
+    }
+}
+
+/// The socket of a connection.
+pub fn socket(stream: &Stream) -> &TcpStream {
+    match stream {
+        Stream::Left(socket) => socket,
+        Stream::Right(tls) => tls.get_ref().0,
     }
 }
 

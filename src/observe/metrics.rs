@@ -220,6 +220,8 @@ pub struct RaftGauges {
     pub last_log_index: GaugeU64,
     /// `larder_raft_lag`: entries that are committed but not yet applied on this node.
     pub lag: GaugeU64,
+    /// `larder_raft_lag_seconds`: for how long this node may have missed acknowledged writes.
+    pub lag_seconds: GaugeU64,
     role: Family<Labels, Gauge<i64, AtomicI64>>,
 }
 
@@ -658,6 +660,7 @@ fn raft_gauges(registry: &mut Registry) -> RaftGauges {
         ),
         last_log_index: gauge(registry, "raft_last_log_index", "The last log index on this node"),
         lag: gauge(registry, "raft_lag", "Entries committed but not yet applied on this node"),
+        lag_seconds: gauge(registry, "raft_lag_seconds", "Replication lag of this node in seconds"),
         role: Family::default(),
     };
     registry.register(
@@ -826,6 +829,7 @@ mod tests {
             "larder_raft_committed_index",
             "larder_raft_last_log_index",
             "larder_raft_lag",
+            "larder_raft_lag_seconds",
             "larder_proposed_entries_total",
             "larder_proposed_commands_total",
             "larder_state_keys",

@@ -198,6 +198,7 @@ impl SlewedClock {
             let (now, wall) = (self.clock.monotonic(), nanos(self.clock.wall()));
             if let Some(anchor) = held.as_mut().filter(|anchor| counts(anchor)) {
                 let clock = wall.clamp(anchor.own.lowest(now), anchor.own.highest(now));
+                debug_assert!(clock >= anchor.own.clock, "a leader's stamps go back");
                 anchor.own = Reading { clock, at: now };
                 time = Some(millis(clock));
             }
@@ -218,6 +219,18 @@ impl SlewedClock {
     pub(crate) fn reckoned(&self) -> UnixMillis {
         let resumed = || self.resumed().map(|record| record::resume(record, &*self.clock));
         self.estimate().or_else(resumed).unwrap_or_else(|| self.wall())
+    }
+
+    /// A time that the replicated clock has reached, even if its leader has slowed it down. `None`
+    /// if this node has never known the clock.
+    pub(crate) fn lower_bound(&self, applied: UnixMillis) -> Option<UnixMillis> {
+        if let Some(anchor) = self.anchor.borrow().filter(Anchor::is_settled) {
+            return Some(millis(anchor.shared.lowest(self.clock.monotonic())));
+        }
+        // An earlier run kept the record exact at least until it applied its last entry.
+        let record = self.resumed()?;
+        let now = nanos(record::resume(record, &*self.clock));
+        Some(millis(now - (now - nanos(record.clock.max(applied))).max(0) / SLEW))
     }
 
     /// What this node tells a leader that asks for the time.
@@ -241,6 +254,10 @@ impl SlewedClock {
             let known = held.filter(Anchor::is_settled);
             let heard = nanos(clock);
             let clock = known.map_or(heard, |anchor| anchor.shared.lowest(now).max(heard));
+            debug_assert!(
+                known.is_none_or(|anchor| clock >= anchor.shared.clock),
+                "a late frame turns the clock back"
+            );
             *held = Some(Anchor::at(clock, now, None));
             known.is_none()
         });
@@ -267,6 +284,10 @@ impl SlewedClock {
         self.anchor.send_if_modified(|held| {
             let begins = !held.is_some_and(|anchor| anchor.counts_in(term));
             if begins {
+                debug_assert!(
+                    !held.is_some_and(|anchor| anchor.is_settled()),
+                    "a leader replaces the anchor that the cluster uses"
+                );
                 *held = Some(Anchor::at(nanos(clock), self.clock.monotonic(), Some(term)));
             }
             begins

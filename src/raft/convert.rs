@@ -260,6 +260,7 @@ pub(crate) fn append_to_pb(
         quorum_age_ms: None,
         acknowledged_index: 0,
         refuses_writes: false,
+        quorum_caught_up: None,
         round_trip_us: None,
     }
 }

@@ -64,5 +64,6 @@ pub use replication::own_writes::{OwnWrite, WriteOutcome};
 pub use replication::proposer::DispatchState;
 pub use replication::window::{Slot, Window};
 pub use start::Hooks;
+pub use storage::disk_admission::is_disk_full;
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
 pub use types::{Outcomes, PeerNode, Proposal, TypeConfig};

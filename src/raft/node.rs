@@ -17,7 +17,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -37,10 +37,11 @@ use super::{
     peers::{Peers, client::MemberClient, relay::Relay},
     reads::leases::holder::OwnLease,
     replication::{
-        access_hints::AccessHints, commit_news::CommitNews, own_writes::OwnWrite,
+        access_hints::AccessHints, commit_news::CommitNews, lag::LagDetector, own_writes::OwnWrite,
         proposer::Proposer,
     },
     storage::{
+        disk_admission::RemovalAllowance,
         snapshot_transfers::SnapshotTransfers,
         state_machine::{Raft, SharedState},
     },
@@ -74,6 +75,12 @@ pub struct Node {
     pub(crate) relay: Relay,
     /// Whether this node leads and no majority has room on its disks (`full_disk`).
     pub(crate) majority_full: Arc<AtomicBool>,
+    /// On the leader, the least data capacity among the disks of the other voters.
+    pub(crate) voters_disk_capacity: AtomicU64,
+    pub(crate) removal_allowance: RemovalAllowance,
+    /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
+    pub(crate) quorum_caught_up: Arc<AtomicBool>,
+    pub(crate) lag: Mutex<LagDetector>,
     pub(crate) hung_disks: Mutex<BTreeMap<u64, String>>,
     pub(crate) votes_withheld_until: Instant,
     pub(crate) stopping: AtomicBool,
@@ -209,14 +216,10 @@ impl Node {
     ///
     /// # Errors
     /// `NotLeader` if this node does not lead. `ResourceExhausted` if it
-    /// [refuses writes](Self::refuses_writes).
+    /// [refuses writes](Self::refuses_writes), unless the command removes data.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
         if self.refuses_writes() && self.is_leader() {
-            return Err(Error::ResourceExhausted(
-                "the disk of the leader or of a majority is nearly full; free space on the nodes' \
-                 disks to resume writes"
-                    .into(),
-            ));
+            self.admit_on_full_disk(&command)?;
         }
         self.proposer.propose(command, deadline).await
     }

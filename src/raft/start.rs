@@ -44,11 +44,13 @@ use super::{
     },
     replication::{
         access_hints::AccessHints,
+        lag::{self, LagDetector},
         network::{MetricsCell, NetworkContext, NetworkFactory},
         proposer::{OnPropose, Proposer},
         window::Window,
     },
     storage::{
+        disk_admission::RemovalAllowance,
         full_disk,
         log::{LogStorage, OnSynced},
         snapshot_transfers::SnapshotTransfers,
@@ -112,7 +114,8 @@ impl Node {
     /// election timeout.
     ///
     /// # Errors
-    /// `Invalid` if the timing is impossible, `Storage` if the log or the snapshot cannot be read.
+    /// `Invalid` if the timing is impossible or the data exceed the memory limit, `Storage` if the
+    /// log or the snapshot cannot be read.
     pub async fn start(
         options: Options,
         peers: Arc<Peers>,
@@ -127,7 +130,10 @@ impl Node {
         let snapshots = SnapshotDir { snapshots, peers: peers.clone() };
         let machine =
             StateMachine::new(shared.clone(), log.clone(), snapshots, hooks.on_snapshot.clone());
-        machine.restore().await.map_err(|e| unreadable(e.to_string()))?;
+        machine.restore().await.map_err(|error| match error.kind() {
+            std::io::ErrorKind::OutOfMemory => Error::Invalid(error.to_string()),
+            _ => unreadable(error.to_string()),
+        })?;
 
         let network = NetworkContext {
             peers: peers.clone(),
@@ -140,6 +146,7 @@ impl Node {
             on_snapshot: hooks.on_snapshot,
             transfers: Arc::new(SnapshotTransfers::default()),
             majority_full: Arc::default(),
+            quorum_caught_up: Arc::default(),
         };
         let NetworkContext {
             access_hints,
@@ -149,6 +156,7 @@ impl Node {
             commit_news,
             transfers,
             majority_full,
+            quorum_caught_up,
             ..
         } = network.clone();
         let proposed = Window::default();
@@ -205,6 +213,10 @@ impl Node {
             transfers,
             relay: Relay::default(),
             majority_full,
+            quorum_caught_up,
+            lag: Mutex::new(LagDetector::new()),
+            voters_disk_capacity: u64::MAX.into(),
+            removal_allowance: RemovalAllowance::default(),
             hung_disks: Mutex::default(),
             votes_withheld_until: Instant::now() + Duration::from_millis(quiet),
             stopping: AtomicBool::new(false),
@@ -215,6 +227,7 @@ impl Node {
         node.write_founding_membership().await?;
         tokio::spawn(bootstrap::run(Arc::downgrade(&node)));
         tokio::spawn(failover::run(Arc::downgrade(&node), streams_ended));
+        tokio::spawn(lag::run(Arc::downgrade(&node)));
         tokio::spawn(full_disk::run(Arc::downgrade(&node), node.votes_withheld_until));
         if node.options.read_leases {
             let election_timeout = Duration::from_millis(node.options.election_timeout_max_ms);

@@ -134,9 +134,9 @@ impl Lifecycle {
             silent: Duration::from_millis(self.config.settings.retire_after_ms),
             upgrade_hold: self.config.settings.upgrade_hold.0,
         };
-        background.spawn(
-            Reconciler::new(node.clone(), self.replicas.clone(), reconciling, requested).run(),
-        );
+        let (replicas, history) = (self.replicas.clone(), self.history.clone());
+        background
+            .spawn(Reconciler::new(node.clone(), replicas, reconciling, history, requested).run());
         background.spawn(cluster::record_owner::keep(node.clone(), self.replicas.clone()));
         if self.shards.number() == 0 && !self.config.keyspaces.is_empty() {
             let frontend = Frontend::new(Routed::new(self.shards.clone()), self.metrics.clone(), 0);
@@ -144,6 +144,7 @@ impl Lifecycle {
         }
         background.spawn(maintenance::compact_log(node.clone()));
         background.spawn(crate::service::defragment(node.clone()));
+        background.spawn(crate::service::trim_history(node.clone()));
         background.spawn(maintenance::advance_clock(node.clone()));
         background.spawn(raft::keep_clock(self.peers.clone(), self.config.data_dir.clone()));
         background.spawn(maintenance::discover_client_addresses(self.host.clone(), node.clone()));

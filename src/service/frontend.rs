@@ -76,7 +76,20 @@ impl Frontend {
     /// # Errors
     /// As [`Cache::read`].
     pub async fn query(&self, query: Query, ctx: Ctx) -> Result<Answer> {
-        self.cache.read(query, Consistency::Linearizable, ctx).await
+        self.query_with(query, Consistency::Linearizable, ctx).await
+    }
+
+    /// The same with a consistency of the caller's choice.
+    ///
+    /// # Errors
+    /// As [`Cache::read`].
+    pub async fn query_with(
+        &self,
+        query: Query,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> Result<Answer> {
+        self.cache.read(query, consistency, ctx).await
     }
 
     /// Runs an operation that belongs to no keyspace.
@@ -135,8 +148,17 @@ impl Frontend {
         // between "default" and the others, so any other number will do.
         let keyspace = u32::from(write.keyspace.other().is_some());
         Command { keyspace, ..Command::new(write.operation.clone()) }.validate()?;
-        let (_, applied) = self.write(write, ctx).await?;
-        accepted(applied)
+        let dropped = (write.operation == Operation::DropKeyspace).then(|| write.keyspace.clone());
+        let begun = Instant::now();
+        let done = self.write(write, ctx).await.and_then(|(_, applied)| accepted(applied));
+        // After an unknown outcome, the caller takes this error to mean that the drop is complete.
+        if done.as_ref().is_err_and(is_no_keyspace)
+            && let Some(name) = dropped.as_ref().and_then(KeyspaceName::other)
+            && let Some(shards) = self.shards()
+        {
+            Box::pin(shards.finish_drop(name, ctx.remaining(begun))).await?;
+        }
+        done
     }
 
     /// Writes, and returns the keyspace's number with the result.
@@ -280,7 +302,7 @@ impl Frontend {
         let read = route!(
             self.read(&keyspace, query, consistency, left).await.map(ReadAnywhere::Here),
             shard => {
-                let one = (key.clone(), None, ValuePart::Whole);
+                let one = (key.clone(), None, ValuePart::Whole).into();
                 let (of, reads) = ((&keyspace, consistency), [&one]);
                 // One value has a limit of its own.
                 let (mut all, mut work) = (usize::MAX, WorkBudget::default());

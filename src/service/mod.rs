@@ -43,6 +43,7 @@ use crate::{
     time::UnixMillis,
 };
 
+pub use crate::raft::is_disk_full;
 pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedTxn, Published, RaftStatus, Recovered, Role, RunTxns,
     TxnResult,
@@ -52,11 +53,11 @@ pub use auth::audit::{Refusal, record_command};
 pub use auth::guard::Guard;
 pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
 pub use limits::admission::{
-    Admission, BACKUPS, EVENT_STREAMS, Limits, MAX_OPERATIONS, MemoryPool, Permit, RequestPermit,
-    WATCHES,
+    Admission, BACKUPS, EVENT_STREAMS, Limits, MAX_OPERATIONS, Permit, RequestPermit, WATCHES,
 };
 pub use limits::collection::Collection;
 pub use limits::heartbeat::Heartbeat;
+pub use limits::request_budget::{REQUEST_PATIENCE, RequestBudget, RequestMemory};
 pub use limits::response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use limits::soft_limit::SoftLimit;
 pub(crate) use limits::work::run_with_restarts;
@@ -72,13 +73,17 @@ pub use node::declared::{DeclaredKeyspace, keep_declared};
 pub use node::defragmentation::defragment;
 pub use node::messaging::Messaging;
 pub use node::node_view::{NodeView, RecoveryRequest};
+pub use node::reclaim::trim_history;
 pub use node::status::{ReadCounts, ReadinessCheck, Status};
-pub use operations::backup::{FrozenState, RunningBackup, Scratch};
+pub use operations::atomic_read::AtomicRead;
+pub use operations::backup::{FrozenState, Scratch};
+pub use operations::backup_stream::RunningBackup;
 pub use operations::batch::RequestBatch;
 pub use operations::bulk_delete::BulkDeleted;
 pub use operations::executor::{BatchDone, BatchResult, Completed, Overflow, too_many_values};
 pub use operations::follower::{Followed, PartitionFollower};
 pub use operations::leases::{Fill, LockWait, Locked};
+pub(crate) use operations::reading::{MAX_ATOMIC_READ_BYTES, read_too_large};
 pub use operations::scan::{
     Chunk, ChunkEnd, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, RunningScan, Scan, ScanEntry,
 };
@@ -86,7 +91,7 @@ pub use operations::scan_views::{MAX_VIEWS, ReadPoint};
 pub use operations::watch::{Changes, RunningWatch, Watch, WatchRange};
 pub use replication::deferred::DeferredCache;
 pub use replication::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
-pub use request::{KeyspaceName, Read, Request, ValuePart, Write};
+pub use request::{KeyspaceName, Read, ReadKeys, Request, ValuePart, Write};
 #[cfg(any(test, fuzzing))]
 pub(crate) use shards::fuzz;
 pub use shards::{

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::Consistency;
+use super::{AtomicRead, Consistency};
 use crate::{
     error::{Error, Result},
     state::{
@@ -48,6 +48,17 @@ pub struct Read {
     pub look: Option<CollectionQuery>,
     /// How much of the value the caller needs.
     pub part: ValuePart,
+    /// How fresh the answer must be.
+    pub consistency: Consistency,
+}
+
+/// A read of one or more keys at one state.
+#[derive(Debug)]
+pub struct ReadKeys {
+    /// The keyspace.
+    pub keyspace: KeyspaceName,
+    /// The keys, and what to read of each.
+    pub read: AtomicRead,
     /// How fresh the answer must be.
     pub consistency: Consistency,
 }
@@ -111,8 +122,8 @@ pub struct Write {
 /// One request of a batch or a pipeline.
 #[derive(Debug)]
 pub enum Request {
-    /// Read a key.
-    Read(Read),
+    /// Read.
+    Read(ReadKeys),
     /// Write.
     Write(Write),
 }
@@ -132,6 +143,11 @@ impl Request {
                 return Self::Write(Write { keyspace, session: None, operation });
             }
         };
-        Self::Read(Read { keyspace, key, look, part, consistency })
+        Self::read(Read { keyspace, key, look, part, consistency })
+    }
+
+    /// The request to read one key.
+    pub fn read(Read { keyspace, key, look, part, consistency }: Read) -> Self {
+        Self::Read(ReadKeys { keyspace, read: (key, look, part).into(), consistency })
     }
 }

@@ -5,7 +5,11 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use larder::proto::v1::{self as pb, cache_client::CacheClient};
+use larder::{
+    api::grpc::MAX_TIMEOUT,
+    proto::v1::{self as pb, cache_client::CacheClient},
+};
+use larder_harness::within;
 use tonic::transport::Channel;
 
 use super::support::Server;
@@ -54,7 +58,7 @@ async fn a_small_read_overtakes_large_ones_of_its_connection() {
         .map(|_| {
             let (mut cache, done) = (cache.clone(), Arc::clone(&done));
             tokio::spawn(async move {
-                let answer = cache.look(look()).await.unwrap().into_inner();
+                let answer = cache.look(within(MAX_TIMEOUT, look())).await.unwrap().into_inner();
                 assert_eq!(answer.elements.len(), MEMBERS);
                 done.fetch_add(1, Relaxed);
             })

@@ -12,7 +12,7 @@ use larder::{
     api::redis::documentation,
     error::{Error, Rejection},
     service::{Cache, Consistency, Ctx, Published},
-    state::{Command, Found, Operation, Policy, Query},
+    state::{Command, Found, MAX_KEYSPACES, Operation, Policy, Query},
 };
 use ring::digest::{SHA256, digest};
 use tokio::{
@@ -416,6 +416,29 @@ async fn a_new_database_has_notifications_from_its_first_change_on() {
 }
 
 #[tokio::test]
+async fn as_many_databases_as_can_exist_have_notifications() {
+    let server = Server::start().await;
+    for name in (1..MAX_KEYSPACES).map(|number| number.to_string()) {
+        let create = Operation::CreateKeyspace { name, cap: 0, policy: Policy::AllKeys };
+        server.cache.behind_its_back(Command::new(create));
+    }
+    let all = server.cache.read(Query::Keyspaces, Consistency::LOCAL, Ctx::default()).await;
+    let Found::Keyspaces(all) = all.unwrap().found else { panic!("no keyspaces") };
+    *server.cluster.keyspaces.lock().unwrap() = all;
+    let (mut listener, mut client) = (Client::new(&server).await, Client::new(&server).await);
+    listener.ask("PSUBSCRIBE __keyevent@*", "*3\n$10\npsubscribe\n$12\n__keyevent@*\n:1").await;
+    let databases = || (0..MAX_KEYSPACES).rev().step_by(11);
+    for number in databases() {
+        client.ask(&format!("SELECT {number}"), "+OK").await;
+        client.ask("SET a 1", "+OK").await;
+    }
+    for channel in databases().map(|number| format!("__keyevent@{number}__:set")) {
+        listener.expect(&message(&["pmessage", "__keyevent@*", &channel, "a"]), &channel).await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_subscriber_that_misses_changes_of_keys_loses_its_connection() {
     let server = Server::start().await;
     let (mut listener, mut client) = (Client::new(&server).await, Client::new(&server).await);
@@ -426,6 +449,57 @@ async fn a_subscriber_that_misses_changes_of_keys_loses_its_connection() {
     server.cache.script([Some(Error::Compacted { oldest: 7 })]);
     listener.expect_end("the subscriber to changes").await;
     client.ask("PING", "*2\n$4\npong\n$0\n").await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn lost_notifications_of_one_database_spare_the_subscribers_of_others() {
+    let server = Server::start().await;
+    for name in ["1", "2", "10"].map(String::from) {
+        let create = Operation::CreateKeyspace { name, cap: 0, policy: Policy::AllKeys };
+        server.cache.behind_its_back(Command::new(create));
+    }
+    let all = server.cache.read(Query::Keyspaces, Consistency::LOCAL, Ctx::default()).await;
+    let Found::Keyspaces(all) = all.unwrap().found else { panic!("no keyspaces") };
+    *server.cluster.keyspaces.lock().unwrap() = all;
+    // The history has 1 MiB.
+    server.cache.set_budget(16 << 20);
+    let mut client = Client::new(&server).await;
+    client.ask("SELECT 1", "+OK").await;
+    for key in ["a", "z"] {
+        client.ask(&format!("SETRANGE {key} 899999 x"), ":900000").await;
+    }
+    let listen = async |command: &str| {
+        let mut listener = Client::new(&server).await;
+        let (kind, name) = command.split_once(' ').unwrap();
+        let (kind, lengths) = (kind.to_lowercase(), (kind.len(), name.len()));
+        let reply = format!("*3\n${}\n{kind}\n${}\n{name}\n:1", lengths.0, lengths.1);
+        listener.ask(command, &reply).await;
+        listener
+    };
+    let mut exact = listen("SUBSCRIBE __keyevent@0__:set").await;
+    let mut prefix = listen("PSUBSCRIBE __keyevent@10__:*").await;
+    let of_key = listen("SUBSCRIBE __keyspace@1__:a").await;
+    let of_all = listen("PSUBSCRIBE __keyevent@[0-9]__:del").await;
+
+    // The node sees none of these changes before all are applied.
+    let apply = |name, operation| {
+        let keyspace = server.cache.machine.lock().unwrap().keyspace_id(name).unwrap();
+        server.cache.behind_its_back(Command { keyspace, ..Command::new(operation) });
+    };
+    for key in ["a", "z"] {
+        apply("1", Operation::Delete { key: key.into(), if_version: None, return_previous: false });
+    }
+    for key in ["during", "after"] {
+        let count = Operation::Increment { key: key.into(), delta: 1, initial: 0, ttl_ms: None };
+        apply("default", count.clone());
+        apply("10", count);
+        exact.expect(&message(&["message", "__keyevent@0__:set", key]), key).await;
+        let event = ["pmessage", "__keyevent@10__:*", "__keyevent@10__:set", key];
+        prefix.expect(&message(&event), key).await;
+    }
+    of_key.expect_end("the subscriber to a deleted key").await;
+    of_all.expect_end("the subscriber to all databases").await;
     server.stop().await;
 }
 

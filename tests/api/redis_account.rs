@@ -174,6 +174,24 @@ async fn a_large_write_is_accepted_while_others_stall() {
 }
 
 #[tokio::test]
+async fn a_command_that_is_too_large_aborts_its_transaction() {
+    let server = Server::start().await;
+    let mut client = connect(&server).await;
+    let too_large = command(&["SET", "b", &"v".repeat(6 << 20)]);
+    for (request, expected) in [
+        ("MULTI\r\n", "+OK"),
+        ("SET a 1\r\n", "+QUEUED"),
+        (&too_large, "-ERR the command has"),
+        ("EXEC\r\n", "-EXECABORT"),
+        ("EXISTS a\r\n", ":0"),
+    ] {
+        let reply = ask(&mut client, request).await;
+        assert!(reply.starts_with(expected), "{reply}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn clients_that_wait_leave_room_for_large_writes() {
     let limits = Limits { in_flight_bytes: 8 << 20, ..Limits::default() };
     let server = Server::start_with(MachineCache::open(), limits).await;

@@ -181,7 +181,9 @@ async fn a_long_read_passes_endless_scripts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_request_that_needs_too_much_memory_changes_nothing() {
-    let server = small_server().await;
+    // So little that a busy machine reaches it long before the deadline.
+    let limits = Limits { answer_bytes: 4 << 20, work_bytes: 6 << 20, ..Limits::default() };
+    let server = Server::start_with(MachineCache::open(), limits).await;
     let mut client = Client::new(&server).await;
     client
         .eval("for n = 1, 200 do redis.call('rpush', 'l', n .. ('x'):rep(2000)) end return 1")

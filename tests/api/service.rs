@@ -264,16 +264,27 @@ async fn past_the_limit_requests_are_shed_and_not_queued() {
 #[tokio::test]
 async fn bytes_in_flight_are_bounded_too() {
     let limits = Limits { in_flight_bytes: 100_000, ..Limits::default() };
-    let server = Server::start_with(MachineCache::open(), limits).await;
-    let mut client = server.cache_client();
-    let large = |bytes: usize| pb::SetRequest { value: vec![0; bytes].into(), ..set("k") };
-    client.set(large(90_000)).await.unwrap();
-    client.set(large(90_000)).await.expect("finished requests make room");
-    let status = client.set(large(100_000)).await.unwrap_err();
+    let server = Server::start_with(MachineCache::gated(), limits).await;
+    let mut entered = server.cache.entered.subscribe();
+    let write = |seconds| {
+        let mut request =
+            tonic::Request::new(pb::SetRequest { value: vec![0; 70_000].into(), ..set("k") });
+        request.set_timeout(std::time::Duration::from_secs(seconds));
+        let mut client = server.cache_client();
+        tokio::spawn(async move { client.set(request).await })
+    };
+    let first = write(60);
+    entered.wait_for(|entered| *entered == 1).await.unwrap();
+    let patient = write(60);
+    let status = write(4).await.unwrap().unwrap_err();
     assert_eq!(
         verdict(&status),
         (Code::ResourceExhausted, "RESOURCE_EXHAUSTED".into(), "NO".into())
     );
+    assert_eq!(*entered.borrow(), 1);
+    server.cache.gate.add_permits(2);
+    first.await.unwrap().unwrap();
+    patient.await.unwrap().expect("finished requests make room");
     server.stop().await;
 }
 

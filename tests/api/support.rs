@@ -330,6 +330,7 @@ impl FakeCluster {
             disk_hung_ms: 0,
             staleness: None,
             data_age: None,
+            replication_lag: Duration::ZERO,
             shard_cluster_id: String::new(),
         };
         let member = |id: u64| Member {
@@ -433,9 +434,9 @@ impl ClusterView for Seat {
         self.recorded.lock().unwrap().push(kind);
     }
 
-    fn scratch(&self, _: u64) -> Result<Scratch> {
-        let file = tempfile::tempfile().map_err(|error| Error::Unavailable(error.to_string()))?;
-        Ok(Scratch { file, is_in_the_way: Box::new(|| false) })
+    fn scratch(&self, _: u64) -> Option<Scratch> {
+        let file = tempfile::tempfile().ok()?;
+        Some(Scratch { file, is_in_the_way: Box::new(|| false) })
     }
 
     async fn events_of(&self, name: &str, from: Position) -> Result<Page> {

@@ -192,6 +192,30 @@ async fn watches_that_cannot_be_served_get_a_typed_error() {
 }
 
 #[tokio::test]
+async fn a_watch_outlasts_a_history_that_only_other_keys_have_filled() {
+    let server = Server::start().await;
+    let create = Operation::CreateKeyspace { name: "1".into(), cap: 0, policy: Policy::AllKeys };
+    server.cache.behind_its_back(Command::new(create));
+    // The history has 1 MiB.
+    server.cache.set_budget(16 << 20);
+    let (mut idle, first) = begin(&server, keys("idle")).await;
+    let mut redis = super::redis::Client::new(&server).await;
+    for database in ["0", "1"] {
+        redis.ask(&format!("SELECT {database}"), "+OK").await;
+        for key in ["a", "z"] {
+            redis.ask(&format!("SETRANGE {key} 899999 x"), ":900000").await;
+        }
+        redis.ask("DEL a z", ":2").await;
+    }
+    set(&server, "idle", "v", None).await;
+    assert_eq!(shown(&next(&mut idle, 1).await[0]), "Set idle ->v");
+    let resumed = |prefix| pb::WatchRequest { after: first.position, ..keys(prefix) };
+    assert_eq!(shown(&begin(&server, resumed("idle")).await.1.changes[0]), "Set idle ->v");
+    assert_eq!(refusal(&server, resumed("a")).await.1, "COMPACTED");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_watch_that_asks_for_collections_does_not_report_them_as_deleted() {
     let server = Server::start().await;
     let mut redis = super::redis::Client::new(&server).await;

@@ -25,6 +25,7 @@ UP = "up{" + NODE
 LEADER = 'larder_raft_role{role="leader",' + NODE
 TERM = "larder_raft_term{" + NODE
 LAG = "larder_raft_lag{" + NODE
+LAG_SECONDS = "larder_raft_lag_seconds{" + NODE
 ANSWERED = 'larder_requests_total{method="Set",code="OK",' + NODE
 FAILED = 'larder_requests_total{method="Set",code="UNAVAILABLE",' + NODE
 DISK_FULL = 'larder_requests_total{method="Set",code="RESOURCE_EXHAUSTED",' + NODE
@@ -50,6 +51,7 @@ HEALTHY = {
     **each(LEADER, "0x60", [1, 2]),
     **each(TERM, "7x60"),
     **each(LAG, "0x60"),
+    **each(LAG_SECONDS, "0x60"),
     **each(ANSWERED, "0+600x60"),
     **each(FAILED, "0x60"),
     **each(CAP_REACHED, "0x60"),
@@ -97,6 +99,11 @@ CASES = {
     "a new cluster": (each(TERM, "0 1x60") | each(LEADER, "0 1x60", [0]), []),
     "an election every minute": (each(TERM, "7x20 8+1x40"), ["LarderElections"]),
     "a node applies too slowly": (each(LAG, "0x20 20000x40", [1]), ["LarderLag"]),
+    "a node is behind a slow link": (
+        each(LAG, "0x20 555x40", [1]) | each(LAG_SECONDS, "0x20 30x40", [1]),
+        ["LarderLag"],
+    ),
+    "a node lags for a moment": (each(LAG_SECONDS, "0x20 30x3 0x40", [1]), []),
     "a node loads its data": (each(LAG, "0x20 20000x3 0x40", [1]), []),
     "a disk is slow": (each(FAST_SYNCS, "0+500x60", [1]), ["LarderSlowDisk"]),
     "a disk hangs": (each(DISK_HUNG, "0x20 10+60x40", [1]), ["LarderDiskHung"]),

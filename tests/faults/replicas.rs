@@ -1,6 +1,6 @@
 //! A read replica in another region: far away, behind a slow link, and the last survivor.
 
-use std::{future::pending, process::Output, time::Duration};
+use std::{collections::BTreeSet, future::pending, process::Output, time::Duration};
 
 use larder::proto::v1 as pb;
 use tokio::{task::spawn_blocking, time::timeout};
@@ -159,6 +159,46 @@ async fn a_read_replica_copies_a_snapshot_over_a_slow_link() {
     eventually("the snapshot to arrive", PATIENCE, async || {
         let snapshot = cluster.status(REPLICA).await?.snapshot_index;
         (snapshot > 0).then_some(()).ok_or("not yet".into())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_keeps_the_log_that_follows_a_snapshot_in_transfer() {
+    let (mut cluster, network, _machine) =
+        start(&["--snapshot-log-bytes", "1Mi", "--memory-limit", "256Mi"]).await;
+    cluster.nodes[REPLICA].kill();
+    let leader = cluster.leader().await;
+    let write_through_snapshots = async |cluster: &Cluster, count: usize| {
+        let mut seen = BTreeSet::new();
+        eventually("snapshots", PATIENCE, async || {
+            cluster.client(leader).set("other", vec![0; 500_000]).await?;
+            let status = cluster.status(leader).await?;
+            seen.insert(status.snapshot_index);
+            (seen.len() > count).then_some(status).ok_or("not yet".into())
+        })
+        .await
+    };
+    // The slow link takes 20 s for them.
+    for number in 0..3 {
+        cluster.client(leader).set(number.to_string(), content(number, 900_000)).await.unwrap();
+    }
+    write_through_snapshots(&cluster, 3).await;
+    network.set_incoming(REPLICA, Way::Slow);
+    cluster.nodes[REPLICA].start();
+    eventually("the transfer", PATIENCE, async || {
+        cluster.nodes[REPLICA].writes_snapshot().then_some(()).ok_or("not yet".into())
+    })
+    .await;
+    let sent = cluster.status(leader).await.unwrap().snapshot_index;
+    let first = write_through_snapshots(&cluster, 3).await.first_log_index;
+    let has = cluster.status(REPLICA).await.unwrap().last_log_index;
+    assert!(first <= sent.max(has) + 1, "the log begins at {first}, the snapshot ends at {sent}");
+
+    cluster.nodes[REPLICA].kill();
+    converges("a purge without the replica", PATIENCE, async || {
+        let now = write_through_snapshots(&cluster, 1).await.first_log_index;
+        (now > first).then_some(()).ok_or("not yet".into())
     })
     .await;
 }

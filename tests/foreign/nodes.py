@@ -50,6 +50,8 @@ class Nodes:
         }
         settings |= self.extra.get(ordinal, {})
         # Environment variables, because the Rust tests use flags.
+        if seed := os.environ.get("LARDER_THRESHOLD_SEED"):
+            env["LARDER_THRESHOLD_SEED"] = seed
         env.update({f"LARDER_{name}": str(value) for name, value in settings.items()})
         with open(self.home / f"node-{ordinal}.log", "ab") as log:
             self.processes[ordinal] = subprocess.Popen(

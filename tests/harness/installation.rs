@@ -119,6 +119,12 @@ impl Installation {
         &self.wires[shard as usize][1]
     }
 
+    /// Leads new connections from other shards to this node to another `host:port`.
+    pub fn redirect(&self, shard: usize, ordinal: usize, endpoint: String) {
+        let earlier: usize = self.shards[..shard].iter().map(|one| one.nodes.len()).sum();
+        self.proxies[earlier + ordinal].upstream.send_replace(endpoint);
+    }
+
     /// Changes all wires between the shards.
     pub fn set_wires(&self, way: Way) {
         self.wires.iter().flatten().for_each(|wire| wire.set(way));

@@ -54,6 +54,16 @@ static long read_at(int file, void *bytes, size_t count, off_t at) {
     return syscall(SYS_pread64, file, bytes, count, at);
 }
 
+/* Also of a file that is open only for writing. */
+static void read_page(int file, void *bytes, off_t page) {
+    if (read_at(file, bytes, PAGE, page * PAGE) >= 0) return;
+    char path[64];
+    snprintf(path, sizeof path, "/proc/self/fd/%d", file);
+    int readable = open(path, O_RDONLY | O_CLOEXEC);
+    read_at(readable, bytes, PAGE, page * PAGE);
+    close(readable);
+}
+
 static void write_at(int file, const void *bytes, size_t count, off_t at) {
     if (syscall(SYS_pwrite64, file, bytes, count, at) != (long)count) abort();
 }
@@ -82,7 +92,7 @@ static void keep(int file, size_t count, off_t at) {
             char state = ON_DISK, bytes[PAGE] = {0};
             read_at(states, &state, 1, page);
             if (state == ON_DISK) {
-                read_at(file, bytes, PAGE, page * PAGE);
+                read_page(file, bytes, page);
                 write_at(old, bytes, PAGE, page * PAGE);
             }
             state = DIRTY;

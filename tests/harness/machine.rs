@@ -6,6 +6,7 @@
 
 use std::{
     collections::HashMap,
+    env,
     fs::{self, File},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
@@ -51,7 +52,7 @@ impl Machine {
         let boot = path.with_extension("boot");
         fs::write(&boot, uuid::Uuid::new_v4().to_string()).unwrap();
         let variables = [
-            format!("LD_PRELOAD={}", LIBRARY.display()),
+            format!("LD_PRELOAD={}", preload()),
             format!("MACHINE={}", path.display()),
             format!("MACHINE_BOOT={}", boot.display()),
         ];
@@ -74,6 +75,16 @@ impl Machine {
     /// Cuts the power of a node that does not run: its files have the content that reached the
     /// disk. Returns how many pages had another content.
     pub fn lose_page_cache(&self, node: &Node) -> usize {
+        self.lose_pages(node, || true)
+    }
+
+    /// Gives the machine a new boot id.
+    pub fn reboot(&self) {
+        fs::write(self.pages.with_extension("boot"), uuid::Uuid::new_v4().to_string()).unwrap();
+    }
+
+    /// Like [`Self::lose_page_cache`], but asks for each unsynced page whether it is lost.
+    pub fn lose_pages(&self, node: &Node, mut is_lost: impl FnMut() -> bool) -> usize {
         assert!(!node.runs());
         let mut files = HashMap::new();
         find_files(&node.data, &mut files);
@@ -90,7 +101,7 @@ impl Machine {
                     (File::open(&old).unwrap(), File::options().write(true).open(path).unwrap());
                 let length = file.metadata().unwrap().len();
                 for (at, state) in (0..length).step_by(PAGE).zip(fs::read(&states).unwrap()) {
-                    if state != 0 {
+                    if state != 0 && is_lost() {
                         let mut bytes = vec![0; PAGE.min((length - at) as usize)];
                         old.read_exact_at(&mut bytes, at).unwrap();
                         file.write_all_at(&bytes, at).unwrap();
@@ -149,6 +160,14 @@ fn find_files(dir: &Path, found: &mut HashMap<u64, PathBuf>) {
         } else {
             found.insert(about.ino(), entry.path());
         }
+    }
+}
+
+/// In a simulation, the library passes its calls on to that of the simulator.
+fn preload() -> String {
+    match (env::var("SIM_MACHINE"), env::var("LD_PRELOAD")) {
+        (Ok(machine), Ok(simulator)) => format!("{machine}:{simulator}"),
+        _ => LIBRARY.display().to_string(),
     }
 }
 

@@ -16,7 +16,11 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{paths::binary, rpc::Rpc, wait::eventually};
+use super::{
+    paths::{binary, simulation_dir},
+    rpc::Rpc,
+    wait::eventually,
+};
 
 /// The `larder` binary, without the `LARDER_*` variables of the environment.
 pub fn larder() -> Command {
@@ -127,6 +131,11 @@ impl Node {
                 command
             }
         };
+        command.envs(std::env::vars_os().filter(|(name, _)| name == "LARDER_THRESHOLD_SEED"));
+        if simulation_dir().is_some() {
+            // The real free space differs between runs.
+            command.env("LARDER_DISK_LIMIT", "1Gi");
+        }
         command.args(&self.args).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
     }
@@ -277,7 +286,7 @@ impl Node {
 
     fn memory(&self, what: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix(what)).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix(what)).expect("the node runs");
         line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap() * 1024
     }
 

@@ -23,9 +23,14 @@ pub fn released() -> bool {
     env::var_os(BINARY_VARIABLE).is_some()
 }
 
+/// The directory of the simulation in which this test runs, if any.
+pub(crate) fn simulation_dir() -> Option<PathBuf> {
+    env::var_os("SIM_DIR").map(PathBuf::from)
+}
+
 /// `TARGET/tmp`. Unlike `/tmp`, it is rarely in memory, where a sync does nothing.
 pub(crate) fn scratch_dir() -> PathBuf {
-    let dir = profile_dir().with_file_name("tmp");
+    let dir = simulation_dir().unwrap_or_else(|| profile_dir().with_file_name("tmp"));
     fs::create_dir_all(&dir).unwrap();
     dir
 }

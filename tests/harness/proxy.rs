@@ -211,6 +211,8 @@ async fn delay(
 pub(crate) struct Proxy {
     /// The `host:port` to connect to.
     pub(crate) address: String,
+    /// The `host:port` to which new connections lead.
+    pub(crate) upstream: watch::Sender<String>,
     _connections: JoinSet<()>,
 }
 
@@ -222,16 +224,17 @@ impl Proxy {
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let listener = TcpListener::from_std(listener).unwrap();
+        let (upstream, target) = watch::channel(upstream);
         let mut connections = JoinSet::new();
         connections.spawn(async move {
             let mut open = JoinSet::new();
             loop {
                 let (caller, _) = listener.accept().await.unwrap();
                 while open.try_join_next().is_some() {}
-                open.spawn(connect(caller, upstream.clone(), there.clone(), back.clone()));
+                open.spawn(connect(caller, target.borrow().clone(), there.clone(), back.clone()));
             }
         });
-        Self { address, _connections: connections }
+        Self { address, upstream, _connections: connections }
     }
 }
 

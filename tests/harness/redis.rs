@@ -17,27 +17,49 @@ pub struct Redis(BufStream<TcpStream>);
 
 impl Redis {
     pub async fn connect(address: &str) -> Result<Self, String> {
-        let stream = TcpStream::connect(address).await.map_err(|e| format!("{address}: {e}"))?;
-        let mut client = Self(BufStream::new(stream));
+        let mut client = Self::open(address).await?;
         // A node soon closes a new connection that sends nothing.
         client.ask(&["PING"]).await?;
         Ok(client)
     }
 
+    /// Connects without a command, so also to a node that is loading.
+    pub async fn open(address: &str) -> Result<Self, String> {
+        let stream = TcpStream::connect(address).await.map_err(|e| format!("{address}: {e}"))?;
+        Ok(Self(BufStream::new(stream)))
+    }
+
+    /// As [`Self::ask_all`], on a connection that must not fail.
+    pub async fn pipeline(&mut self, commands: &[Vec<&str>]) -> Vec<Result<String, String>> {
+        self.ask_all(&commands.iter().map(Vec::as_slice).collect::<Vec<_>>()).await.unwrap()
+    }
+
     /// Sends a command, and returns its reply. An error reply is an error.
     pub async fn ask(&mut self, command: &[&str]) -> Result<String, String> {
-        let parts = command.iter().map(|part| format!("${}\r\n{part}\r\n", part.len()));
-        let request = format!("*{}\r\n{}", command.len(), parts.collect::<String>());
-        let asked = async {
-            self.0.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
-            self.0.flush().await.map_err(|e| e.to_string())?;
-            self.reply().await
-        };
-        let reply = timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err("no reply".into()));
+        let reply = self.ask_all(&[command]).await.and_then(|mut replies| replies.remove(0));
         reply.map_err(|error| format!("{}: {error}", command.join(" ")))
     }
 
-    fn reply(&mut self) -> BoxFuture<'_, Result<String, String>> {
+    /// Sends commands as a pipeline, and returns their replies.
+    pub async fn ask_all(
+        &mut self,
+        commands: &[&[&str]],
+    ) -> Result<Vec<Result<String, String>>, String> {
+        let request: String = commands.iter().map(|command| encode(command)).collect();
+        let asked = async {
+            self.0.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
+            self.0.flush().await.map_err(|e| e.to_string())?;
+            let mut replies = Vec::new();
+            for _ in commands {
+                replies.push(self.reply().await);
+            }
+            Ok(replies)
+        };
+        timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err("no reply".into()))
+    }
+
+    /// Reads the next reply or Pub/Sub message, without a timeout.
+    pub fn reply(&mut self) -> BoxFuture<'_, Result<String, String>> {
         async move {
             let mut line = String::new();
             self.0.read_line(&mut line).await.map_err(|e| e.to_string())?;
@@ -55,8 +77,9 @@ impl Redis {
                 ("*", Ok(count)) => {
                     let mut items = Vec::new();
                     for _ in 0..count {
-                        items.push(self.reply().await?);
+                        items.push(self.reply().await);
                     }
+                    let items: Vec<_> = items.into_iter().collect::<Result<_, _>>()?;
                     Ok(format!("[{}]", items.join(", ")))
                 }
                 ("$" | "*", Err(_)) => Ok("nothing".into()),
@@ -65,4 +88,9 @@ impl Redis {
         }
         .boxed()
     }
+}
+
+fn encode(command: &[&str]) -> String {
+    let parts = command.iter().map(|part| format!("${}\r\n{part}\r\n", part.len()));
+    format!("*{}\r\n{}", command.len(), parts.collect::<String>())
 }

@@ -1,7 +1,7 @@
 //! A minimal client on the generated code. It never retries, and its failures tell whether a write
 //! can have been applied.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use larder_client::{
@@ -26,6 +26,8 @@ use tonic_types::StatusExt;
 
 /// The timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(5);
+
+static DEFAULT_TOKEN: OnceLock<String> = OnceLock::new();
 
 /// Why a request failed.
 #[derive(Debug, Clone)]
@@ -257,5 +259,19 @@ pub fn timed<T>(message: T) -> Request<T> {
 pub fn within<T>(deadline: Duration, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(deadline);
+    match DEFAULT_TOKEN.get() {
+        Some(token) => with_token(token, request),
+        None => request,
+    }
+}
+
+/// The request with this token.
+pub fn with_token<T>(token: &str, mut request: Request<T>) -> Request<T> {
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     request
+}
+
+/// Gives all later requests of this process a token. Only for a test that has its own process.
+pub fn set_default_token(token: &str) {
+    DEFAULT_TOKEN.set(token.to_owned()).unwrap();
 }

@@ -25,14 +25,14 @@ use super::{
 };
 
 const MIB: u64 = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(120);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
-fn usable() -> u64 {
+pub fn usable() -> u64 {
     MemoryBudget::of(LIMIT).entries
 }
 
 /// Gives each node the limit. The groups must outlive the nodes.
-fn limit<'a>(nodes: impl Iterator<Item = &'a mut Node>) -> Vec<Group> {
+pub fn limit<'a>(nodes: impl Iterator<Item = &'a mut Node>) -> Vec<Group> {
     let confine = |node: &mut Node| {
         node.args.extend(["--memory-limit".to_owned(), LIMIT.to_string()]);
         let group = Group::make(Version::Two).or_else(|_| Group::make(Version::One)).ok()?;
@@ -42,7 +42,7 @@ fn limit<'a>(nodes: impl Iterator<Item = &'a mut Node>) -> Vec<Group> {
     nodes.filter_map(confine).collect()
 }
 
-fn assert_below_limit<'a>(when: &str, nodes: impl Iterator<Item = &'a mut Node>) {
+pub fn assert_below_limit<'a>(when: &str, nodes: impl Iterator<Item = &'a mut Node>) {
     for node in nodes {
         assert!(!node.ended(), "{when}: node {} has ended: {}", node.ordinal, node.output());
         let most = node.most_resident_bytes();
@@ -52,11 +52,11 @@ fn assert_below_limit<'a>(when: &str, nodes: impl Iterator<Item = &'a mut Node>)
 }
 
 /// Values that do not compress, so that snapshots take their time.
-fn noise(bytes: usize) -> Bytes {
+pub fn noise(bytes: usize) -> Bytes {
     (0..bytes).map(|_| rand::random::<u8>()).collect()
 }
 
-fn set(keyspace: &str, key: String, value: Bytes) -> Operation {
+pub fn set(keyspace: &str, key: String, value: Bytes) -> Operation {
     let (keyspace, key) = (keyspace.into(), key.into());
     Operation::Set(pb::SetRequest { keyspace, key, value, ..Default::default() })
 }

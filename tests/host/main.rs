@@ -11,6 +11,7 @@
 )]
 
 mod cgroup;
+mod crowds;
 mod full_disk;
 mod full_memory;
 mod memory_limit;
@@ -38,7 +39,7 @@ fn main() -> ExitCode {
     let one = process_one::missing();
     let hostname = process_one::hostname_missing();
     let (memory_one, memory_two) = (cgroup::missing(Version::One), cgroup::missing(Version::Two));
-    let trials = vec![
+    let mut trials = vec![
         trial("power_cut::a_cut_loses_unsynced_data", &power, power_cut::a_cut_loses_unsynced_data),
         trial("power_cut::one_node", &power, || block_on(power_cut::one_node())),
         trial("power_cut::all_nodes_at_once", &power, || block_on(power_cut::all_nodes_at_once())),
@@ -83,6 +84,10 @@ fn main() -> ExitCode {
             block_on(process_one::the_hostname_gives_the_name_or_a_clear_error())
         }),
     ];
+    let wants_all = arguments.include_ignored;
+    for crowd in crowds::Crowd::all().into_iter().filter(|crowd| wants_all || crowd.is_sampled()) {
+        trials.push(trial(&crowd.name(), &None, move || block_on(crowd.run())));
+    }
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 

@@ -7,13 +7,18 @@
     reason = "a test binary: it exports nothing, and a panic is its verdict"
 )]
 
+mod atomic_reads;
 mod discovery;
 mod failover;
 mod forming;
+mod full_disk;
 mod guide;
 mod history;
 mod keyspaces;
+mod lag;
 mod levels;
+mod memory;
+mod small_members;
 mod snapshots;
 
 use larder_harness as harness;

@@ -469,6 +469,8 @@ def verdict(test, place) -> str:
 
 
 def main() -> int:
+    if os.getpid() != 1:
+        sys.exit("Run tests/packages/check: these tests mount over /run and need its namespaces.")
     verdicts, start = [], time.monotonic()
 
     def report(test, place) -> None:

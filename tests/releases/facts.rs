@@ -125,7 +125,9 @@ async fn entries(
     let read = Some(pb::ReadOptions { consistency: consistency.into(), ..Default::default() });
     let request = pb::ScanRequest { keyspace: keyspace.into(), read, ..Default::default() };
     let now = now();
-    let (entries, _) = client.scan(request, PATIENCE).await.unwrap();
+    let (entries, last) = client.scan(request, PATIENCE).await.unwrap();
+    // Without a leader, a local read has a later clock than the state.
+    let now = if consistency == Consistency::Local { last.header.unwrap().clock_ms } else { now };
     entries.iter().map(|entry| format!("key {keyspace} {}", shown(entry, now))).collect()
 }
 

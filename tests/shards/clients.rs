@@ -77,6 +77,13 @@ struct Record {
     wrong: Vec<String>,
 }
 
+impl Record {
+    fn violations(&self) -> Vec<String> {
+        let wrong = self.keyspaces.values().flat_map(|seen| history::check_unfinished(&seen.ops));
+        self.wrong.iter().cloned().chain(wrong).take(10).collect()
+    }
+}
+
 struct Shared {
     zero: Instant,
     stop: AtomicBool,
@@ -98,9 +105,7 @@ impl Drop for EarlyCheck {
         if std::thread::panicking()
             && let Ok(record) = self.0.record.lock()
         {
-            let histories = record.keyspaces.values();
-            let wrong = histories.flat_map(|seen| history::check_unfinished(&seen.ops));
-            record.wrong.iter().cloned().chain(wrong).take(10).for_each(report_violation);
+            record.violations().into_iter().for_each(report_violation);
         }
     }
 }
@@ -160,6 +165,11 @@ impl Clients {
             ensure(all_go_on || !record.wrong.is_empty(), seen)
         })
         .await;
+    }
+
+    /// What is already wrong while the clients run.
+    pub fn violations(&self) -> Vec<String> {
+        self.shared.record().violations()
     }
 
     /// The attempts that have failed.

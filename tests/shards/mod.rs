@@ -5,9 +5,10 @@
 //! `tests/models/shard` explores the rules by which a keyspace changes its owner.
 
 mod advice;
+mod atomic_reads;
 mod backup;
 mod bench;
-mod clients;
+pub mod clients;
 mod credentials;
 mod databases;
 mod growth;
@@ -20,10 +21,13 @@ mod moves;
 mod outages;
 #[cfg(debug_assertions)]
 mod planted;
-mod promises;
+pub mod promises;
+mod propagation;
+mod reads;
 mod redis;
 mod redis_moves;
-mod resp;
+mod replaced;
+pub mod resp;
 mod rig;
 mod sessions;
 mod spread_changes;
@@ -33,6 +37,6 @@ mod spread_histories;
 mod spread_proxy;
 mod spread_zones;
 mod stale_address;
-mod support;
+pub mod support;
 mod watch;
-mod witnesses;
+pub mod witnesses;

@@ -135,9 +135,13 @@ impl Promises {
         Self { stop, running }
     }
 
+    pub fn stop(&self) {
+        self.stop.store(true, Relaxed);
+    }
+
     /// Stops the clients, and judges what they have seen. Returns a summary, or what is wrong.
     pub async fn finish(self, all: &Installation) -> Result<String, String> {
-        self.stop.store(true, Relaxed);
+        self.stop();
         let mut seen = self.running.join_all().await;
         let mut wrong: Vec<_> = seen.iter_mut().flat_map(|one| one.wrong.drain(..)).collect();
         let keys = async |name| {

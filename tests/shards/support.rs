@@ -1,6 +1,6 @@
 //! Requests and data that many tests need.
 
-use std::{future::pending, process::Output, time::Duration};
+use std::{future::pending, process::Output, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use larder::proto::v1::{self as pb, batch_operation::Operation};
@@ -227,9 +227,16 @@ pub fn names(message: &str, word: &str) -> bool {
     words.map(|found| found.trim_matches(|c: char| !c.is_alphanumeric())).any(|found| found == word)
 }
 
+static SLOWDOWN: OnceLock<u64> = OnceLock::new();
+
+/// Stretches each later [`pace`] of this process. A simulation spends most of its CPU on requests.
+pub fn slow_down_clients(factor: u64) {
+    SLOWDOWN.set(factor).unwrap();
+}
+
 /// Ticks that limit the rate of a client.
 pub fn pace(milliseconds: u64) -> Interval {
-    let mut ticks = interval(Duration::from_millis(milliseconds));
+    let mut ticks = interval(Duration::from_millis(milliseconds * SLOWDOWN.get().unwrap_or(&1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }

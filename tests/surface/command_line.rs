@@ -3,8 +3,8 @@
 use clap::{ArgAction, CommandFactory};
 use larder::cmd::{Cli, Exit, VARIABLES_WITHOUT_FLAG};
 
-/// A flag of test builds.
-const PLANT: &str = "plant";
+/// The flags of test builds.
+const OF_TESTS: [&str; 2] = ["plant", "threshold_seed"];
 
 pub fn lines() -> Vec<String> {
     let mut root = Cli::command();
@@ -21,7 +21,7 @@ fn collect(command: &clap::Command, path: &str, lines: &mut Vec<String>) {
     for argument in command.get_arguments() {
         let name = argument.get_id().as_str();
         let is_everywhere = argument.is_global_set() || name == "help";
-        if name == PLANT || is_everywhere && !is_root {
+        if OF_TESTS.contains(&name) || is_everywhere && !is_root {
             continue;
         }
         let name = match argument.get_long() {

@@ -116,14 +116,14 @@ spec:
             summary: The leader changes repeatedly
             description: Check for slow disks, CPU throttling, and packet loss between the nodes.
         - alert: LarderLag
-          expr: larder_raft_lag{{ printf "{%s}" $pods }} > 10000
+          expr: larder_raft_lag_seconds{{ printf "{%s}" $pods }} >= 5 or larder_raft_lag{{ printf "{%s}" $pods }} > 10000
           for: {{ $long }}s
           labels:
             severity: warning{{ $label }}
           annotations:
             runbook_url: {{ print $runbook "#larderlag" | quote }}
             summary: '{{ `Node {{ $labels.pod }} lags behind` }}'
-            description: Log entries are committed faster than this node applies them.
+            description: The node receives or applies log entries too late. Check its network, disk and CPU.
         - alert: LarderSlowDisk
           expr: histogram_quantile(0.99, sum by (le, pod) (rate(larder_log_sync_seconds_bucket{{ printf "{%s}" $pods }}[{{ $window }}s]))) > 0.1
           for: {{ mul 2 $window }}s

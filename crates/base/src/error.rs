@@ -83,7 +83,8 @@ pub enum Rejection {
     /// The new cap is lower than the stored data.
     #[error(
         "{stored} bytes are stored; a max memory of {cap} would evict {excess} of them, or refuse \
-         writes if the policy evicts nothing; set `evict` to allow that"
+         writes if the policy evicts nothing; set `evict` (--evict) to allow that; without the \
+         command line, create a new keyspace with 1 byte, and then raise its max memory"
     )]
     CapBelowUsage {
         /// The counted bytes stored.

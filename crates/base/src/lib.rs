@@ -12,6 +12,7 @@ pub mod fuzz;
 pub mod memory;
 pub mod planted;
 pub mod table;
+pub mod threshold;
 pub mod time;
 
 /// As in the server's tests: `memory` reads jemalloc's statistics, and `fuzz` the other counter.

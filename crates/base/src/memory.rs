@@ -184,6 +184,25 @@ pub fn waited() -> Duration {
     Duration::from_micros(PROCESS.get().map_or(0, |process| process.waited_us.load(Relaxed)))
 }
 
+/// The full queue of a socket, which counts as resident memory until this is dropped.
+#[derive(Debug)]
+pub struct SocketCharge(&'static AtomicU64, u64);
+
+impl SocketCharge {
+    /// `None` if this process has no limit.
+    pub fn new(bytes: u64) -> Option<Self> {
+        let all = &PROCESS.get()?.meter.socket_bytes;
+        all.fetch_add(bytes, Relaxed);
+        Some(Self(all, bytes))
+    }
+}
+
+impl Drop for SocketCharge {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
 /// Work that retains memory, and will free it without a write.
 #[derive(Debug)]
 #[must_use]

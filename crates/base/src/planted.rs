@@ -11,6 +11,8 @@ use std::sync::OnceLock;
 pub enum Bug {
     /// A node that believes that it leads answers reads without asking a majority.
     LocalRead,
+    /// Each key that a Redis command reads is a request of its own.
+    TornReads,
     /// The log reports entries as durable before it syncs them.
     AckBeforeSync,
     /// The log ignores failed syncs.

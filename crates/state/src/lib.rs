@@ -11,7 +11,7 @@ pub mod state;
 
 #[cfg(feature = "fuzz")]
 use larder_base::fuzz;
-use larder_base::{error, planted, time};
+use larder_base::{error, planted, threshold, time};
 
 /// As in the binary. Tests compare the counted size of a key with jemalloc's counters.
 #[cfg(test)]

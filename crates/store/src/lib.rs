@@ -10,4 +10,4 @@ pub mod store;
 
 #[cfg(feature = "fuzz")]
 use larder_base::fuzz;
-use larder_base::{error, memory, planted, time};
+use larder_base::{error, memory, planted, threshold, time};

@@ -71,7 +71,7 @@ async fn begin(
 ) -> Result<RunningBackup> {
     let view_bytes = api.limits.scan_view_bytes;
     let state = api.frontend.freeze(api.cluster_id(), view_bytes, lacking, ctx).await?;
-    let scratch = api.cluster.scratch(state.bytes())?;
+    let scratch = api.cluster.scratch(state.bytes());
     RunningBackup::start(state, scratch, permit)
 }
 

@@ -96,7 +96,7 @@ impl Api {
         request: pb::LookRequest,
         ctx: Ctx,
     ) -> Result<pb::ElementsResponse> {
-        let group = RequestBatch::new(Request::Read(request.try_into()?));
+        let group = RequestBatch::new(Request::read(request.try_into()?));
         let mut value_bytes = MAX_TXN_ANSWER_BYTES;
         let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(&self.admission.work));
         let done = self.frontend.execute_in_turn(group, &mut value_bytes, overflow, work, ctx);

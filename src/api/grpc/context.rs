@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Response, Status, metadata::MetadataMap};
+use tonic::{Code, Status, metadata::MetadataMap};
 
 use super::{Deps, Limits, MAX_TIMEOUT, errors, methods::Method};
 use crate::{
@@ -122,11 +122,6 @@ impl Api {
                  open another channel, or watch several ranges in one call"
             ))
         })
-    }
-
-    /// The response of a method, as tonic expects it.
-    pub(super) fn answer<T>(&self, done: Result<T>) -> Result<Response<T>, Status> {
-        done.map(Response::new).map_err(|error| self.status(&error))
     }
 }
 

@@ -14,39 +14,43 @@ use std::{
 };
 
 use futures::{FutureExt, Stream, future::BoxFuture};
-use hyper::{Request, Response, body::Incoming};
+use hyper::{Request, Response};
 use prost::{Message, Name};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{
-    Code, Status, Streaming, body::Body, codec::CompressionEncoding, codegen::Service, server::Grpc,
+    Code, Status, body::Body, codec::CompressionEncoding, codegen::Service, metadata::MetadataMap,
 };
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::{v1, v1alpha};
 
 use super::{
-    Deps, MAX_REQUEST_BYTES,
-    arriving::Arriving,
+    Deps,
     context::Api,
     errors,
     health::Health,
     methods::{self, Method, SERVICES},
     paced::{Caller, StreamPermits},
-    parts::Limited,
-    streams::{Start, StreamMethod},
+    parts,
+    requests::{Requests, check_encoding},
+    streams::{Encoded, Start},
     unary::{self, Answer, Reply},
 };
 use crate::{
     error::{Error, Result},
-    net::{AddressPlace, Connection, Handler, StreamPlace},
+    net::{AddressPlace, Connection, Handler, RequestBody, StreamPlace},
     observe::Step,
     proto::v1::DESCRIPTORS,
     service::{Answering, Ctx, LINK_PATH, Login, record_command},
 };
 
+/// The largest request to health and reflection. tonic keeps a buffer of that size for each stream.
+const STANDARD_REQUEST_BYTES: usize = 16 * 1024;
+
 type Pending = BoxFuture<'static, Answer>;
 type TonicAnswer = Result<Response<Body>, Infallible>;
-type Reflection = Arc<dyn Fn(Request<Arriving>) -> BoxFuture<'static, TonicAnswer> + Send + Sync>;
+type Reflection =
+    Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, TonicAnswer> + Send + Sync>;
 
 /// All services of the client port.
 pub(super) struct Dispatch {
@@ -68,14 +72,16 @@ impl Dispatch {
         Ok(Self {
             link: Answering::new(&deps.cluster, &deps.metrics, &deps.admission, stopping.clone()),
             api: Arc::new(Api::new(deps, stopping)),
-            health: HealthServer::new(health).accept_compressed(CompressionEncoding::Gzip),
+            health: HealthServer::new(health)
+                .accept_compressed(CompressionEncoding::Gzip)
+                .max_decoding_message_size(STANDARD_REQUEST_BYTES),
             reflection: reflection(descriptors().build_v1().map_err(broken)?),
             reflection_alpha: reflection_alpha(descriptors().build_v1alpha().map_err(broken)?),
         })
     }
 }
 
-impl Handler for Dispatch {
+impl Handler<RequestBody> for Dispatch {
     type Body = Reply;
     type Answer = Call;
 
@@ -87,13 +93,13 @@ impl Handler for Dispatch {
         self.api.limits.connection_age
     }
 
-    fn answer(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Call {
+    fn answer(&self, request: Request<RequestBody>, connection: &Arc<Connection>) -> Call {
         self.route(request, connection)
     }
 }
 
 impl Dispatch {
-    fn route(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> Call {
+    fn route(&self, request: Request<RequestBody>, connection: &Arc<Connection>) -> Call {
         let path = request.uri().path();
         let api = &self.api;
         let route = |login| Route {
@@ -137,7 +143,7 @@ impl Route {
     pub(super) fn unary<Q, A, F>(
         &self,
         method: Method,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         run: impl FnOnce(Arc<Api>, Q, Ctx) -> F + Send + 'static,
     ) -> Call
     where
@@ -159,7 +165,7 @@ impl Route {
     pub(super) fn waiting<Q, A, F>(
         &self,
         method: Method,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         run: impl FnOnce(Arc<Api>, Q, Ctx, Arc<Connection>) -> F + Send + 'static,
     ) -> Call
     where
@@ -176,7 +182,7 @@ impl Route {
     pub(super) fn audited<Q, A, F>(
         &self,
         method: Method,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         run: impl FnOnce(Arc<Api>, Q, Ctx) -> F + Send + 'static,
         subject: impl FnOnce(&Q) -> String + Send + 'static,
     ) -> Call
@@ -197,7 +203,7 @@ impl Route {
     pub(super) fn stream<Q, A, F, S>(
         &self,
         method: Method,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         start: Start<Q, F>,
     ) -> Call
     where
@@ -206,71 +212,63 @@ impl Route {
         F: Future<Output = Result<S>> + Send + 'static,
         S: Stream<Item = Result<A, Status>> + Send + 'static,
     {
-        self.begin(method, request, |caller, request| async move {
-            grpc().server_streaming(StreamMethod { caller, start }, request).await
+        self.stream_both_ways(method, request, move |caller, request| async move {
+            let (metadata, extensions, mut requests) = request.into_parts();
+            let received = requests.only(&caller, &mut caller.ctx(&metadata)?.timeout).await?;
+            let message = parts::decode(received.message)?;
+            start(caller, tonic::Request::from_parts(metadata, extensions, message)).await
         })
     }
 
     /// As [`Route::stream`], for a method that also receives a stream.
-    pub(super) fn stream_both_ways<Q, A, F, S>(
+    pub(super) fn stream_both_ways<A, F, S>(
         &self,
         method: Method,
-        request: Request<Incoming>,
-        start: Start<Streaming<Q>, F>,
+        request: Request<RequestBody>,
+        start: impl FnOnce(Caller, tonic::Request<Requests>) -> F,
     ) -> Call
     where
-        Q: Name + Default + Send + 'static,
         A: Message + 'static,
         F: Future<Output = Result<S>> + Send + 'static,
         S: Stream<Item = Result<A, Status>> + Send + 'static,
     {
-        self.begin(method, request, |caller, request| async move {
-            grpc().streaming(StreamMethod { caller, start }, request).await
-        })
-    }
-
-    fn begin<F>(
-        &self,
-        method: Method,
-        request: Request<Incoming>,
-        call: impl FnOnce(Caller, Request<Arriving>) -> F,
-    ) -> Call
-    where
-        F: Future<Output = Response<Body>> + Send + 'static,
-    {
         let caller = &self.caller;
-        let placed =
-            caller.authorize(method).and_then(|()| caller.api.admission.place(&caller.connection));
+        let placed = caller
+            .authorize(method)
+            .and_then(|()| check_encoding(request.headers()))
+            .and_then(|()| caller.api.admission.place(&caller.connection));
         match placed.and_then(|place| Ok((place, caller.api.stay_open(&caller.connection)?))) {
             Ok((place, stream)) => {
                 let step = Step::request(method.path(), Some(request.headers()));
                 let permits = StreamPermits::of_stream();
                 let caller = Caller { permits: permits.clone(), ..caller.clone() };
-                let call = call(caller, self.arriving(request));
+                let (api, (head, body)) = (Arc::clone(&caller.api), request.into_parts());
+                let metadata = MetadataMap::from_headers(head.headers);
+                let requests = Requests::new(body, &metadata);
+                let request = tonic::Request::from_parts(metadata, head.extensions, requests);
+                let call = start(caller, request).map(move |started| match started {
+                    Ok(answers) => unary::response(Body::new(Encoded::Messages(Box::pin(answers)))),
+                    Err(error) => api.status(&error).into_http(),
+                });
                 self.traced(method, self.tonic(call, (place, Some(stream)), permits), step)
             }
             Err(error) => self.refuse(method, &error),
         }
     }
 
-    fn arriving(&self, request: Request<Incoming>) -> Request<Arriving> {
-        let Caller { api, connection, .. } = &self.caller;
-        request.map(|body| Arriving::new(body, &api.admission, connection))
-    }
-
     /// Answers the calls of a node of another shard. They are counted where they came in.
-    fn link(&self, link: &Arc<Answering>, request: Request<Incoming>) -> Call {
+    fn link(&self, link: &Arc<Answering>, request: Request<RequestBody>) -> Call {
         let Caller { api, connection, .. } = &self.caller;
         let admitted = api.access.admit_node(connection, &api.metrics);
         match admitted.and_then(|_| api.admission.place(connection)) {
             Ok(place) => {
-                let body = link.serve(Body::new(request.into_body()), Arc::clone(connection));
-                let body = Reply::Tonic {
+                let response = link.serve(request.map(Body::new), Arc::clone(connection));
+                let response = response.map(|body| Reply::Tonic {
                     body,
                     permits: StreamPermits::default(),
                     _place: Some((place, None)),
-                };
-                let pending = Box::pin(ready((Code::Ok, Response::new(body))));
+                });
+                let pending = Box::pin(ready((Code::Ok, response)));
                 Call { caller: self.caller.clone(), pending, counted: None }
             }
             Err(error) => self.refuse(Method::Unknown, &error),
@@ -280,13 +278,13 @@ impl Route {
     /// Calls a method of a standard service. It is not counted.
     fn standard(
         &self,
-        request: Request<Incoming>,
-        call: impl FnOnce(Request<Arriving>) -> BoxFuture<'static, TonicAnswer>,
+        request: Request<RequestBody>,
+        call: impl FnOnce(Request<RequestBody>) -> BoxFuture<'static, TonicAnswer>,
     ) -> Call {
         match self.caller.api.admission.place(&self.caller.connection) {
             Ok(place) => {
-                let call = call(self.arriving(request))
-                    .map(|answer| answer.unwrap_or_else(|never| match never {}));
+                let call =
+                    call(request).map(|answer| answer.unwrap_or_else(|never| match never {}));
                 let pending = self.tonic(call, (place, None), StreamPermits::default());
                 Call { caller: self.caller.clone(), pending, counted: None }
             }
@@ -347,14 +345,18 @@ fn descriptors() -> tonic_reflection::server::Builder<'static> {
 }
 
 fn reflection<T: v1::ServerReflection>(server: v1::ServerReflectionServer<T>) -> Reflection {
-    let server = server.accept_compressed(CompressionEncoding::Gzip);
+    let server = server
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(STANDARD_REQUEST_BYTES);
     Arc::new(move |request| server.clone().call(request))
 }
 
 fn reflection_alpha<T: v1alpha::ServerReflection>(
     server: v1alpha::ServerReflectionServer<T>,
 ) -> Reflection {
-    let server = server.accept_compressed(CompressionEncoding::Gzip);
+    let server = server
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(STANDARD_REQUEST_BYTES);
     Arc::new(move |request| server.clone().call(request))
 }
 
@@ -422,18 +424,6 @@ impl Drop for Call {
             counted.end(&self.caller, Code::Cancelled);
         }
     }
-}
-
-/// tonic's side of a call with a stream of messages.
-fn grpc<Q, A>() -> Grpc<Limited<A, Q>>
-where
-    Q: Name + Default + Send + 'static,
-    A: Message + Send + 'static,
-{
-    let limit = Some(MAX_REQUEST_BYTES);
-    Grpc::new(Limited::default())
-        .accept_compressed(CompressionEncoding::Gzip)
-        .apply_max_message_size_config(limit, None)
 }
 
 /// The status code in a response's headers. A stream that starts well has none there yet.

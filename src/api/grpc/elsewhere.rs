@@ -28,6 +28,8 @@ use crate::{
 
 /// The header of such a call, with the number of the shard that is meant.
 pub(super) const SHARD_HEADER: &str = "larder-for-shard";
+/// The header with the id of the cluster that the caller has admitted as that shard.
+pub(super) const CLUSTER_HEADER: &str = "larder-for-cluster";
 /// The header that names the partitions which such a call is for.
 const PARTITIONS_HEADER: &str = "larder-partitions";
 /// The pause before another attempt.
@@ -90,6 +92,9 @@ impl Api {
             shards.channel(shard).map_err(|error| Status::unavailable(error.to_string()))?;
         let mut request = Request::new(request.clone());
         request.metadata_mut().insert(SHARD_HEADER, shard.into());
+        if let Some(cluster) = shards.admitted(shard).and_then(|id| id.to_string().parse().ok()) {
+            request.metadata_mut().insert(CLUSTER_HEADER, cluster);
+        }
         if let Some(text) = partitions {
             let text = text.parse().map_err(|_| Status::unavailable("a header is not ASCII"))?;
             request.metadata_mut().insert(PARTITIONS_HEADER, text);

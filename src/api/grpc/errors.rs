@@ -183,20 +183,15 @@ pub(super) fn of_library(response: &Response<Body>) -> Option<Error> {
 }
 
 /// Translates a status that the gRPC library made.
-pub(super) fn of_library_status(status: &Status) -> Option<Error> {
+fn of_library_status(status: &Status) -> Option<Error> {
     match status.code() {
         Code::OutOfRange => Some(too_long()),
         // The library's code for a message that it cannot decode. Larder's own have details.
         Code::Internal => Some(unreadable(status.message())),
-        // From `parts::Limited`.
-        Code::InvalidArgument => Some(Error::Invalid(status.message().to_owned())),
         Code::Unimplemented => Some(Error::Unimplemented(status.message().to_owned())),
         Code::ResourceExhausted if status.message().starts_with("Error decompressing") => {
             Some(too_long())
         }
-        // From `arriving`.
-        Code::DeadlineExceeded => Some(Error::DeadlineExceeded(status.message().to_owned())),
-        Code::ResourceExhausted => Some(Error::ResourceExhausted(status.message().to_owned())),
         _ => None,
     }
 }

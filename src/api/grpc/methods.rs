@@ -4,7 +4,7 @@
 //! and the records of administrative commands follow from its row, which compiles only if it is
 //! complete. A test compares the table with the protos.
 
-use hyper::{Request, body::Incoming};
+use hyper::Request;
 
 use super::{
     backup,
@@ -12,6 +12,7 @@ use super::{
     dispatch::{Call, Route},
     events, pipeline, scan, watch,
 };
+use crate::net::RequestBody;
 use crate::observe::{RequestKind, RequestMethod};
 
 /// Who may call a method.
@@ -75,7 +76,7 @@ macro_rules! methods {
         pub(super) const SERVICES: &[&str] = &[$(concat!("larder.v1.", stringify!($service)),)+];
 
         /// Calls the method with the request's path.
-        pub(super) fn call(route: &Route, request: Request<Incoming>) -> Call {
+        pub(super) fn call(route: &Route, request: Request<RequestBody>) -> Call {
             match request.uri().path() {
                 $($(concat!("/larder.v1.", stringify!($service), "/", stringify!($name)) => {
                     route.$call(Method::$name, request, $($how),+)

@@ -4,7 +4,7 @@
 //! 1. `server` opens the port. [`net`](crate::net) accepts connections and speaks HTTP/2.
 //! 2. `dispatch` routes each request by its path to a method of the table in `methods`.
 //!    [`Admission`] refuses it if the node is at a limit.
-//! 3. `unary` reads the message. tonic reads those of a stream.
+//! 3. `requests` reads the messages. `unary` and `streams` write the responses.
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
 //! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
 //!    `pipeline`, `events` and `backup`. `context` is what they share. `elsewhere` has
@@ -17,13 +17,12 @@
 //! * An invalid request is refused before any part of it is executed.
 //! * Everything is bounded: connections, streams, requests and bytes in flight, message sizes.
 //!
-//! # Why hyper and not tonic's server
+//! # Why not tonic's server
 //! tonic's `Server` ends a call at its `grpc-timeout` with DEADLINE_EXCEEDED and no details, even
 //! if a write was proposed already. In Larder that code means "certainly not applied". So the
 //! deadline goes down to the service, which knows how far the request got. This also saves several
 //! boxed layers for each request.
 
-mod arriving;
 mod backup;
 mod cache;
 mod cluster;
@@ -42,6 +41,7 @@ mod paced;
 mod page_token;
 mod parts;
 mod pipeline;
+mod requests;
 mod rights;
 mod scan;
 mod server;

@@ -87,16 +87,14 @@ impl Caller {
 
     /// Lets each answer of a stream wait for its permit.
     pub(super) fn pace<S, A>(&self, stream: S) -> Paced<S, A> {
-        Paced { stream, caller: self.clone(), next: None, waiting: None }
+        Paced { stream, pacer: Pacer::new(self.clone()) }
     }
 }
 
 /// A stream whose answers wait for their permits.
 pub(super) struct Paced<S, A> {
     stream: S,
-    caller: Caller,
-    next: Option<A>,
-    waiting: Option<BoxFuture<'static, Option<ResponsePermit>>>,
+    pacer: Pacer<A>,
 }
 
 impl<S, A> Stream for Paced<S, A>
@@ -108,24 +106,45 @@ where
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.next.is_none() {
-            let answer = match ready!(this.stream.poll_next_unpin(cx)) {
-                Some(Ok(answer)) => answer,
-                end => return Poll::Ready(end),
-            };
-            let bytes = answer.encoded_len();
-            if !ResponsePermit::is_needed(bytes) {
-                return Poll::Ready(Some(Ok(answer)));
-            }
-            let caller = this.caller.clone();
-            let permit = async move { caller.reserve(bytes).await };
-            (this.next, this.waiting) = (Some(answer), Some(permit.boxed()));
+        if let Some(answer) = ready!(this.pacer.poll_waiting(cx)) {
+            return Poll::Ready(Some(Ok(answer)));
         }
-        if let Some(waiting) = &mut this.waiting {
-            let permit = ready!(waiting.poll_unpin(cx));
-            this.caller.permits.keep(permit);
-            this.waiting = None;
+        match ready!(this.stream.poll_next_unpin(cx)) {
+            Some(Ok(answer)) => this.pacer.admit(answer, cx).map(|answer| answer.map(Ok)),
+            end => Poll::Ready(end),
         }
-        Poll::Ready(this.next.take().map(Ok))
+    }
+}
+
+/// Keeps the next answer of a stream until it has its permit.
+pub(super) struct Pacer<A> {
+    caller: Caller,
+    waiting: Option<(A, BoxFuture<'static, Option<ResponsePermit>>)>,
+}
+
+impl<A> Pacer<A> {
+    pub(super) fn new(caller: Caller) -> Self {
+        Self { caller, waiting: None }
+    }
+
+    /// The answer that has waited; `None` if there is none.
+    pub(super) fn poll_waiting(&mut self, cx: &mut Context<'_>) -> Poll<Option<A>> {
+        let Some((_, permit)) = &mut self.waiting else { return Poll::Ready(None) };
+        self.caller.permits.keep(ready!(permit.poll_unpin(cx)));
+        Poll::Ready(self.waiting.take().map(|(answer, _)| answer))
+    }
+
+    /// Returns the answer, or keeps it for [`Self::poll_waiting`].
+    pub(super) fn admit(&mut self, answer: A, cx: &mut Context<'_>) -> Poll<Option<A>>
+    where
+        A: Message,
+    {
+        let bytes = answer.encoded_len();
+        if !ResponsePermit::is_needed(bytes) {
+            return Poll::Ready(Some(answer));
+        }
+        let caller = self.caller.clone();
+        self.waiting = Some((answer, async move { caller.reserve(bytes).await }.boxed()));
+        self.poll_waiting(cx)
     }
 }

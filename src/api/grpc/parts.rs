@@ -1,14 +1,7 @@
 //! Limits the parts of a request before it is decoded. See [`crate::proto::parts::has_more_parts`].
 
-use std::marker::PhantomData;
-
 use bytes::Buf;
-use prost::{Message, Name};
-use tonic::{
-    Status,
-    codec::{BufferSettings, Codec, DecodeBuf, Decoder},
-};
-use tonic_prost::ProstCodec;
+use prost::Name;
 
 use super::errors;
 use crate::{
@@ -29,43 +22,6 @@ pub(super) fn decode<Q: Name + Default>(message: impl Buf) -> Result<Q> {
         )));
     }
     Q::decode(message).map_err(|error| errors::unreadable(&error.to_string()))
-}
-
-/// tonic's codec for a stream of requests, with the same limit.
-pub(super) struct Limited<A, Q>(PhantomData<(A, Q)>);
-
-impl<A, Q> Default for Limited<A, Q> {
-    fn default() -> Self {
-        Self(PhantomData)
-    }
-}
-
-impl<A, Q> Codec for Limited<A, Q>
-where
-    A: Message + Send + 'static,
-    Q: Name + Default + Send + 'static,
-{
-    type Encode = A;
-    type Decode = Q;
-    type Encoder = <ProstCodec<A, Q> as Codec>::Encoder;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<A, Q>::raw_encoder(BufferSettings::default())
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self::default()
-    }
-}
-
-impl<A, Q: Name + Default> Decoder for Limited<A, Q> {
-    type Item = Q;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Q>, Status> {
-        decode(message).map(Some).map_err(|error| Status::invalid_argument(error.to_string()))
-    }
 }
 
 #[cfg(test)]

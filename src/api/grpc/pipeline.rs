@@ -31,22 +31,29 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, try_unfold},
+};
 use parking_lot::Mutex;
 use tokio::{task::AbortHandle, time::Instant};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::{
     context::{Api, client_timeout},
     errors,
     methods::Method,
-    paced::{Caller, Paced},
+    paced::{Caller, Pacer},
+    parts,
+    requests::{Received, Requests},
 };
 use crate::{
     error::{Error, Result},
+    net::Connection,
     observe::Parents,
     proto::v1::{self as pb, pipeline_response::Result as Wire},
-    service::{Ctx, Permit, Request, RequestBatch, ResponsePermit},
+    service::{Ctx, Permit, Request, RequestBatch, RequestBudget, RequestMemory, ResponsePermit},
     state::MAX_BATCH_BYTES,
 };
 use run::{Answer, Operation, RunDone, run_batch, run_group};
@@ -59,21 +66,23 @@ pub(super) const MAX_BYTES: usize = 2 * MAX_BATCH_BYTES;
 /// No run starts while the pending responses have this many bytes of values.
 const MAX_ANSWER_BYTES: usize = MAX_BATCH_BYTES;
 
-pub(super) async fn start(
-    caller: Caller,
-    request: tonic::Request<Streaming<pb::PipelineRequest>>,
-) -> Result<Paced<Pipeline, pb::PipelineResponse>> {
+pub(super) async fn start(caller: Caller, request: tonic::Request<Requests>) -> Result<Pipeline> {
     let (metadata, _, requests) = request.into_parts();
     let begun = Instant::now();
     let (api, ctx) = (&caller.api, caller.ctx_within(Ctx::DEFAULT_TIMEOUT));
-    Ok(caller.pace(Pipeline::new(State {
+    let requests = try_unfold(Box::new((requests, caller.clone())), |mut both| async move {
+        Ok(both.0.next(&both.1).await?.map(|received| (received, both)))
+    });
+    Ok(Pipeline::new(State {
+        pacer: Pacer::new(caller.clone()),
+        connection: Arc::clone(&caller.connection),
         caller: ctx,
         parents: Parents::current(),
         _permit: api.admission.pipeline(ctx)?,
         api: Arc::clone(api),
         begun,
         deadline: client_timeout(&metadata)?.and_then(|timeout| begun.checked_add(timeout)),
-        requests,
+        requests: requests.fuse().boxed(),
         must_end: caller.ended(),
         input: Input::Open,
         last_id: None,
@@ -90,8 +99,9 @@ pub(super) async fn start(
         answer_bytes: 0,
         polls: 0,
         is_blocked: false,
+        has_answered: false,
         ended: None,
-    })))
+    }))
 }
 
 /// The response stream, which also reads the requests.
@@ -123,7 +133,9 @@ struct State {
     begun: Instant,
     /// The client's deadline for the whole stream.
     deadline: Option<Instant>,
-    requests: Streaming<pb::PipelineRequest>,
+    connection: Arc<Connection>,
+    requests: BoxStream<'static, Result<Received>>,
+    pacer: Pacer<pb::PipelineResponse>,
     /// Returns why no more may be read. Polled for every message.
     must_end: BoxFuture<'static, Error>,
     input: Input,
@@ -152,6 +164,8 @@ struct State {
     polls: u64,
     /// Whether it got one, and has not asked again. Otherwise it is woken when there is one.
     is_blocked: bool,
+    /// Whether the last poll has returned a response.
+    has_answered: bool,
     /// The final code, once the stream has ended.
     ended: Option<Code>,
     _permit: Permit,
@@ -193,9 +207,8 @@ struct Ticket {
     method: Method,
     begun: Instant,
     load: Load,
-    /// Counts the operation among the node's bytes in flight. The only operation of a stream needs
-    /// no permit.
-    permit: Option<Permit>,
+    /// Until the operation has run. The first few small ones of a stream need none.
+    memory: Option<RequestMemory>,
 }
 
 impl State {
@@ -212,7 +225,7 @@ impl State {
             let Poll::Ready(message) = self.requests.poll_next_unpin(cx) else { return };
             match message {
                 Some(Ok(request)) => self.receive(request),
-                Some(Err(status)) => self.input = Input::Failed(broken(&status)),
+                Some(Err(error)) => self.input = Input::Failed(error),
                 None => self.input = Input::Closed,
             }
             if !self.accept_received() {
@@ -221,7 +234,14 @@ impl State {
         }
     }
 
-    fn receive(&mut self, request: pb::PipelineRequest) {
+    fn receive(&mut self, Received { message, memory }: Received) {
+        let request: pb::PipelineRequest = match parts::decode(message) {
+            Ok(request) => request,
+            Err(error) => {
+                self.input = Input::Failed(error);
+                return;
+            }
+        };
         let now = Instant::now();
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             let error = Error::DeadlineExceeded("the deadline of the stream has passed".into());
@@ -240,23 +260,22 @@ impl State {
         let (method, operation) = Operation::new(request.operation);
         let load = Load { operations: operation.count(), bytes: operation.bytes() };
         self.received_bytes += load.bytes + ahead::OPERATION_BYTES;
-        self.received.push_back((Ticket { id, method, begun: now, load, permit: None }, operation));
+        self.received.push_back((Ticket { id, method, begun: now, load, memory }, operation));
     }
 
     /// Accepts the received operations, if there are any. Returns false if one must wait for room.
     fn accept_received(&mut self) -> bool {
         while let Some((mut ticket, operation)) = self.received.pop_front() {
             let load = ticket.load;
-            if self.accepted != Load::default() {
-                ticket.permit = self
-                    .accepted
-                    .has_room_for(load)
-                    .then(|| self.api.admission.further_operation(load.bytes))
-                    .flatten();
-                if ticket.permit.is_none() {
-                    self.received.push_front((ticket, operation));
-                    return false;
-                }
+            let budget = &self.api.admission.request_bytes;
+            let fits = self.accepted.has_room_for(load)
+                && (ticket.memory.is_some()
+                    || self.accepted == Load::default()
+                    || !RequestBudget::is_needed(self.accepted.bytes + load.bytes)
+                    || budget.try_reserve_any(&mut ticket.memory, load.bytes, &self.connection));
+            if !fits {
+                self.received.push_front((ticket, operation));
+                return false;
             }
             self.received_bytes -= load.bytes + ahead::OPERATION_BYTES;
             self.accepted.operations += load.operations;
@@ -280,7 +299,8 @@ impl State {
         self.run = None;
         self.written = self.written.max(written);
         deferred.into_iter().rev().for_each(|group| self.deferred.push_front(group));
-        for (ticket, answer) in self.running.drain(..answers.len()).zip(answers) {
+        for (mut ticket, answer) in self.running.drain(..answers.len()).zip(answers) {
+            ticket.memory = None;
             self.answer_bytes += answer.value_bytes;
             self.answers.push_back((ticket, answer));
         }
@@ -363,7 +383,6 @@ impl State {
             _ => Code::Ok,
         };
         self.api.count(ticket.method, code, ticket.begun);
-        drop(ticket.permit);
         Some(pb::PipelineResponse { id: ticket.id, result: Some(result) })
     }
 }
@@ -375,7 +394,13 @@ impl Stream for Pipeline {
         let mut state = self.state.lock();
         state.polls += 1;
         let next = state.poll_next(cx);
-        state.is_blocked = next.is_ready();
+        // The transport asks for more before it sends a frame, and may then block on that frame.
+        let ends_frame =
+            std::mem::replace(&mut state.has_answered, next.is_ready()) && next.is_pending();
+        state.is_blocked = next.is_ready() || ends_frame;
+        if ends_frame {
+            cx.waker().wake_by_ref();
+        }
         next
     }
 }
@@ -395,8 +420,11 @@ impl State {
                 break;
             }
         }
-        if let Some(answer) = self.next_answer() {
+        if let Some(answer) = ready!(self.pacer.poll_waiting(cx)) {
             return Poll::Ready(Some(Ok(answer)));
+        }
+        if let Some(answer) = self.next_answer() {
+            return self.pacer.admit(answer, cx).map(|answer| answer.map(Ok));
         }
         if self.run.is_some()
             || !self.deferred.is_empty()
@@ -419,14 +447,4 @@ impl Drop for State {
     fn drop(&mut self) {
         self.api.count(Method::Pipeline, self.ended.unwrap_or(Code::Cancelled), self.begun);
     }
-}
-
-/// The error for a request stream that cannot be read any further.
-fn broken(status: &Status) -> Error {
-    errors::of_library_status(status).unwrap_or_else(|| {
-        Error::Unavailable(format!(
-            "the request stream broke: {}; operations without a response were not accepted",
-            status.message()
-        ))
-    })
 }

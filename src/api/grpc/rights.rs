@@ -5,7 +5,12 @@
 
 use hyper::{HeaderMap, header::AUTHORIZATION};
 
-use super::{context::Api, elsewhere::SHARD_HEADER, methods::Method, paced::Caller};
+use super::{
+    context::Api,
+    elsewhere::{CLUSTER_HEADER, SHARD_HEADER},
+    methods::Method,
+    paced::Caller,
+};
 use crate::{
     error::{Error, Result},
     net::Connection,
@@ -23,8 +28,16 @@ impl Api {
         if let Some(meant) = headers.get(SHARD_HEADER) {
             let login = self.access.admit_node(connection, &self.metrics)?;
             let own = self.cluster.shard();
-            let wrong = || Error::Unavailable(format!("this node belongs to shard {own}"));
-            return (*meant == own.to_string()).then_some(login).ok_or_else(wrong);
+            if *meant != own.to_string() {
+                return Err(Error::Unavailable(format!("this node belongs to shard {own}")));
+            }
+            let cluster = self.cluster.installation().and_then(|shards| shards.own_cluster());
+            return match headers.get(CLUSTER_HEADER).zip(cluster) {
+                Some((meant, own)) if *meant != own.to_string() => {
+                    Err(Error::Unavailable(format!("this node belongs to another cluster, {own}")))
+                }
+                _ => Ok(login),
+            };
         }
         let token = headers.get(AUTHORIZATION).map(|header| {
             // Schemes are case-insensitive.

@@ -1,42 +1,73 @@
 //! Methods that answer with a stream.
 
-use std::task::{Context, Poll};
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
 
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::{
-    FutureExt, StreamExt,
-    future::BoxFuture,
+    Stream, StreamExt,
     stream::{BoxStream, unfold},
 };
-use tonic::{Request, Response, Status, codegen::Service};
+use hyper::{
+    HeaderMap,
+    body::{Body, Frame},
+};
+use prost::Message;
+use tonic::{Request, Status};
 
-use super::paced::Caller;
+use super::{paced::Caller, requests::PREFIX_BYTES};
 use crate::error::Result;
+
+/// Messages that are ready share a frame until it has this size.
+const FRAME_BYTES: usize = 16 * 1024;
 
 /// Checks the request and returns the stream. It is the whole method.
 pub(super) type Start<Q, F> = fn(Caller, Request<Q>) -> F;
 
-/// A method, as tonic calls it.
-pub(super) struct StreamMethod<Q, F> {
-    pub(super) caller: Caller,
-    pub(super) start: Start<Q, F>,
+/// The body of a stream. Unlike tonic's, it keeps no buffer between two frames.
+pub(super) enum Encoded<S> {
+    Messages(S),
+    Trailers(Status),
+    End,
 }
 
-impl<Q, F, S> Service<Request<Q>> for StreamMethod<Q, F>
-where
-    F: Future<Output = Result<S>> + Send + 'static,
-{
-    type Response = Response<S>;
+impl<A: Message, S: Stream<Item = Result<A, Status>> + Unpin> Body for Encoded<S> {
+    type Data = Bytes;
     type Error = Status;
-    type Future = BoxFuture<'static, Result<Response<S>, Status>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let api = self.caller.api.clone();
-        let started = (self.start)(self.caller.clone(), request);
-        async move { api.answer(started.await) }.boxed()
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let (this, mut data) = (self.get_mut(), BytesMut::new());
+        while data.len() < FRAME_BYTES
+            && let Self::Messages(messages) = this
+            && let Poll::Ready(next) = messages.poll_next_unpin(cx)
+        {
+            match next.unwrap_or_else(|| Err(Status::ok(""))) {
+                Ok(message) => {
+                    let length = message.encoded_len();
+                    data.reserve(PREFIX_BYTES + length);
+                    data.put_u8(0);
+                    data.put_u32(length as u32);
+                    message.encode(&mut data).expect("the buffer has room for the message");
+                }
+                Err(status) => *this = Self::Trailers(status),
+            }
+        }
+        match this {
+            _ if !data.is_empty() => Poll::Ready(Some(Ok(Frame::data(data.freeze())))),
+            Self::Messages(_) => Poll::Pending,
+            Self::Trailers(status) => {
+                let mut trailers = HeaderMap::new();
+                status.add_header(&mut trailers)?;
+                *this = Self::End;
+                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+            }
+            Self::End => Poll::Ready(None),
+        }
     }
 }
 

@@ -5,44 +5,32 @@
 //! message straight from the body, and answers with one data frame and the trailers.
 
 use std::{
-    future::poll_fn,
-    io::Read,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flate2::bufread::GzDecoder;
-use futures::FutureExt;
 use hyper::{
     HeaderMap, Request, Response,
-    body::{Body as _, Frame, Incoming},
+    body::Frame,
     header::{CONTENT_TYPE, HeaderValue},
 };
 use prost::{Message, Name};
-use tokio::{task::yield_now, time::timeout};
 use tonic::{Code, Status, body::Body, metadata::MetadataMap};
 
 use super::{
-    MAX_REQUEST_BYTES,
     context::Api,
     errors,
     paced::{Caller, StreamPermits},
     parts,
+    requests::{PREFIX_BYTES, Received, Requests},
 };
 use crate::{
     error::{Error, Result},
-    net::{AddressPlace, Connection, StreamPlace},
-    service::{Ctx, MemoryPool, Permit, RequestPermit, ResponsePermit},
+    net::{AddressPlace, RequestBody, StreamPlace},
+    service::{Ctx, RequestMemory, RequestPermit, ResponsePermit},
 };
-
-/// The bytes before a message: one flag for compression, and the length in four bytes.
-pub(super) const PREFIX_BYTES: usize = 5;
-
-/// How long a request may take from its head to its last byte.
-pub(super) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status code of a response, and the response.
 pub(super) type Answer = (Code, Response<Reply>);
@@ -53,7 +41,7 @@ pub(super) type Answer = (Code, Response<Reply>);
 /// This code exists once for each method, so whatever does not depend on the messages is elsewhere.
 pub(super) async fn call<Q, A, F>(
     caller: Caller,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     needs_permit: bool,
     method: impl FnOnce(Arc<Api>, Q, Ctx) -> F,
 ) -> Answer
@@ -85,127 +73,31 @@ fn refuse(api: &Api, error: &Error) -> Answer {
 struct Arrived {
     message: Bytes,
     ctx: Ctx,
-    _bytes_permit: Option<Permit>,
+    _memory: Option<RequestMemory>,
     _permit: Option<RequestPermit>,
 }
 
 async fn arrive(
     caller: &Caller,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     needs_permit: bool,
 ) -> Result<Arrived> {
     let Caller { api, connection, .. } = caller;
     let (head, body) = request.into_parts();
     let metadata = MetadataMap::from_headers(head.headers);
-    let ctx = caller.ctx(&metadata)?;
-    let (body, mut bytes_permit) = receive(api, connection, body).await?;
+    let mut ctx = caller.ctx(&metadata)?;
+    let Received { message, memory } =
+        Requests::new(body, &metadata).only(caller, &mut ctx.timeout).await?;
     // Only now: a client that withholds the rest of its requests takes no place from others.
     let permit = needs_permit.then(|| api.admission.request(connection)).transpose()?;
-    let (mut message, is_compressed) = unframe(body)?;
-    if is_compressed {
-        if metadata.get("grpc-encoding").is_none_or(|encoding| encoding != "gzip") {
-            let why = "the request has another compression than gzip; use gzip, or none";
-            return Err(Error::Unimplemented(why.into()));
-        }
-        message = Box::pin(gunzip(caller, &message, &mut bytes_permit)).await?;
-    }
-    Ok(Arrived { message, ctx, _bytes_permit: bytes_permit, _permit: permit })
+    Ok(Arrived { message, ctx, _memory: memory, _permit: permit })
 }
 
-/// Decompresses a message. Its permit grows as if it had arrived uncompressed.
-async fn gunzip(caller: &Caller, compressed: &[u8], permit: &mut Option<Permit>) -> Result<Bytes> {
-    /// Other requests have their turn after so many bytes.
-    const SLICE_BYTES: u64 = 64 * 1024;
-    let (mut decoder, mut message) = (GzDecoder::new(compressed), Vec::new());
-    loop {
-        let read = decoder.by_ref().take(SLICE_BYTES).read_to_end(&mut message);
-        let read = read.map_err(|error| errors::unreadable(&format!("it is no gzip: {error}")))?;
-        if message.len() > MAX_REQUEST_BYTES {
-            return Err(errors::too_long());
-        }
-        let is_whole = (read as u64) < SLICE_BYTES;
-        // The decoder has buffers of its own while it waits.
-        let bytes =
-            message.len() + if is_whole { 0 } else { compressed.len() + SLICE_BYTES as usize };
-        caller.api.admission.resize(permit, MemoryPool::Requests, bytes, &caller.connection)?;
-        if is_whole {
-            message.shrink_to_fit();
-            return Ok(message.into());
-        }
-        yield_now().await;
-    }
-}
-
-/// Receives a request's body, with a permit for a large one.
-async fn receive(
-    api: &Api,
-    connection: &Arc<Connection>,
-    mut body: Incoming,
-) -> Result<(Bytes, Option<Permit>)> {
-    let mut receiving = pin!(join(api, connection, &mut body));
-    // Most bodies arrive with their head. The others need a time limit.
-    if let Some(received) = receiving.as_mut().now_or_never() {
-        return received;
-    }
-    let _waiting = connection.wait();
-    timeout(ARRIVAL_TIMEOUT, receiving).await.unwrap_or_else(|_| {
-        let why = format!("the request did not arrive within {ARRIVAL_TIMEOUT:?}; send it again");
-        Err(Error::DeadlineExceeded(why))
-    })
-}
-
-/// Joins the frames of a body.
-async fn join(
-    api: &Api,
-    connection: &Connection,
-    body: &mut Incoming,
-) -> Result<(Bytes, Option<Permit>)> {
-    // A message usually comes in one frame, which is not copied. Further frames are joined at once:
-    // kept apart, frames of one byte would take many times the memory that the client sent.
-    let (mut whole, mut joined) = (Bytes::new(), BytesMut::new());
-    let mut permit: Option<Permit> = None;
-    while !body.is_end_stream()
-        && let Some(frame) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
-    {
-        let frame =
-            frame.map_err(|error| errors::unreadable(&format!("the stream broke: {error}")))?;
-        let Ok(data) = frame.into_data() else { continue };
-        let length = whole.len() + joined.len() + data.len();
-        if length > MAX_REQUEST_BYTES + PREFIX_BYTES {
-            return Err(errors::too_long());
-        }
-        api.admission.resize(&mut permit, MemoryPool::Requests, length, connection)?;
-        connection.record_activity();
-        if whole.is_empty() && joined.is_empty() {
-            whole = data;
-        } else {
-            joined.extend_from_slice(&std::mem::take(&mut whole));
-            joined.extend_from_slice(&data);
-        }
-    }
-    if !joined.is_empty() {
-        whole = joined.freeze();
-    }
-    Ok((whole, permit))
-}
-
-/// The message in a request's body, and whether it is compressed.
-fn unframe(body: Bytes) -> Result<(Bytes, bool)> {
-    let Some(([compressed, size @ ..], _)) = body.split_first_chunk::<PREFIX_BYTES>() else {
-        return Err(errors::unreadable("the message is missing"));
-    };
-    let size = u32::from_be_bytes(*size) as usize;
-    if size > MAX_REQUEST_BYTES {
-        return Err(errors::too_long());
-    }
-    let message = body.slice(PREFIX_BYTES..);
-    if message.len() != size {
-        let found = message.len();
-        return Err(errors::unreadable(&format!(
-            "the message should have {size} bytes, but has {found}"
-        )));
-    }
-    Ok((message, *compressed != 0))
+/// The response of a call that has begun well.
+pub(super) fn response<B>(body: B) -> Response<B> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
 }
 
 /// An answer while it is encoded.
@@ -232,10 +124,7 @@ impl AnswerFrame {
             Some(permit) => permit.hold(bytes),
             None => bytes,
         };
-        let mut response = Response::new(Reply::Message(bytes));
-        let content_type = HeaderValue::from_static("application/grpc");
-        response.headers_mut().insert(CONTENT_TYPE, content_type);
-        (Code::Ok, response)
+        (Code::Ok, response(Reply::Message(bytes)))
     }
 }
 
@@ -247,7 +136,7 @@ pub(super) enum Reply {
     Trailers,
     /// Everything has been sent.
     End,
-    /// A body made by tonic: a stream, with the place that it takes, or an error.
+    /// A stream, with the place that it takes, or an error.
     Tonic {
         body: Body,
         permits: StreamPermits,

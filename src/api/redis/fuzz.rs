@@ -70,7 +70,7 @@ fn run_requests(mut input: &[u8]) -> bool {
     let (read, broken) = parse(&again, usize::MAX, false);
     assert_eq!((read.len(), broken), (whole.0.len(), None));
     for (read, written) in read.iter().zip(&whole.0) {
-        assert!(read == written || matches!(read, Request::TooLarge(_)), "{read:?} {written:?}");
+        assert!(read == written || matches!(read, Request::Skipped(_)), "{read:?} {written:?}");
     }
     whole.1.is_none()
 }

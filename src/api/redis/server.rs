@@ -22,7 +22,7 @@ use super::{
     execution::remote,
     node::{
         Node, Rates,
-        catalog::CatalogCache,
+        catalog_cache::CatalogCache,
         clients::Clients,
         command_stats::CommandStats,
         costs::Costs,
@@ -40,7 +40,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    net::{self, Connection, HostPort, PortOptions, Protocol, Stream},
+    net::{self, Connection, Footprint, HostPort, PortOptions, Protocol, Stream},
     observe::Metrics,
     service::{Access, Admission, Cache, ClusterView, Consistency, Frontend, Guard},
 };
@@ -169,6 +169,9 @@ impl Protocol for Redis {
     type Error = io::Error;
     type Connection<'a> = ServedConnection<'a>;
 
+    const FOOTPRINT: Option<Footprint> =
+        Some(Footprint { idle_bytes: 17 * 1024, has_flow_control: false });
+
     fn connection<'a>(
         &self,
         stream: &'a mut Stream,
@@ -214,6 +217,8 @@ fn answer_member(node: &Node, from: u64, words: &[Bytes]) -> Option<Vec<Bytes>> 
             Some(vec![last.to_string().into()])
         }
         CLIENT => client_command::for_member(node, words),
+        // Other nodes must not send clients here.
+        ADDRESS if node.cluster.is_loading() || node.cluster.is_lagging() => None,
         ADDRESS => Some(node.topology.as_ref()?.announcement(&*node.cluster)),
         _ => None,
     }

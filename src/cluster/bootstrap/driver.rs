@@ -181,6 +181,12 @@ impl<S: BindingStore> Bootstrap<S> {
                 }
                 step = decide(&me, &answers, &config);
             }
+            if let Step::Promise(set) | Step::Found(set) = &step {
+                debug_assert!(
+                    seeds.iter().all(|seed| set.0.contains_key(seed)),
+                    "a cluster is bootstrapped without one of its seeds"
+                );
+            }
             let binding = match step {
                 Step::Promise(set) => {
                     tracing::info!(
@@ -341,6 +347,11 @@ async fn ask(name: &str, peers: &dyn SeedClient, timeout: Duration) -> Result<Se
 /// # Errors
 /// `Storage` if writing failed. The node must stop.
 pub async fn save<S: BindingStore>(mut store: S, binding: Binding) -> Result<S> {
+    debug_assert!(
+        matches!(store.identity().binding, Binding::Formatted | Binding::Promised(_))
+            || matches!(binding, Binding::Left { .. } | Binding::Superseded { .. }),
+        "an incarnation that was bound becomes {binding:?}"
+    );
     let saving = tokio::task::spawn_blocking(move || store.save(binding).map(|()| store));
     saving
         .await

@@ -5,13 +5,14 @@ use serde_json::{Map, Value, json};
 
 use super::{keyspace_move, keyspace_spread};
 use crate::{
-    client::{Client, ClientError, KeyspaceChange, KeyspaceOptions, Limits, Policy},
+    client::{Client, ClientError, Header, KeyspaceChange, KeyspaceOptions, Limits, Policy},
     cmd::{
         Failure, MoveArgs, Printer, SpreadArgs,
         output::{count, table},
         progress::size_cell,
     },
     config::ByteSize,
+    state::PLACEHOLDER_CAP,
 };
 
 /// List, create, change, move and drop keyspaces.
@@ -82,6 +83,9 @@ Examples:
         /// The shard to create it on; see larder shards.
         #[arg(long, value_name = "N", default_value = "0")]
         shard: u32,
+        /// Evict keys of "default" if the cache has too little free memory.
+        #[arg(long)]
+        evict: bool,
     },
     /// List all keyspaces with their usage.
     List,
@@ -183,10 +187,15 @@ pub(crate) async fn keyspace(
         KeyspaceVerb::List => list(client, printer).await,
         KeyspaceVerb::Move(args) => keyspace_move::run(client, printer, args).await,
         KeyspaceVerb::Spread(args) => keyspace_spread::run(client, printer, args).await,
-        KeyspaceVerb::Create { name, max_memory, policy, shard } => {
+        KeyspaceVerb::Create { name, max_memory, policy, shard, evict } => {
             let options = KeyspaceOptions { cap_bytes: max_memory.0, policy: policy.into() };
-            let header = known(client.create_keyspace_on(&name, options, shard).await, LIST)?;
-            done(printer, "created", &name, header.revision)
+            let created = match client.create_keyspace_on(&name, options, shard).await {
+                Err(error) if evict && options.cap_bytes > 0 && lacks_memory(&error) => {
+                    create_by_eviction(client, &name, options, shard).await
+                }
+                created => created,
+            };
+            done(printer, "created", &name, known(created, LIST)?.revision)
         }
         KeyspaceVerb::Set { name, max_memory, policy, evict } => {
             let change = KeyspaceChange {
@@ -214,6 +223,27 @@ pub(crate) async fn keyspace(
             Ok(())
         }
     }
+}
+
+fn lacks_memory(error: &ClientError) -> bool {
+    error.is_cap_below_usage() || error.is_caps_too_large()
+}
+
+/// Creates a keyspace that can hold no key, and then evicts keys for its max memory.
+async fn create_by_eviction(
+    client: &Client,
+    name: &str,
+    options: KeyspaceOptions,
+    shard: u32,
+) -> Result<Header, ClientError> {
+    let placeholder = KeyspaceOptions { cap_bytes: PLACEHOLDER_CAP, ..options };
+    client.create_keyspace_on(name, placeholder, shard).await?;
+    let change = KeyspaceChange { cap_bytes: Some(options.cap_bytes), policy: None, evict: true };
+    let raised = client.set_keyspace(name, change).await;
+    if raised.as_ref().is_err_and(|error| lacks_memory(error) || error.is_invalid()) {
+        client.drop_keyspace(name).await?;
+    }
+    raised
 }
 
 /// For an unknown outcome, suggests the command `look`. Reading a key, as the usual message says,

@@ -35,6 +35,8 @@ pub async fn run(given: &Given, global: &Global) -> Result<(), Failure> {
     let mut settings = settings?;
     #[cfg(debug_assertions)]
     settings.plant.into_iter().for_each(crate::planted::plant);
+    #[cfg(debug_assertions)]
+    settings.threshold_seed.into_iter().for_each(crate::threshold::shrink);
     settings.keys_dir = global.keys_dir.clone().or(settings.keys_dir);
     settings.tls_name = global.tls_name.clone().or(settings.tls_name);
     let config = ServeConfig::new(settings, &Machine::this())?;

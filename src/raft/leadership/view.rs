@@ -15,7 +15,14 @@
 //! How acknowledgements are counted (`acks`), the rounds that confirm a read (`reader`), what the
 //! leader's frames report (`freshness`), and elections (`failover`).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::{
     ServerState,
@@ -38,11 +45,13 @@ use crate::{
                 grantor::Grantor,
                 rules::{Leading, Lease, Sequence},
             },
+            local_clock::LocalClock,
             reader::{LEASE_PERCENT, LeaderReads, ReadIndex},
         },
         types::{PeerNode, TypeConfig, leader_in},
     },
     state::has_quorum,
+    time::UnixMillis,
 };
 
 /// How often a read checks whether the new leader's first timestamp is applied.
@@ -107,6 +116,9 @@ pub struct LeaderView {
     local_rounds: ReadIndex,
     peers: Arc<Peers>,
     freshness: Mutex<Freshness>,
+    local_clock: Mutex<LocalClock>,
+    /// See [`Self::has_caught_up`].
+    caught_up: AtomicBool,
     /// When a leader last sent anything.
     last_contact: Mutex<Option<Instant>>,
     /// Reports the end of each stream from a leader.
@@ -132,11 +144,18 @@ impl LeaderView {
             }),
         );
         let (stream_ended, streams_ended) = watch::channel(());
+        // A state from an earlier run counts if it has all writes from before the node joined.
+        let caught_up = {
+            let (state, me) = (reads.state.read(), peers.local_node());
+            AtomicBool::new(state.is_open() && state.membership().1.has(me.raft_id, &me.name))
+        };
         let view = Self {
+            caught_up,
             reads,
             local_rounds,
             peers,
             freshness: Mutex::default(),
+            local_clock: Mutex::default(),
             last_contact: Mutex::new(None),
             stream_ended,
             last_transfer: Mutex::new(None),
@@ -330,13 +349,34 @@ impl LeaderView {
         if self.reads.metrics.borrow_watched().current_term > report.term {
             return;
         }
+        self.local_clock.lock().hear(report.quorum_age);
         let report = report.aged_by_clock(self.peers.clock().estimate());
         if let Some(clock) = report.clock {
             self.peers.clock().hear(clock);
             self.peers.clock().hear_date(report.date_ahead_ms);
         }
-        let mut freshness = self.freshness.lock();
-        freshness.hear(Instant::now(), &report, self.reads.state.applied());
+        self.freshness.lock().hear(Instant::now(), &report, self.reads.state.applied());
+        // The node may be behind again when its first read comes.
+        self.has_caught_up();
+    }
+
+    /// Whether this node has caught up with a leader once. Until then, its state may lack keys of
+    /// any age, and it answers no `local` read.
+    pub fn has_caught_up(&self) -> bool {
+        if !self.caught_up.load(Ordering::Acquire)
+            && self.staleness().is_some_and(|age| age <= self.patience() || self.is_leader())
+        {
+            self.record_caught_up();
+        }
+        self.caught_up.load(Ordering::Acquire)
+    }
+
+    /// Records that this node has applied all that a leader had committed a moment ago.
+    pub fn record_caught_up(&self) {
+        // Reads on all threads call this, and must not contend for the cache line.
+        if !self.caught_up.load(Ordering::Acquire) {
+            self.caught_up.store(true, Ordering::Release);
+        }
     }
 
     /// How stale this node's data can be: every write acknowledged longer ago is applied here.
@@ -354,6 +394,13 @@ impl LeaderView {
         }
         let mut freshness = self.freshness.lock();
         freshness.as_of(self.reads.state.applied()).map(|as_of| as_of.elapsed())
+    }
+
+    /// The time by which `local` reads hide expired keys. It passes the `applied` clock only while
+    /// this node has no leader.
+    pub fn local_clock(&self, applied: UnixMillis) -> UnixMillis {
+        let own_age = quorum_age(&self.reads.metrics.borrow_watched(), &self.reads.acks);
+        self.local_clock.lock().read((self.peers.clock(), applied), own_age, self.patience())
     }
 
     /// The last entry that this node, as the leader, has reported to others as committed. They may

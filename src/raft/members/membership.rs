@@ -281,7 +281,8 @@ pub async fn request_join(
         )),
         error => JoinError::Other(error.to_string()),
     };
-    let request = MembershipRequest::Join(newcomer);
+    let memory_limit_bytes = peers.local_node().memory_limit_bytes;
+    let request = MembershipRequest::Join { newcomer, memory_limit_bytes };
     let client = MemberClient::new(peers, &member, None);
     let answer = client.change_member(&request, deadline).await.map_err(other)?;
     if answer.retired {

@@ -47,7 +47,12 @@ pub struct Newcomer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipRequest {
     /// Adds a member. Done once it is a learner.
-    Join(Newcomer),
+    Join {
+        /// The node that asks.
+        newcomer: Newcomer,
+        /// Its memory limit; 0 if it has none, or if a member of release 0.4 forwards the request.
+        memory_limit_bytes: u64,
+    },
     /// Removes a member that does not answer. Done once it is no member.
     Retire {
         /// Its name.
@@ -84,7 +89,7 @@ pub struct PendingRequest {
 pub(crate) fn to_pb(request: &MembershipRequest) -> pb::change_member_request::Change {
     use pb::change_member_request::Change as C;
     match request {
-        MembershipRequest::Join(newcomer) => {
+        MembershipRequest::Join { newcomer, .. } => {
             let identity = pb::Identity {
                 name: newcomer.name.clone(),
                 incarnation: newcomer.incarnation.as_bytes().to_vec().into(),
@@ -108,6 +113,7 @@ pub(crate) fn to_pb(request: &MembershipRequest) -> pb::change_member_request::C
 
 pub(crate) fn from_pb(
     change: pb::change_member_request::Change,
+    memory_limit_bytes: u64,
 ) -> std::result::Result<MembershipRequest, String> {
     use pb::change_member_request::Change as C;
     Ok(match change {
@@ -117,7 +123,8 @@ pub(crate) fn from_pb(
             if id != raft_id(incarnation) {
                 return Err("the newcomer's Raft id does not match its incarnation".into());
             }
-            MembershipRequest::Join(Newcomer { raft_id: id, name, incarnation })
+            let newcomer = Newcomer { raft_id: id, name, incarnation };
+            MembershipRequest::Join { newcomer, memory_limit_bytes }
         }
         C::Retire(name) if is_member_name(&name) => MembershipRequest::Retire { name },
         C::Promote(name) if is_member_name(&name) => MembershipRequest::Promote { name },

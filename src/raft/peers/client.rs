@@ -285,6 +285,10 @@ impl<'a> MemberClient<'a> {
         let request = pb::ChangeMemberRequest {
             header: self.header(),
             change: Some(request::to_pb(request)),
+            newcomer_memory_limit_bytes: match request {
+                MembershipRequest::Join { memory_limit_bytes, .. } => *memory_limit_bytes,
+                _ => 0,
+            },
             timeout_ms: millis_left(deadline),
         };
         let reply = self.call(TrafficClass::Control, &request, deadline).await?;

@@ -42,8 +42,12 @@ pub struct HelloAnswer {
     pub may_lead: bool,
     /// Whether its disk is nearly full. As the leader it would refuse writes.
     pub disk_full: bool,
+    /// How many more bytes of data its disk can hold, if it says so.
+    pub disk_capacity: Option<u64>,
     /// Whether its disk has not answered for seconds. It cannot save a vote then.
     pub disk_hangs: bool,
+    /// Whether it has a leader and does not lag behind it.
+    pub caught_up: bool,
     /// The reason why it refuses every other call of this node for good: `RETIRED`, `STALE_BOOT` or
     /// `CLONED`. Otherwise empty.
     pub refused: String,
@@ -93,7 +97,9 @@ pub(crate) fn answer(
         members: members.unwrap_or_default(),
         may_lead: node.is_some_and(|node| node.may_lead()),
         disk_full: node.is_some_and(|node| !node.log().free_space_ok()),
+        disk_capacity_bytes: node.map(|node| node.log().data_capacity()),
         disk_hangs: node.is_some_and(|node| node.log().hung_for().is_some()),
+        caught_up: node.is_some_and(Node::is_caught_up),
         refused: String::new(),
         active_shards: 0,
         seeds: match binding {
@@ -149,7 +155,9 @@ pub async fn hello(peers: &Peers, name: &str) -> Result<HelloAnswer, String> {
         },
         may_lead: answer.may_lead,
         disk_full: answer.disk_full,
+        disk_capacity: answer.disk_capacity_bytes,
         disk_hangs: answer.disk_hangs,
+        caught_up: answer.caught_up,
         refused: answer.refused,
         seeds: answer.seeds,
         active_shards: answer.active_shards,

@@ -28,12 +28,15 @@ use tokio::time::{Instant, sleep};
 use crate::{
     error::{NodeRef, Result},
     raft::node::Node,
+    threshold,
 };
 
 /// The most bytes that wait for one member.
 const MAX_WAITING_BYTES: usize = 8 * 1024 * 1024;
-/// The most bytes in one call. A single message always fits.
-const MAX_CALL_BYTES: usize = 4 * 1024 * 1024;
+threshold! {
+    /// The most bytes in one call. A single message always fits.
+    const MAX_CALL_BYTES = 4 * 1024 * 1024, at least 256;
+}
 /// What a message takes besides its content, in bytes.
 const MESSAGE_BYTES: usize = 64;
 /// How long a member may take for one call.
@@ -115,7 +118,7 @@ impl Outbox {
     fn take(&mut self) -> Vec<Published> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.messages.front().map(Published::bytes)
-            && (taken.is_empty() || bytes + next <= MAX_CALL_BYTES)
+            && (taken.is_empty() || bytes + next <= MAX_CALL_BYTES.get())
         {
             bytes += next;
             taken.extend(self.messages.pop_front());
@@ -200,7 +203,7 @@ mod tests {
         assert_eq!(started.iter().filter(|starts| **starts).count(), 1);
         let mut taken = Vec::new();
         while let Some(messages) = relay.next(7) {
-            assert!(messages.iter().map(Published::bytes).sum::<usize>() <= MAX_CALL_BYTES);
+            assert!(messages.iter().map(Published::bytes).sum::<usize>() <= MAX_CALL_BYTES.get());
             taken.extend(messages);
         }
         assert_eq!(taken.len(), MAX_WAITING_BYTES / message(10, 100 * 1024).bytes());
@@ -211,7 +214,7 @@ mod tests {
     #[test]
     fn a_large_message_takes_a_call_of_its_own() {
         let relay = Relay::default();
-        let large = MAX_CALL_BYTES + 1;
+        let large = MAX_CALL_BYTES.get() + 1;
         [1, large, 1].into_iter().enumerate().for_each(|(n, bytes)| {
             relay.queue(7, message(n, bytes));
         });

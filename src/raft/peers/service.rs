@@ -302,12 +302,13 @@ impl peer_server::Peer for PeerService {
     ) -> Result<Response<pb::ChangeMemberResponse>, Status> {
         let mut request = request.into_inner();
         let change = request.change.take().ok_or_else(request::unknown_change)?;
-        let change = request::from_pb(change).map_err(malformed)?;
+        let change =
+            request::from_pb(change, request.newcomer_memory_limit_bytes).map_err(malformed)?;
         // A newcomer belongs to no cluster yet. Every other request comes from a member.
         let header = request.header.take();
         let first_hop = header.as_ref().is_some_and(|header| header.cluster_id.is_empty());
         match (&change, first_hop) {
-            (MembershipRequest::Join(newcomer), true) => {
+            (MembershipRequest::Join { newcomer, .. }, true) => {
                 self.host.admit_newcomer(header, newcomer)?
             }
             _ => self.host.admit(header)?,
@@ -316,7 +317,7 @@ impl peer_server::Peer for PeerService {
         let deadline = deadline(request.timeout_ms);
         let cluster_id =
             self.host.peers().cluster().map(|id| id.0.to_vec().into()).unwrap_or_default();
-        if let MembershipRequest::Join(newcomer) = &change
+        if let MembershipRequest::Join { newcomer, .. } = &change
             && node.state().read().retired().contains(&newcomer.raft_id)
         {
             return Ok(Response::new(pb::ChangeMemberResponse {

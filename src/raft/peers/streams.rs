@@ -12,7 +12,7 @@
 //!   new leader must commit an entry before it can answer reads.
 //! - A snapshot replaces the local one only after all of it was verified.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use futures::{Stream, StreamExt, stream::BoxStream};
 use openraft::{Snapshot, raft::AppendEntriesRequest};
@@ -31,10 +31,13 @@ use crate::{
     },
     state::{SnapshotDecoder, highest_level},
     store::{self, Log, Position, SnapshotEnd, SnapshotFile},
+    threshold,
 };
 
-/// Chunks of a snapshot that are received ahead of the disk.
-const CHUNKS_AHEAD: usize = 4;
+threshold! {
+    /// Chunks of a snapshot that are received ahead of the disk.
+    const CHUNKS_AHEAD = 4, at least 1;
+}
 
 pub(crate) fn malformed(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
@@ -60,12 +63,17 @@ pub(crate) async fn append(
     let requests = frames.scan((), move |(), frame| {
         if let Ok(frame) = &frame {
             leader_stream.0.leader_view().record_report(&LeaderReport::from_frame(frame));
+            // The heartbeats of release 0.4 have only the round trip.
+            if let Some(caught_up) = frame.quorum_caught_up.or(frame.round_trip_us.map(|_| false)) {
+                leader_stream.0.quorum_caught_up.store(caught_up, Ordering::Relaxed);
+            }
             if let Some(micros) = frame.round_trip_us {
                 leader_stream.0.peers().round_trips().follow(micros);
             }
         }
         let few_follow = frame.as_ref().is_ok_and(|frame| frame.refuses_writes);
-        let disk_is_full = !(log.free_space_ok() || few_follow && log.has_spare());
+        // The entries may remove data, so they may take the space of the next snapshot.
+        let disk_is_full = !((few_follow || log.space().is_above_watermark()) && log.has_spare());
         std::future::ready(next_request(frame.map(convert::append_from_pb), disk_is_full))
     });
     let mut me = host.identity();
@@ -137,7 +145,7 @@ pub(crate) async fn receive_snapshot(
         .head(head.last.map(position), head.membership_id.map(position), head.membership)
         .map_err(malformed)?;
     let meta = meta_of_file(&file_head).map_err(malformed)?;
-    let (tx, rx) = mpsc::channel(CHUNKS_AHEAD);
+    let (tx, rx) = mpsc::channel(CHUNKS_AHEAD.get());
     let (expected, log) = (meta.clone(), node.log().clone());
     let writer =
         tokio::task::spawn_blocking(move || write_snapshot(&dir, file_head, &expected, &log, rx));
@@ -174,10 +182,13 @@ fn write_snapshot(
     let mut writer = dir.snapshots.begin(head).map_err(internal)?;
     // Verified before the file replaces the present snapshot: this release may not know a section.
     let mut decoder = SnapshotDecoder::verifier();
+    let mut received = 0;
     while let Some(chunk) = chunks.blocking_recv() {
         match chunk {
             Chunk::Block(block) => {
-                if !log.has_room_for(block.len() as u64) {
+                received += block.len() as u64;
+                // After a removal of data, a small snapshot is what frees a full disk.
+                if !log.has_room_for(block.len() as u64) && !log.space().barely_fits(received) {
                     return Err(Status::resource_exhausted(
                         "this node's disk has too little space for the snapshot; free space on it",
                     ));

@@ -104,9 +104,16 @@ impl Freshness {
             self.as_of = self.as_of.max(Some(as_of));
             return;
         }
-        let apart = self.coming.back().is_none_or(|(last, _)| as_of >= *last + SPACING);
+        // The spacing grows with the lag, so that the kept frames cover minutes.
+        let span = self.coming.front().map_or(Duration::ZERO, |(first, _)| as_of - *first);
+        let spacing = SPACING.max(span / 8);
+        let apart = self.coming.back().is_none_or(|(last, _)| as_of >= *last + spacing);
         if apart && self.coming.len() < MAX_COMING {
             self.coming.push_back((as_of, index));
+            debug_assert!(
+                self.coming.iter().is_sorted_by_key(|(time, _)| time),
+                "the times of waiting frames do not ascend"
+            );
         }
     }
 
@@ -179,12 +186,13 @@ mod tests {
     async fn memory_is_bounded_and_errors_make_the_data_staler() {
         let begin = Instant::now();
         let mut freshness = Freshness::default();
-        let frames = 100 * MAX_COMING as u64;
+        let frames = 10_000 * MAX_COMING as u64;
         for n in 0..frames {
             freshness.hear(begin + ms(n), &report(n, Some(0)), 0);
         }
         assert_eq!(freshness.coming.len(), MAX_COMING);
         assert_eq!(freshness.as_of(11), Some(begin + ms(10)));
+        assert!(freshness.as_of(30_000) > Some(begin + ms(26_000)), "within an eighth");
         let fresh = freshness.as_of(frames + 1).unwrap();
         assert!(fresh <= begin + ms(frames) && fresh >= begin + SPACING * (MAX_COMING as u32 - 1));
         assert!(freshness.coming.is_empty());

@@ -3,5 +3,6 @@
 pub(super) mod acks;
 pub(super) mod freshness;
 pub(super) mod leases;
+pub(super) mod local_clock;
 pub(super) mod probes;
 pub(super) mod reader;

@@ -3,6 +3,7 @@
 pub(super) mod access_hints;
 pub(super) mod commit_news;
 pub(super) mod key_locks;
+pub(super) mod lag;
 pub(super) mod leader_runs;
 pub(super) mod network;
 pub(super) mod own_writes;

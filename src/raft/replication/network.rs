@@ -73,19 +73,24 @@ use crate::{
         types::{Metrics, PeerNode, TypeConfig, Vote},
     },
     store::{SnapshotFile, is_read_replica},
+    threshold,
 };
 
 /// The shortest timeout of a vote, or of opening a stream. A connection may have to be made first.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Blocks of a snapshot that are read ahead of the network.
-const SNAPSHOT_BLOCKS_AHEAD: usize = 4;
+threshold! {
+    /// Blocks of a snapshot that are read ahead of the network.
+    const SNAPSHOT_BLOCKS_AHEAD = 4, at least 1;
+}
 /// The failure of a snapshot transfer is logged if it has taken longer.
 const LONG_TRANSFER: Duration = Duration::from_secs(1);
 /// Heartbeats that a member may leave unanswered before its stream is reopened.
 const MAX_UNANSWERED: usize = 64;
 
-/// Acknowledgements of one member that may wait for the holders of read leases.
-const MAX_HELD_BACK: usize = 256;
+threshold! {
+    /// Acknowledgements of one member that may wait for the holders of read leases.
+    const MAX_HELD_BACK = 256, at least 2;
+}
 
 /// openraft's metrics. They exist only after the network.
 pub(crate) type MetricsCell = Arc<OnceLock<Metrics>>;
@@ -106,6 +111,8 @@ pub(crate) struct NetworkContext {
     pub(crate) transfers: Arc<SnapshotTransfers>,
     /// See [`Node::refuses_writes`](crate::raft::node::Node::refuses_writes).
     pub(crate) majority_full: Arc<AtomicBool>,
+    /// Whether a quorum of the voters is caught up (`lag`).
+    pub(crate) quorum_caught_up: Arc<AtomicBool>,
 }
 
 /// Makes a [`PeerNetwork`] for each target and kind of traffic.
@@ -204,6 +211,9 @@ impl FrameBuilder {
         });
         let request = convert::append_to_pb(request, self.header.take());
         let refuses_writes = majority_full.load(Ordering::Relaxed);
+        // Frames with entries reach a slow member too late for this.
+        let quorum_caught_up =
+            self.heartbeats_to.map(|_| self.context.quorum_caught_up.load(Ordering::Relaxed));
         pb::AppendRequest {
             clock_ms,
             date_ahead_ms,
@@ -211,6 +221,7 @@ impl FrameBuilder {
             acknowledged_index,
             refuses_writes,
             round_trip_us,
+            quorum_caught_up,
             ..request
         }
     }
@@ -382,7 +393,7 @@ impl PeerNetwork {
                 answer
             }
         });
-        released.buffered(MAX_HELD_BACK).boxed()
+        released.buffered(MAX_HELD_BACK.get()).boxed()
     }
 
     /// Sends a heartbeat and returns its answer.
@@ -544,9 +555,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let unreachable = |why: String| StreamingError::Unreachable(Unreachable::from_string(why));
         let peers = &self.context.peers;
         let mut client = peers.client(&self.name, self.class).map_err(unreachable)?;
-        if let Some(last) = &snapshot.meta.last_log_id {
-            self.context.transfers.begin(self.target, last.index);
-        }
+        let last = snapshot.meta.last_log_id.as_ref().map_or(0, |last| last.index);
+        let _running = self.context.transfers.begin(self.target, last);
         let (membership_at, membership) = membership_of(&snapshot.meta);
         let head = pb::SnapshotHead {
             header: Some(peers.header(self.target)),
@@ -557,7 +567,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             membership,
         };
         let (begun, bytes) = (Instant::now(), snapshot.snapshot.size());
-        let (tx, rx) = mpsc::channel(SNAPSHOT_BLOCKS_AHEAD);
+        let (tx, rx) = mpsc::channel(SNAPSHOT_BLOCKS_AHEAD.get());
         let reader =
             tokio::task::spawn_blocking(move || send_blocks(head, &snapshot.snapshot, &tx));
         // No time limit: the keepalive ends the connection to a dead member, and a slow one may
@@ -585,6 +595,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             .map_err(|error| unreachable(error.to_string()))?;
         let vote = convert::vote_from_pb(answer.vote)
             .map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
+        self.context.transfers.arrived(self.target);
         let kind = SnapshotEventKind::Sent(self.name.clone());
         (self.context.on_snapshot)(SnapshotEvent { kind, bytes, duration: begun.elapsed() });
         Ok(SnapshotResponse::new(vote))
@@ -656,6 +667,7 @@ impl NetworkContext {
             on_snapshot: Arc::new(|_| ()),
             transfers: Arc::new(SnapshotTransfers::default()),
             majority_full: Arc::default(),
+            quorum_caught_up: Arc::default(),
         }
     }
 }

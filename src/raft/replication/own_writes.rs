@@ -136,6 +136,7 @@ impl OwnWrites {
 
     /// Reports an applied entry with these writes.
     pub(crate) fn applied(&self, term: u64, own: Vec<Logged>, outcomes: &[Applied]) {
+        debug_assert!(term >= self.term.load(Ordering::Relaxed), "the applied term goes back");
         let is_later = term > self.term.load(Ordering::Relaxed);
         if own.is_empty() && !is_later {
             return;

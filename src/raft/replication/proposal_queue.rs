@@ -16,13 +16,16 @@ use crate::{
     error::Result,
     observe::{Parents, Step},
     state::{self, Applied, MAX_BATCH_BYTES},
+    threshold,
 };
 
-/// The most commands in one entry.
-const MAX_ENTRY_COMMANDS: usize = 1024;
-/// The most plain operations in one entry, or others that take as long. Limits how long apply holds
-/// the lock: about 10 ms with a million keys.
-const MAX_ENTRY_COST: usize = 4 * 1024;
+threshold! {
+    /// The most commands in one entry.
+    const MAX_ENTRY_COMMANDS = 1024, at least 2;
+    /// The most plain operations in one entry, or others that take as long. Limits how long apply
+    /// holds the lock: about 10 ms with a million keys.
+    const MAX_ENTRY_COST = 4 * 1024, at least 4;
+}
 
 /// A command with its caller.
 pub(crate) struct Queued {
@@ -92,9 +95,9 @@ impl Queue {
         let mut next = Some(first);
         while let Some(queued) = next {
             let more = state::codec::apply_cost(&queued.command);
-            let full = batch.len() == MAX_ENTRY_COMMANDS
+            let full = batch.len() == MAX_ENTRY_COMMANDS.get()
                 || bytes + queued.command.len() > MAX_BATCH_BYTES
-                || cost + more > MAX_ENTRY_COST;
+                || cost + more > MAX_ENTRY_COST.get();
             if full && !batch.is_empty() {
                 self.first.push_front(queued);
                 return batch;
@@ -144,7 +147,7 @@ mod tests {
         }
         for _ in 0..2 {
             let first = queue.next().await.expect("there are more");
-            assert_eq!(queue.gather(first).len(), MAX_ENTRY_COST / MAX_BATCH_OPERATIONS);
+            assert_eq!(queue.gather(first).len(), MAX_ENTRY_COST.get() / MAX_BATCH_OPERATIONS);
         }
     }
 

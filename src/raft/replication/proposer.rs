@@ -240,6 +240,14 @@ impl ProposerTask {
                     continue;
                 }
             }
+            debug_assert!(
+                batch.iter().all(|queued| queued.dispatch.0.load(Ordering::Acquire) == TAKEN),
+                "a command is proposed that its caller may report as not applied"
+            );
+            debug_assert!(
+                self.in_flight.exclusive().is_none(),
+                "an entry overtakes one that may be proposed again"
+            );
             *self.proposing.lock() = Some(Instant::now());
             (self.on_propose)(batch.len());
             let stamp = Stamp { now, access_hints: self.access_hints.take() };

@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Batches overlap only while those in flight have fewer bytes. So overlap adds little to the
-/// memory that one batch of the largest size takes.
-const OVERLAP_BYTES: usize = 1024 * 1024;
+use crate::threshold;
+
+threshold! {
+    /// Batches overlap only while those in flight have fewer bytes. So overlap adds little to the
+    /// memory that one batch of the largest size takes.
+    const OVERLAP_BYTES = 1024 * 1024, at least 1;
+}
 
 /// The batches in flight. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -34,7 +38,7 @@ impl Window {
     /// Waits until fewer than `always` batches are in flight, or fewer than `most` small ones.
     pub async fn opens(&self, always: usize, most: usize) {
         let is_open = |now: &InFlight| {
-            let may_overlap = now.count < most && now.bytes < OVERLAP_BYTES;
+            let may_overlap = now.count < most && now.bytes < OVERLAP_BYTES.get();
             !now.is_exclusive && (now.count < always || may_overlap)
         };
         // The sender lives as long as self: waiting cannot fail.
@@ -100,7 +104,7 @@ mod tests {
         let window = Window::default();
         let _small = [window.enter(100), window.enter(100)];
         assert_eq!([2, 3].map(|most| is_open(&window, 1, most)), [false, true]);
-        let large = window.enter(OVERLAP_BYTES);
+        let large = window.enter(OVERLAP_BYTES.get());
         assert_eq!([3, 4].map(|always| is_open(&window, always, 32)), [false, true]);
         drop(large);
         assert!(is_open(&window, 1, 32));

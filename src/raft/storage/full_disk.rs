@@ -7,7 +7,8 @@
 //! - If the leader's disk hangs, and those of a majority work, leadership moves to one of them.
 //! - In an election, a node without room or with a hung disk lets the others try first.
 //!
-//! The same answers tell the leader the date (`clock::date`).
+//! The same answers tell the leader the date (`clock::date`), and whether a quorum is caught up
+//! (`replication::lag`).
 //!
 //! # Invariants
 //! - Leadership leaves a full disk only if writes can succeed elsewhere. So it stays where it is
@@ -18,6 +19,7 @@
 //! # Not here
 //! Measuring the free space and finding a hung disk (`store`), the steps of a transfer
 //! (`leadership::transfer`), and which entries a follower without room takes (`peers::streams`).
+//! Which commands remain allowed (`disk_admission`).
 
 use std::{
     collections::BTreeMap,
@@ -45,6 +47,9 @@ pub(crate) async fn run(node: Weak<Node>, may_vote_from: Instant) {
     loop {
         rounds.tick().await;
         let Some(node) = node.upgrade() else { return };
+        if node.log().space().allows_removals() {
+            node.removal_allowance.renew();
+        }
         node.raft().runtime_config().elect(node.may_stand());
         // Checked afterwards: a stop meanwhile switches elections off either before or after this
         // line.
@@ -54,6 +59,7 @@ pub(crate) async fn run(node: Weak<Node>, may_vote_from: Instant) {
             tokio::join!(compare_disks(&node), check_learners(&node));
         } else {
             node.majority_full.store(false, Ordering::Relaxed);
+            node.voters_disk_capacity.store(u64::MAX, Ordering::Relaxed);
             node.hung_disks().clear();
         }
     }
@@ -68,6 +74,9 @@ async fn compare_disks(node: &Node) {
     let others: Vec<_> = others.filter_map(|id| node.leader_view().node_ref(id)).collect();
     let asked = others.iter().map(|other| node.ask(other));
     let answers: Vec<_> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+    node.record_caught_up_voters(&answers);
+    let capacity = answers.iter().filter_map(|answer| answer.disk_capacity).min();
+    node.voters_disk_capacity.store(capacity.unwrap_or(u64::MAX), Ordering::Relaxed);
     let mut full: BTreeMap<u64, bool> =
         answers.iter().map(|answer| (answer.from.raft_id, answer.disk_full)).collect();
     let leader_hangs = node.log().hung_for().is_some();
@@ -122,6 +131,11 @@ impl Node {
         let mut hung = self.hung_disks();
         hung.remove(&id);
         hung.extend(hangs.then(|| (id, name.to_owned())));
+    }
+
+    /// How many more bytes of data this disk can hold, and on the leader those of all voters.
+    pub fn disk_capacity(&self) -> u64 {
+        self.log.data_capacity().min(self.voters_disk_capacity.load(Ordering::Relaxed))
     }
 
     /// Whether the node may stand for election now.

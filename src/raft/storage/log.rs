@@ -26,11 +26,14 @@ use crate::{
         types::{Entry, LogId, Proposal, TypeConfig, Vote},
     },
     store::{Log, Record},
+    threshold,
 };
 
-/// The most bytes of entries in one append to a peer, and in one slice of the entries to apply. A
-/// larger entry travels alone.
-pub(crate) const MAX_APPEND_BYTES: usize = 2 * 1024 * 1024;
+threshold! {
+    /// The most bytes of entries in one append to a peer, and in one slice of the entries to apply.
+    /// A larger entry travels alone.
+    pub(crate) const MAX_APPEND_BYTES = 2 * 1024 * 1024, at least 256;
+}
 
 /// Called with the number of commands that were synced.
 pub(crate) type OnSynced = Arc<dyn Fn(u64) + Send + Sync>;
@@ -86,7 +89,7 @@ impl<'a> PayloadReader<'a> {
         let mut record = self.slice.find(is_wanted);
         if record.is_none() {
             let end = index + 1 + following as u64;
-            self.slice = self.log.read(index, end, MAX_APPEND_BYTES)?.into_iter();
+            self.slice = self.log.read(index, end, MAX_APPEND_BYTES.get())?.into_iter();
             record = self.slice.find(is_wanted);
         }
         let missing = || io::Error::other(format!("the log lacks the committed entry {index}"));
@@ -139,7 +142,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
                 // A long backlog must not delay heartbeats.
                 tokio::task::yield_now().await;
             }
-            let mut entries = storage.entries(next, to, MAX_APPEND_BYTES)?;
+            let mut entries = storage.entries(next, to, MAX_APPEND_BYTES.get())?;
             for entry in &mut entries {
                 if let EntryPayload::Normal(Proposal(commands, _)) = &mut entry.payload {
                     *commands = Bytes::new();
@@ -160,7 +163,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.entries(start, end, MAX_APPEND_BYTES)
+        self.entries(start, end, MAX_APPEND_BYTES.get())
     }
 }
 
@@ -178,6 +181,10 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        debug_assert!(
+            self.log.vote().is_none_or(|saved| saved.term <= convert::vote_record(vote).term),
+            "the vote goes back to {vote:?}"
+        );
         let (tx, rx) = oneshot::channel();
         self.log
             .save_vote(convert::vote_record(vote), Box::new(move |result| drop(tx.send(result))));
@@ -185,6 +192,10 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        debug_assert!(
+            self.log.committed().map(|at| at.index) <= committed.as_ref().map(|id| id.index),
+            "the commit index goes back to {committed:?}"
+        );
         self.log.save_committed(committed.as_ref().map(convert::position));
         Ok(())
     }
@@ -369,8 +380,12 @@ mod tests {
     async fn entries_to_apply_are_read_in_slices() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = Log::open(LogOptions::new(dir.path(), Uuid::from_u128(7))).unwrap();
-        let large =
-            |index| Record { index, term: 1, kind: 1, payload: vec![0; MAX_APPEND_BYTES].into() };
+        let large = |index| Record {
+            index,
+            term: 1,
+            kind: 1,
+            payload: vec![0; MAX_APPEND_BYTES.get()].into(),
+        };
         log.append((0..3).map(large).collect(), Box::new(|result| result.unwrap()));
         let mut storage = LogStorage::new(log.clone(), Arc::new(|_| ()), Window::default());
         let mut entries: Vec<_> = storage.entries_stream(0..3).await.try_collect().await.unwrap();
@@ -381,7 +396,7 @@ mod tests {
         // Entries that were not read yet are gone.
         log.truncate_after(Some(1), Box::new(|result| result.unwrap()));
         payloads.fill(&mut entries[1], 1).unwrap();
-        assert!(entries[..2].iter().all(|entry| size(entry) == MAX_APPEND_BYTES));
+        assert!(entries[..2].iter().all(|entry| size(entry) == MAX_APPEND_BYTES.get()));
         assert!(payloads.fill(&mut entries[2], 0).is_err());
     }
 

@@ -1,7 +1,9 @@
 //! openraft's log and state machine, on the store and the state.
 
+pub(super) mod disk_admission;
 pub(super) mod freeing;
 pub(super) mod full_disk;
 pub(super) mod log;
+mod restore;
 pub(super) mod snapshot_transfers;
 pub(super) mod state_machine;

@@ -9,17 +9,35 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
+
+/// A receiver that acknowledges no entry for so long no longer delays a purge.
+const STALL: Duration = Duration::from_secs(10);
+
+/// The receiver of a snapshot.
+#[derive(Debug)]
+struct Receiver {
+    /// The last index that it has, or will have after the transfer.
+    index: u64,
+    /// Alive during the transfer.
+    transfer: Weak<()>,
+    /// When it last acknowledged the snapshot or an entry.
+    progressed: Option<Instant>,
+}
 
 /// The members that delay a purge.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotTransfers {
-    /// Those that this leader has sent a snapshot, each with the last index that it has.
-    receivers: Mutex<BTreeMap<u64, u64>>,
+    /// Those that this leader has sent a snapshot, until they have caught up.
+    receivers: Mutex<BTreeMap<u64, Receiver>>,
     /// The index of the last purge that was requested, and of the last one that may not wait.
     wanted: AtomicU64,
     forced: watch::Sender<u64>,
@@ -48,25 +66,36 @@ impl SnapshotTransfers {
         let _ = self.forced.subscribe().wait_for(|forced| matched.load(Relaxed) < *forced).await;
     }
 
-    /// Records that a member is being sent a snapshot up to `index`.
-    pub(crate) fn begin(&self, member: u64, index: u64) {
-        self.receivers.lock().insert(member, index);
+    /// Records that a member is being sent a snapshot up to `index`, until the result is dropped.
+    pub(crate) fn begin(&self, member: u64, index: u64) -> Arc<()> {
+        let running = Arc::new(());
+        let receiver = Receiver { index, transfer: Arc::downgrade(&running), progressed: None };
+        self.receivers.lock().insert(member, receiver);
+        running
+    }
+
+    /// Records that a member has acknowledged its snapshot.
+    pub(crate) fn arrived(&self, member: u64) {
+        if let Some(receiver) = self.receivers.lock().get_mut(&member) {
+            receiver.progressed = Some(Instant::now());
+        }
     }
 
     /// The index up to which the log may be purged, at most `wanted`. `matched` holds the last
-    /// entry that each member is known to have. A member that has reached `wanted` needs no more
-    /// entries.
+    /// entry that each member is known to have. A member beyond `wanted` has caught up.
     pub(crate) fn allow(&self, wanted: u64, matched: &BTreeMap<u64, Option<u64>>) -> u64 {
-        let mut transfers = self.receivers.lock();
-        transfers.retain(|member, index| match matched.get(member) {
+        let mut receivers = self.receivers.lock();
+        receivers.retain(|member, receiver| {
             // The receiver is no member any more, or this node does not lead any more.
-            None => false,
-            Some(matched) => {
-                *index = (*index).max(matched.unwrap_or(0));
-                *index < wanted
+            let Some(matched) = matched.get(member) else { return false };
+            if let Some(index) = matched.filter(|index| *index > receiver.index) {
+                (receiver.index, receiver.progressed) = (index, Some(Instant::now()));
             }
+            let is_active = receiver.transfer.strong_count() > 0
+                || receiver.progressed.is_some_and(|at| at.elapsed() < STALL);
+            is_active && *matched <= Some(wanted)
         });
-        transfers.values().copied().fold(wanted, u64::min)
+        receivers.values().map(|receiver| receiver.index).fold(wanted, u64::min)
     }
 }
 
@@ -74,19 +103,37 @@ impl SnapshotTransfers {
 mod tests {
     use super::*;
 
-    #[test]
-    fn entries_behind_a_snapshot_are_kept_until_its_receiver_has_them() {
+    fn matched(index: u64) -> BTreeMap<u64, Option<u64>> {
+        BTreeMap::from([(2, Some(index)), (3, None)])
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_behind_a_snapshot_are_kept_until_its_receiver_has_them() {
         let transfers = SnapshotTransfers::default();
-        let matched = |two, three| BTreeMap::from([(2, two), (3, three)]);
-        assert_eq!(transfers.allow(90, &matched(Some(10), None)), 90, "no snapshot was sent");
-        transfers.begin(2, 50);
-        assert_eq!(transfers.allow(90, &matched(Some(10), Some(90))), 50, "it is on its way");
-        assert_eq!(transfers.allow(90, &matched(Some(70), Some(90))), 70, "it was installed");
-        assert_eq!(transfers.allow(90, &matched(Some(95), Some(90))), 90);
-        assert_eq!(transfers.allow(200, &matched(Some(95), Some(90))), 200, "it has caught up");
-        transfers.begin(3, 60);
-        transfers.begin(2, 80);
-        assert_eq!(transfers.allow(90, &matched(None, None)), 60);
+        assert_eq!(transfers.allow(40, &matched(10)), 40, "no snapshot was sent");
+        let running = transfers.begin(2, 50);
+        assert_eq!(transfers.allow(50, &matched(10)), 50);
+        tokio::time::advance(2 * STALL).await;
+        assert_eq!(transfers.allow(80, &matched(10)), 50, "it is on its way");
+        transfers.arrived(2);
+        drop(running);
+        assert_eq!(transfers.allow(85, &matched(50)), 50, "it was installed");
+        tokio::time::advance(2 * STALL).await;
+        assert_eq!(transfers.allow(90, &matched(70)), 70);
+        assert_eq!(transfers.allow(92, &matched(95)), 92);
+        assert_eq!(transfers.allow(200, &matched(95)), 200, "it has caught up");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_receiver_without_progress_keeps_no_entries() {
+        let transfers = SnapshotTransfers::default();
+        drop(transfers.begin(2, 50));
+        assert_eq!(transfers.allow(90, &matched(10)), 90, "the transfer has failed");
+        drop(transfers.begin(2, 50));
+        transfers.arrived(2);
+        tokio::time::advance(STALL).await;
+        assert_eq!(transfers.allow(90, &matched(50)), 90, "it has stalled");
+        let _running = transfers.begin(2, 50);
         assert_eq!(transfers.allow(90, &BTreeMap::new()), 90, "this node does not lead any more");
     }
 }

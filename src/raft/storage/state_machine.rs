@@ -33,6 +33,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     freeing::Freeing,
     log::{MAX_APPEND_BYTES, PayloadReader},
+    restore,
 };
 use crate::{
     memory::{self, Hold},
@@ -72,6 +73,7 @@ pub struct SharedState {
     applied_bytes: Arc<AtomicU64>,
     /// See [`Self::stamped_term`].
     stamped_term: AtomicU64,
+    restore_peak_bytes: AtomicU64,
     /// Each [`SnapshotBuilder`] has a clone.
     builders: Arc<()>,
 }
@@ -92,6 +94,7 @@ impl SharedState {
             freeing,
             applied_bytes,
             stamped_term: AtomicU64::new(0),
+            restore_peak_bytes: AtomicU64::new(0),
             builders: Arc::default(),
         })
     }
@@ -99,6 +102,11 @@ impl SharedState {
     /// Whether this node is writing a snapshot of its own state.
     pub fn is_writing_snapshot(&self) -> bool {
         Arc::strong_count(&self.builders) > 1
+    }
+
+    /// The most counted bytes that the state had while this node started.
+    pub fn restore_peak_bytes(&self) -> u64 {
+        self.restore_peak_bytes.load(Relaxed)
     }
 
     /// The term of the last entry with a timestamp that was applied since this node started.
@@ -271,16 +279,13 @@ impl StateMachine {
     /// MiB.
     ///
     /// # Errors
-    /// If the snapshot or the log cannot be read.
+    /// If the snapshot or the log cannot be read, or do not fit into memory.
     pub(crate) async fn restore(&self) -> io::Result<()> {
         let (log, snapshots) = (self.log.clone(), self.snapshots.snapshots.clone());
-        let machine = off_the_runtime(move || {
-            let newest = snapshots.newest().map_err(failed)?;
-            let decode = |file| decode_snapshot(&file, SnapshotDecoder::new(), || {});
-            let machine = newest.map_or_else(|| Ok(Machine::new()), decode)?;
-            apply_log(machine, &log, log.committed().map_or(0, |committed| committed.index + 1))
-        });
-        self.replace(machine.await?);
+        let (machine, peak_bytes) =
+            off_the_runtime(move || restore::load(&snapshots, &log)).await?;
+        self.shared.restore_peak_bytes.store(peak_bytes, Relaxed);
+        self.replace(machine);
         Ok(())
     }
 
@@ -309,7 +314,11 @@ impl StateMachine {
         let dependent = if leads { Dependent::among(commands) } else { Vec::new() };
         let (outcomes, clock, released, garbage) = {
             let mut machine = self.shared.write();
+            let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
             let outcomes = change.apply(&mut machine);
+            if let Some(before) = before {
+                before.assert_kept_by(&machine);
+            }
             (outcomes, machine.clock(), machine.take_released(), machine.take_garbage())
         };
         self.shared.free(garbage);
@@ -325,6 +334,29 @@ impl StateMachine {
         self.shared.own_writes.applied(term, own_writes, &outcomes);
         self.shared.key_locks.applied(dependent, &outcomes);
         Ok(Outcomes(outcomes))
+    }
+}
+
+/// The values of a state that no entry lowers.
+struct Progress {
+    revision: u64,
+    clock: UnixMillis,
+    level: u32,
+}
+
+impl Progress {
+    fn of(machine: &Machine) -> Self {
+        Self {
+            revision: machine.revision(),
+            clock: machine.clock(),
+            level: machine.feature_level(),
+        }
+    }
+
+    fn assert_kept_by(&self, machine: &Machine) {
+        debug_assert!(machine.revision() >= self.revision, "an entry lowers the revision");
+        debug_assert!(machine.clock() >= self.clock, "an entry turns the replicated clock back");
+        debug_assert!(machine.feature_level() >= self.level, "an entry lowers the feature level");
     }
 }
 
@@ -410,13 +442,23 @@ impl Change {
 }
 
 /// Applies the entries of the log below index `to`. Only a slice of them is in memory at a time.
-pub(crate) fn apply_log(mut machine: Machine, log: &Log, to: u64) -> io::Result<Machine> {
+pub(crate) fn apply_log(machine: Machine, log: &Log, to: u64) -> io::Result<Machine> {
+    apply_log_with(machine, log, to, |_| Ok(()))
+}
+
+/// The same with a check after each entry.
+pub(super) fn apply_log_with(
+    mut machine: Machine,
+    log: &Log,
+    to: u64,
+    mut check: impl FnMut(&Machine) -> io::Result<()>,
+) -> io::Result<Machine> {
     if machine.is_unloaded() {
         return Err(io::Error::other("this node is installing a snapshot; try again afterwards"));
     }
     loop {
         let next = machine.last_applied().map_or(0, |last| last.index + 1);
-        let records = log.read(next, to, MAX_APPEND_BYTES)?;
+        let records = log.read(next, to, MAX_APPEND_BYTES.get())?;
         if records.is_empty() {
             return Ok(machine);
         }
@@ -424,6 +466,7 @@ pub(crate) fn apply_log(mut machine: Machine, log: &Log, to: u64) -> io::Result<
             let entry = convert::entry(record).map_err(failed)?;
             Change::decode(entry)?.apply(&mut machine);
             machine.take_garbage();
+            check(&machine)?;
         }
     }
 }
@@ -581,6 +624,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         file: SnapshotFile,
     ) -> Result<(), io::Error> {
+        debug_assert!(
+            file.meta().last.map(|at| at.index)
+                >= self.shared.read().last_applied().map(|at| at.index),
+            "a snapshot replaces a newer state"
+        );
         let (begun, bytes) = (Instant::now(), file.size());
         let shared = Arc::clone(&self.shared);
         self.replace(off_the_runtime(move || unload_and_decode(&shared, &file)).await?);

@@ -168,6 +168,11 @@ impl Quota {
         for number in ended {
             held.remove(number);
         }
+        debug_assert_eq!(
+            held.sums.values().sum::<u64>(),
+            held.parts.values().map(|part| part.amount).sum::<u64>(),
+            "the sums of the owners differ from their parts"
+        );
     }
 
     /// The owner of a part, if it was opened here.

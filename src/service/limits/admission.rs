@@ -6,8 +6,8 @@
 //! # The account
 //! All memory that clients make the node hold is in one of these parts, each with its own limit. So
 //! none can starve the others:
-//! - [`MemoryPool::Requests`]: what has arrived and has not run.
-//! - [`MemoryPool::Clients`]: what a client keeps for as long as it likes, such as the queue of
+//! - [`RequestBudget`]: what has arrived and has not run.
+//! - [`Admission::keep`]: what a client keeps for as long as it likes, such as the queue of
 //!   MULTI.
 //! - [`ResponseBudget`]: answers that clients have not read, and what is read ahead meanwhile.
 //! - An [`SoftLimit`] each for what the node can drop: messages, tracked keys, and invalidations.
@@ -15,9 +15,8 @@
 //! An address gets at most three quarters of what all clients share, so that none can keep others
 //! out.
 //!
-//! A request beyond a limit is refused at once, because a queue would only delay all of them. But
-//! if the limit is reached because a client does not send or read what the node waits for, that
-//! client also loses its connection ([`Connection::cut_least_active`]).
+//! A request beyond a limit on numbers is refused at once, because a queue would only delay all of
+//! them. Large requests and answers wait for their memory.
 
 use std::{
     collections::HashMap,
@@ -32,22 +31,20 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep, timeout},
+    time::timeout,
 };
 
 use crate::{
     error::{Error, Result},
     net::{AddressPlace, Connection, PortGroup},
     observe::{Limit, Metrics, step},
-    service::{Ctx, PERMIT_TIMEOUT, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner},
+    service::{Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner},
 };
 
 /// Requests and answers below this size take no permit for their bytes.
 pub(crate) const SMALL_BYTES: usize = 16 * 1024;
 /// Permits for bytes grow in steps of this many.
 const UNIT: usize = 1024;
-/// The pause between two attempts to get room.
-const AGAIN: Duration = Duration::from_millis(10);
 /// Requests with fewer operations do not wait for larger ones.
 const FEW_OPERATIONS: usize = 64;
 /// The most operations in progress, of larger requests. Applying them takes some 20 ms, and others
@@ -124,7 +121,6 @@ impl Default for Limits {
 pub struct Admission {
     metrics: Arc<Metrics>,
     requests: Counter,
-    bytes: Counter,
     clients: Counter,
     operations: Arc<Semaphore>,
     scans: Counter,
@@ -132,6 +128,8 @@ pub struct Admission {
     events: Counter,
     backups: Counter,
     watches: Counter,
+    /// For large requests.
+    pub request_bytes: RequestBudget,
     /// For responses that clients have not read.
     pub responses: ResponseBudget,
     /// For messages that subscribers have not read.
@@ -144,52 +142,6 @@ pub struct Admission {
     pub work: Arc<WorkPool>,
     /// The ports whose clients share all this.
     pub ports: PortGroup,
-}
-
-/// A part of the account.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MemoryPool {
-    /// Requests that have not arrived as a whole, or have not run.
-    Requests,
-    /// What a client keeps as long as it is connected.
-    Clients,
-}
-
-impl MemoryPool {
-    fn counter(self) -> fn(&Admission) -> &Counter {
-        match self {
-            Self::Requests => |admission| &admission.bytes,
-            Self::Clients => |admission| &admission.clients,
-        }
-    }
-
-    /// A connection takes less than this without a permit.
-    fn free_bytes(self) -> usize {
-        match self {
-            Self::Requests => SMALL_BYTES,
-            Self::Clients => 2 * UNIT,
-        }
-    }
-
-    /// Cuts off a client that does not go on with its request.
-    fn make_room(self, full: &Full, connection: &Connection) {
-        match (self, full) {
-            (Self::Requests, Full::Node) => connection.cut_least_active(),
-            (Self::Requests, Full::Address) => connection.cut_least_active_neighbour(),
-            // What these clients keep is no sign that they are stuck.
-            (Self::Clients, _) => {}
-        }
-    }
-
-    fn names(self) -> (&'static str, Limit) {
-        match self {
-            Self::Requests => ("bytes in flight", Limit::InFlightBytes),
-            Self::Clients => (
-                "bytes for transactions, watched keys, subscriptions and waiting commands",
-                Limit::ClientBytes,
-            ),
-        }
-    }
 }
 
 /// Which of the limits has been reached.
@@ -260,9 +212,13 @@ impl Admission {
     pub fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<Self> {
         let responses = ResponseBudget::with_reserve(limits.answer_bytes);
         Arc::new(Self {
+            request_bytes: RequestBudget::new(
+                limits.in_flight_bytes,
+                responses.clone(),
+                metrics.clone(),
+            ),
             metrics,
             requests: Counter::new(limits.in_flight_requests),
-            bytes: Counter::new(limits.in_flight_bytes),
             clients: Counter::new(limits.client_bytes),
             operations: Arc::new(Semaphore::new(MAX_OPERATIONS)),
             scans: Counter::new(limits.scans),
@@ -325,74 +281,15 @@ impl Admission {
         }
     }
 
-    /// Changes what a client holds of a part to this many bytes. `permit` is `None` for few bytes.
-    /// If there is no room, the permit stays as it was.
-    pub fn resize(
+    /// Changes what a client keeps while it is connected to this many bytes. `permit` is `None`
+    /// for few bytes. If there is no room, the permit stays as it was.
+    pub fn keep(
         self: &Arc<Self>,
         permit: &mut Option<Permit>,
-        part: MemoryPool,
         bytes: usize,
         connection: &Connection,
     ) -> Result<()> {
-        self.try_resize(permit, part, bytes, connection).map_err(|full| {
-            part.make_room(&full, connection);
-            let (what, limit) = part.names();
-            self.refuse(full, part.counter(), what, limit)
-        })
-    }
-
-    /// Whether less than half of a part is in use. The rest is for clients that cannot do with
-    /// less.
-    pub fn has_spare(&self, part: MemoryPool) -> bool {
-        let counter = part.counter()(self);
-        counter.used.load(Ordering::Relaxed) < counter.limit / 2
-    }
-
-    /// As [`Self::resize`], but a refusal has no consequences. Returns false if there is no room.
-    pub fn may_resize(
-        self: &Arc<Self>,
-        permit: &mut Option<Permit>,
-        part: MemoryPool,
-        bytes: usize,
-        connection: &Connection,
-    ) -> bool {
-        self.try_resize(permit, part, bytes, connection).is_ok()
-    }
-
-    /// As [`Self::resize`], but waits for room up to `patience`. Clients that do not go on make it.
-    pub async fn resize_in_time(
-        self: &Arc<Self>,
-        permit: &mut Option<Permit>,
-        part: MemoryPool,
-        bytes: usize,
-        connection: &Connection,
-        patience: Duration,
-    ) -> Result<()> {
-        let begun = Instant::now();
-        while let Err(full) = self.try_resize(permit, part, bytes, connection) {
-            let waited = begun.elapsed();
-            if waited >= patience {
-                return self.resize(permit, part, bytes, connection);
-            }
-            if waited >= PERMIT_TIMEOUT {
-                part.make_room(&full, connection);
-            }
-            // This client would go on.
-            connection.record_activity();
-            sleep(AGAIN).await;
-        }
-        Ok(())
-    }
-
-    fn try_resize(
-        self: &Arc<Self>,
-        permit: &mut Option<Permit>,
-        part: MemoryPool,
-        bytes: usize,
-        connection: &Connection,
-    ) -> Result<(), Full> {
-        let bytes =
-            if bytes < part.free_bytes() { 0 } else { bytes.div_ceil(UNIT).saturating_mul(UNIT) };
+        let bytes = if bytes < 2 * UNIT { 0 } else { bytes.div_ceil(UNIT).saturating_mul(UNIT) };
         let held = permit.as_ref().map_or(0, |permit| permit.amount);
         if bytes <= held {
             match permit {
@@ -403,7 +300,10 @@ impl Admission {
         }
         let ctx = Ctx { from: Some(connection.address()), ..Ctx::default() };
         let address = Owner::of(ctx).map(|owner| owner.address);
-        let more = self.enter(part.counter(), bytes - held, address, held)?;
+        let what = "bytes for transactions, watched keys, subscriptions and waiting commands";
+        let more = self
+            .enter(|a| &a.clients, bytes - held, address, held)
+            .map_err(|full| self.refuse(full, |a| &a.clients, what, Limit::ClientBytes))?;
         match permit {
             Some(permit) => permit.merge(more),
             None => *permit = Some(more),
@@ -435,12 +335,6 @@ impl Admission {
     pub fn watch(self: &Arc<Self>, ranges: usize, ctx: Ctx) -> Result<Permit> {
         let what = "watched ranges of keys and waiting clients";
         self.permit_from(ctx, |a| &a.watches, ranges, what, Limit::Watches)
-    }
-
-    /// A permit for another operation of a pipeline that has some in progress. Small ones count
-    /// too, because there may be many. `None` if the pipeline must wait until it has answered some.
-    pub fn further_operation(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
-        self.enter(|a| &a.bytes, bytes, None, 0).ok()
     }
 
     /// A permit that also counts for the caller's address.
@@ -563,7 +457,7 @@ mod tests {
     fn dropped_permits_count_no_more_and_refusals_never_do() {
         let (admission, metrics) = admission(Limits {
             in_flight_requests: 2,
-            in_flight_bytes: 100 * 1024,
+            client_bytes: 100 * 1024,
             ..Limits::default()
         });
         let client = Connection::alone();
@@ -575,9 +469,7 @@ mod tests {
         let _third = admission.request(&client).unwrap();
 
         let (mut first, mut second) = (None, None);
-        let resize = |permit: &mut _, bytes| {
-            admission.resize(permit, MemoryPool::Requests, bytes, &client).is_ok()
-        };
+        let resize = |permit: &mut _, bytes| admission.keep(permit, bytes, &client).is_ok();
         assert!(resize(&mut first, 100) && first.is_none(), "a small one needs no permit");
         assert!(resize(&mut first, 90 * 1024) && !resize(&mut second, 20 * 1024));
         assert!(resize(&mut first, 40 * 1024) && resize(&mut second, 20 * 1024));
@@ -585,9 +477,9 @@ mod tests {
         drop(second);
         assert!(resize(&mut first, 75 * 1024) && !resize(&mut first, usize::MAX));
         assert!(resize(&mut first, 0) && first.is_none());
-        assert_eq!(admission.bytes.used.load(Ordering::Relaxed), 0);
+        assert_eq!(admission.clients.used.load(Ordering::Relaxed), 0);
         let refused: Vec<_> = metrics.refusals().filter(|(_, count)| *count > 0).collect();
-        assert_eq!(refused, [(Limit::InFlightRequests, 1), (Limit::InFlightBytes, 3)]);
+        assert_eq!(refused, [(Limit::InFlightRequests, 1), (Limit::ClientBytes, 3)]);
     }
 
     #[test]

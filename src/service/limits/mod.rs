@@ -3,6 +3,7 @@
 pub(super) mod admission;
 pub(super) mod collection;
 pub(super) mod heartbeat;
+pub(super) mod request_budget;
 pub(super) mod response_budget;
 pub(super) mod soft_limit;
 pub(super) mod work;

@@ -10,14 +10,14 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::OptionFuture;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::sleep,
-};
+use futures::future::{OptionFuture, join};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::admission::SMALL_BYTES;
-use crate::{net::Connection, observe::step};
+use crate::{
+    net::{Connection, Shortage},
+    observe::step,
+};
 
 /// The unit in which the budget is counted, in bytes.
 const UNIT: usize = 1024;
@@ -61,6 +61,11 @@ impl ResponseBudget {
         self.free.available_permits() >= self.units / 2 + bytes / UNIT
     }
 
+    /// Whether further responses must wait.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.free.available_permits() == 0
+    }
+
     /// The whole budget in bytes.
     pub fn bytes(&self) -> usize {
         self.units * UNIT
@@ -91,21 +96,15 @@ impl ResponseBudget {
             return Some(permit);
         }
         let _step = step("admission");
-        let [mut shared, mut reserved] = [&self.free, &self.reserve]
+        let [shared, reserved] = [&self.free, &self.reserve]
             .map(|pool| Box::pin(Arc::clone(pool).acquire_many_owned(units as u32)));
-        let mut give_way = Box::pin(OptionFuture::from(connection.map(Connection::give_way)));
-        loop {
-            tokio::select! {
-                _ = &mut give_way, if connection.is_some() => {}
-                // The semaphores are never closed.
-                permit = &mut shared => return Some(ResponsePermit([permit.ok(), None])),
-                permit = &mut reserved, if is_small => {
-                    return Some(ResponsePermit([None, permit.ok()]));
-                }
-                () = sleep(PERMIT_TIMEOUT), if connection.is_some() => {
-                    connection.into_iter().for_each(Connection::cut_least_active);
-                }
-            }
+        let pressure =
+            connection.map(|one| Box::pin(join(one.give_way(), one.make_room(Shortage::Replies))));
+        tokio::select! {
+            Some((never, _)) = OptionFuture::from(pressure) => match never {},
+            // The semaphores are never closed.
+            permit = shared => Some(ResponsePermit([permit.ok(), None])),
+            permit = reserved, if is_small => Some(ResponsePermit([None, permit.ok()])),
         }
     }
 

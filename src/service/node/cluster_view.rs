@@ -47,6 +47,16 @@ pub trait ClusterView: Administration + Messaging {
         false
     }
 
+    /// Whether this node has never caught up with a leader, and so answers no `local` read.
+    fn is_loading(&self) -> bool {
+        false
+    }
+
+    /// Whether this node lags by seconds while a quorum is caught up.
+    fn is_lagging(&self) -> bool {
+        false
+    }
+
     /// The leader, or why there is none. A node still names the last one while it looks for a new
     /// one.
     fn present_leader(&self) -> std::result::Result<Option<NodeRef>, String> {
@@ -101,12 +111,9 @@ pub trait ClusterView: Administration + Messaging {
     /// Records an event in this node's history. Never blocks.
     fn record(&self, kind: Kind);
 
-    /// An empty file on the disk of this node's data, for about this many bytes.
-    ///
-    /// # Errors
-    /// `ResourceExhausted` if the disk has no room for them. `Unavailable` before bootstrap, or if
-    /// the disk fails.
-    fn scratch(&self, bytes: u64) -> Result<Scratch>;
+    /// An empty file on the disk of this node's data, for about this many bytes. `None` if the disk
+    /// has no space for them, fails or hangs.
+    fn scratch(&self, bytes: u64) -> Option<Scratch>;
 
     /// The next events in the history of a member, which may be this node.
     ///

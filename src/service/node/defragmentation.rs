@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use tikv_jemalloc_ctl::{Access, AsName};
 use tokio::time::Instant;
 
 use crate::{
@@ -55,9 +56,15 @@ fn is_due(marks: Watermarks, usage: Usage, lasting_gaps: u64) -> bool {
     usage.resident + step > marks.resident && usage.gaps > step + lasting_gaps.max(step)
 }
 
+/// The allocator's page size, which is fixed at build time: 64 KiB on arm64, whatever the kernel's.
+fn allocator_page_bytes() -> Option<usize> {
+    b"arenas.page\0".name().read().ok()
+}
+
 fn pass(node: &Weak<Node>) {
+    let page_bytes = allocator_page_bytes().unwrap_or_else(rustix::param::page_size);
     let (hold, mut pass, mut throttle) =
-        (Hold::garbage(), Defragmentation::default(), Throttle::begin());
+        (Hold::garbage(), Defragmentation::new(page_bytes), Throttle::begin());
     while let Some(node) = node.upgrade() {
         // Not all copies fit into gaps. Until the old ones are freed, they take more memory.
         if !hold.others_retain() && !node.state().defragment(&mut pass) {
@@ -71,6 +78,11 @@ fn pass(node: &Weak<Node>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_allocator_reports_its_page_size() {
+        assert!(allocator_page_bytes() >= Some(rustix::param::page_size()));
+    }
 
     #[test]
     fn a_pass_is_due_near_the_limit_and_only_for_new_gaps() {

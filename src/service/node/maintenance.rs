@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
+use super::{reclaim::GarbageEstimate, restart_peak::RestartPeak};
 use crate::raft::{Node, PeerHost, hello};
 
 /// How often the tasks check whether something is due.
@@ -25,7 +26,8 @@ const LEARN_ROUND: Duration = Duration::from_millis(500);
 pub async fn compact_log(node: Arc<Node>) {
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut compaction = Compaction::default();
+    let peak = RestartPeak::new(node.snapshot_and_purged().0, node.state().restore_peak_bytes());
+    let mut compaction = Compaction { peak, ..Compaction::default() };
     loop {
         rounds.tick().await;
         load_boot_records(&node);
@@ -46,8 +48,10 @@ pub async fn advance_clock(node: Arc<Node>) {
         };
         let round = if is_behind { QUICK_ROUND } else { ROUND };
         tokio::time::sleep(round).await;
-        // Fewer entries, so that they do not fill a disk that is nearly full.
-        let pause = if node.refuses_writes() { LOW_DISK_TICK } else { round };
+        // Fewer entries, so that they do not fill a disk that is nearly full. But a backlog of
+        // expired or evicted keys frees space.
+        let frees = is_behind && node.log().space().allows_removals();
+        let pause = if node.refuses_writes() && !frees { LOW_DISK_TICK } else { round };
         if !node.is_leader() || node.proposed_nothing_for() < pause {
             continue;
         }
@@ -98,7 +102,13 @@ fn snapshot_every(configured: u64, state: u64, log_max: u64) -> u64 {
 struct Compaction {
     asked: SnapshotRequest,
     no_room: bool,
+    /// The index of the last purge, if the receiver of a snapshot delays it.
+    delayed: Option<u64>,
     size: LateSize,
+    garbage: GarbageEstimate,
+    peak: RestartPeak,
+    /// The index of the newest snapshot when a full disk asked for the next one.
+    full_since: Option<u64>,
 }
 
 /// The last request for a snapshot: the index of the snapshot before it, and when there was last a
@@ -135,7 +145,10 @@ impl LateSize {
 
 /// Writes a snapshot if the log has grown enough. Then purges the entries up to the *previous*
 /// snapshot, so that a follower that is slightly behind still finds the entries it needs.
-async fn compact(node: &Node, Compaction { asked, no_room, size: late }: &mut Compaction) {
+///
+/// A full disk gets its snapshot early, and keeps no entries that a snapshot covers.
+async fn compact(node: &Node, compaction: &mut Compaction) {
+    let Compaction { asked, no_room, delayed, size: late, garbage, peak, full_since } = compaction;
     let (snapshot, purged) = node.snapshot_and_purged();
     let (applied, state, size) = {
         let state = node.state().read();
@@ -145,8 +158,22 @@ async fn compact(node: &Node, Compaction { asked, no_room, size: late }: &mut Co
         (state.last_applied(), state.bytes() + 3 * arriving, state.snapshot_bytes())
     };
     let log = node.log().clone();
+    log.space().reserve_for_snapshot(size);
+    garbage.record_newest(snapshot);
+    let is_full = !log.free_space_ok();
+    // The snapshot itself may have freed this disk. A follower that is still full takes no entries,
+    // and gets the snapshot only once they are purged.
+    let was_full = full_since.take_if(|before| snapshot > Some(*before)).is_some() || is_full;
+    if was_full && snapshot > purged {
+        *delayed = snapshot;
+    }
     let kept = log.bytes_since(purged.unwrap_or(0)) <= log.max_bytes();
-    if !kept {
+    // A full disk takes no writes, so there may be no next snapshot to purge at.
+    let is_short = was_full || !kept || !log.has_ample_room() || *no_room;
+    if let Some(upto) = delayed.take_if(|_| is_short) {
+        node.purge_to(upto).await;
+        node.force_purge();
+    } else if !kept {
         node.force_purge();
     }
     let since = snapshot.unwrap_or(0);
@@ -155,14 +182,19 @@ async fn compact(node: &Node, Compaction { asked, no_room, size: late }: &mut Co
         log.expect_snapshot(0);
     }
     let every = snapshot_every(node.options().snapshot_log_bytes, late.of(state), log.max_bytes());
-    let due =
-        log.bytes_since(since) >= every && applied.is_some_and(|applied| applied.index > since);
+    let grown = log.bytes_since(since);
+    let has_shrunk = peak.observe(snapshot, &node.state().read());
+    let due = (grown >= every || has_shrunk || is_full && garbage.is_worth_a_snapshot(size, grown))
+        && applied.is_some_and(|applied| applied.index > since);
     if !due || is_pending {
         return;
     }
     // A snapshot that fills the disk would stop the node, and again at every start. The disk must
     // hold both snapshots until the new one is complete.
-    if !tokio::task::spawn_blocking(move || log.has_room_for(size)).await.unwrap_or(false) {
+    let fits = move || {
+        log.has_room_for(size) || is_full && log.has_spare() && log.space().barely_fits(size)
+    };
+    if !tokio::task::spawn_blocking(fits).await.unwrap_or(false) {
         if !std::mem::replace(no_room, true) {
             tracing::warn!(
                 bytes = size,
@@ -173,12 +205,16 @@ async fn compact(node: &Node, Compaction { asked, no_room, size: late }: &mut Co
         return;
     }
     *no_room = false;
+    garbage.record_request(size);
+    peak.record_request();
+    *full_since = is_full.then_some(since);
     *asked = SnapshotRequest(Some((since, Instant::now())));
     node.log().expect_snapshot(size);
     if node.trigger_snapshot().await.is_ok() && snapshot > purged {
         // A member that is receiving a snapshot needs the entries after it. If they are too many,
         // the member gets a newer snapshot instead.
         let upto = if kept { node.purgeable(since) } else { since };
+        *delayed = (upto < since).then_some(since);
         if Some(upto) > purged {
             node.purge_to(upto).await;
         }

@@ -7,4 +7,6 @@ pub(super) mod defragmentation;
 pub mod maintenance;
 pub(super) mod messaging;
 pub(super) mod node_view;
+pub(super) mod reclaim;
+mod restart_peak;
 pub(super) mod status;

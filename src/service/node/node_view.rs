@@ -58,7 +58,7 @@ pub struct NodeView {
     leaderless: watch::Receiver<String>,
     recoveries: mpsc::Sender<RecoveryRequest>,
     shards: Arc<Shards>,
-    /// Set once and never cleared, so that readiness does not flap under load.
+    /// Whether the node has applied every committed entry once.
     caught_up: AtomicBool,
     stopping: AtomicBool,
     /// Of the runtime that serves clients.
@@ -108,6 +108,12 @@ impl NodeView {
         if node.is_some_and(|node| node.state().read().is_unloaded()) {
             return Some("the node is installing a snapshot".into());
         }
+        if let Some(node) = node.filter(|node| node.lags_behind_quorum()) {
+            return Some(format!(
+                "the node lags behind a quorum, now by {} s; check its network, disk and CPU",
+                node.replication_lag().as_secs()
+            ));
+        }
         if self.caught_up.load(Ordering::Acquire) {
             return None;
         }
@@ -117,6 +123,7 @@ impl NodeView {
             && raft.committed_index > 0
             && raft.applied_index >= raft.committed_index
         {
+            node.leader_view().record_caught_up();
             self.caught_up.store(true, Ordering::Release);
             return None;
         }
@@ -161,6 +168,7 @@ impl ClusterView for NodeView {
                 .and_then(|node| node.log().hung_for())
                 .map_or(0, |hung| hung.as_millis() as u64),
             staleness: node.and_then(|node| node.leader_view().staleness()),
+            replication_lag: node.map(|node| node.replication_lag()).unwrap_or_default(),
             data_age: node.and_then(|node| node.data_age()),
             shard_cluster_id: self.peers.cluster().map(|id| id.to_string()).unwrap_or_default(),
             ..Status::default()
@@ -191,6 +199,14 @@ impl ClusterView for NodeView {
 
     fn is_cut_off(&self) -> bool {
         self.host.node().is_some_and(|node| node.leader_view().is_cut_off())
+    }
+
+    fn is_loading(&self) -> bool {
+        self.host.node().is_none_or(|node| !node.leader_view().has_caught_up())
+    }
+
+    fn is_lagging(&self) -> bool {
+        self.host.node().is_some_and(|node| node.lags_behind_quorum())
     }
 
     fn checks(&self) -> Vec<ReadinessCheck> {
@@ -233,20 +249,13 @@ impl ClusterView for NodeView {
         self.host.node().map(|node| node.state().read().keyspaces()).unwrap_or_default()
     }
 
-    fn scratch(&self, bytes: u64) -> Result<Scratch> {
-        let log = self.running()?.log().clone();
-        let file = log.scratch_file(bytes).map_err(|error| {
-            Error::Unavailable(format!(
-                "this node cannot create a file in its data directory: {error}; try another node"
-            ))
+    fn scratch(&self, bytes: u64) -> Option<Scratch> {
+        let log = Some(self.host.node()?.log().clone()).filter(|log| log.hung_for().is_none())?;
+        let file = log.scratch_file(bytes).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot create a scratch file in the data directory");
+            None
         })?;
-        let Some(file) = file else {
-            return Err(Error::ResourceExhausted(format!(
-                "this node's disk has too little space for a copy of the data, which needs up to \
-                 {bytes} bytes; free some, or use another node"
-            )));
-        };
-        Ok(Scratch { file, is_in_the_way: Box::new(move || !log.has_ample_room()) })
+        Some(Scratch { file, is_in_the_way: Box::new(move || !log.has_ample_room()) })
     }
 
     async fn reads(&self, ctx: Ctx) -> ReadCounts {

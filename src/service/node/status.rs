@@ -46,6 +46,8 @@ pub struct Status {
     pub staleness: Option<Duration>,
     /// The same, or else the age of the last applied entry.
     pub data_age: Option<Duration>,
+    /// For how long this node may have missed acknowledged writes, at most since its start.
+    pub replication_lag: Duration,
     /// The id of the cluster of this node's shard; empty before bootstrap.
     pub shard_cluster_id: String,
 }

@@ -5,7 +5,9 @@
 //!    So the backup has every write that was acknowledged before, and no half of a transaction.
 //! 2. A thread encodes the views into a [`Scratch`] file on the node's disk, and drops them. That
 //!    takes as long as a snapshot does, however slowly the client reads.
-//! 3. [`RunningBackup::next`] returns the bytes of the file as they are written.
+//! 3. `SpooledBackup::next` returns the bytes of the file as they are written.
+//!
+//! Without disk space, a backup has no file (`backup_stream`).
 //!
 //! # Limits
 //! Frozen views keep the values that clients replace before they are written. With a memory limit,
@@ -38,14 +40,17 @@ use crate::{
         frontend::{Frontend, wrong_answer},
     },
     state::{Answer, ENTRY_OVERHEAD_BYTES, Found, Query, View},
+    threshold,
 };
 
 /// How long a client may take nothing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the node checks whether the disk needs the room.
-const ROUND: Duration = Duration::from_secs(1);
-/// The bytes that a client gets at a time.
-const CHUNK_BYTES: u64 = 256 * 1024;
+pub(super) const ROUND: Duration = Duration::from_secs(1);
+threshold! {
+    /// The bytes that a client gets at a time.
+    pub(super) const CHUNK_BYTES = 256 * 1024, at least 4096;
+}
 /// The thread yields to those that serve clients.
 const NICENESS: i32 = 10;
 
@@ -131,8 +136,7 @@ impl FrozenState {
     }
 
     /// Writes the backup, and calls `written` with its length after each part.
-    fn write(self, out: impl Write, written: impl Fn(u64)) -> Result<()> {
-        let _hold = Hold::frozen();
+    pub(super) fn write(self, out: impl Write, written: impl Fn(u64)) -> Result<()> {
         let mut writer = Writer::begin(out, &self.head).map_err(not_written)?;
         for (keyspace, view) in (0..).zip(self.views) {
             for part in key_parts(keyspace, view, self.date_ahead_ms) {
@@ -153,6 +157,26 @@ impl FrozenState {
         written(writer.finish().map_err(not_written)?);
         Ok(())
     }
+}
+
+/// Starts the thread that encodes a backup.
+pub(super) fn spawn_encoder(encode: impl FnOnce() + Send + 'static) -> Result<()> {
+    let spawned = thread::Builder::new().name("backup".into()).spawn(|| {
+        // Without this right, the thread is as important as the others.
+        let _ = rustix::process::nice(NICENESS);
+        encode();
+    });
+    spawned.map(drop).map_err(|error| {
+        Error::Unavailable(format!("this node has no thread for a backup: {error}"))
+    })
+}
+
+/// The error after that thread has panicked.
+pub(super) fn encoder_failed() -> Error {
+    Error::Unavailable(
+        "the backup has failed in this node; its log says why; make the backup through another node"
+            .into(),
+    )
 }
 
 fn not_written(error: io::Error) -> Error {
@@ -184,8 +208,8 @@ struct Written {
     end: Option<Result<()>>,
 }
 
-/// A backup on its way to a client.
-pub struct RunningBackup {
+/// A backup on its way to a client, through a file.
+pub(super) struct SpooledBackup {
     /// The task `keep` holds it.
     file: Weak<File>,
     written: watch::Receiver<Written>,
@@ -203,33 +227,30 @@ fn free(place: &BackupPlace) {
     place.lock().take();
 }
 
-impl Drop for RunningBackup {
+impl Drop for SpooledBackup {
     fn drop(&mut self) {
         free(&self.place);
     }
 }
 
-impl RunningBackup {
+impl SpooledBackup {
     /// Starts to write the state into the file.
     ///
     /// # Errors
     /// `Unavailable` if there is no thread for it.
-    pub fn start(state: FrozenState, scratch: Scratch, permit: Permit) -> Result<Self> {
+    pub(super) fn start(state: FrozenState, scratch: Scratch, permit: Permit) -> Result<Self> {
         let Scratch { file, is_in_the_way } = scratch;
         let kept = Arc::new(file);
         let file = Arc::downgrade(&kept);
         let (progress, written) = watch::channel(Written::default());
         let out = Out(file.clone());
         let encode = move || {
-            // Without this right, the thread is as important as the others.
-            let _ = rustix::process::nice(NICENESS);
+            let _hold = Hold::frozen();
             let written = |bytes| progress.send_modify(|written| written.bytes = bytes);
             let end = state.write(out, written);
             progress.send_modify(|written| written.end = Some(end));
         };
-        thread::Builder::new().name("backup".into()).spawn(encode).map_err(|error| {
-            Error::Unavailable(format!("this node has no thread for a backup: {error}"))
-        })?;
+        spawn_encoder(encode)?;
         let (taken, takes) = watch::channel(0);
         let place = Arc::new(Mutex::new(Some(permit)));
         let kept_place = Arc::clone(&place);
@@ -244,7 +265,7 @@ impl RunningBackup {
     ///
     /// # Errors
     /// `ResourceExhausted` if the node has given the backup up.
-    pub async fn next(&mut self) -> Result<Option<Bytes>> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             self.taken.send_modify(|count| *count += 1);
             let Written { bytes, end } = self.written.borrow_and_update().clone();
@@ -255,18 +276,14 @@ impl RunningBackup {
                 return end.map(|()| None);
             }
             if self.written.changed().await.is_err() {
-                return Err(Error::Unavailable(
-                    "the backup has failed in this node; its log says why; make the backup through \
-                     another node"
-                        .into(),
-                ));
+                return Err(encoder_failed());
             }
         }
     }
 
     async fn read(&mut self, left: u64) -> Result<Bytes> {
         let file = self.file.upgrade().ok_or_else(given_up)?;
-        let (at, length) = (self.sent, left.min(CHUNK_BYTES) as usize);
+        let (at, length) = (self.sent, left.min(CHUNK_BYTES.get() as u64) as usize);
         let read = move || {
             let mut chunk = vec![0; length];
             file.read_exact_at(&mut chunk, at).map(|()| chunk)
@@ -338,7 +355,7 @@ mod tests {
             };
             let file = tempfile::tempfile().unwrap();
             let scratch = Scratch { file, is_in_the_way: Box::new(|| false) };
-            RunningBackup::start(state, scratch, admission.backup()?)
+            SpooledBackup::start(state, scratch, admission.backup()?)
         };
         let mut stalled = start().unwrap();
         assert!(start().is_err(), "a node makes one backup at a time");

@@ -12,24 +12,30 @@ use bytes::Bytes;
 use crate::{
     error::Error,
     service::{
-        BatchResult, Completed, Consistency,
-        request::{KeyspaceName, Read, Request, ValuePart, Write},
+        AtomicRead, BatchResult, Completed, Consistency,
+        request::{KeyspaceName, ReadKeys, Request, Write},
     },
     state::{
-        CollectionQuery, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_QUERY_KEYS, Operation,
-        SessionId, TxnOperation,
+        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_QUERY_KEYS, Operation, SessionId, TxnOperation,
     },
+    threshold,
 };
 
-/// How many requests to look ahead, when a read comes after a write.
-const LOOKAHEAD: usize = 32;
-/// Reads join a command if that saves at least this many log entries, because they cost more there.
-const LEAST_SAVED: usize = 3;
-/// On a slow network, so many reads in a row join a command. More are worth their own round trip.
-const FEW_READS: usize = 16;
-/// The most operations of a command that compare all elements of a list, so that others have a
-/// turn.
-const MOST_SEARCHES: usize = 4;
+threshold! {
+    /// The most keys of reads that share a group.
+    const GROUP_KEYS = MAX_QUERY_KEYS, at least 3;
+    /// How many requests to look ahead, when a read comes after a write.
+    const LOOKAHEAD = 32, at least 2;
+    /// Reads join a command if that saves at least this many log entries, because they cost more
+    /// there.
+    const LEAST_SAVED = 3, at least 1;
+    /// On a slow network, so many reads in a row join a command. More are worth their own round
+    /// trip.
+    const FEW_READS = 16, at least 1;
+    /// The most operations of a command that compare all elements of a list, so that others have a
+    /// turn.
+    const MOST_SEARCHES = 4, at least 1;
+}
 
 /// Consecutive requests that are executed together.
 #[derive(Debug)]
@@ -42,21 +48,56 @@ pub struct RequestBatch {
 pub(crate) enum Operations {
     Reads {
         consistency: Consistency,
-        reads: Vec<KeyRead>,
+        reads: Vec<AtomicRead>,
+        /// The number of their keys.
+        keys: usize,
     },
     Writes(Writes),
     /// Another shard has executed them, while earlier requests were deferred.
     Done(Box<BatchResult>),
 }
 
-/// A key to read, and which of its elements, or else how much of its value.
-pub(crate) type KeyRead = (Bytes, Option<CollectionQuery>, ValuePart);
+impl Operations {
+    pub(crate) fn reads(consistency: Consistency, reads: Vec<AtomicRead>) -> Self {
+        let keys = reads.iter().map(|read| read.keys().len()).sum();
+        Self::Reads { consistency, reads, keys }
+    }
+}
+
+/// A request among [`Writes`]. It has one result.
+#[derive(Debug, Clone)]
+pub(crate) enum BatchItem {
+    Read(AtomicRead),
+    Write(Operation),
+}
+
+impl BatchItem {
+    fn needs_disk_space(&self) -> bool {
+        matches!(self, Self::Write(write) if write.needs_disk_space())
+    }
+
+    /// How many operations of the command it becomes.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Read(read) => read.keys().len(),
+            Self::Write(_) => 1,
+        }
+    }
+
+    /// As [`Operation::with_room`].
+    pub(super) fn with_room(&self, room: usize) -> Option<Self> {
+        let Self::Write(write) = self else { return None };
+        write.with_room(room).map(Self::Write)
+    }
+}
 
 /// Writes that become one command, perhaps with reads between them.
 #[derive(Debug, Clone)]
 pub(crate) struct Writes {
     pub(crate) session: Option<SessionId>,
-    pub(crate) operations: Vec<TxnOperation>,
+    pub(crate) operations: Vec<BatchItem>,
+    /// The sum of their [sizes](BatchItem::size).
+    size: usize,
     /// The consistency of the reads, if there are any.
     pub(crate) reads: Option<Consistency>,
     /// Bytes of keys and values.
@@ -72,9 +113,8 @@ impl RequestBatch {
     /// A group of one request.
     pub fn new(first: Request) -> Self {
         match first {
-            Request::Read(Read { keyspace, key, look, part, consistency }) => {
-                let reads = vec![(key, look, part)];
-                Self { keyspace, operations: Operations::Reads { consistency, reads } }
+            Request::Read(ReadKeys { keyspace, read, consistency }) => {
+                Self { keyspace, operations: Operations::reads(consistency, vec![read]) }
             }
             Request::Write(Write { keyspace, session, operation }) => {
                 let mut writes = Writes::new(session);
@@ -96,22 +136,23 @@ impl RequestBatch {
             has_slow_network && !matches!(consistency, Consistency::Local { .. })
         };
         match (&mut self.operations, next) {
-            (Operations::Reads { consistency, reads }, Request::Read(read))
-                if read.keyspace == self.keyspace
-                    && read.consistency == *consistency
-                    && reads.len() < MAX_QUERY_KEYS =>
+            (Operations::Reads { consistency, reads, keys }, Request::Read(next))
+                if next.keyspace == self.keyspace
+                    && next.consistency == *consistency
+                    && *keys + next.read.keys().len() <= GROUP_KEYS.get() =>
             {
-                reads.push((read.key, read.look, read.part));
+                *keys += next.read.keys().len();
+                reads.push(next.read);
             }
-            (Operations::Reads { consistency, reads }, Request::Write(write))
+            (Operations::Reads { consistency, reads, keys }, Request::Write(write))
                 if saves_round_trip(consistency)
                     && write.keyspace == self.keyspace
                     && write.session.is_none()
-                    && reads.len() <= FEW_READS =>
+                    && *keys <= FEW_READS.get() =>
             {
                 let mut writes = Writes::new(None);
-                for (key, look, _) in reads.iter().cloned() {
-                    writes.push_read(key, look, *consistency);
+                for read in reads.iter().cloned() {
+                    writes.push_read(read, *consistency);
                 }
                 if writes.searches > 0 || !writes.have_room_for(&write.operation) {
                     return Some(Request::Write(write));
@@ -129,14 +170,40 @@ impl RequestBatch {
             (Operations::Writes(writes), Request::Read(read))
                 if read.keyspace == self.keyspace
                     && writes.have_room_for_read(&read)
-                    && (saves_round_trip(&read.consistency) && are_few(later.clone())
+                    && (saves_round_trip(&read.consistency) && are_few(&read, later.clone())
                         || writes.saves_entries(later.take_while(|one| can_join(one, &read)))) =>
             {
-                writes.push_read(read.key, read.look, read.consistency);
+                writes.push_read(read.read, read.consistency);
             }
             (_, next) => return Some(next),
         }
         None
+    }
+
+    /// Whether the limits of a group leave room for all of these requests.
+    pub(crate) fn has_room_for<'a>(&self, mut requests: impl Iterator<Item = &'a Request>) -> bool {
+        let mut size = self.size();
+        let mut bytes =
+            if let Operations::Writes(writes) = &self.operations { writes.bytes } else { 0 };
+        requests.all(|request| {
+            match request {
+                Request::Read(request) => size += request.read.keys().len(),
+                Request::Write(write) => {
+                    size += 1;
+                    bytes += write.operation.payload_bytes();
+                }
+            }
+            size <= MAX_BATCH_OPERATIONS && bytes <= MAX_BATCH_BYTES
+        })
+    }
+
+    /// The number of its writes, and of the keys that it reads.
+    pub(crate) fn size(&self) -> usize {
+        match &self.operations {
+            Operations::Reads { keys, .. } => *keys,
+            Operations::Writes(writes) => writes.size,
+            Operations::Done(done) => done.results.len(),
+        }
     }
 
     /// How many results the group will have.
@@ -145,7 +212,7 @@ impl RequestBatch {
             Operations::Reads { reads, .. } => reads.len(),
             Operations::Done(done) => done.results.len(),
             Operations::Writes(writes) => match &writes.operations[..] {
-                [TxnOperation::Write(Operation::Batch(operations))] => operations.len(),
+                [BatchItem::Write(Operation::Batch(operations))] => operations.len(),
                 operations => operations.len(),
             },
         }
@@ -156,8 +223,8 @@ impl RequestBatch {
         let Self { keyspace, operations } = self;
         match operations {
             Operations::Writes(writes) => writes.singly(&keyspace),
-            Operations::Reads { consistency, reads } => {
-                let one = |read| Operations::Reads { consistency, reads: vec![read] };
+            Operations::Reads { consistency, reads, .. } => {
+                let one = |read| Operations::reads(consistency, vec![read]);
                 let group = |operations| Self { keyspace: keyspace.clone(), operations };
                 reads.into_iter().map(one).map(group).collect()
             }
@@ -177,10 +244,10 @@ impl RequestBatch {
     /// cannot be held to less.
     pub(crate) fn previous_bytes(&self) -> usize {
         let Operations::Writes(writes) = &self.operations else { return 0 };
-        let bytes = |one: &TxnOperation| match one {
-            TxnOperation::Write(Operation::Take { .. }) => 0,
-            TxnOperation::Write(write) => write.answer_bytes(),
-            TxnOperation::Get(_) | TxnOperation::Query(..) => 0,
+        let bytes = |one: &BatchItem| match one {
+            BatchItem::Write(Operation::Take { .. }) => 0,
+            BatchItem::Write(write) => write.answer_bytes(),
+            BatchItem::Read(_) => 0,
         };
         writes.operations.iter().map(bytes).sum()
     }
@@ -202,7 +269,9 @@ impl RequestBatch {
         let Operations::Writes(writes) = &self.operations else { return Vec::new() };
         let mut keys = Vec::new();
         for (place, operation) in writes.operations.iter().enumerate() {
-            visit_written(operation, &mut |key| keys.push((place, key.clone())));
+            if let BatchItem::Write(write) = operation {
+                visit_written(write, &mut |key| keys.push((place, key.clone())));
+            }
         }
         keys
     }
@@ -224,6 +293,7 @@ impl Writes {
         Self {
             session,
             operations: Vec::new(),
+            size: 0,
             reads: None,
             bytes: 0,
             answered: 0,
@@ -232,33 +302,31 @@ impl Writes {
         }
     }
 
-    fn push_read(&mut self, key: Bytes, look: Option<CollectionQuery>, consistency: Consistency) {
-        self.bytes += key.len();
+    fn push_read(&mut self, read: AtomicRead, consistency: Consistency) {
+        self.size += read.keys().len();
+        self.bytes += read.key_bytes();
         self.reads = Some(consistency);
-        let operation = match look {
-            None => TxnOperation::Get(key),
-            Some(look) => TxnOperation::Query(key, look),
-        };
-        self.searches += usize::from(operation.is_search());
-        self.operations.push(operation);
+        self.searches += searches(&read);
+        self.operations.push(BatchItem::Read(read));
     }
 
     fn push(&mut self, operation: Operation) {
+        self.size += 1;
         self.bytes += operation.payload_bytes();
         self.answered += operation.answer_bytes();
         self.searches += usize::from(operation.is_search());
-        self.operations.push(TxnOperation::Write(operation));
+        self.operations.push(BatchItem::Write(operation));
     }
 
     /// Whether others can join the command.
     fn are_plain(&self) -> bool {
-        let is_plain = |first: &TxnOperation| match first {
-            TxnOperation::Write(operation) => may_join(operation),
-            TxnOperation::Get(_) | TxnOperation::Query(..) => true,
+        let is_plain = |first: &BatchItem| match first {
+            BatchItem::Write(operation) => may_join(operation),
+            BatchItem::Read(_) => true,
         };
         self.session.is_none()
             && self.operations.first().is_some_and(is_plain)
-            && self.operations.len() < MAX_BATCH_OPERATIONS
+            && self.size < MAX_BATCH_OPERATIONS
     }
 
     /// Whether an operation can join the command without exceeding the limits of a batch.
@@ -268,30 +336,31 @@ impl Writes {
             && self.are_plain()
             && self.bytes + operation.payload_bytes() <= MAX_BATCH_BYTES
             && self.answered + operation.answer_bytes() <= MAX_BATCH_BYTES
-            && (self.searches < MOST_SEARCHES || !operation.is_search())
+            && (self.searches < MOST_SEARCHES.get() || !operation.is_search())
     }
 
-    fn have_room_for_read(&self, read: &Read) -> bool {
+    fn have_room_for_read(&self, read: &ReadKeys) -> bool {
         self.are_plain()
             && !self.have_txns()
             && self.reads.is_none_or(|reads| reads == read.consistency)
-            && self.bytes + read.key.len() <= MAX_BATCH_BYTES
-            && self.searches < MOST_SEARCHES
+            && self.bytes + read.read.key_bytes() <= MAX_BATCH_BYTES
+            && self.size + read.read.keys().len() <= MAX_BATCH_OPERATIONS
+            && self.searches + searches(&read.read).max(1) <= MOST_SEARCHES.get()
     }
 
     /// Whether a read should join the command, because enough writes follow.
     fn saves_entries<'a>(&self, later: impl Iterator<Item = &'a Request>) -> bool {
-        let needed = if self.reads.is_some() { 1 } else { LEAST_SAVED };
+        let needed = if self.reads.is_some() { 1 } else { LEAST_SAVED.get() };
         let mut after_read = true;
         let saves = |request: &'a Request| {
             let is_read = matches!(request, Request::Read(_));
             std::mem::replace(&mut after_read, is_read) && !is_read
         };
-        later.take(LOOKAHEAD).map(saves).filter(|saves| *saves).take(needed).count() == needed
+        later.take(LOOKAHEAD.get()).map(saves).filter(|saves| *saves).take(needed).count() == needed
     }
 
     fn have_txns(&self) -> bool {
-        let is_txn = |one: &TxnOperation| matches!(one, TxnOperation::Write(one) if is_txn(one));
+        let is_txn = |one: &BatchItem| matches!(one, BatchItem::Write(one) if is_txn(one));
         self.operations.iter().any(is_txn)
     }
 
@@ -300,14 +369,32 @@ impl Writes {
         if self.operations.len() > 1 && self.have_txns() {
             return true;
         }
-        let mut levels = self.operations.iter().map(TxnOperation::level);
+        let mut levels = self.operations.iter().map(|item| match item {
+            BatchItem::Read(read) => read.operations().map(|one| one.level()).max(),
+            BatchItem::Write(write) => Some(write.level()),
+        });
         let first = levels.next();
         levels.any(|level| Some(level) != first)
     }
 
+    /// Whether a full disk refuses some of the operations, but not all.
+    pub(super) fn mix_removals_with_growth(&self) -> bool {
+        self.operations
+            .windows(2)
+            .any(|pair| pair[0].needs_disk_space() != pair[1].needs_disk_space())
+    }
+
+    /// The same operations in groups that a full disk accepts or refuses as a whole.
+    pub(super) fn by_disk_use(&self, keyspace: &KeyspaceName) -> VecDeque<RequestBatch> {
+        let grows = |index: &usize| self.operations[*index].needs_disk_space();
+        let indexes: Vec<_> = (0..self.operations.len()).collect();
+        let runs = indexes.chunk_by(|left, right| grows(left) == grows(right));
+        runs.flat_map(|run| self.at(run).apart(keyspace)).collect()
+    }
+
     /// How many of the operations are Takes.
     pub(super) fn takes(&self) -> usize {
-        let is_take = |one: &&_| matches!(one, TxnOperation::Write(Operation::Take { .. }));
+        let is_take = |one: &&_| matches!(one, BatchItem::Write(Operation::Take { .. }));
         self.operations.iter().filter(is_take).count()
     }
 
@@ -316,11 +403,8 @@ impl Writes {
         let mut some = Self::new(self.session);
         for place in places {
             match self.operations[*place].clone() {
-                TxnOperation::Write(operation) => some.push(operation),
-                TxnOperation::Get(key) => some.push_read(key, None, self.reads.unwrap_or_default()),
-                TxnOperation::Query(key, look) => {
-                    some.push_read(key, Some(look), self.reads.unwrap_or_default());
-                }
+                BatchItem::Write(operation) => some.push(operation),
+                BatchItem::Read(read) => some.push_read(read, self.reads.unwrap_or_default()),
             }
         }
         Self { take_room: self.take_room, ..some }
@@ -347,14 +431,29 @@ impl Writes {
 
     fn requests(self, keyspace: &KeyspaceName) -> impl Iterator<Item = Request> {
         let consistency = self.reads.unwrap_or_default();
-        let request = move |one| Request::new(keyspace.clone(), one, ValuePart::Whole, consistency);
-        self.operations.into_iter().map(request)
+        self.operations.into_iter().map(move |item| {
+            let keyspace = keyspace.clone();
+            match item {
+                BatchItem::Read(read) => Request::Read(ReadKeys { keyspace, read, consistency }),
+                BatchItem::Write(operation) => {
+                    Request::Write(Write { keyspace, session: None, operation })
+                }
+            }
+        })
     }
 }
 
 /// Whether few reads are at the front. If so for the first read of a row, then for all of them.
-fn are_few<'a>(later: impl Iterator<Item = &'a Request>) -> bool {
-    later.take_while(|one| matches!(one, Request::Read(_))).nth(FEW_READS - 1).is_none()
+fn are_few<'a>(first: &ReadKeys, later: impl Iterator<Item = &'a Request>) -> bool {
+    let later = later.take(FEW_READS.get()).map_while(|request| match request {
+        Request::Read(request) => Some(request.read.keys().len()),
+        Request::Write(_) => None,
+    });
+    first.read.keys().len() + later.sum::<usize>() <= FEW_READS.get()
+}
+
+fn searches(read: &AtomicRead) -> usize {
+    read.operations().filter(TxnOperation::is_search).count()
 }
 
 /// Whether an operation may share a command with others.
@@ -370,19 +469,22 @@ fn is_txn(operation: &Operation) -> bool {
 }
 
 /// Visits the keys that an operation may write.
-fn visit_written(operation: &TxnOperation, visit: &mut impl FnMut(&Bytes)) {
-    let TxnOperation::Write(operation) = operation else { return };
+fn visit_written(operation: &Operation, visit: &mut impl FnMut(&Bytes)) {
     match operation {
         Operation::Batch(all) => all.iter().flat_map(Operation::keys).for_each(visit),
         Operation::Txn(txn) => {
-            txn.then.iter().chain(&txn.otherwise).for_each(|one| visit_written(one, visit));
+            for one in txn.then.iter().chain(&txn.otherwise) {
+                if let TxnOperation::Write(write) = one {
+                    visit_written(write, visit);
+                }
+            }
         }
         one => one.keys().for_each(visit),
     }
 }
 
 /// Whether a request could share a command with this read.
-fn can_join(request: &Request, read: &Read) -> bool {
+fn can_join(request: &Request, read: &ReadKeys) -> bool {
     match request {
         Request::Read(other) => other.keyspace == read.keyspace,
         Request::Write(write) => {

@@ -3,28 +3,23 @@
 //! [`Frontend::execute`] runs one [`RequestBatch`] of requests. [`Frontend::batch`] runs all groups
 //! of a batch.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    iter::repeat_n,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, iter::repeat_n, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::batch::{KeyRead, Operations, RequestBatch, Writes};
+use super::batch::{BatchItem, Operations, RequestBatch, Writes};
 use crate::{
     error::{Error, Rejection, Result},
+    raft::is_disk_full,
     service::{
-        Consistency, Ctx, Presence, ValuePart, WorkBudget, WorkPool, budget,
+        Consistency, Ctx, Presence, WorkBudget, WorkPool,
         frontend::{Frontend, wrong_answer, wrong_outcome},
         request::{KeyspaceName, Request, Write},
-        shards::{ReadAnywhere, route},
     },
     state::{
-        Answer, CollectionQuery, Elements, Extent, Found, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES,
-        Operation, Outcome, Query, Right, Touched, Txn, TxnOperation, ValueType, Versioned,
+        Extent, Found, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation, Outcome, Query, Right,
+        Touched, Txn, TxnOperation,
     },
     time::UnixMillis,
 };
@@ -37,25 +32,20 @@ const MAX_BATCH_ANSWER_BYTES: usize = MAX_BATCH_BYTES - 64 * 1024;
 const RESULT_FRAME_BYTES: usize = 256;
 const ELEMENT_FRAME_BYTES: usize = 16;
 
-/// The most memory that the elements in the answer to one read take.
-const MAX_LOOK_BYTES: usize = 128 * 1024 * 1024;
-
-/// What a field of a small hash takes at least, with its value.
-const FIELD_BYTES: usize = 16;
-
 /// What to do with a value that exceeds the remaining bytes of an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overflow {
     /// Refuse that read. Smaller values after it may still fit.
     Refuse,
-    /// Leave that read and all after it to a second group: [`BatchResult::deferred`].
+    /// Leave that read and all after it to a second group: [`BatchResult::deferred`]. The first
+    /// read of a group always fits.
     Defer,
 }
 
 /// The result of one request.
 #[derive(Debug)]
 pub struct Completed {
-    /// The outcome. A read's is [`Outcome::Got`].
+    /// The outcome. A read's is [`Outcome::Got`], or [`Outcome::Txn`] for several keys.
     pub outcome: Result<Outcome>,
     /// The time from which remaining TTLs in the outcome count.
     pub ttl_clock: UnixMillis,
@@ -155,42 +145,18 @@ impl Frontend {
                 // Reads would otherwise copy the larger future of a write.
                 Box::pin(self.execute_writes(keyspace, writes, value_bytes, overflow, ctx)).await
             }
-            Operations::Reads { consistency, reads } => {
-                let check = |id, at: usize| {
-                    self.cache.check_right(id, &Extent::key(&reads[at].0), Right::Read, ctx)
-                };
+            Operations::Reads { consistency, reads, .. } => {
+                let check = |id, at: usize| self.check_read(id, &reads[at], ctx);
                 let refused = self.refused(&keyspace, reads.len(), check, ctx).await?;
                 let allowed = without(reads.iter().collect(), &refused);
-                let keys = || allowed.iter().map(|(key, ..)| key.clone()).collect();
-                let query = |keyspace| Query::Get { keyspace, keys: keys() };
-                let begun = Instant::now();
-                let here = || self.read(&keyspace, query, consistency, ctx.remaining(begun));
-                let read = route!(here().await.map(ReadAnywhere::Here), shard => {
-                    let (of, limit) = ((&keyspace, consistency), (&mut *value_bytes, overflow));
-                    let ctx = ctx.remaining(begun);
-                    let read = Box::pin(self.read_elsewhere(shard, of, &allowed, limit, work, ctx));
-                    read.await.map(|done| done.map(ReadAnywhere::Elsewhere))
-                })?;
-                let (revision, clock, results) = match read {
-                    ReadAnywhere::Here((id, Answer { revision, clock, found })) => {
-                        let Found::Values { values, elements, .. } = found else {
-                            return Err(wrong_answer());
-                        };
-                        if values.len() != allowed.len() {
-                            return Err(wrong_answer());
-                        }
-                        let found = Values { values, elements, looks: &allowed };
-                        let results =
-                            work.enter(|| self.values(id, found, clock, value_bytes, overflow));
-                        (revision, clock, results)
-                    }
-                    ReadAnywhere::Elsewhere(done) => (done.revision, done.clock, done.results),
-                };
+                let (of, limit) = ((&keyspace, consistency), (value_bytes, overflow));
+                let BatchResult { revision, clock, results, .. } =
+                    self.read_anywhere(of, &allowed, limit, work, ctx).await?;
                 let results = merge(results, refused);
                 let rest = &reads[results.len()..];
                 let deferred = (!rest.is_empty()).then(|| RequestBatch {
                     keyspace,
-                    operations: Operations::Reads { consistency, reads: rest.to_vec() },
+                    operations: Operations::reads(consistency, rest.to_vec()),
                 });
                 let deferred = deferred.into_iter().collect();
                 Ok(BatchResult { deferred, ..BatchResult::new(revision, clock, results) })
@@ -213,8 +179,8 @@ impl Frontend {
         if let Operations::Writes(writes) = &group.operations
             && writes.session.is_none()
             && let Err(refusal) = writes.operations.iter().try_for_each(|one| match one {
-                TxnOperation::Write(write) => self.check_slots(&group.keyspace, write, ctx),
-                TxnOperation::Get(_) | TxnOperation::Query(..) => Ok(()),
+                BatchItem::Write(write) => self.check_slots(&group.keyspace, write, ctx),
+                BatchItem::Read(_) => Ok(()),
             })
         {
             let is_alone = writes.operations.len() == 1;
@@ -277,18 +243,22 @@ impl Frontend {
     }
 
     fn check_one(&self, keyspace: u32, operation: &TxnOperation, ctx: Ctx) -> Result<()> {
-        let mut checked = Ok(());
         match operation {
             TxnOperation::Get(key) | TxnOperation::Query(key, _) => {
-                return self.cache.check_right(keyspace, &Extent::key(key), Right::Read, ctx);
+                self.cache.check_right(keyspace, &Extent::key(key), Right::Read, ctx)
             }
-            // What needs other rights never shares a command.
-            TxnOperation::Write(operation) => operation.touches(&mut |touched| {
-                if let (Ok(()), Touched::Data(extent, right)) = (&checked, touched) {
-                    checked = self.cache.check_right(keyspace, &extent, right, ctx);
-                }
-            }),
+            TxnOperation::Write(write) => self.check_write(keyspace, write, ctx),
         }
+    }
+
+    fn check_write(&self, keyspace: u32, write: &Operation, ctx: Ctx) -> Result<()> {
+        let mut checked = Ok(());
+        // What needs other rights never shares a command.
+        write.touches(&mut |touched| {
+            if let (Ok(()), Touched::Data(extent, right)) = (&checked, touched) {
+                checked = self.cache.check_right(keyspace, &extent, right, ctx);
+            }
+        });
         checked
     }
 
@@ -322,69 +292,6 @@ impl Frontend {
         operations.iter().try_for_each(|operation| self.check_one(id, operation, ctx))
     }
 
-    /// The results for the values that were read, up to the first deferred one. Counts hits and
-    /// misses.
-    fn values(
-        &self,
-        keyspace: u32,
-        found: Values<'_>,
-        clock: UnixMillis,
-        value_bytes: &mut usize,
-        overflow: Overflow,
-    ) -> Vec<Completed> {
-        let ttl_clock = self.ttl_clock(clock);
-        let Values { values, mut elements, looks } = found;
-        let mut results = Vec::with_capacity(values.len());
-        let (mut hits, mut misses) = (0, 0);
-        for (place, (found, (_, look, part))) in values.into_iter().zip(looks).enumerate() {
-            let (is_hit, elements) = (found.is_some(), elements.remove(&place));
-            // A large answer gets a group of its own.
-            let is_next = overflow == Overflow::Defer && !results.is_empty();
-            let outcome = match look {
-                Some(look) => {
-                    let cost = match (&found, &elements) {
-                        (_, Some(elements)) => look.cost(elements),
-                        // The answer shares the memory of the hash.
-                        (Some(hash), None) => (hash.value.len() / FIELD_BYTES, 0),
-                        (None, None) => (0, 0),
-                    };
-                    if is_next && cost.1 > *value_bytes {
-                        break;
-                    }
-                    let room = (overflow == Overflow::Refuse).then_some(*value_bytes);
-                    look_at(look, cost, room, found, elements)
-                }
-                None if elements.is_none() || *part != ValuePart::Whole => Ok(part.of(found)),
-                // A hash with elements is copied into one value.
-                None => budget::check().and_then(|()| {
-                    let whole = found.map(|found| found.whole(elements.as_ref()));
-                    budget::keep().map(|()| Outcome::Got(whole))
-                }),
-            };
-            if outcome.is_err() && budget::must_wait() {
-                break;
-            }
-            let done = Completed { outcome, ttl_clock };
-            let (bytes, outcome) = (done.counted_bytes(overflow), done.outcome);
-            let outcome = match (overflow, look) {
-                _ if bytes <= *value_bytes => outcome,
-                (Overflow::Defer, Some(_)) if !is_next => outcome,
-                (Overflow::Defer, _) => break,
-                (Overflow::Refuse, Some(_)) => {
-                    Err(Rejection::AnswerTooLarge { limit: *value_bytes as u64 }.into())
-                }
-                (Overflow::Refuse, None) => Err(too_many_values()),
-            };
-            if outcome.is_ok() || look.is_some() {
-                *value_bytes = value_bytes.saturating_sub(bytes);
-                *(if is_hit { &mut hits } else { &mut misses }) += 1;
-            }
-            results.push(Completed { outcome, ttl_clock });
-        }
-        self.metrics.reads.count(keyspace, hits, misses);
-        results
-    }
-
     async fn execute_writes(
         &self,
         keyspace: KeyspaceName,
@@ -393,21 +300,28 @@ impl Frontend {
         overflow: Overflow,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        let check = |id, at: usize| self.check_one(id, &writes.operations[at], ctx);
+        let check = |id, at: usize| match &writes.operations[at] {
+            BatchItem::Read(read) => self.check_read(id, read, ctx),
+            BatchItem::Write(write) => self.check_write(id, write, ctx),
+        };
         let refused = self.refused(&keyspace, writes.operations.len(), check, ctx).await?;
         // With reads, the command may be refused as a whole because of its size.
         let apart = writes.reads.map(|_| writes.clone());
         let mixed = writes.are_of_several_levels().then(|| writes.clone());
+        let with_removals =
+            (apart.is_none() && writes.mix_removals_with_growth()).then(|| writes.clone());
         let takes = (writes.takes() > 0).then(|| writes.clone());
         let Writes { session, operations, take_room, .. } = writes;
         let mut operations = without(operations, &refused);
         for operation in &mut operations {
-            if let TxnOperation::Write(Operation::Take { take, .. }) = operation {
+            if let BatchItem::Write(Operation::Take { take, .. }) = operation {
                 take.most_bytes = take.most_bytes.min(take_room as u64);
             }
         }
         // A refused plain write fails as a whole. In a batch its error must take its own place.
         let in_place = overflow == Overflow::Refuse;
+        let sizes: Option<Vec<_>> =
+            apart.as_ref().map(|_| operations.iter().map(BatchItem::size).collect());
         let (operation, count) = as_command(operations, in_place);
         let is_expected = operation.expected_outcome();
         let write = Write { keyspace: keyspace.clone(), session, operation };
@@ -418,6 +332,9 @@ impl Frontend {
         // A full disk refuses only the writes.
         if let (Err(Error::ResourceExhausted(_)), Some(writes)) = (&written, &apart) {
             return Ok(BatchResult::deferring(writes.clone().apart(&keyspace)));
+        }
+        if let Some(writes) = with_removals.filter(|_| written.as_ref().is_err_and(is_disk_full)) {
+            return Ok(BatchResult::deferring(writes.by_disk_use(&keyspace)));
         }
         let (id, applied) = match (written, mixed) {
             // The cluster refuses only some of them, until its upgrade is finished.
@@ -436,7 +353,9 @@ impl Frontend {
         }
         let outcomes = match (applied.outcome, count) {
             (Outcome::Batch(outcomes), Some(count)) if outcomes.len() == count => outcomes,
-            (Outcome::Txn { results, .. }, Some(count)) if results.len() == count => results,
+            (Outcome::Txn { results, .. }, Some(count)) if results.len() == count => {
+                by_request(results, sizes)
+            }
             // The state rejected the whole command.
             (Outcome::Rejected(rejection), Some(_))
             | (Outcome::Rejected(rejection @ (Rejection::NotOpen | Rejection::NoKeyspace)), None) =>
@@ -487,10 +406,11 @@ impl Frontend {
 
     /// Counts the reads of a command, and lets eviction know which keys were used.
     async fn note_reads(&self, keyspace: u32, writes: Writes, ctx: Ctx) {
-        let keys = writes.operations.into_iter().filter_map(|operation| match operation {
-            TxnOperation::Get(key) | TxnOperation::Query(key, _) => Some(key),
-            TxnOperation::Write(_) => None,
+        let reads = writes.operations.iter().flat_map(|item| match item {
+            BatchItem::Read(read) => read.keys(),
+            BatchItem::Write(_) => &[],
         });
+        let keys = reads.map(|(key, ..)| key.clone());
         let query = Query::Get { keyspace, keys: keys.collect() };
         // It must not wait for a keyspace that has begun to move.
         let at_once = Ctx { timeout: Duration::ZERO, ..ctx };
@@ -592,17 +512,22 @@ impl Frontend {
 impl Completed {
     /// What the values and the elements in the outcome take in memory.
     pub fn memory_bytes(&self) -> usize {
-        match &self.outcome {
-            Ok(Outcome::Collection(result)) => result.memory_bytes(),
-            Ok(outcome) => outcome.value_bytes(),
-            Err(_) => 0,
+        fn of(outcome: &Outcome) -> usize {
+            match outcome {
+                Outcome::Collection(result) => result.memory_bytes(),
+                Outcome::Txn { results, .. } => results.iter().map(of).sum(),
+                outcome => outcome.value_bytes(),
+            }
         }
+        self.outcome.as_ref().map_or(0, of)
     }
 
     /// What the outcome takes of the `value_bytes` of [`Frontend::execute`].
     pub(super) fn counted_bytes(&self, overflow: Overflow) -> usize {
         match (&self.outcome, overflow) {
-            (Ok(Outcome::Collection(result)), Overflow::Defer) => result.memory_bytes(),
+            (Ok(Outcome::Collection(_) | Outcome::Txn { .. }), Overflow::Defer) => {
+                self.memory_bytes()
+            }
             (Ok(outcome), Overflow::Defer) => outcome.memory_bytes(),
             (Ok(outcome), Overflow::Refuse) => outcome.value_bytes(),
             (Err(_), _) => 0,
@@ -647,35 +572,6 @@ impl Completed {
     }
 }
 
-/// What a query has found, and what to read of it.
-struct Values<'a> {
-    values: Vec<Option<Versioned>>,
-    elements: BTreeMap<usize, Elements>,
-    looks: &'a [&'a KeyRead],
-}
-
-/// Reads the elements of a key. An answer with more bytes of values than `room` will be refused.
-fn look_at(
-    look: &CollectionQuery,
-    cost: (usize, usize),
-    room: Option<usize>,
-    found: Option<Versioned>,
-    elements: Option<Elements>,
-) -> Result<Outcome> {
-    // The cost counts each element twice.
-    budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.1 / 2))?;
-    let result = budget::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
-        Ok(match (&found, &elements) {
-            (Some(found), None) if found.value_type == ValueType::Hash => {
-                look.answer_packed(&found.value, most_bytes)
-            }
-            (Some(_), None) => Err(Rejection::WrongType),
-            (_, elements) => look.answer(elements.as_ref(), most_bytes),
-        }?)
-    })?;
-    budget::keep().map(|()| Outcome::Collection(result))
-}
-
 /// The error of a read for which the answer to its batch has no room.
 pub fn too_many_values() -> Error {
     Error::ResourceExhausted(format!(
@@ -693,15 +589,21 @@ fn is_too_large(outcome: &Outcome) -> bool {
 }
 
 /// The command for these operations, and the number of its outcomes if it has a list of them.
-fn as_command(operations: Vec<TxnOperation>, in_place: bool) -> (Operation, Option<usize>) {
-    let count = operations.len();
-    if operations.iter().any(|operation| !matches!(operation, TxnOperation::Write(_))) {
-        let txn = Txn { then: operations, independent: true, ..Txn::default() };
-        return (Operation::Txn(txn), Some(count));
+fn as_command(items: Vec<BatchItem>, in_place: bool) -> (Operation, Option<usize>) {
+    let count = items.iter().map(BatchItem::size).sum();
+    if items.iter().any(|item| matches!(item, BatchItem::Read(_))) {
+        let mut then = Vec::with_capacity(count);
+        for item in items {
+            match item {
+                BatchItem::Read(read) => then.extend(read.operations()),
+                BatchItem::Write(write) => then.push(TxnOperation::Write(write)),
+            }
+        }
+        return (Operation::Txn(Txn { then, independent: true, ..Txn::default() }), Some(count));
     }
-    let writes = operations.into_iter().filter_map(|operation| match operation {
-        TxnOperation::Write(operation) => Some(operation),
-        TxnOperation::Get(_) | TxnOperation::Query(..) => None,
+    let writes = items.into_iter().filter_map(|item| match item {
+        BatchItem::Write(operation) => Some(operation),
+        BatchItem::Read(_) => None,
     });
     let mut writes: Vec<_> = writes.collect();
     match writes.pop() {
@@ -715,6 +617,19 @@ fn as_command(operations: Vec<TxnOperation>, in_place: bool) -> (Operation, Opti
             (Operation::Batch(writes), Some(count))
         }
     }
+}
+
+/// Turns the outcomes of a command's operations into one for each request of these sizes.
+fn by_request(outcomes: Vec<Outcome>, sizes: Option<Vec<usize>>) -> Vec<Outcome> {
+    let Some(sizes) = sizes.filter(|sizes| sizes.len() < outcomes.len()) else { return outcomes };
+    let mut outcomes = outcomes.into_iter();
+    let next = |size| match size {
+        1 => outcomes.next(),
+        _ => {
+            Some(Outcome::Txn { succeeded: true, results: outcomes.by_ref().take(size).collect() })
+        }
+    };
+    sizes.into_iter().filter_map(next).collect()
 }
 
 /// The items that were not refused.

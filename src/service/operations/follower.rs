@@ -122,6 +122,10 @@ impl PartitionFollower {
                 Err(error @ Error::Rejected(Rejection::NoKeyspace)) => return Err(error),
                 Err(error) => self.recover(&piece, &error),
             };
+            debug_assert!(
+                (piece.partitions - self.covered()).is_empty(),
+                "a wanted partition is in no piece"
+            );
             if let Some(followed) = followed {
                 return Ok(followed);
             }
@@ -141,7 +145,7 @@ impl PartitionFollower {
         });
         let has_missed = self.reach(partitions, position);
         let read = self.read(partitions, false);
-        self.pieces.push(Piece { partitions, previous: piece.previous, fallback: None, read });
+        self.add(Piece { partitions, previous: piece.previous, fallback: None, read });
         Followed { partitions, changes, is_remote, position: Some(position), has_missed }
     }
 
@@ -226,8 +230,25 @@ impl PartitionFollower {
             if !pause.is_zero() {
                 read = sleep(pause).then(|()| read).boxed();
             }
-            self.pieces.push(Piece { partitions, previous: None, fallback, read });
+            self.add(Piece { partitions, previous: None, fallback, read });
         }
+    }
+
+    fn add(&mut self, piece: Piece) {
+        debug_assert!(
+            (piece.partitions - self.wanted).is_empty(),
+            "a piece reads an unwanted partition"
+        );
+        debug_assert!(
+            (piece.partitions & self.covered()).is_empty(),
+            "a partition is in two pieces"
+        );
+        self.pieces.push(piece);
+    }
+
+    /// The partitions of all pieces.
+    fn covered(&self) -> PartitionSet {
+        self.pieces.iter().fold(PartitionSet::EMPTY, |all, piece| all | piece.partitions)
     }
 
     fn by_owner(&self, partitions: PartitionSet) -> Vec<PartitionSet> {

@@ -21,15 +21,22 @@ use crate::{
         Extent, Found, PartitionSet, Query, Range, Right, Score, ValueType, View, ViewEntry,
         WatchedRange,
     },
+    threshold,
     time::UnixMillis,
 };
 
 /// The size of a chunk in bytes. A chunk exceeds it only if its one entry does.
 pub const MAX_CHUNK_BYTES: usize = 1024 * 1024;
-/// The same for a piece of a scan. The node that merges the pieces holds a chunk of each.
-const PIECE_CHUNK_BYTES: usize = MAX_CHUNK_BYTES / 4;
 /// The most entries of a chunk. Further ones would delay other requests.
 pub const MAX_CHUNK_ENTRIES: usize = 4 * 1024;
+threshold! {
+    /// A chunk of one shard ends after so many entries.
+    const CHUNK_ENTRIES = MAX_CHUNK_ENTRIES, at least 1;
+    /// A chunk of one shard ends at this size, in bytes.
+    const CHUNK_BYTES = MAX_CHUNK_BYTES, at least 1;
+    /// The same for a piece of a scan. The node that merges the pieces holds a chunk of each.
+    const PIECE_CHUNK_BYTES = MAX_CHUNK_BYTES / 4, at least 1;
+}
 /// The assumed cost of an entry in a chunk besides its key and value, in bytes.
 const ENTRY_BYTES: usize = 24;
 
@@ -323,7 +330,11 @@ impl Cursor {
     fn chunk<'a>(&mut self, view: &View, found: impl Iterator<Item = ViewEntry<'a>>) -> Chunk {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        let most = if self.scan.partitions.is_some() { PIECE_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
+        let most = if self.scan.partitions.is_some() {
+            PIECE_CHUNK_BYTES.get()
+        } else {
+            CHUNK_BYTES.get()
+        };
         for entry in found {
             if self.left == Some(0) {
                 return Chunk { entries, end: ChunkEnd::Limit };
@@ -340,7 +351,7 @@ impl Cursor {
             let has_value = !self.scan.keys_only && all.is_none();
             let value_len = if has_value { found.value.len() } else { 0 };
             let size = entry.key().len() + value_len + ENTRY_BYTES;
-            let is_full = bytes + size > most || entries.len() == MAX_CHUNK_ENTRIES;
+            let is_full = bytes + size > most || entries.len() == CHUNK_ENTRIES.get();
             if is_full && !entries.is_empty() {
                 return Chunk { entries, end: ChunkEnd::Full };
             }

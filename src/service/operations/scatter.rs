@@ -4,24 +4,25 @@
 //! - The requests of a partition are in one piece, so they keep their order.
 //! - The results have the order of the requests. They end at the first request that is deferred.
 //!   Later reads are read again, and later writes keep their results ([`Operations::Done`]).
+//! - An [`AtomicRead`] is one request, so the keys of a slot come from one state.
 //! - A shard that fails gives its error only to its own requests.
 
 use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-use super::batch::{KeyRead, Operations, RequestBatch, Writes};
+use super::{
+    batch::{BatchItem, Operations, RequestBatch, Writes},
+    reading::Room,
+};
 use crate::{
     error::{Error, Result},
     service::{
-        BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, WorkBudget,
-        shards::Pieces,
+        AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
+        MAX_ATOMIC_READ_BYTES, Overflow, WorkBudget, read_too_large, shards::Pieces,
     },
-    state::{PartitionSet, TxnOperation, partition},
+    state::PartitionSet,
 };
-
-/// As `value_bytes` and `overflow` of [`Frontend::execute`].
-type Room<'a> = (&'a mut usize, Overflow);
 
 /// The partition of each request of a group.
 struct Places(Vec<u8>);
@@ -50,11 +51,15 @@ impl Places {
         {
             return Err(first.clone());
         }
-        let mut results: Vec<_> = self.0.iter().map(|_| None).collect();
+        let mut results: Vec<Option<Completed>> = self.0.iter().map(|_| None).collect();
         let mut all = BatchResult::deferring(VecDeque::new());
         all.revisions = vec![0; results.len()];
         for (piece, done) in pieces {
             let places = self.of(piece);
+            debug_assert!(
+                places.iter().all(|place| results[*place].is_none()),
+                "a request has run in two pieces"
+            );
             let done = done.unwrap_or_else(|error| failed(&error, places.len()));
             (all.revision, all.clock) = (all.revision, all.clock).max((done.revision, done.clock));
             places.iter().for_each(|place| all.revisions[*place] = done.revision);
@@ -72,7 +77,7 @@ impl Places {
         let (results, mut all) = self.gather(pieces)?;
         for one in results.into_iter().map_while(|one| one) {
             let bytes = one.counted_bytes(overflow);
-            // A large collection gets a group of its own.
+            // A large read gets a group of its own.
             if bytes > *value_bytes && !(overflow == Overflow::Defer && all.results.is_empty()) {
                 break;
             }
@@ -87,15 +92,20 @@ impl Places {
 struct Reads<'a> {
     keyspace: &'a KeyspaceName,
     consistency: Consistency,
-    all: &'a [KeyRead],
+    all: &'a [AtomicRead],
     places: Places,
 }
 
-impl Reads<'_> {
+impl<'a> Reads<'a> {
+    fn new(keyspace: &'a KeyspaceName, consistency: Consistency, all: &'a [AtomicRead]) -> Self {
+        let places = all.iter().map(|read| read.partitions().first().unwrap_or(0));
+        Self { keyspace, consistency, all, places: Places(places.collect()) }
+    }
+
     /// A group of those at these places.
     fn at(&self, places: impl IntoIterator<Item = usize>) -> RequestBatch {
         let reads = places.into_iter().map(|place| self.all[place].clone()).collect();
-        let operations = Operations::Reads { consistency: self.consistency, reads };
+        let operations = Operations::reads(self.consistency, reads);
         RequestBatch { keyspace: self.keyspace.clone(), operations }
     }
 
@@ -110,10 +120,24 @@ fn failed(error: &Error, count: usize) -> BatchResult {
     BatchResult::new(0, Default::default(), results)
 }
 
-fn partition_of(operation: &TxnOperation) -> u8 {
-    match operation {
-        TxnOperation::Get(key) | TxnOperation::Query(key, _) => partition(key),
-        TxnOperation::Write(write) => write.partitions().first().unwrap_or(0),
+fn partition_of(item: &BatchItem) -> u8 {
+    let partitions = match item {
+        BatchItem::Read(read) => read.partitions(),
+        BatchItem::Write(write) => write.partitions(),
+    };
+    partitions.first().unwrap_or(0)
+}
+
+/// Whether a read needs several partitions: its caller did not know that the keyspace is spread.
+fn has_wide_read(operations: &Operations) -> bool {
+    let is_wide = |read: &AtomicRead| read.keys().len() > 1 && read.partitions().len() > 1;
+    match operations {
+        Operations::Reads { reads, .. } => reads.iter().any(is_wide),
+        Operations::Writes(writes) => writes
+            .operations
+            .iter()
+            .any(|item| matches!(item, BatchItem::Read(read) if is_wide(read))),
+        Operations::Done(_) => false,
     }
 }
 
@@ -128,8 +152,8 @@ impl Frontend {
     ) -> Result<BatchResult> {
         let (begun, RequestBatch { keyspace, operations }) = (Instant::now(), group);
         let copy = match &operations {
-            Operations::Reads { consistency, reads } if reads.len() > 1 => {
-                Some(Operations::Reads { consistency: *consistency, reads: reads.clone() })
+            Operations::Reads { consistency, reads, keys: 2.. } => {
+                Some(Operations::reads(*consistency, reads.clone()))
             }
             Operations::Writes(writes) if writes.operations.len() > 1 => {
                 Some(Operations::Writes(writes.clone()))
@@ -137,7 +161,14 @@ impl Frontend {
             _ => None,
         };
         // The owner of a keyspace may know before this node that it is spread.
-        if copy.is_none() || self.partition_map(&keyspace).is_none_or(|map| !map.has_slot_rule()) {
+        let is_one_slot = || {
+            matches!(&operations, Operations::Reads { reads, .. } if reads.len() == 1)
+                && !has_wide_read(&operations)
+        };
+        if copy.is_none()
+            || self.partition_map(&keyspace).is_none_or(|map| !map.has_slot_rule())
+            || is_one_slot()
+        {
             let whole = RequestBatch { keyspace: keyspace.clone(), operations };
             match self.execute_whole(whole, value_bytes, overflow, work, ctx).await {
                 Err(error) if error.apart().is_some() && copy.is_some() => {}
@@ -146,9 +177,15 @@ impl Frontend {
         }
         let (room, ctx) = ((value_bytes, overflow), ctx.remaining(begun));
         match copy {
-            Some(Operations::Reads { consistency, reads }) => {
-                let places = Places(reads.iter().map(|(key, ..)| partition(key)).collect());
-                let reads = Reads { keyspace: &keyspace, consistency, all: &reads, places };
+            Some(Operations::Reads { consistency, reads, .. }) if reads.len() == 1 => {
+                Box::pin(self.read_by_slot((keyspace, consistency), &reads[0], room, work, ctx))
+                    .await
+            }
+            Some(operations) if has_wide_read(&operations) => {
+                Ok(BatchResult::deferring(RequestBatch { keyspace, operations }.singly()))
+            }
+            Some(Operations::Reads { consistency, reads, .. }) => {
+                let reads = Reads::new(&keyspace, consistency, &reads);
                 Box::pin(self.scatter_reads(reads, room, work, ctx)).await
             }
             Some(Operations::Writes(writes)) => {
@@ -156,6 +193,38 @@ impl Frontend {
             }
             Some(Operations::Done(_)) | None => unreachable!("it was executed whole"),
         }
+    }
+
+    /// Answers a read of several slots that was planned before the keyspace was spread.
+    async fn read_by_slot(
+        &self,
+        (keyspace, consistency): (KeyspaceName, Consistency),
+        read: &AtomicRead,
+        (value_bytes, overflow): Room<'_>,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<BatchResult> {
+        let (begun, (slots, order)) = (Instant::now(), read.by_slot());
+        let (mut results, mut bytes, mut point) = (Vec::new(), 0, Default::default());
+        while results.len() < slots.len() {
+            let rest = Reads::new(&keyspace, consistency, &slots[results.len()..]);
+            let (mut room, ctx) = (*value_bytes, ctx.remaining(begun));
+            let done = self.scatter_reads(rest, (&mut room, overflow), work, ctx).await?;
+            if work.must_wait() {
+                work.want_most();
+                let operations = Operations::reads(consistency, vec![read.clone()]);
+                return Ok(BatchResult::deferring([RequestBatch { keyspace, operations }].into()));
+            }
+            bytes += done.memory_bytes();
+            if bytes > MAX_ATOMIC_READ_BYTES {
+                return Err(read_too_large());
+            }
+            point = (done.revision, done.clock).max(point);
+            results.extend(done.results);
+        }
+        *value_bytes = value_bytes.saturating_sub(bytes);
+        let result = Completed::of_keys(order.restore(results.into_iter()).collect());
+        Ok(BatchResult::new(point.0, point.1, vec![result]))
     }
 
     async fn scatter_writes(
@@ -232,7 +301,7 @@ impl Frontend {
             all = places.first_that_fit(pieces, (value_bytes, overflow))?;
             work.keeps_at_most(before + all.memory_bytes());
         }
-        // The first value exceeds the share of its shard.
+        // A node of release 0.4 defers even its first value if that exceeds its share.
         if all.results.is_empty() && !work.must_wait() {
             let (first, ctx) = (reads.at(0..1), ctx.remaining(begun));
             let done = self.execute_whole(first, value_bytes, overflow, work, ctx).await;

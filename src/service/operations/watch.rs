@@ -96,13 +96,18 @@ impl Frontend {
     /// # Errors
     /// As [`Frontend::read`], and [`Error::Invalid`] for a position that does not exist yet.
     pub async fn watch(&self, watch: Watch, ctx: Ctx) -> Result<RunningWatch> {
-        let begun = Instant::now();
         if watch.ranges.is_empty() || watch.ranges.len() > MAX_WATCHED_RANGES {
             return Err(Error::Invalid(format!(
                 "the watch has {} ranges of keys; choose 1 to {MAX_WATCHED_RANGES}",
                 watch.ranges.len()
             )));
         }
+        self.internal_watch(watch, ctx).await
+    }
+
+    /// The same for the node itself, which may watch any number of ranges.
+    pub(crate) async fn internal_watch(&self, watch: Watch, ctx: Ctx) -> Result<RunningWatch> {
+        let begun = Instant::now();
         let (least, default, most) = REPORT_MS;
         let report_ms = if watch.report_ms == 0 { default } else { watch.report_ms };
         if !(least..=most).contains(&report_ms) {

@@ -17,14 +17,17 @@ use crate::{
     observe::Parents,
     raft::{DispatchState, MAX_FORWARDED, Node, NumberedTxn, TxnResult, Window},
     state::{Applied, MAX_BATCH_BYTES},
+    threshold,
 };
 
 /// The most commands that wait to be forwarded.
 const MAX_QUEUED: usize = 16 * 1024;
-/// The most messages to the leader in flight. More small ones overlap on a slow network.
-const MESSAGES_IN_FLIGHT: usize = 4;
-/// The most bytes of answers to one message, so that they fit into a peer message.
-const MAX_ANSWER_BYTES: usize = 8 * 1024 * 1024;
+threshold! {
+    /// The most messages to the leader in flight. More small ones overlap on a slow network.
+    const MESSAGES_IN_FLIGHT = 4, at least 1;
+    /// The most bytes of answers to one message, so that they fit into a peer message.
+    const MAX_ANSWER_BYTES = 8 * 1024 * 1024, at least 256;
+}
 
 /// The leader gets only the latest deadline of a message. With the others so close to it, its
 /// refusal of a part that has waited too long still arrives in time.
@@ -134,7 +137,7 @@ async fn forward_all<T: Forward>(node: Arc<Node>, mut queue: mpsc::Receiver<Forw
     let mut carried = None;
     loop {
         // A message takes two round trips: its own, and that of its entry.
-        in_flight.opens(MESSAGES_IN_FLIGHT, 2 * node.peers().round_trips().overlap()).await;
+        in_flight.opens(MESSAGES_IN_FLIGHT.get(), 2 * node.peers().round_trips().overlap()).await;
         let first = match carried.take() {
             Some(first) => first,
             None => match queue.recv().await {
@@ -184,7 +187,7 @@ fn gather<T: Forward>(
     while let Some(forwarded) = next {
         let full = batch.len() == MAX_FORWARDED
             || bytes + forwarded.part.bytes() > MAX_BATCH_BYTES
-            || answers + forwarded.answer_bytes > MAX_ANSWER_BYTES
+            || answers + forwarded.answer_bytes > MAX_ANSWER_BYTES.get()
             || T::IS_QUEUED && forwarded.deadline > latest;
         if full && !batch.is_empty() {
             return (batch, Some(forwarded));
@@ -236,7 +239,7 @@ mod tests {
             assert!(tx.try_send(queued()).is_ok());
         }
         let (batch, carried) = gather(first, &mut queue);
-        assert_eq!(batch.len(), MAX_ANSWER_BYTES / large);
+        assert_eq!(batch.len(), MAX_ANSWER_BYTES.get() / large);
         // The command that did not fit waits for the next message.
         assert!(carried.expect("there is more").dispatch.abandon());
     }

@@ -7,7 +7,8 @@
 //! - **Linearizable reads** get a read index from the leader, which a quorum or the leader's lease
 //!   confirms. The node answers once it has applied that index.
 //! - **Lease reads** do the same, unless this node holds a read lease.
-//! - **Local reads** involve no other node.
+//! - **Local reads** involve no other node. Without a leader, they hide the keys that have expired.
+//!   A new node refuses them until it has caught up once.
 
 use std::{
     pin::pin,
@@ -33,9 +34,9 @@ use crate::{
     observe::{Parents, step},
     raft::{Node, NumberedTxn, OwnWrite, ReadIndex, TxnResult, WriteOutcome},
     service::{
-        Cache, Consistency, Ctx,
+        Cache, Consistency, Ctx, ITEM_BYTES,
         frontend::{wrong_answer, wrong_outcome},
-        is_expensive,
+        is_expensive, offload,
         txn::large::{needs_stage, stage},
     },
     state::{
@@ -314,7 +315,9 @@ impl ReplicatedCache {
     /// Waits until this node has applied every write acknowledged before this call.
     async fn catch_up(&self, lease: bool, deadline: Instant) -> Result<()> {
         let index = self.read_index(lease, deadline).await?;
-        self.apply_up_to(index, deadline).await
+        self.apply_up_to(index, deadline).await?;
+        self.node.leader_view().record_caught_up();
+        Ok(())
     }
 
     /// Waits until this node has applied the entry at this index.
@@ -342,6 +345,16 @@ impl ReplicatedCache {
                  ask another node"
             ))
         })
+    }
+
+    /// Refuses a local read on a node that has never caught up.
+    fn check_caught_up(&self, query: &Query) -> Result<()> {
+        // Writes estimate their quotas by these.
+        let is_estimate = matches!(query, Query::Limits | Query::Sessions | Query::Claims);
+        if is_estimate || self.node.leader_view().has_caught_up() {
+            return Ok(());
+        }
+        Err(Error::Starting("it has not caught up with the leader; ask another node".into()))
     }
 
     /// Refuses the read if this node's data is staler than `limit`.
@@ -564,6 +577,7 @@ impl Cache for ReplicatedCache {
                 }
             }
             Consistency::Local { min_revision, max_staleness } => {
+                self.check_caught_up(&query)?;
                 self.reach(min_revision, deadline).await?;
                 self.check_freshness(max_staleness)?;
                 if max_staleness.is_some()
@@ -579,6 +593,10 @@ impl Cache for ReplicatedCache {
                 Error::Unavailable("this node is installing a snapshot; ask another node".into())
             })?;
             answer = self.state().read(&query);
+        }
+        if matches!(consistency, Consistency::Local { .. }) && answer.may_be_overdue() {
+            let clock = self.node.leader_view().local_clock(answer.clock);
+            offload(answer.overdue_fields(clock) * ITEM_BYTES, || answer.hide_overdue(clock));
         }
         match &answer.found {
             Found::NoKeyspace => return Err(Rejection::NoKeyspace.into()),
@@ -604,6 +622,7 @@ impl Cache for ReplicatedCache {
             return Ok(answer);
         }
         self.apply_up_to(index, deadline).await?;
+        self.node.leader_view().record_caught_up();
         self.read(query, Consistency::LOCAL, ctx).await
     }
 

@@ -13,6 +13,7 @@ use super::{
     changes::changes_answer,
     frames::Outbox,
     inbound::{CALL_BYTES, Inbound, InboundCall},
+    link::{CLUSTER_HEADER, LEVEL_HEADER},
     reads::{group_of, read_answer},
     unreadable,
     wire::{encode, misdirected_reply, reply},
@@ -23,11 +24,11 @@ use crate::{
     observe::{Metrics, Parents},
     proto::link::{self as pb, Call, Reply, call::Request},
     service::{
-        Admission, BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, Overflow,
-        Published, ResponsePermit, TxnResult, WorkBudget, offload,
+        Admission, BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, ITEM_BYTES,
+        Overflow, Published, ResponsePermit, TxnResult, WorkBudget, offload,
     },
     state::{
-        KeyChange, Outcome,
+        KeyChange, Operation, Outcome, SPREAD_LEVEL,
         codec::{decode_command, encode_applied},
     },
     store::ClusterId,
@@ -51,6 +52,8 @@ pub struct Answering {
 struct Asker {
     outbox: Arc<Outbox>,
     connection: Arc<Connection>,
+    /// The highest feature level that the node can read.
+    level: u32,
 }
 
 impl Drop for Asker {
@@ -77,11 +80,23 @@ impl Answering {
         Some(Arc::new(Self { shards, cluster, frontend, admission, stopping }))
     }
 
-    /// Answers the calls in a body. Returns the body with the replies.
-    pub fn serve(self: &Arc<Self>, calls: Body, connection: Arc<Connection>) -> Body {
+    /// Answers the calls in a request. Returns the response with the replies.
+    pub fn serve(
+        self: &Arc<Self>,
+        request: hyper::Request<Body>,
+        connection: Arc<Connection>,
+    ) -> hyper::Response<Body> {
+        let (head, calls) = request.into_parts();
+        let level =
+            head.headers.get(LEVEL_HEADER).and_then(|text| text.to_str().ok()?.parse().ok());
+        let level = level.unwrap_or(SPREAD_LEVEL);
         connection.mark_as_link();
-        let asker = Arc::new(Asker { outbox: Arc::default(), connection });
-        let replies = Arc::clone(&asker.outbox).body();
+        let asker = Arc::new(Asker { outbox: Arc::default(), connection, level });
+        let mut replies = hyper::Response::new(Arc::clone(&asker.outbox).body());
+        let cluster = self.shards.own_cluster().map(|id| id.to_string()).unwrap_or_default();
+        if let Ok(cluster) = cluster.parse() {
+            replies.headers_mut().insert(CLUSTER_HEADER, cluster);
+        }
         let receive = {
             let (this, asker) = (Arc::clone(self), Arc::clone(&asker));
             let mut arrivals =
@@ -150,6 +165,9 @@ impl Answering {
 
     /// Checks that both shards know their installation, if the call needs that.
     fn check(&self, call: &Call, installation: Option<[u8; 16]>) -> Result<()> {
+        if !matches!(call.request, Some(Request::Report(_))) {
+            self.shards.check_fence()?;
+        }
         match installation {
             Some(own) if own[..] == call.installation[..] => Ok(()),
             _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),
@@ -174,6 +192,9 @@ impl Answering {
 
     async fn write(&self, command: Bytes, asker: &Asker, ctx: Ctx) -> Result<Answered> {
         let command = decode_command(command).map_err(|error| Error::Invalid(error.to_string()))?;
+        if let Operation::Copy(batch) = &command.operation {
+            self.shards.check_own_disks(batch.bytes() as u64)?;
+        }
         let applied = self.frontend.cache.write(command, ctx).await?;
         if applied.outcome == Outcome::Rejected(Rejection::NoKeyspace) {
             return Err(Rejection::NoKeyspace.into());
@@ -186,7 +207,8 @@ impl Answering {
         let overflow = if read.defers { Overflow::Defer } else { Overflow::Refuse };
         let mut left = read.value_bytes as usize;
         let mut work = WorkBudget::for_caller(&self.admission.work, read.offered_bytes);
-        let group = group_of(read)?;
+        let weight = read.reads.len() * ITEM_BYTES;
+        let group = offload(weight, || group_of(read))?;
         let done = self.frontend.execute_in_turn(group, &mut left, overflow, &mut work, ctx).await;
         let bytes = done.as_ref().map_or(0, BatchResult::memory_bytes);
         // The caller keeps these values while it asks for the rest. It gets the memory for that
@@ -197,7 +219,7 @@ impl Answering {
             return Ok((encode(&pb::ReadAnswer { needed_bytes, ..Default::default() }), None));
         }
         let (done, permit) = (done?, self.permit_for(bytes, &mut work, asker).await);
-        Ok((offload(4 * bytes, || read_answer(done, left)), permit))
+        Ok((offload(weight + 4 * bytes, || read_answer(done, left)), permit))
     }
 
     /// The permit for the reply of some work, which may have one already.
@@ -230,7 +252,7 @@ impl Answering {
                 None => Bytes::new(),
             },
             Request::Report(asked) if asked.only_clock => encode(&shards.clock_report(ctx).await?),
-            Request::Report(asked) => self.report(asked.with_reads, ctx).await?,
+            Request::Report(asked) => self.report(asked.with_reads, asker, ctx).await?,
             Request::Sessions(asked) => shards.answer_sessions(asked.used, ctx).await?,
             Request::RunChecked(_) if frontend.feature_level() < CHECKED_LEVEL => {
                 return Err(Error::Unimplemented("the shard is being upgraded".into()));
@@ -282,11 +304,11 @@ impl Answering {
         (changes_answer(changes, keys_only), permit)
     }
 
-    async fn report(&self, with_reads: bool, ctx: Ctx) -> Result<Bytes> {
+    async fn report(&self, with_reads: bool, asker: &Asker, ctx: Ctx) -> Result<Bytes> {
         let (begun, half) = (Instant::now(), Ctx::within(ctx.timeout / 2));
         let has_leader = self.shards.node()?.live_leader().is_some();
         let is_confirmed = has_leader && self.shards.catch_up(half).await.is_ok();
-        let mut report = self.shards.report(is_confirmed)?;
+        let mut report = self.shards.report_at_level(is_confirmed, asker.level)?;
         if !is_confirmed && report.problem.is_empty() {
             report.problem = "no majority of its nodes is reachable".into();
         }

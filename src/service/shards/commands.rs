@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use super::{
     Repeat, Shards,
     reports::{REPORT_TIMEOUT, counts, limits_of, table_of},
+    target_disk::check_disks,
     unreadable,
 };
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     proto::link::{Report, call::Request},
     service::{Cache, Ctx, frontend::accepted},
     state::{
-        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, ShardStep, ShardTable,
+        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, ShardStep, ShardTable,
         codec::{decode_applied, encode_command},
     },
 };
@@ -149,8 +150,12 @@ impl Shards {
         {
             return Err(Rejection::CapsTooLarge { available }.into());
         }
+        self.finish_drop(&name, ctx.remaining(begun)).await?;
         let step = ShardStep::Create { name, cap, policy, shard };
         let applied = self.step_on(0, step, ctx.remaining(begun)).await?;
+        if let Outcome::KeyspaceCreated { id } = applied.outcome {
+            self.confirm_change(id, [0, shard].into(), ctx.remaining(begun)).await?;
+        }
         // Each node also finds the keyspace when it is first used.
         let _ = tokio::join!(self.spread(0), self.learn_from(0, Ctx::within(REPORT_TIMEOUT)));
         Ok(applied)
@@ -204,6 +209,8 @@ impl Shards {
                         &room,
                         id,
                     )?;
+                    let bytes = counts(&report, id).map_or(0, |counts| counts.bytes);
+                    check_disks(target, &room, id, bytes).map_err(Error::Invalid)?;
                 }
                 (None, Some(_)) => {}
             }

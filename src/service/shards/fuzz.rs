@@ -96,10 +96,11 @@ fn compare<M: Message + Default + PartialEq + std::fmt::Debug>(
 fn calls() -> Vec<Vec<u8>> {
     let key = Bytes::from_static(b"key");
     let words = pb::Words { from: 1, words: vec![key.clone(); 2] };
+    let get = encode_txn_operation(&TxnOperation::Get(key.clone()));
     let read = pb::Read {
         keyspace: "jobs".into(),
         freshness: Some(pb::Freshness { level: 2, min_revision: 5, max_staleness_ms: Some(9) }),
-        reads: vec![encode_txn_operation(&TxnOperation::Get(key.clone())); 2],
+        reads: vec![get.clone(), Bytes::new(), get.clone(), get, Bytes::new()],
         ..Default::default()
     };
     let script =

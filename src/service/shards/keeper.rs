@@ -45,6 +45,9 @@ impl Shards {
                     _ = rounds.tick() => {}
                     Some(gone) = following.next() => { followed.remove(&gone); }
                 }
+                if self.is_replaced() {
+                    self.fence();
+                }
                 let others = self.others();
                 self.are_several.store(!others.is_empty(), Relaxed);
                 let new = others.into_iter().filter(|shard| followed.insert(*shard));
@@ -92,6 +95,7 @@ impl Shards {
     pub async fn propose_settings(&self, node: &Node) -> Result<()> {
         let (shard, addresses) = (self.number, self.configured.clone());
         let Some(cluster) = node.peers().cluster().map(|cluster| cluster.0) else { return Ok(()) };
+        let cluster = if self.is_replaced() { ShardTable::FENCED } else { cluster };
         let differs = |table: &ShardTable| {
             table.cluster() != cluster || table.addresses_with(&addresses) != *table.addresses()
         };
@@ -150,25 +154,31 @@ impl Shards {
     /// Asks a shard once. The leader takes the steps that follow.
     async fn hear(&self, shard: u32) -> Result<()> {
         // Before the question, so that the answer is the later one.
-        let own = self.with_table(ShardTable::clone);
+        let own = self.host.node().and_then(|node| node.state().read().told());
         let told = self.ask(shard, false, Ctx::within(REPORT_TIMEOUT)).await?;
-        let Some(own) = own.filter(|_| self.node().is_ok_and(|node| node.is_leader())) else {
-            return Ok(());
-        };
+        let Some(own) = own else { return Ok(()) };
         let is_current = self.host.peers().cluster().is_some_and(|id| id.0 == own.cluster());
         if !is_current || !own.addresses().contains_key(&shard) {
             return Ok(());
         }
-        for step in steps_after(&own, told) {
+        // Below the feature level of tombstones, this is the only sign of a replacement.
+        if own.is_disowned_by(&told) && !told.has_missed_a_replacement(&own) {
+            self.fence();
+        }
+        if self.is_replaced() || !self.node()?.is_leader() {
+            return Ok(());
+        }
+        for step in steps_after(&own, told, self.local.feature_level()) {
             match &step {
-                ShardStep::Admit { replaces: Some(_), .. } => {
+                ShardStep::Admit { replaces: Some(known), .. } => {
+                    // Wiped nodes can bootstrap an empty cluster beside the one that serves.
+                    if !own.is_replaced(*known) && self.has_quorum(shard, *known, STEP).await {
+                        return Ok(());
+                    }
                     tracing::warn!(shard, "a new cluster replaces that of another shard");
                 }
                 ShardStep::Withdraw => {
-                    tracing::warn!(
-                        shard,
-                        "another shard has replaced this cluster; serving no more"
-                    );
+                    tracing::warn!(shard, "another shard must admit this cluster again");
                 }
                 _ => {}
             }
@@ -229,6 +239,7 @@ impl Shards {
 
     /// Takes over what another shard has told, if it is news.
     pub(super) async fn learn(&self, told: ShardTable, ctx: Ctx) -> Result<()> {
+        let told = told.at_level(self.local.feature_level());
         if self.with_table(|own| is_news(own, &told)) == Some(true) {
             let begun = Instant::now();
             self.step(ShardStep::Learn(Box::new(told)), ctx).await?;
@@ -259,21 +270,19 @@ fn is_news(own: &ShardTable, told: &ShardTable) -> bool {
 }
 
 /// What a shard does after another one has told its table. `own` is as of before the question.
-fn steps_after(own: &ShardTable, told: ShardTable) -> Vec<ShardStep> {
+fn steps_after(own: &ShardTable, told: ShardTable, level: u32) -> Vec<ShardStep> {
     let (me, shard, cluster) = (own.shard(), told.shard(), told.cluster());
-    let (replaces, waits_for_me) = (own.cluster_of(shard), told.unheard().contains(&me));
-    if replaces != Some(cluster) {
-        // A cluster that has been replaced does not come back before it has withdrawn.
-        let is_new = replaces.is_none() || waits_for_me;
-        return is_new
-            .then_some(ShardStep::Admit { shard, cluster, replaces })
-            .into_iter()
-            .collect();
+    if !own.accepts(&told) {
+        return Vec::new();
     }
-    let is_replaced = told.cluster_of(me).is_some_and(|known| known != own.cluster());
-    if is_replaced && !own.unheard().contains(&shard) {
+    let replaces = own.cluster_of(shard);
+    if replaces != Some(cluster) {
+        return vec![ShardStep::Admit { shard, cluster, replaces }];
+    }
+    if own.is_disowned_by(&told) {
         return vec![ShardStep::Withdraw];
     }
+    let told = told.at_level(level);
     let is_given_up = |keyspace, partition| {
         let placement = told.placement_at(keyspace, partition);
         // Every shard knows where a partition should go, but only its owner knows of a freeze.

@@ -1,7 +1,11 @@
 //! Calls to one node of another shard. All share one stream to its client port.
 
 use std::{
-    collections::HashMap, error::Error as _, future::poll_fn, net::IpAddr, sync::Arc,
+    collections::HashMap,
+    error::Error as _,
+    future::poll_fn,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -18,6 +22,8 @@ use tonic::{
 };
 
 use super::{
+    Shards,
+    fencing::not_admitted,
     frames::{Inbox, Outbox},
     inbound::{ID_BYTES, MAX_CALL_BYTES},
     wire,
@@ -26,10 +32,15 @@ use crate::{
     error::Error,
     net::Connector,
     proto::link::{Call, Reply},
+    state::FEATURE_LEVEL,
 };
 
 /// The path of the stream.
 pub const LINK_PATH: &str = "/larder.link.v1/Link";
+/// The request header with the highest feature level of the caller. Release 0.4 has none.
+pub(super) const LEVEL_HEADER: &str = "larder-level";
+/// The response header with the node's cluster id, which may be empty. Release 0.4 has none.
+pub(super) const CLUSTER_HEADER: &str = "larder-cluster";
 
 /// After so much silence the node gets a ping, and has so long to answer it.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
@@ -60,7 +71,7 @@ pub(super) enum Failed {
     NotSent(String),
     /// The node may have got it.
     Lost(String),
-    /// The node belongs to another shard or installation.
+    /// The node belongs to another shard, cluster or installation.
     Misdirected(String),
     Refused(Error),
 }
@@ -85,6 +96,8 @@ pub(super) struct Link {
 struct OpenLink {
     outbox: Arc<Outbox>,
     calls: Mutex<Calls>,
+    /// The cluster of the node, if it has said so.
+    cluster: OnceLock<[u8; 16]>,
 }
 
 #[derive(Default)]
@@ -155,8 +168,13 @@ impl Link {
         *self.failed_at.lock() = Some(Instant::now());
     }
 
-    /// Makes a call, and returns its answer.
-    pub(super) async fn call(&self, mut call: Call, deadline: Instant) -> Result<Bytes, Failed> {
+    /// Makes a call, and returns its answer. The node gets it only if `from` accepts its cluster.
+    pub(super) async fn call(
+        &self,
+        from: &Shards,
+        mut call: Call,
+        deadline: Instant,
+    ) -> Result<Bytes, Failed> {
         let late = || format!("{} is unreachable", self.address);
         let open = match self.present() {
             Some(open) => open,
@@ -165,6 +183,11 @@ impl Link {
                 opened.unwrap_or_else(|_| Err(late())).map_err(Failed::NotSent)?
             }
         };
+        if let Some((&cluster, request)) = open.cluster.get().zip(call.request.as_ref())
+            && !from.may_call(call.shard, cluster, request)
+        {
+            return Err(Failed::Misdirected(not_admitted(call.shard, cluster)));
+        }
         if open.outbox.bytes() > MAX_WAITING_BYTES {
             let why = "too many requests are waiting for another shard; send fewer at a time";
             return Err(Failed::Refused(Error::ResourceExhausted(why.into())));
@@ -226,7 +249,8 @@ impl Link {
             causes.last().map_or_else(|| error.to_string(), ToString::to_string)
         };
         let (open, mut channel) = (Arc::<OpenLink>::default(), self.channel.clone());
-        let request = hyper::Request::post(LINK_PATH).body(Arc::clone(&open.outbox).body());
+        let request = hyper::Request::post(LINK_PATH).header(LEVEL_HEADER, FEATURE_LEVEL);
+        let request = request.body(Arc::clone(&open.outbox).body());
         let request = request.map_err(|error| error.to_string())?;
         poll_fn(|cx| channel.poll_ready(cx)).await.map_err(cause)?;
         let response = channel.call(request).await.map_err(cause)?;
@@ -236,6 +260,13 @@ impl Link {
                 tonic::Code::Unimplemented => "its release has no shards; upgrade it".into(),
                 _ => refusal.message().to_owned(),
             });
+        }
+        if let Some(header) = response.headers().get(CLUSTER_HEADER) {
+            let Ok(id) = u128::from_str_radix(header.to_str().unwrap_or_default(), 16) else {
+                open.end();
+                return Err("the node has not joined a cluster yet".into());
+            };
+            open.cluster.get_or_init(|| id.to_be_bytes());
         }
         // Callers count the replies. One that waited for memory here would stop those behind it.
         let inbox = Inbox::new(response.into_body());

@@ -111,6 +111,11 @@ impl Links {
         }
     }
 
+    /// The links to all known nodes of a shard.
+    pub(super) fn all(&self, shard: u32) -> Vec<Arc<Link>> {
+        self.by_shard.read().get(&shard).cloned().unwrap_or_default()
+    }
+
     /// The link to the node of a shard with this address.
     pub(super) fn to(&self, shard: u32, address: &str) -> Option<Arc<Link>> {
         let by_shard = self.by_shard.read();
@@ -201,7 +206,7 @@ impl Shards {
         loop {
             let traceparent = step.parents().traceparent();
             let call = Call { traceparent, ..self.addressed(shard, request.clone()) };
-            let why = match link.call(call, deadline).await {
+            let why = match link.call(self, call, deadline).await {
                 Ok(answer) => {
                     *link.failed_at.lock() = None;
                     return Ok((answer, link));

@@ -46,7 +46,8 @@ impl Shards {
             Some((*shard, self.links.to(*shard, &member.client_address)?))
         });
         let (shard, link) = found.ok_or_else(|| Error::Unavailable("it has no address".into()))?;
-        link.call(self.addressed(shard, request), deadline).await.map_err(|failed| match failed {
+        let call = self.addressed(shard, request);
+        link.call(self, call, deadline).await.map_err(|failed| match failed {
             Failed::NotSent(why) | Failed::Lost(why) | Failed::Misdirected(why) => {
                 Error::Unavailable(why)
             }

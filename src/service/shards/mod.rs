@@ -14,12 +14,14 @@
 //! | `inbound`, `answers` | which calls a node has room for; what it does with one |
 //! | `reports`, `status` | what shards say about themselves, and how operators see it |
 //! | `keeper` | lets the table of this shard follow its settings and the other shards |
+//! | `fencing` | keeps requests away from a cluster that was replaced |
 //! | `losses` | keyspaces that begin empty after a loss of data |
 //! | `mover` | takes a keyspace or a partition to another shard |
 //! | `rebalance`, `active` | which partition moves next; how many shards have data, and drains |
 //! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
 //! | `sessions` | sessions of shard 0 on the other shards |
 //! | `commands` | what administrators ask of several shards |
+//! | `propagation` | waits until every owner has a change of a keyspace |
 //! | `owners` | the owners of partitions, for clients of Redis Cluster |
 //! | `messages` | channels and Redis clients on other shards |
 //!
@@ -32,6 +34,7 @@ mod active;
 mod answers;
 mod changes;
 mod commands;
+mod fencing;
 mod frames;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -45,6 +48,7 @@ mod mover;
 mod outages;
 mod owners;
 mod progress;
+mod propagation;
 mod reads;
 mod rebalance;
 mod reports;
@@ -55,6 +59,7 @@ mod slot_rule;
 mod split;
 mod spreading;
 mod status;
+mod target_disk;
 mod wire;
 
 use std::{
@@ -120,6 +125,8 @@ pub struct Shards {
     local: Arc<DeferredCache>,
     /// Whether there are other shards. Without any, requests do not look at the table.
     are_several: AtomicBool,
+    /// Whether this node has heard that its cluster was replaced.
+    is_replaced: AtomicBool,
     links: Links,
     /// For the calls of other nodes.
     calls: Capacity,
@@ -147,6 +154,7 @@ impl Shards {
         Arc::new(Self {
             number,
             are_several: AtomicBool::new(addresses.len() > 1),
+            is_replaced: AtomicBool::new(false),
             configured: addresses,
             host,
             local,

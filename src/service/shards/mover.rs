@@ -30,20 +30,28 @@ use crate::{
     raft::Node,
     service::Ctx,
     state::{Command, CopyBatch, CopyRun, Departing, Operation, ShardStep, ShardTable},
+    threshold,
 };
 
-/// The size of a batch at first, and at most. The writes of the target's clients wait for one.
-const BATCH_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
-/// After a round of so few bytes, another one would not shorten the freeze.
-const LEAST_BYTES: usize = 16 * 1024;
+threshold! {
+    /// The size of a batch at first. The writes of the target's clients wait for one.
+    const FIRST_BATCH_BYTES = 256 * 1024, at least 256;
+    /// Batches grow up to this size.
+    const MAX_BATCH_BYTES = 1024 * 1024, at least 1024;
+    /// After a round of so few bytes, another one would not shorten the freeze.
+    const LEAST_BYTES = 16 * 1024, at least 64;
+}
 /// How long the target may take for a batch. It may have to elect a leader.
 const BATCH: Ctx = Ctx::within(Duration::from_secs(10));
 /// After a batch, the leader rests so many times as long as it took, and leaves that to clients.
 const REST: f64 = 1.0;
 /// The first round goes on in a new frozen copy once the old one retains this part of the usable
-/// memory. Each copy is for at least so many bytes of further keys.
+/// memory.
 const RETAINED_PART: u64 = 32;
-const LEAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
+threshold! {
+    /// Each such copy is for at least so many bytes of further keys.
+    const LEAST_STEP_BYTES = 4 * 1024 * 1024, at least 4096;
+}
 /// For how long one batch may keep the writes of this shard waiting for memory.
 const BLOCKING: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
@@ -73,20 +81,22 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) const FIRST: Self =
-        Self { rest: REST, batch_bytes: BATCH_BYTES.0, few_bytes: BATCH_BYTES.0 };
+    pub(super) fn first() -> Self {
+        let bytes = FIRST_BATCH_BYTES.get();
+        Self { rest: REST, batch_bytes: bytes, few_bytes: bytes }
+    }
 
     /// Whether to freeze after a round of so many bytes. Clients wait for what changes during the
     /// last round, so there are more rounds as long as they get smaller.
     fn freezes_after(self, bytes: usize, before: usize) -> bool {
-        bytes <= self.few_bytes && (bytes <= LEAST_BYTES || bytes > before / 4 * 3)
+        bytes <= self.few_bytes && (bytes <= LEAST_BYTES.get() || bytes > before / 4 * 3)
     }
 
     /// The pace after a round that has not halved what is left. In the end, clients wait longer.
     fn faster(self) -> Self {
         match self {
             Self { rest, .. } if rest > 0.0 => Self { rest: (rest - 1.0).max(0.0), ..self },
-            Self { batch_bytes, .. } if batch_bytes < BATCH_BYTES.1 => {
+            Self { batch_bytes, .. } if batch_bytes < MAX_BATCH_BYTES.get() => {
                 Self { batch_bytes: 2 * batch_bytes, few_bytes: 2 * batch_bytes, ..self }
             }
             Self { few_bytes, .. } => Self { few_bytes: few_bytes + few_bytes / 2, ..self },
@@ -133,7 +143,7 @@ impl Shards {
     async fn move_keyspace(&self, node: &Node, id: u32, turn: &Semaphore) -> u32 {
         let note = |why: String| self.obstacles.lock().insert(id, why);
         let name = self.with_table(|table| Some(table.placement(id)?.name.to_owned()));
-        let (keyspace, mut throttle) = (name.flatten().unwrap_or_default(), Throttle::FIRST);
+        let (keyspace, mut throttle) = (name.flatten().unwrap_or_default(), Throttle::first());
         let whole = Moved::whole(id);
         while let Some((target, frozen)) = self.destination(whole).filter(|_| node.is_leader()) {
             let moved = if let Some(number) = frozen {
@@ -182,6 +192,7 @@ impl Shards {
         target: u32,
         throttle: &mut Throttle,
     ) -> Result<()> {
+        self.check_target_disks(node, moved, target)?;
         let (Moved { keyspace, partition }, run) = (moved, rand::random());
         let copied = self.run_copy(node, (moved, run), target, throttle).await;
         if partition.is_some() && matches!(copied, Err(Error::Rejected(Rejection::NoRoom { .. }))) {
@@ -235,8 +246,9 @@ impl Shards {
             return Err(Rejection::OutOfStep.into());
         };
         // Without the rest, the target decides that the keyspace stays.
-        let completed =
-            copy.round(&mut Throttle { rest: 0.0, batch_bytes: BATCH_BYTES.1, ..*throttle }).await;
+        let completed = copy
+            .round(&mut Throttle { rest: 0.0, batch_bytes: MAX_BATCH_BYTES.get(), ..*throttle })
+            .await;
         sleep_until(expired_there).await;
         self.decide(moved, number, target).await?;
         let (took, frozen) = (begun.elapsed(), frozen_at.elapsed());
@@ -301,8 +313,9 @@ impl Copying<'_> {
             (machine.departing(self.moved.keyspace, self.moved.partition), machine.limits().budget)
         };
         let most = *released.borrow() + budget / RETAINED_PART;
-        let must_pause =
-            move |bytes| budget > 0 && bytes >= LEAST_STEP_BYTES && *released.borrow() > most;
+        let must_pause = move |bytes| {
+            budget > 0 && bytes >= LEAST_STEP_BYTES.get() as u64 && *released.borrow() > most
+        };
         let (Some(now), Some(mut run)) = (now, self.run.take()) else {
             return Err(Rejection::OutOfStep.into());
         };
@@ -403,7 +416,7 @@ mod tests {
     #[test]
     fn a_keyspace_is_frozen_once_its_rounds_are_small_and_shrink_no_more() {
         let freezes =
-            |kib: usize, before: usize| Throttle::FIRST.freezes_after(kib << 10, before << 10);
+            |kib: usize, before: usize| Throttle::first().freezes_after(kib << 10, before << 10);
         assert!(!freezes(200, 1000) && !freezes(1000, 1000));
         assert!(freezes(200, 220) && freezes(10, 1000));
     }
@@ -411,11 +424,11 @@ mod tests {
     #[test]
     fn clients_wait_longer_only_after_the_copy_has_its_full_speed() {
         let paces =
-            std::iter::successors(Some(Throttle::FIRST), |throttle| Some(throttle.faster()));
+            std::iter::successors(Some(Throttle::first()), |throttle| Some(throttle.faster()));
         let paces: Vec<_> = paces.take(40).collect();
         let waits_longer = |throttle: &&Throttle| throttle.few_bytes > throttle.batch_bytes;
         let first = paces.iter().find(waits_longer).unwrap();
-        assert_eq!((first.rest, first.batch_bytes), (0.0, BATCH_BYTES.1));
+        assert_eq!((first.rest, first.batch_bytes), (0.0, MAX_BATCH_BYTES.get()));
         assert!(paces[39].few_bytes > 100 << 30, "every copy ends");
     }
 }

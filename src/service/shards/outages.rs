@@ -32,10 +32,12 @@ pub(super) fn needs_quorum(request: &Request) -> bool {
         Request::Read(read) | Request::Heads(read) => {
             !matches!(consistency_of(read.freshness), Consistency::Local { .. })
         }
+        Request::Redis(command) => {
+            !matches!(consistency_of(command.freshness), Consistency::Local { .. })
+        }
         Request::Write(_)
         | Request::RunOnLeader(_)
         | Request::RunChecked(_)
-        | Request::Redis(_)
         | Request::Sessions(_)
         | Request::LearnFrom(_)
         | Request::FinishUpgrade(_) => true,

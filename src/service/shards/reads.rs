@@ -1,4 +1,7 @@
 //! Reads of keyspaces that are on other shards: both ends of each call.
+//!
+//! In a call, an empty item of `reads` stands before and after the keys of an [`AtomicRead`] that
+//! has several. Nodes of release 0.4 and earlier cannot decode that item, and refuse the call.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -8,17 +11,18 @@ use super::{
     wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
 };
 use crate::{
-    error::Result,
+    error::{Error, Result},
     proto::link::{self as pb, call::Request},
     service::{
-        BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, RequestBatch,
-        ValuePart, WorkBudget, offload,
-        operations::batch::{KeyRead, Operations},
+        AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
+        MAX_ATOMIC_READ_BYTES, Overflow, RequestBatch, ValuePart, WorkBudget, offload,
+        operations::{atomic_read::KeyRead, batch::Operations},
+        read_too_large,
         request::head,
         wrong_answer,
     },
     state::{
-        Answer, Applied, CollectionQuery, Found, Lease, LeaseKind, MAX_QUERY_KEYS, Outcome, Query,
+        Answer, Applied, Found, Lease, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, Query,
         TxnOperation, Versioned,
         codec::{decode_applied, decode_txn_operation, encode_applied, encode_txn_operation},
     },
@@ -31,38 +35,67 @@ pub(crate) enum ReadAnywhere {
     Elsewhere(BatchResult),
 }
 
-fn read_request<'a>(
+fn read_request(
     keyspace: &KeyspaceName,
     consistency: Consistency,
-    reads: impl Iterator<Item = (&'a Bytes, Option<&'a CollectionQuery>)>,
+    reads: &[&AtomicRead],
 ) -> pb::Read {
-    let encode = |(key, look): (&Bytes, Option<&CollectionQuery>)| {
-        encode_txn_operation(&match look {
-            Some(look) => TxnOperation::Query(key.clone(), look.clone()),
-            None => TxnOperation::Get(key.clone()),
-        })
-    };
+    let (mut items, mut parts) = (Vec::with_capacity(reads.len()), Vec::new());
+    for read in reads {
+        let bracket = (read.keys().len() > 1).then(Bytes::new);
+        items.extend(bracket.clone());
+        for (operation, (.., part)) in read.operations().zip(read.keys()) {
+            let read = items.len() as u32;
+            parts.extend(match *part {
+                ValuePart::Whole => None,
+                ValuePart::Nothing => Some(pb::ValuePart { read, start: None, end: 0 }),
+                ValuePart::Bytes { start, end } => {
+                    Some(pb::ValuePart { read, start: Some(start), end })
+                }
+            });
+            items.push(encode_txn_operation(&operation));
+        }
+        items.extend(bracket);
+    }
     pb::Read {
         keyspace: keyspace.other().unwrap_or_default().to_owned(),
         freshness: freshness(consistency),
-        reads: reads.map(encode).collect(),
+        reads: items,
+        parts,
         ..pb::Read::default()
     }
 }
 
+fn heads_request(keyspace: &KeyspaceName, consistency: Consistency, keys: &[Bytes]) -> Request {
+    let reads = keys.iter().map(|key| encode_txn_operation(&TxnOperation::Get(key.clone())));
+    Request::Heads(pb::Read { reads: reads.collect(), ..read_request(keyspace, consistency, &[]) })
+}
+
 /// The reads of a call.
 pub(super) fn group_of(read: pb::Read) -> Result<RequestBatch> {
-    let one = |bytes| match decode_txn_operation(bytes).map_err(unreadable)? {
-        TxnOperation::Get(key) => Ok((key, None, ValuePart::Whole)),
-        TxnOperation::Query(key, look) => Ok((key, Some(look), ValuePart::Whole)),
-        TxnOperation::Write(_) => Err(unreadable("a read writes")),
-    };
-    let mut reads: Vec<KeyRead> = read.reads.into_iter().map(one).collect::<Result<_>>()?;
+    let mut parts = vec![ValuePart::Whole; read.reads.len()];
     for pb::ValuePart { read, start, end } in read.parts {
-        let (.., part) = reads.get_mut(read as usize).ok_or_else(|| unreadable("no such read"))?;
+        let part = parts.get_mut(read as usize).ok_or_else(|| unreadable("no such read"))?;
         *part = start.map_or(ValuePart::Nothing, |start| ValuePart::Bytes { start, end });
     }
-    let operations = Operations::Reads { consistency: consistency_of(read.freshness), reads };
+    let key = |(bytes, part)| -> Result<KeyRead> {
+        match decode_txn_operation(bytes).map_err(unreadable)? {
+            TxnOperation::Get(key) => Ok((key, None, part)),
+            TxnOperation::Query(key, look) => Ok((key, Some(look), part)),
+            TxnOperation::Write(_) => Err(unreadable("a read writes")),
+        }
+    };
+    let (mut items, mut reads) = (read.reads.into_iter().zip(parts), Vec::new());
+    while let Some(item) = items.next() {
+        reads.push(if item.0.is_empty() {
+            let keys = items.by_ref().take_while(|(bytes, _)| !bytes.is_empty()).map(key);
+            AtomicRead::new(keys.collect::<Result<_>>()?)
+                .ok_or_else(|| unreadable("a read has no key"))?
+        } else {
+            key(item)?.into()
+        });
+    }
+    let operations = Operations::reads(consistency_of(read.freshness), reads);
     Ok(RequestBatch { keyspace: read.keyspace.try_into()?, operations })
 }
 
@@ -111,26 +144,81 @@ impl Frontend {
     pub(crate) async fn read_elsewhere(
         &self,
         shard: u32,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
-        reads: &[&KeyRead],
+        of: (&KeyspaceName, Consistency),
+        reads: &[&AtomicRead],
         (value_bytes, overflow): (&mut usize, Overflow),
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<BatchResult>> {
         let begun = Instant::now();
-        let all = reads.iter().map(|(key, look, _)| (key, look.as_ref()));
-        let parts = (0..).zip(reads).filter_map(|(read, (.., part))| match *part {
-            ValuePart::Whole => None,
-            ValuePart::Nothing => Some(pb::ValuePart { read, start: None, end: 0 }),
-            ValuePart::Bytes { start, end } => {
-                Some(pb::ValuePart { read, start: Some(start), end })
+        match self.call_read(shard, of, reads, (value_bytes, overflow), work, ctx).await {
+            // A read has this error only if a message cannot be decoded.
+            Err(Error::OutcomeUnknown(_)) if reads.iter().any(|read| read.keys().len() > 1) => {
+                let (room, ctx) = ((value_bytes, overflow), ctx.remaining(begun));
+                Box::pin(self.read_from_release_0_4(shard, of, reads, room, work, ctx)).await
             }
-        });
+            done => done,
+        }
+    }
+
+    /// Asks for single keys until the first read is complete. Such a node may defer any key, so a
+    /// large read is no more atomic than in that release.
+    async fn read_from_release_0_4(
+        &self,
+        shard: u32,
+        of: (&KeyspaceName, Consistency),
+        reads: &[&AtomicRead],
+        (value_bytes, overflow): (&mut usize, Overflow),
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Option<BatchResult>> {
+        let mut keys = Vec::new();
+        for read in reads {
+            keys.extend(read.keys().iter().cloned().map(AtomicRead::from));
+        }
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut done = loop {
+            let next: Vec<_> = keys.iter().skip(found.len()).take(MAX_QUERY_KEYS).collect();
+            // Each call has the whole timeout, as in that release.
+            let mut room = MAX_BATCH_BYTES;
+            let done = self.call_read(shard, of, &next, (&mut room, overflow), work, ctx).await?;
+            let Some(mut done) = done else { return Ok(None) };
+            if done.results.is_empty() {
+                work.want_most();
+                return Ok(Some(done));
+            }
+            bytes += done.memory_bytes();
+            if bytes > MAX_ATOMIC_READ_BYTES {
+                done.results = vec![Completed::failed(read_too_large())];
+                return Ok(Some(done));
+            }
+            found.append(&mut done.results);
+            if reads.first().is_none_or(|first| first.keys().len() <= found.len()) {
+                break done;
+            }
+        };
+        *value_bytes = value_bytes.saturating_sub(bytes);
+        let mut found = found.into_iter();
+        done.results.extend(reads.iter().map(|read| read.keys().len()).map_while(|count| {
+            (count <= found.len()).then(|| Completed::of_keys(found.by_ref().take(count).collect()))
+        }));
+        Ok(Some(done))
+    }
+
+    async fn call_read(
+        &self,
+        shard: u32,
+        (keyspace, consistency): (&KeyspaceName, Consistency),
+        reads: &[&AtomicRead],
+        (value_bytes, overflow): (&mut usize, Overflow),
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Option<BatchResult>> {
+        let begun = Instant::now();
         let mut request = Request::Read(pb::Read {
             value_bytes: *value_bytes as u64,
             defers: overflow == Overflow::Defer,
-            parts: parts.collect(),
-            ..read_request(keyspace, consistency, all)
+            ..read_request(keyspace, consistency, reads)
         });
         loop {
             let offered = work.offer();
@@ -173,8 +261,7 @@ impl Frontend {
             all.extend(route!(
                 here().await.and_then(heads_in),
                 shard => {
-                    let reads = keys.iter().map(|key| (key, None));
-                    let request = Request::Heads(read_request(keyspace, consistency, reads));
+                    let request = heads_request(keyspace, consistency, keys);
                     let answer = self.forward(shard, &request, Repeat::Safe, ctx.remaining(begun));
                     Box::pin(answer).await?.map(decode_heads).transpose()
                 }
@@ -185,12 +272,13 @@ impl Frontend {
 
     /// Answers the same for another node.
     pub(super) async fn answer_heads(&self, read: pb::Read, ctx: Ctx) -> Result<Bytes> {
-        let RequestBatch { keyspace, operations: Operations::Reads { consistency, reads } } =
+        let RequestBatch { keyspace, operations: Operations::Reads { consistency, reads, .. } } =
             group_of(read)?
         else {
             return Err(wrong_answer());
         };
-        let keys: Vec<_> = reads.into_iter().map(|(key, ..)| key).collect();
+        let keys: Vec<_> =
+            reads.iter().flat_map(AtomicRead::keys).map(|(key, ..)| key.clone()).collect();
         let found = self.heads(&keyspace, &keys, consistency, ctx).await?;
         let results = found.into_iter().map(|one| reply(0, Ok(encode_outcome(Outcome::Got(one)))));
         Ok(encode(&pb::ReadAnswer { results: results.collect(), ..Default::default() }))

@@ -54,7 +54,7 @@ impl Shards {
                 // A whole keyspace moves first.
                 let Ok(_turn) = turn.try_acquire() else { break };
                 *sending.lock() = Some(moved);
-                let sent = self.copy(node, moved, target, &mut { Throttle::FIRST }).await;
+                let sent = self.copy(node, moved, target, &mut Throttle::first()).await;
                 *sending.lock() = None;
                 if let Err(error) = sent {
                     let is_full = matches!(error, Error::Rejected(Rejection::NoRoom { .. }));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{Repeat, Shards, outages::Outage, unreadable, wire::decode};
+use super::{Repeat, Shards, fencing::REPLACED, outages::Outage, unreadable, wire::decode};
 use crate::{
     error::{Error, Result},
     observe::ReadCount,
@@ -14,7 +14,7 @@ use crate::{
     raft::Node,
     service::{Cache, Ctx, Member, ReadCounts},
     state::{
-        LimitsInfo, SPREAD_LEVEL, ShardTable,
+        FEATURE_LEVEL, LimitsInfo, SPREAD_LEVEL, ShardTable,
         codec::{decode_table, encode_table},
     },
     store::ClusterId,
@@ -60,6 +60,12 @@ impl Heard {
 impl Shards {
     /// What this shard says about itself. Only a confirmed report has the table.
     pub(super) fn report(&self, is_confirmed: bool) -> Result<Report> {
+        self.report_at_level(is_confirmed, FEATURE_LEVEL)
+    }
+
+    /// The same for a node that can read this feature level.
+    pub(super) fn report_at_level(&self, is_confirmed: bool, level: u32) -> Result<Report> {
+        let is_confirmed = is_confirmed && !self.is_replaced();
         let node = self.node()?;
         let member = |member: Member| pb::Member {
             id: member.node.id,
@@ -108,13 +114,14 @@ impl Shards {
         let is_own = |table: &ShardTable| Some(ClusterId(table.cluster())) == cluster;
         let table = machine.told().filter(|table| is_confirmed && is_own(table));
         Ok(Report {
-            table: table.map(|table| encode_table(&table)).unwrap_or_default(),
+            table: table.map(|table| encode_table(&table.at_level(level))).unwrap_or_default(),
             now_ms,
             revision: machine.revision(),
             members,
             keyspaces: own.chain(machine.copies().map(copy)).collect(),
             limits: numbers_of(&mut machine.limits()).map(|number| *number).into(),
             available_bytes: machine.available_bytes(),
+            disk_capacity_bytes: Some(node.disk_capacity()),
             problem: problem.unwrap_or_default(),
             cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
             date_ahead_ms,
@@ -132,6 +139,9 @@ impl Shards {
     /// Why clients should ask other nodes: this shard is new or was recovered, and has nothing to
     /// serve yet. Shard 0 is ready once it knows its installation.
     pub fn why_not_ready(&self) -> Option<String> {
+        if self.is_replaced() {
+            return Some(format!("shard {}: {REPLACED}", self.number));
+        }
         let waits =
             self.number != 0 && self.with_table(|table| table.unheard().is_empty()) != Some(true);
         (waits || self.installation().is_none()).then(|| {
@@ -144,6 +154,9 @@ impl Shards {
     /// Why this shard does not serve its keyspaces.
     pub(super) fn problem(&self) -> Option<String> {
         let node = self.host.node()?;
+        if self.is_replaced() {
+            return Some(REPLACED.into());
+        }
         if node.live_leader().is_none() {
             return Some("it has no leader; make sure that a majority of its nodes runs".into());
         }
@@ -192,6 +205,9 @@ impl Shards {
     ) -> Result<(ShardTable, Report)> {
         let asked_at = Instant::now();
         let asked = self.note_report(shard, with_reads, ctx).await;
+        if let Ok((table, _)) = &asked {
+            self.look_for_own_tombstone(table);
+        }
         self.heard.lock().entry(shard).and_modify(|heard| {
             let since = heard.outage.as_ref().map_or(asked_at, |outage| outage.since);
             let error = asked.as_ref().err().filter(|error| matches!(error, Error::Unavailable(_)));
@@ -207,10 +223,14 @@ impl Shards {
         ctx: Ctx,
     ) -> Result<(ShardTable, Report)> {
         let request = Request::Report(pb::AskReport { with_reads, only_clock: false });
+        let begun = Instant::now();
         let answer = self.call_any(shard, &request, Repeat::Safe, ctx).await;
         // It is kept for long, so it must not share the memory of the stream.
         let own = |answer: Bytes| decode::<Report>(Bytes::copy_from_slice(&answer));
-        let answer = answer.and_then(|(answer, link)| Ok((own(answer)?, link)));
+        let answer = match answer.and_then(|(answer, link)| Ok((own(answer)?, link))) {
+            Ok(first) => Box::pin(self.choose_report(shard, first, ctx.remaining(begun))).await,
+            Err(error) => Err(error),
+        };
         let configured = self.addresses().remove(&shard).unwrap_or_default();
         let mut all = self.heard.lock();
         let heard = all.entry(shard).or_default();

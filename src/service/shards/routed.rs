@@ -47,6 +47,7 @@ impl Routed {
     /// Makes sure that this node is not behind when it names another shard to a node.
     async fn locate(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
         self.shards.node()?;
+        self.shards.check_fence()?;
         self.shards.hear_of(needs.keyspace(), ctx).await?;
         if !self.forwards && self.shards.serves(needs).is_err_and(|why| is_misdirected(&why)) {
             self.shards.catch_up(ctx).boxed().await?;
@@ -64,7 +65,18 @@ impl Routed {
                 _ => shards.local.write(command, ctx).await,
             };
         }
-        let written = self.write_at_owner(&command, ctx).await;
+        let written = match &command.operation {
+            Operation::SetKeyspace { .. } | Operation::DropKeyspace if self.forwards => {
+                let commit = |ctx| self.write_at_owner(&command, ctx);
+                shards.change_on_all_owners(command.keyspace, commit, ctx).boxed().await
+            }
+            Operation::CreateKeyspace { name, .. } if self.forwards => {
+                command.validate()?;
+                shards.finish_drop(name, ctx).boxed().await?;
+                self.write_at_owner(&command, ctx.remaining(begun)).boxed().await
+            }
+            _ => self.write_at_owner(&command, ctx).await,
+        };
         if self.forwards && command.session.is_some() && is_gone(&written) {
             return shards.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
         }
@@ -192,6 +204,7 @@ impl Routed {
 
     /// Reads the state at the time of the call, or later if the keyspace moves.
     async fn read_soon(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+        self.shards.check_fence()?;
         if self.shards.serves(0) == Err(Rejection::NotOpen) {
             return Err(Rejection::NotOpen.into());
         }

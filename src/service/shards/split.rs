@@ -80,9 +80,17 @@ impl Frontend {
             match running.next().await {
                 Some((piece, Err(error))) if pieces.split_again(piece, &error, map) => {}
                 Some(ended) => done.push(ended),
-                None => return done,
+                None => break,
             }
         }
+        debug_assert!(
+            done.iter().fold((PartitionSet::EMPTY, 0), |(all, count), (piece, _)| (
+                all | *piece,
+                count + piece.len()
+            )) == (partitions, partitions.len()),
+            "a partition is in no piece, or in two"
+        );
+        done
     }
 }
 

@@ -34,7 +34,7 @@ pub struct SpreadOptions {
 }
 
 impl Shards {
-    /// Lets a keyspace spread over the active shards. Returns once its shard has committed that.
+    /// Lets a keyspace spread over the active shards. Returns once its owners have committed that.
     ///
     /// # Errors
     /// `Invalid` if it cannot be spread, and `Unavailable` if a shard does not serve.
@@ -147,7 +147,8 @@ impl Shards {
             let table = table_of(&report)?.ok_or(OutOfStep)?;
             let owner = table.first_owner(id).ok_or(Rejection::NoKeyspace)?;
             let done = if owner == shard {
-                let Some(step) = step(&table)? else { return Ok(()) };
+                // An earlier attempt may have reached only this shard.
+                let Some(step) = step(&table)? else { break };
                 self.step_on(shard, step, ctx.remaining(begun)).await
             } else {
                 Err(Elsewhere { shard: owner }.into())
@@ -161,6 +162,7 @@ impl Shards {
             shard = owner;
             sleep(RETRY_PAUSE).await;
         }
+        self.confirm_change(id, [shard].into(), ctx.remaining(begun)).await?;
         self.tell_all(shard).await;
         Ok(())
     }

@@ -45,8 +45,10 @@ use super::overlap::Overlap;
 use crate::{
     error::{Error, Rejection, Result},
     observe::{self, Parents},
+    raft::is_disk_full,
     service::{Consistency, Ctx, TxnResult, frontend::Frontend, request::KeyspaceName},
     state::{Command, Fields, LoggedAnswer, Operation, OptimisticTxn, Outcome, WriteNumber},
+    threshold,
     time::UnixMillis,
 };
 
@@ -54,9 +56,12 @@ use crate::{
 const LONGEST: Duration = Duration::from_millis(10);
 /// The time slice of a batch. After it, other tasks of the thread run.
 const TIME_SLICE: Duration = Duration::from_micros(500);
-/// The most bytes of an answer in the log, and of all answers of a batch.
+/// The most bytes of an answer in the log.
 const MAX_LOGGED: usize = 16 * 1024;
-const MAX_ALL_LOGGED: usize = 1024 * 1024;
+threshold! {
+    /// A batch ends once its answers in the log exceed so many bytes.
+    const MAX_ALL_LOGGED = 1024 * 1024, at least 64;
+}
 
 /// A queued transaction is refused this long before its deadline, so that the refusal reaches the
 /// client's node in time. But each transaction may wait for [`MIN_WAIT`].
@@ -189,7 +194,9 @@ impl BatchQueues {
 
     /// Returns transactions to the front of the queue.
     fn put_back(&self, keyspace: &KeyspaceName, txns: VecDeque<WaitingTxn>) {
-        if let Some(queue) = self.0.lock().get_mut(keyspace) {
+        let mut queues = self.0.lock();
+        debug_assert!(queues.contains_key(keyspace), "a worker has outlived its queue");
+        if let Some(queue) = queues.get_mut(keyspace) {
             txns.into_iter().rev().for_each(|one| queue.waiting.push_front(one));
         }
     }
@@ -335,7 +342,7 @@ impl Frontend {
             let is_over = started - begun >= LONGEST
                 || !optimistic.has_room()
                 || ran.len() == 1 && in_flight.conflicts_with(&optimistic);
-            if !ran.is_empty() && (is_over || answered > MAX_ALL_LOGGED) {
+            if !ran.is_empty() && (is_over || answered > MAX_ALL_LOGGED.get()) {
                 lanes.put_back(next);
                 break;
             }
@@ -381,7 +388,7 @@ impl Frontend {
             return VecDeque::new();
         }
         if optimistic.writes() > 0 {
-            let is_small = optimistic.is_small() && answered < MAX_ALL_LOGGED / 8;
+            let is_small = optimistic.is_small() && answered < MAX_ALL_LOGGED.get() / 8;
             if !(is_small && optimistic.is_complete() && self.has_slow_network()) {
                 return self.commit(id, optimistic, ran, term, ctx).await;
             }
@@ -416,6 +423,10 @@ impl Frontend {
         term: Option<u64>,
         ctx: Ctx,
     ) -> VecDeque<WaitingTxn> {
+        debug_assert!(
+            ran.iter().filter_map(|(one, _)| one.txn.number).all(|one| Some(one.term) == term),
+            "a transaction is proposed outside the term of its number"
+        );
         let Some(txn) = optimistic.into_txn() else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingTxn, Bytes)| {
             let WriteNumber { start, number, .. } = waiting.txn.number?;
@@ -434,6 +445,11 @@ impl Frontend {
         let applied = match written.await {
             Ok(applied) => applied,
             Err(error) if error.apart().is_some() => return again(ran),
+            // A full disk still accepts removals, so the client's node runs each command alone.
+            Err(error) if is_disk_full(&error) => {
+                ran.into_iter().for_each(|(waiting, _)| waiting.fall_back());
+                return VecDeque::new();
+            }
             Err(error) => return reply(ran, &Err(error)),
         };
         let is_shared = ran.len() > 1;

@@ -189,10 +189,11 @@ impl<'a> CheckedTxn<'a> {
     /// The number of keys after the operations so far.
     ///
     /// # Errors
-    /// `CrossSlot`.
+    /// `CrossSlot`, or if the budget is exceeded.
     pub fn keys(&mut self) -> Result<u64> {
         self.allow_slots(&Extent::prefix(b""))?;
-        Ok(self.txn.view().keys())
+        let view = self.txn.view();
+        view.expired().try_fold(view.keys(), |keys, _| budget::step(1).map(|()| keys - 1))
     }
 
     fn allow(&mut self, part: &Extent<'_>, right: Right) -> Result<()> {

@@ -4,17 +4,21 @@ use crate::{
     error::Result,
     service::{Cache, Ctx},
     state::{Command, MAX_TXN_OPERATIONS, Operation, Outcome, codec::encode_txn_operation},
+    threshold,
 };
 
-/// The most bytes of operations in an entry.
-const MAX_BYTES: usize = 2 * 1024 * 1024;
+threshold! {
+    /// The most bytes of operations in an entry.
+    const MAX_BYTES = 2 * 1024 * 1024, at least 64;
+}
 
 /// Whether a transaction is too large for one entry, and may come in several.
 pub(crate) fn needs_stage(command: &Command) -> bool {
     let Operation::Txn(txn) = &command.operation else { return false };
     txn.hashed_reads.is_some()
         && txn.staged.is_none()
-        && (txn.then.len() > MAX_TXN_OPERATIONS || command.operation.payload_bytes() > MAX_BYTES)
+        && (txn.then.len() > MAX_TXN_OPERATIONS
+            || command.operation.payload_bytes() > MAX_BYTES.get())
 }
 
 /// Stages the operations of a large transaction, and returns the command that lets them take
@@ -37,7 +41,7 @@ pub async fn stage<C: Cache + ?Sized>(
         let operation = encode_txn_operation(&operation);
         bytes += operation.len();
         part.push(operation);
-        if rest.peek().is_none() || bytes > MAX_BYTES || part.len() == MAX_TXN_OPERATIONS {
+        if rest.peek().is_none() || bytes > MAX_BYTES.get() || part.len() == MAX_TXN_OPERATIONS {
             bytes = 0;
             let operations = std::mem::take(&mut part);
             let stage = Command {

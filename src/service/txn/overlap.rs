@@ -11,10 +11,12 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use tokio::task::{Id, JoinSet};
 
-use crate::state::OptimisticTxn;
+use crate::{state::OptimisticTxn, threshold};
 
-/// The most batches in flight.
-const MAX_IN_FLIGHT: usize = 8;
+threshold! {
+    /// The most batches in flight.
+    const MAX_IN_FLIGHT = 8, at least 1;
+}
 
 /// Batches in flight. Each ends with a `T`.
 #[derive(Default)]
@@ -30,7 +32,7 @@ impl<T: Default + Send + 'static> Overlap<T> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.commits.len() >= MAX_IN_FLIGHT
+        self.commits.len() >= MAX_IN_FLIGHT.get()
     }
 
     /// Whether a batch may have read a key that one in flight writes.

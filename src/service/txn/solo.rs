@@ -239,7 +239,7 @@ impl Frontend {
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
         // Its clock stands still while nothing is written, and times to live count from now.
         let now = self.ttl_clock(view.clock());
-        Ok((id, view.at(now)))
+        Ok((id, view.counting_ttls_from(now)))
     }
 }
 

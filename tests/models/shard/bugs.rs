@@ -55,8 +55,10 @@ pub(crate) enum Bug {
     SurvivorSkipsNothing,
     /// A shard founded again continues at the revision of the others.
     AdmissionSkipsNothing,
-    /// A late claim brings a lost cluster back.
+    /// A late claim brings a lost cluster back, at a feature level without tombstones.
     LateClaim,
+    /// A shard forgets the clusters that it has replaced.
+    ReplacedForgotten,
     /// A new cluster takes the answer to an earlier one.
     LateAnswer,
     /// A new cluster drops a copy before it has heard whose the keyspace is.
@@ -268,6 +270,9 @@ impl Bug {
         }
         let before = shard.revision;
         let admitted = shard.table.admit(&claim, &mut shard.revision).is_ok();
+        if matches!(bug, Some(Self::LateClaim | Self::ReplacedForgotten)) {
+            shard.table.replaced.clear();
+        }
         if bug == Some(Self::AdmissionSkipsNothing) {
             shard.revision = before;
         }

@@ -16,7 +16,7 @@ mod rules;
 mod shard_state;
 
 use bugs::Bug;
-use model::{FELL, Keyspace, LOST, Moves, OLD, STUCK, TWICE, TWO_OWNERS};
+use model::{FELL, Keyspace, LOST, Moves, OLD, REVERTED, STUCK, TWICE, TWO_OWNERS};
 use stateright::{Checker, HasDiscoveries, Model};
 
 /// Two shards, and a keyspace that leaves and returns.
@@ -144,6 +144,7 @@ fn planted_bugs_are_found() {
         (Bug::AdmissionSkipsNothing, FELL, far_target),
         (Bug::CopyDroppedEarly, LOST, TARGET_LOST),
         (Bug::LateClaim, TWO_OWNERS, LOST_TWICE),
+        (Bug::ReplacedForgotten, REVERTED, TARGET_LOST),
         (Bug::LateAnswer, TWO_OWNERS, LOST_TWICE),
         (Bug::SpreadUndivided, LOST, DEFAULT),
         (Bug::LearnedUndivided, LOST, losing(&[0], DEFAULT)),

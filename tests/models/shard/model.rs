@@ -7,6 +7,7 @@
 //!   or never. A deposed leader with an old view of its shard can say no more than that.
 //! - **A shard** can lose its data. It is then recovered from any earlier state, or founded again.
 //!   That state may include a step that was never committed: see [`Uncommitted`].
+//! - **A lost cluster** can come back at any time, and claim to replace its successor.
 //! - **Clients** write and delete keys, and read them from any shard at any time.
 //! - **Records** can be divided on any shard at any time, even during a move.
 
@@ -27,6 +28,7 @@ pub(crate) const LOST: &str = "acknowledged writes are never lost";
 pub(crate) const OLD: &str = "linearizable reads never return an old value";
 pub(crate) const TWICE: &str = "a repeated write is never applied twice";
 pub(crate) const FELL: &str = "versions never fall";
+pub(crate) const REVERTED: &str = "a replaced cluster is never admitted again";
 pub(crate) const STUCK: &str = "a key can always be served, and moved, again";
 
 /// What may happen to the keyspace.
@@ -85,6 +87,8 @@ pub(crate) struct World {
     /// An earlier state of the shard that can lose its data next.
     survivor: Option<Shard>,
     losses: usize,
+    /// Whether a shard has admitted a cluster that it had replaced.
+    has_reverted: bool,
 }
 
 /// A step that one node appends, and that is never committed.
@@ -126,6 +130,8 @@ pub(crate) enum Action {
     /// The first shard, which is new, reports to the second one.
     Claim(usize, usize),
     Admit(usize, Claim),
+    /// A lost cluster that this shard once knew runs again, and reports to it.
+    Return(usize, Sender),
     Hear(usize, Answer),
 }
 
@@ -154,6 +160,7 @@ impl World {
             answers: BTreeSet::new(),
             survivor: None,
             losses: 0,
+            has_reverted: false,
         }
     }
 
@@ -162,6 +169,16 @@ impl World {
         let shard = &self.shards[shard];
         self.news.extend(shard.news());
         self.proposals.extend(shard.parts().into_iter().filter_map(|part| shard.proposal(part)));
+    }
+
+    /// The clusters that the present cluster of a shard has admitted so far.
+    fn once_admitted(&self, model: &Moves, shard: usize) -> impl Iterator<Item = Sender> {
+        let me = self.shards[shard].table.me;
+        let is_known = move |other: &usize| *other != shard && me.cluster == cluster(shard, 0);
+        let first = (0..model.shards).filter(is_known).map(|other| cluster(other, 0));
+        let later = self.answers.iter().filter(move |answer| answer.from == me);
+        let all = first.chain(later.map(|answer| answer.to));
+        all.map(|cluster| Sender { shard: cluster[0].into(), cluster })
     }
 
     /// A shard begins a new life in this state.
@@ -320,6 +337,13 @@ impl Moves {
                 let claim = Claim { from: from.me, replaces };
                 return world.claims.insert((to, claim));
             }
+            Action::Return(shard, from) => {
+                let state = &mut world.shards[shard];
+                let replaces = state.table.clusters.get(&from.shard).copied();
+                world.has_reverted = replaces != Some(from.cluster)
+                    && Bug::admit(self.bug, state, Claim { from, replaces });
+                return world.has_reverted;
+            }
             Action::Admit(shard, claim) => {
                 let state = &mut world.shards[shard];
                 return Bug::admit(self.bug, state, claim)
@@ -371,6 +395,8 @@ impl Moves {
         }
         if world.losses > 0 {
             actions.extend(others.map(|to| Action::Claim(shard, to)));
+            actions
+                .extend(world.once_admitted(self, shard).map(|from| Action::Return(shard, from)));
             actions.extend(world.answers.iter().map(|one| Action::Hear(shard, one.clone())));
         }
     }
@@ -385,7 +411,7 @@ impl Model for Moves {
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        if !self.is_sound(world) {
+        if world.has_reverted || !self.is_sound(world) {
             return;
         }
         (0..self.shards).for_each(|shard| self.actions_of(world, shard, actions));
@@ -422,6 +448,7 @@ impl Model for Moves {
             Property::always(OLD, Self::reads_are_new),
             Property::always(TWICE, Self::knows_outcomes),
             Property::always(FELL, Self::versions_rise),
+            Property::always(REVERTED, |_, world: &World| !world.has_reverted),
             Property::always(STUCK, heal::heals),
         ];
         if self.runs > 0 {

@@ -1,6 +1,11 @@
 //! Measures the memory of this process.
 
-use std::{fs::File, os::unix::fs::FileExt, time::Duration};
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tikv_jemalloc_ctl::{epoch, stats};
@@ -14,7 +19,7 @@ const HEAP_AGE: Duration = Duration::from_millis(4);
 /// The memory of a process, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// All that is in RAM. The other figures are parts of it.
+    /// All that is in RAM, with the full queues of sockets. The other figures are parts of it.
     pub resident: u64,
     /// The code, and the allocator's tables.
     pub program: u64,
@@ -50,12 +55,19 @@ pub(super) struct Meter {
     /// The resident bytes, and those of them that belong to files.
     kernel: Recent<Option<[u64; 2]>>,
     heap: Recent<Usage>,
+    /// Memory in the kernel, which the cgroup counts too.
+    pub(super) socket_bytes: AtomicU64,
 }
 
 impl Meter {
     pub(super) fn new() -> Self {
         let statm = File::open("/proc/self/statm").ok();
-        Self { statm, kernel: Recent::default(), heap: Recent::default() }
+        Self {
+            statm,
+            kernel: Recent::default(),
+            heap: Recent::default(),
+            socket_bytes: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn resident(&self) -> u64 {
@@ -75,7 +87,8 @@ impl Meter {
             let length = self.statm.as_ref()?.read_at(&mut text, 0).ok()?;
             let mut numbers = str::from_utf8(&text[..length]).ok()?.split(' ').skip(1);
             let pages: [u64; 2] = [numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?];
-            Some(pages.map(|pages| pages * rustix::param::page_size() as u64))
+            let [resident, code] = pages.map(|pages| pages * rustix::param::page_size() as u64);
+            Some([resident + self.socket_bytes.load(Relaxed), code])
         })
     }
 

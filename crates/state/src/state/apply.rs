@@ -59,7 +59,10 @@ pub(super) struct Change<'a> {
     pub(super) id: u32,
     pub(super) keyspace: &'a mut Keyspace,
     pub(super) revision: &'a mut u64,
+    /// Decides which keys exist.
     pub(super) clock: UnixMillis,
+    /// The time from which new TTLs count. Only on a copy can it be later than `clock`.
+    pub(super) ttl_clock: UnixMillis,
     pub(super) hash: &'a mut EntryHash,
     pub(super) history: &'a mut History,
     pub(super) claims: &'a mut Leases,
@@ -214,6 +217,7 @@ impl Machine {
             keyspace,
             revision: &mut self.revision,
             clock: self.clock,
+            ttl_clock: self.clock,
             hash,
             history: &mut self.history,
             claims: &mut self.claims,

@@ -7,18 +7,22 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Answer, Elements, Found, MAX_VALUE_BYTES, Machine, PartitionSet, Position, ValueType,
+    Answer, Elements, Found, MAX_VALUE_BYTES, MAX_WATCHED_RANGES, Machine, PartitionSet, Position,
+    ValueType,
     garbage::Dismantle,
     history::{KeyChange, WatchedRange},
     keyspace::Place,
     shards::partitions_at,
 };
-use crate::time::UnixMillis;
+use crate::{threshold, time::UnixMillis};
 
-/// How many changes a query passes over at most, while it holds the lock.
-const MAX_LOOKED: usize = 2048;
-/// The most changes in an answer, and the size from which it takes no further ones, in bytes.
-const MAX_CHANGES: usize = 256;
+threshold! {
+    /// How many changes a query passes over at most, while it holds the lock.
+    const MAX_LOOKED = 2048, at least 4;
+    /// The most changes in an answer.
+    const MAX_CHANGES = 256, at least 2;
+}
+/// The size from which an answer takes no further changes, in bytes.
 const CHANGES_BYTES: usize = 64 * 1024;
 /// How long a departure is kept. A client may have to connect again meanwhile.
 const DEPARTURE_MS: i64 = 30_000;
@@ -51,6 +55,12 @@ impl Dismantle for Arc<Departure> {
     }
 }
 
+/// How many changes a query passes over. Fewer for the node's own watch of all databases, because
+/// each change is compared with every range.
+fn most_looked(ranges: &[WatchedRange]) -> usize {
+    (MAX_LOOKED.get() * MAX_WATCHED_RANGES).div_ceil(ranges.len().max(MAX_WATCHED_RANGES))
+}
+
 /// The first of these changes that are in the ranges. They follow `position`, and none after `end`
 /// counts.
 fn page<'a>(
@@ -61,12 +71,12 @@ fn page<'a>(
 ) -> Found {
     let (mut changes, mut hashes, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
     for (looked, change) in all.take_while(|change| change.at <= end).enumerate() {
-        if looked == MAX_LOOKED || bytes >= CHANGES_BYTES {
+        if looked == most_looked(ranges) || bytes >= CHANGES_BYTES {
             return Found::Changes { changes, hashes, position, more: true };
         }
         position = change.at;
         if ranges.iter().any(|range| change.is_in(range)) {
-            bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES;
+            bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES.get();
             if let Some(fields) = fields_of(change) {
                 bytes += fields.summary().counted as usize;
                 hashes.insert(changes.len(), fields);
@@ -104,10 +114,37 @@ impl Machine {
         // If all have come from other shards, none has an earlier change here.
         let first = first.filter(|first| *first > 0);
         let position = first.map_or(position, |first| position.max(Position::after(first)));
-        match self.history.since(position) {
-            Some(since) => page(since, (position, now), ranges, |one| self.present_fields(one)),
-            None => Found::Compacted { oldest: self.history.floor().revision },
+        let floor = self.history.floor();
+        if position < floor
+            && let Some(found) = self.check_trimmed((position, now), ranges)
+        {
+            return found;
         }
+        let since = self.history.since(position.max(floor)).into_iter().flatten();
+        page(since, (position, now), ranges, |one| self.present_fields(one))
+    }
+
+    /// The answer for a position before the history. `None` if no change in the ranges was dropped.
+    fn check_trimmed(
+        &self,
+        (position, end): (Position, Position),
+        ranges: &[WatchedRange],
+    ) -> Option<Found> {
+        let trimmed = self.history.trimmed();
+        let compacted = Found::Compacted { oldest: self.history.floor().revision };
+        if ranges.iter().any(|range| position < trimmed.floor_of(range.keyspace)) {
+            return Some(compacted);
+        }
+        for (looked, one) in trimmed.since(position).take_while(|one| one.at <= end).enumerate() {
+            if ranges.iter().any(|range| range.has_missed(&one)) {
+                return Some(compacted);
+            }
+            if looked == most_looked(ranges) {
+                let (changes, hashes) = Default::default();
+                return Some(Found::Changes { changes, hashes, position: one.at, more: true });
+            }
+        }
+        None
     }
 
     /// The keyspace of a range, or the partitions that it needs of a spread one.
@@ -167,7 +204,7 @@ impl Machine {
         let Some((freeze, keyspace)) = self.freeze_of(id, place).zip(self.visible(id)) else {
             return;
         };
-        let (arrival, floor) = (keyspace.arrival_at(place), self.history.floor());
+        let (arrival, floor) = (keyspace.arrival_at(place), self.history.trimmed().last_of(id));
         let has_all = arrival.at > 0 && floor <= Position::after(arrival.at);
         let mut departure = Departure {
             keyspace: id,

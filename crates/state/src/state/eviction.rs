@@ -234,6 +234,7 @@ impl Machine {
                 keyspace,
                 revision,
                 clock,
+                ttl_clock: clock,
                 hash,
                 history: &mut self.history,
                 claims: &mut self.claims,
@@ -289,20 +290,41 @@ impl Machine {
     /// "default", share the remainder equally. If a member with less memory joined and the caps no
     /// longer fit, each capped keyspace gets a proportional part.
     pub(super) fn distribute_cap(&mut self) {
-        let whole = self.effective_cap();
+        let cap_in_force = self.caps_within(self.effective_cap());
+        for keyspace in self.keyspaces.values_mut() {
+            keyspace.effective_cap =
+                cap_in_force(keyspace.cap).map(|cap| keyspace.after_surcharge(cap));
+        }
+    }
+
+    /// Maps a keyspace's own cap to its share, if all keyspaces together have this cap.
+    pub(super) fn caps_within(&self, whole: Option<u64>) -> impl Fn(u64) -> Option<u64> + use<> {
         let given = self.assigned_caps(None);
         let sharing = self.keyspaces.values().filter(|keyspace| keyspace.cap == 0).count() as u64;
-        for keyspace in self.keyspaces.values_mut() {
-            keyspace.effective_cap = match (whole, keyspace.cap) {
-                (None, cap) => Some(cap).filter(|cap| *cap > 0),
-                (Some(whole), 0) => Some((whole - given.min(most_given(whole))) / sharing),
-                (Some(whole), cap) if given <= most_given(whole) => Some(cap),
-                (Some(whole), cap) => {
-                    let part = u128::from(cap) * u128::from(most_given(whole)) / u128::from(given);
-                    Some(part as u64)
-                }
-            };
+        move |cap| match (whole, cap) {
+            (None, cap) => Some(cap).filter(|cap| *cap > 0),
+            (Some(whole), 0) => Some((whole - given.min(most_given(whole))) / sharing),
+            (Some(whole), cap) if given <= most_given(whole) => Some(cap),
+            (Some(whole), cap) => {
+                let part = u128::from(cap) * u128::from(most_given(whole)) / u128::from(given);
+                Some(part as u64)
+            }
         }
+    }
+
+    /// Whether this budget would lower no keyspace's cap below its keys.
+    pub fn fits_budget(&self, budget: u64) -> bool {
+        self.evicted_by(budget).next().is_none()
+    }
+
+    /// The keyspaces whose cap this budget would lower below their keys.
+    pub fn evicted_by(&self, budget: u64) -> impl Iterator<Item = u32> {
+        let share = self.caps_within(Some(budget));
+        let is_lower = self.effective_cap().is_none_or(|present| budget < present);
+        self.keyspaces.iter().filter_map(move |(id, keyspace)| {
+            let needed = keyspace.bytes().min(keyspace.effective_cap.unwrap_or(u64::MAX));
+            (is_lower && keyspace.after_surcharge(share(keyspace.cap)?) < needed).then_some(*id)
+        })
     }
 
     /// The largest cap that one more keyspace can have without evictions; `None` if there is no cap
@@ -311,7 +333,8 @@ impl Machine {
         let (whole, given) = (self.effective_cap()?, self.assigned_caps(None));
         // Keyspaces without a cap have equal shares of the rest, so the largest one counts.
         let sharing = || self.keyspaces.values().filter(|keyspace| keyspace.cap == 0);
-        let shared = sharing().map(Keyspace::bytes).max().unwrap_or(0) * sharing().count() as u64;
+        let largest = sharing().map(|keyspace| keyspace.bytes().saturating_add(keyspace.surcharge));
+        let shared = largest.max().unwrap_or(0).saturating_mul(sharing().count() as u64);
         Some(most_given(whole).min(whole.saturating_sub(shared)).saturating_sub(given))
     }
 

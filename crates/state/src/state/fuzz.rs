@@ -48,6 +48,7 @@ pub(super) const BYTES_PER_BYTE: usize = 512;
 const GOLDEN: &str = concat!(
     include_str!("../../tests/state/golden/codec-v1.txt"),
     include_str!("../../tests/state/golden/move-v1.txt"),
+    include_str!("../../tests/state/golden/table-v3.txt"),
 );
 
 /// The records of a golden file whose names begin with `prefix`.
@@ -185,7 +186,7 @@ fn run_changes(input: &[u8]) -> bool {
 
 fn tables() -> Vec<Vec<u8>> {
     let tables = MACHINES.iter().filter_map(Machine::shard_table);
-    tables.map(|table| encode_table(table).into()).collect()
+    tables.map(|table| encode_table(table).into()).chain(golden("table")).collect()
 }
 
 fn run_table(input: &[u8]) -> bool {

@@ -27,6 +27,7 @@ use super::{
     keyspace::{Keyspace, versioned},
     map::Record,
     partition,
+    trimmed::{TrimmedKey, TrimmedKeys},
 };
 
 /// Changes in a chunk. A chunk that a frozen copy shares is copied before it changes.
@@ -184,6 +185,14 @@ impl WatchedRange {
         Extent::range(&self.prefix, &self.start, &self.end)
     }
 
+    /// Whether a watch of these keys would have reported a change that the history has dropped.
+    pub(super) fn has_missed(&self, &TrimmedKey { keyspace, key, .. }: &TrimmedKey<'_>) -> bool {
+        if key.is_empty() {
+            return keyspace == self.keyspace;
+        }
+        self.has(keyspace, key) && self.partitions.is_none_or(|only| only.has(partition(key)))
+    }
+
     fn has(&self, keyspace: u32, key: &[u8]) -> bool {
         self.keyspace == keyspace
             && key.starts_with(&self.prefix)
@@ -221,6 +230,8 @@ pub(super) struct History {
     bytes: u64,
     /// The position of the last change that is no longer here.
     floor: Position,
+    /// The keys of the last changes up to it.
+    trimmed: TrimmedKeys,
     /// The highest limit that the end of this entry can have, if it is known.
     most: Option<u64>,
     /// The bytes that were added above that since the last [`Self::shed`].
@@ -239,7 +250,11 @@ impl Dismantle for Vec<Changes> {
 impl History {
     /// An empty history that begins after a position.
     pub(super) fn from(floor: Position) -> Self {
-        Self { floor, ..Self::default() }
+        Self { floor, trimmed: TrimmedKeys::from(floor), ..Self::default() }
+    }
+
+    pub(super) fn trimmed(&self) -> &TrimmedKeys {
+        &self.trimmed
     }
 
     pub(super) fn floor(&self) -> Position {
@@ -351,10 +366,20 @@ impl History {
             if chunk.is_empty() {
                 self.chunks.pop_front();
             }
-            self.floor = first.as_ref().map_or(self.floor, |first| first.at);
+            if let Some(change @ &KeyChange { at, keyspace, .. }) = first.as_ref() {
+                self.floor = at;
+                self.trimmed.push(TrimmedKey { at, keyspace, key: change.key() });
+            }
             self.removed(first);
         }
         self.excess = 0;
+    }
+
+    /// Forgets the changes up to and including a revision.
+    pub(super) fn trim_through(&mut self, revision: u64) {
+        let later = self.iter().rev().take_while(|change| change.at.revision > revision);
+        let kept = later.map(KeyChange::counted).sum();
+        self.trim(kept);
     }
 
     fn removed(&mut self, change: Option<KeyChange>) {

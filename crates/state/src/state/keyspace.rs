@@ -78,6 +78,8 @@ pub(super) struct Keyspace {
     pub(super) name: Arc<str>,
     /// The configured cap in bytes; 0 for none.
     pub(super) cap: u64,
+    /// The bytes of its cap that pay for the allocator's rounding: see `surcharge`.
+    pub(super) surcharge: u64,
     pub(super) policy: Policy,
     /// Dropped keyspaces are invisible and are emptied in slices.
     pub(super) dropped: bool,
@@ -125,6 +127,7 @@ impl Keyspace {
             name: name.into(),
             cap,
             policy,
+            surcharge: 0,
             dropped: false,
             standing: Standing::Served,
             arrival: Arrival::default(),
@@ -246,10 +249,22 @@ impl Keyspace {
 
     /// How many keys of the scope have expired, and are still here.
     pub(super) fn count_expired(&self, clock: UnixMillis) -> u64 {
-        let expired = |trees: &Trees| {
-            trees.deadlines.iter().take_while(|record| !is_live(record, clock)).count() as u64
-        };
-        self.trees_in(self.scope()).map(expired).sum()
+        self.expired(clock).count() as u64
+    }
+
+    /// The records of these keys.
+    pub(super) fn expired(&self, clock: UnixMillis) -> impl Iterator<Item = &Record> {
+        self.trees_in(self.scope()).flat_map(move |trees| {
+            trees.deadlines.iter().take_while(move |record| !is_live(record, clock))
+        })
+    }
+
+    /// The hashes of the scope that still have an expired field.
+    pub(super) fn with_expired_fields(&self, clock: UnixMillis) -> impl Iterator<Item = &Record> {
+        self.trees_in(self.scope()).flat_map(move |trees| {
+            let due = trees.field_deadlines.iter().take_while(move |due| !is_live(due, clock));
+            due.filter_map(|due| trees.map.get(due.key()))
+        })
     }
 
     /// All records, including expired ones and those outside of the scope. They are in key order

@@ -280,6 +280,8 @@ impl Machine {
             feature_level: self.feature_level,
             revision: self.revision,
             clock: self.clock,
+            ttl_clock: self.clock,
+            hides_fields: false,
         })
     }
 

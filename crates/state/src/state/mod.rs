@@ -34,6 +34,7 @@ mod changes;
 pub mod codec;
 mod collections;
 mod command;
+mod disk_use;
 mod elements;
 mod eviction;
 mod fields;
@@ -54,6 +55,7 @@ mod membership;
 mod operation;
 mod operations;
 mod optimistic_txn;
+mod overdue;
 mod partitions;
 mod sessions;
 mod shards;
@@ -61,12 +63,15 @@ mod sizes;
 mod snapshot;
 mod staged;
 mod stream;
+mod surcharge;
 mod touches;
+mod trimmed;
 mod victims;
 mod view;
 
 pub use codec::DecodeError;
 pub use command::*;
+pub use disk_use::DiskUse;
 pub use elements::{
     CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, Score, ScoreRule, Span,
     Summary, Take, Wanted,
@@ -87,15 +92,17 @@ pub use machine::Machine;
 pub use membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operation::Operation;
 pub use operations::{
-    Compare, HashEdit, HashedReadSet, Relocated, Relocation, TableChange, Test, TouchCondition,
-    Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields, hash_of_key,
+    Compare, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation, TableChange, Test,
+    TouchCondition, Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields, hash_of_key,
 };
 pub use optimistic_txn::OptimisticTxn;
 pub use partitions::*;
 pub use shards::{
-    CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable, layout,
+    CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable,
+    TOMBSTONE_LEVEL, layout,
 };
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};
 pub use stream::{EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry};
+pub use surcharge::KeyspaceRounding;
 pub use touches::{Extent, Right, Touched};
 pub use view::{OwnedEntry, Range, ScanCursor, View, ViewEntry};

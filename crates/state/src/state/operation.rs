@@ -425,6 +425,17 @@ operations! { $
     /// The smallest memory budget of all members, in bytes; 0 if no member has one. Only the leader
     /// proposes this.
     Leaders, level 1, number 16: SetBudget(bytes: u64);
+    /// Forget the changes up to this revision, whose old values take space in every snapshot. Only
+    /// the leader proposes this, while disks are full.
+    Leaders, level 5, number 38: TrimHistory(revision: u64);
+    /// Lower the cap in force of a keyspace, so that it pays for the allocator's rounding of its
+    /// keys. Only the leader proposes this.
+    Leaders, level 5, number 39: SetSurcharge {
+        /// The id of the keyspace.
+        keyspace: u32,
+        /// The bytes to take from its cap, in place of an earlier surcharge.
+        bytes: u64,
+    };
     /// Raise the feature level, because every member now supports it. Only the leader proposes
     /// this.
     Leaders, level 1, number 17: RaiseLevel(level: u32);
@@ -550,7 +561,7 @@ impl Operation {
     }
 
     /// The feature level that it needs.
-    pub(super) fn level(&self) -> u32 {
+    pub fn level(&self) -> u32 {
         ask!(self, row =>
             keys: row.level_in_table().max(row.level_of_parts()),
             groups: row.level(),

@@ -372,8 +372,9 @@ impl OptimisticTxn {
     }
 
     /// The time from which times to live count.
+    #[allow(clippy::misnamed_getters, reason = "commands need only this one of the clocks")]
     pub fn clock(&self) -> UnixMillis {
-        self.view.clock
+        self.view.ttl_clock
     }
 
     /// The transaction that has the same effect if nothing changed meanwhile; `None` if the
@@ -434,8 +435,12 @@ fn ignores_before(operation: &Operation) -> bool {
 impl View {
     /// Takes over a key of another view.
     fn take_key(&mut self, from: &Self, key: &Bytes) {
-        if let Some(record) = from.keyspace.live(key, self.clock) {
+        if let Some(record) = from.keyspace.get(key).filter(|record| from.shows(record)) {
             self.keyspace.take_over(record, &from.keyspace);
+            if let Some(fields) = from.remaining_fields(record) {
+                let deadline = record.deadline().map(UnixMillis);
+                self.keyspace.put_elements(key, fields, record.version(), deadline);
+            }
         }
     }
 
@@ -462,13 +467,14 @@ impl View {
         // Nobody sees the copy's hash and history.
         let mut hash = EntryHash::new(0, LogPosition::default(), EntryKind::Commands);
         let mut history = History::default();
-        let Self { id, keyspace, claims, feature_level, revision, clock, .. } = self;
+        let Self { id, keyspace, claims, feature_level, revision, clock, ttl_clock, .. } = self;
         let claimed = claims.bytes();
         let done = run(&mut Change {
             id: *id,
             keyspace,
             revision,
             clock: *clock,
+            ttl_clock: *ttl_clock,
             hash: &mut hash,
             history: &mut history,
             claims,

@@ -21,7 +21,12 @@ pub struct View {
     pub(super) claims: Leases,
     pub(super) feature_level: u32,
     pub(super) revision: u64,
+    /// Decides which keys exist.
     pub(super) clock: UnixMillis,
+    /// The time from which a transaction counts TTLs.
+    pub(super) ttl_clock: UnixMillis,
+    /// Whether the clock is ahead of the state, which has not removed the expired fields.
+    pub(super) hides_fields: bool,
 }
 
 /// A range of keys: all that begin with `prefix` and lie between the bounds.
@@ -79,7 +84,19 @@ impl View {
 
     /// The same keys at another time. All pages of a scan use the time of its first page.
     pub fn at(self, clock: UnixMillis) -> Self {
-        Self { clock, ..self }
+        Self { clock, ttl_clock: clock, ..self }
+    }
+
+    /// The same keys, for a transaction that counts TTLs from `now`. No key expires by that time:
+    /// other reads would still find it.
+    #[must_use]
+    pub fn counting_ttls_from(self, now: UnixMillis) -> Self {
+        Self { ttl_clock: now.max(self.clock), ..self }
+    }
+
+    /// The keys that have expired, and that the state has not removed yet.
+    pub fn expired(&self) -> impl Iterator<Item = ViewEntry<'_>> {
+        self.keyspace.expired(self.clock).chain(self.emptied_hashes()).map(ViewEntry)
     }
 
     /// The number of keys. Expired ones count until the state removes them.
@@ -91,15 +108,14 @@ impl View {
     pub fn any(&self, mut random: impl FnMut(usize) -> usize) -> Option<ViewEntry<'_>> {
         /// Few keys have expired and are still there.
         const TRIES: usize = 1000;
-        let any = (0..TRIES).find_map(|_| {
-            self.keyspace.any(&mut random).filter(|record| is_live(record, self.clock))
-        });
+        let any = (0..TRIES)
+            .find_map(|_| self.keyspace.any(&mut random).filter(|record| self.shows(record)));
         any.map(ViewEntry).or_else(|| self.range(Range::default()).next())
     }
 
     /// The elements of a key; `None` for a string or a packed hash.
     pub fn elements(&self, entry: &ViewEntry<'_>) -> Option<Cow<'_, Elements>> {
-        self.keyspace.elements(entry.0)
+        self.remaining_fields(entry.0).map(Cow::Owned).or_else(|| self.keyspace.elements(entry.0))
     }
 
     /// All keys, in key order within each partition. The iterator retains only those that are
@@ -112,7 +128,14 @@ impl View {
 
     /// One key.
     pub fn get(&self, key: &[u8]) -> Option<Versioned> {
-        self.keyspace.live(key, self.clock).map(versioned)
+        self.keyspace.get(key).filter(|record| self.shows(record)).map(versioned)
+    }
+
+    /// One key, and its elements unless it is a string or a packed hash.
+    pub fn get_with_elements(&self, key: &[u8]) -> (Option<Versioned>, Option<Elements>) {
+        let record = self.keyspace.get(key).filter(|record| self.shows(record));
+        let elements = record.and_then(|record| self.elements(&ViewEntry(record)));
+        (record.map(versioned), elements.map(Cow::into_owned))
     }
 
     /// The keys of a range in key order, from either end. Values are not copied until an entry is
@@ -137,9 +160,8 @@ impl View {
         {
             end = Bound::Excluded(after);
         }
-        let clock = self.clock;
         let found = (!is_empty(start, end)).then(|| self.keyspace.range(start, end));
-        found.into_iter().flatten().filter(move |record| is_live(record, clock)).map(ViewEntry)
+        found.into_iter().flatten().filter(|record| self.shows(record)).map(ViewEntry)
     }
 
     /// The keys after a cursor, each with the cursor after it. Those that have been in their
@@ -147,11 +169,11 @@ impl View {
     /// shard, so a scan finds each key that was there all the time: exactly once, unless the
     /// keyspace was being divided.
     pub fn after(&self, cursor: ScanCursor) -> impl Iterator<Item = (ViewEntry<'_>, ScanCursor)> {
-        let (clock, (from, order)) = (self.clock, cursor.position());
+        let (from, order) = cursor.position();
         let places = self.keyspace.places(self.keyspace.scope()).filter(move |one| *one >= from);
         places.flat_map(move |place| {
             let before = if place == from && order > 0 { order } else { u64::MAX };
-            let live = self.keyspace.before(place, before).filter(move |one| is_live(one, clock));
+            let live = self.keyspace.before(place, before).filter(|one| self.shows(one));
             live.map(move |record| (ViewEntry(record), ScanCursor::after(place, record.order())))
         })
     }

@@ -151,6 +151,9 @@ fn of_the_cluster() -> impl Strategy<Value = Operation> {
         any::<(u64, bool)>().prop_map(|(cap, evict)| Operation::SetLimits { cap, evict }),
         any::<u64>().prop_map(Operation::SetBudget),
         any::<u64>().prop_map(Operation::RaiseRevision),
+        any::<u64>().prop_map(Operation::TrimHistory),
+        any::<(u32, u64)>()
+            .prop_map(|(keyspace, bytes)| Operation::SetSurcharge { keyspace, bytes }),
         of_claims(),
         any::<u32>().prop_map(Operation::RaiseLevel),
     ]
@@ -336,6 +339,7 @@ proptest! {
             Operation::CreateKeyspace { .. }
             | Operation::SetKeyspace { .. }
             | Operation::SetLimits { .. }
+            | Operation::SetSurcharge { .. }
             | Operation::SetBudget(_) => MAX_KEYSPACES,
             _ => 1,
         });

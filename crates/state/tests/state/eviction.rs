@@ -597,3 +597,16 @@ fn a_draft_refuses_the_write_that_is_too_much() {
     let txn = draft.into_txn().unwrap();
     assert_eq!((txn.then.len(), txn.compares.len()), (MAX_TXN_OPERATIONS, 0));
 }
+
+#[test]
+fn a_surcharge_lowers_one_cap_by_at_most_a_quarter_and_survives_a_restart() {
+    let mut machine = pressed_machine(open_machine());
+    apply_one(&mut machine, Operation::RaiseLevel(5));
+    for (bytes, cap) in [(300, 3700), (u64::MAX, 3000), (0, 4000)] {
+        apply_one(&mut machine, Operation::SetSurcharge { keyspace: 1, bytes });
+        for machine in [&machine, &restore(&sections(&machine)).unwrap()] {
+            let caps: Vec<_> = machine.keyspaces().iter().map(|info| info.effective_cap).collect();
+            assert_eq!(caps, [11_000, cap, 5000]);
+        }
+    }
+}

@@ -320,6 +320,8 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
         ("command-set-budget", Operation::SetBudget(1 << 33)),
         ("command-raise-level", Operation::RaiseLevel(2)),
         ("command-raise-revision", Operation::RaiseRevision(1 << 40)),
+        ("command-trim-history", Operation::TrimHistory(1 << 40)),
+        ("command-set-surcharge", Operation::SetSurcharge { keyspace: 1, bytes: 300 }),
     ];
     let all = all.into_iter().chain(on_elements());
     all.into_iter()

@@ -24,3 +24,4 @@ mod spread;
 mod spread_golden;
 mod staged;
 mod support;
+mod tombstones;

@@ -108,7 +108,7 @@ proptest! {
         // The history shrinks to a few changes.
         apply_one(&mut one, Operation::SetBudget(1 << 20));
         apply(&mut one, 0, vec![set("filler", ""); 1000]);
-        let (mut other, mut pass, mut moved) = (one.clone(), Defragmentation::default(), 0);
+        let (mut other, mut pass, mut moved) = (one.clone(), Defragmentation::new(4096), 0);
         let mut meanwhile = meanwhile.chunks(10);
         while let Some(old) = one.defragment(&mut pass) {
             moved += old.bytes();
@@ -159,7 +159,7 @@ fn a_state_without_its_keys_answers_no_query() {
 #[test]
 fn defragmentation_copies_no_record_that_the_history_shares() {
     let moved = |machine: &mut Machine| {
-        let mut pass = Defragmentation::default();
+        let mut pass = Defragmentation::new(4096);
         std::iter::from_fn(|| machine.defragment(&mut pass)).map(|old| old.bytes()).sum::<u64>()
     };
     let (mut machine, value) = (machine(PACKED_LEVEL), "v".repeat(2000));
@@ -168,4 +168,20 @@ fn defragmentation_copies_no_record_that_the_history_shares() {
     assert_eq!(moved(&mut machine), 0);
     apply(&mut machine, 0, vec![set("filler", ""); 1000]);
     assert!(moved(&mut machine) > 100 * 2000);
+}
+
+#[test]
+fn defragmentation_moves_the_records_that_share_pages() {
+    for page_bytes in [4096, 16_384, 65_536] {
+        for (pages, is_moved) in [(3, true), (5, false)] {
+            let (mut machine, bytes) = (machine(PACKED_LEVEL), pages * page_bytes);
+            apply_one(&mut machine, Operation::SetBudget(1 << 20));
+            apply_one(&mut machine, set("key", &"v".repeat(bytes)));
+            apply(&mut machine, 0, vec![set("filler", ""); 1000]);
+            let mut pass = Defragmentation::new(page_bytes);
+            let slices = std::iter::from_fn(|| machine.defragment(&mut pass));
+            let moved: u64 = slices.map(|old| old.bytes()).sum();
+            assert_eq!(moved > bytes as u64, is_moved, "{pages} pages of {page_bytes} bytes");
+        }
+    }
 }

@@ -15,7 +15,7 @@ use crate::support::{
 
 pub(crate) const DIVIDE: ShardStep = ShardStep::Divide { keyspace: 0, splits_multi: false };
 
-fn apply(machine: &mut Machine, now: i64, operation: Operation) -> Outcome {
+pub(crate) fn apply(machine: &mut Machine, now: i64, operation: Operation) -> Outcome {
     apply_commands(machine, stamp(now), vec![Command::new(operation)]).remove(0).outcome
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn done(machine: &mut Machine, operation: Operation) {
     assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
 }
 
-fn learn(machine: &mut Machine, from: &Machine) {
+pub(crate) fn learn(machine: &mut Machine, from: &Machine) {
     done(machine, Operation::Step(ShardStep::Learn(Box::new(from.told().unwrap()))));
 }
 

@@ -164,6 +164,15 @@ pub enum Kind {
         /// The number of refusals since the last such event.
         count: u64,
     },
+    /// The memory limit of a member has lowered the usable memory. The leader records it.
+    UsableMemoryLowered {
+        /// The member's name.
+        member: String,
+        /// Its memory limit.
+        memory_limit_bytes: u64,
+        /// The usable memory of the cluster from now on.
+        usable_bytes: u64,
+    },
     /// A keyspace reached its cap and began to evict keys.
     EvictionStarted {
         /// Its name.
@@ -330,6 +339,11 @@ impl Kind {
                 let requests = if *count == 1 { "request" } else { "requests" };
                 format!("refused {count} {requests} at the limit {limit}")
             }
+            Self::UsableMemoryLowered { member, memory_limit_bytes, usable_bytes } => format!(
+                "node {member} lowers the usable memory to {}, because its memory limit is {}",
+                size(*usable_bytes),
+                size(*memory_limit_bytes)
+            ),
             Self::EvictionStarted { keyspace } => {
                 format!("keyspace {keyspace} is at its cap and begins to evict keys")
             }
@@ -539,6 +553,11 @@ mod tests {
             Kind::EventsLost { count: 12 },
             Kind::HistoryDamaged { error: "a page has the wrong checksum".into() },
             Kind::KeyspaceLost { keyspace: "jobs".into(), partitions: None },
+            Kind::UsableMemoryLowered {
+                member: member(),
+                memory_limit_bytes: 256 << 20,
+                usable_bytes: 105 << 20,
+            },
         ]
     }
 

@@ -9,6 +9,9 @@
 //! but still serves reads, votes and applies entries. Writes resume once the free space is slightly
 //! above the watermark.
 //!
+//! Only a snapshot turns deleted data into free space. So the space for the next snapshot never
+//! counts as free, and writes stop while a snapshot still fits.
+//!
 //! The reserve is a small file with allocated blocks. It is deleted when less than its size is
 //! free, so that small files such as the identity and the vote can still be written. It is created
 //! again when space allows.
@@ -110,6 +113,9 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
 /// Returns the free bytes for [`SpaceWatch`]. Tests replace it.
 pub type SpaceProbe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 
+/// A snapshot of up to this size fits into the reserve, and may exceed a [`DiskLimit`].
+const TINY_SNAPSHOT_BYTES: u64 = 256 * 1024;
+
 /// Watches the free space of a data directory.
 pub struct SpaceWatch {
     dir: PathBuf,
@@ -119,14 +125,29 @@ pub struct SpaceWatch {
     ample: AtomicBool,
     /// The expected size of the snapshot that is being written, in bytes; 0 for none.
     expected: AtomicU64,
+    /// The size that a snapshot of the present state would have.
+    next_snapshot: AtomicU64,
+    /// The free bytes at the last check, without those that the snapshot in progress will take.
+    unclaimed: AtomicU64,
+    /// The same, without those of the next snapshot.
+    free: AtomicU64,
 }
 
 impl SpaceWatch {
     /// Creates a watch and makes the first check.
     pub fn new(dir: &Path, policy: SpacePolicy, probe: SpaceProbe) -> Self {
         let (ok, ample) = (AtomicBool::new(true), AtomicBool::new(true));
-        let watch =
-            Self { dir: dir.to_owned(), policy, probe, ok, ample, expected: AtomicU64::new(0) };
+        let watch = Self {
+            dir: dir.to_owned(),
+            policy,
+            probe,
+            ok,
+            ample,
+            expected: AtomicU64::new(0),
+            next_snapshot: AtomicU64::new(0),
+            unclaimed: AtomicU64::new(u64::MAX),
+            free: AtomicU64::new(u64::MAX),
+        };
         watch.check();
         watch
     }
@@ -143,6 +164,41 @@ impl SpaceWatch {
     /// Otherwise writes could take the space that the snapshot needs later.
     pub fn expect_snapshot(&self, bytes: u64) {
         self.expected.store(bytes, Relaxed);
+    }
+
+    /// Keeps space for a snapshot of the present state, which has about `bytes`.
+    pub fn reserve_for_snapshot(&self, bytes: u64) {
+        self.next_snapshot.store(bytes, Relaxed);
+    }
+
+    /// The bytes that the snapshot in progress, or else the next one, will still take.
+    fn reserved(&self) -> u64 {
+        let bytes = self.expected.load(Relaxed).max(self.next_snapshot.load(Relaxed));
+        bytes.saturating_sub(snapshot::unfinished_bytes(&self.dir))
+    }
+
+    /// Whether the free space is above the watermark, if that of the next snapshot counts as free.
+    pub fn is_above_watermark(&self) -> bool {
+        self.unclaimed.load(Relaxed) >= self.policy.watermark
+    }
+
+    /// Whether the log may grow by entries that remove data. They may use most of the watermark.
+    pub fn allows_removals(&self) -> bool {
+        self.unclaimed.load(Relaxed) >= self.policy.watermark / 4
+    }
+
+    /// The bytes that can be written without coming near the watermark, as of the last check.
+    pub fn headroom(&self) -> u64 {
+        self.free.load(Relaxed).saturating_sub(self.policy.watermark / 4 * 5)
+    }
+
+    /// Whether a snapshot of `bytes` fits while writes are refused. It needs a smaller margin then,
+    /// and nothing else frees space.
+    pub fn barely_fits(&self, bytes: u64) -> bool {
+        if bytes <= TINY_SNAPSHOT_BYTES {
+            return free_bytes(&self.dir).is_ok_and(|free| free >= 2 * TINY_SNAPSHOT_BYTES);
+        }
+        self.leaves(bytes.min(self.policy.watermark / 4), bytes)
     }
 
     /// Whether there is room for more than writes. Otherwise files that only save time must go,
@@ -168,6 +224,11 @@ impl SpaceWatch {
         self.leaves(2 * self.policy.watermark, bytes)
     }
 
+    /// Whether there is room for more than writes beside a file of `bytes` and the next snapshot.
+    pub fn is_ample_beside(&self, bytes: u64) -> bool {
+        self.is_ample_after(bytes.saturating_add(self.reserved().saturating_sub(self.pending())))
+    }
+
     /// Whether `least` bytes stay free after writing `bytes`.
     fn leaves(&self, least: u64, bytes: u64) -> bool {
         let needed = bytes.saturating_add(least).saturating_add(self.pending());
@@ -180,7 +241,9 @@ impl SpaceWatch {
         // A failed query says nothing about the free space. If the disk is broken, the next sync
         // fails.
         let Ok(unused) = (self.probe)(&self.dir) else { return };
-        let free = unused.saturating_sub(self.pending());
+        let free = unused.saturating_sub(self.reserved());
+        self.free.store(free, Relaxed);
+        self.unclaimed.store(unused.saturating_sub(self.pending()), Relaxed);
         let SpacePolicy { watermark, reserve } = self.policy;
         self.ample.store(free >= 2 * watermark, Relaxed);
         let was_ok = self.ok();

@@ -392,7 +392,7 @@ impl Log {
     /// # Errors
     /// The file cannot be created.
     pub fn scratch_file(&self, bytes: u64) -> io::Result<Option<File>> {
-        if !self.inner.shared.space.is_ample_after(bytes) {
+        if !self.inner.shared.space.is_ample_beside(bytes) {
             return Ok(None);
         }
         let path = layout::scratch(&self.inner.dir);
@@ -410,6 +410,17 @@ impl Log {
     /// Keeps space for a snapshot of about `bytes` that is being written; 0 when it is finished.
     pub fn expect_snapshot(&self, bytes: u64) {
         self.inner.shared.space.expect_snapshot(bytes);
+    }
+
+    /// The free space of the data directory.
+    pub fn space(&self) -> &SpaceWatch {
+        &self.inner.shared.space
+    }
+
+    /// How many more bytes of data the disk can hold. Each byte may be in the log, in the newest
+    /// snapshot and in the next one.
+    pub fn data_capacity(&self) -> u64 {
+        self.space().headroom().saturating_add(self.inner.shared.spares.surplus_bytes()) / 3
     }
 
     /// For how long the disk of the data directory has hung. `None` while it works.

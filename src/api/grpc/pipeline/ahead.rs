@@ -21,7 +21,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Input, State, broken};
+use super::{Input, Received, State};
 use crate::error::Error;
 
 /// How often to check whether the transport still asks for responses.
@@ -81,11 +81,14 @@ impl State {
                 return false;
             }
             match self.requests.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(request))) if is_open => self.receive(request),
+                // From now on, it counts towards the response budget.
+                Poll::Ready(Some(Ok(received))) if is_open => {
+                    self.receive(Received { memory: None, ..received })
+                }
                 // Nothing more is accepted.
                 Poll::Ready(Some(Ok(_))) => {}
-                Poll::Ready(Some(Err(status))) if is_open => {
-                    self.input = Input::Failed(broken(&status));
+                Poll::Ready(Some(Err(error))) if is_open => {
+                    self.input = Input::Failed(error);
                 }
                 Poll::Ready(None) if is_open => self.input = Input::Closed,
                 Poll::Ready(_) | Poll::Pending => return true,

@@ -18,11 +18,14 @@ use crate::{
     },
     service::{Completed, Ctx, Overflow, Request, RequestBatch, WorkBudget, Write, wrong_outcome},
     state::{MAX_BATCH_BYTES, Outcome},
+    threshold,
     time::UnixMillis,
 };
 
-/// The most bytes of values that one group of reads returns. A single value always fits.
-const MAX_READ_BYTES: usize = MAX_BATCH_BYTES;
+threshold! {
+    /// The most bytes of values that one group of reads returns. A single value always fits.
+    const MAX_READ_BYTES = MAX_BATCH_BYTES, at least 1;
+}
 
 /// A checked operation.
 #[derive(Debug)]
@@ -40,7 +43,7 @@ impl Operation {
         let write = |write: Result<Write>| write.map(Request::Write).map(Self::Request);
         let (method, operation) = match message {
             Some(Message::Get(request)) => {
-                (Method::Get, request.try_into().map(Request::Read).map(Self::Request))
+                (Method::Get, request.try_into().map(Request::read).map(Self::Request))
             }
             Some(Message::Set(request)) => (Method::Set, write(request.try_into())),
             Some(Message::Delete(request)) => (Method::Delete, write(request.try_into())),
@@ -50,7 +53,7 @@ impl Operation {
             Some(Message::Take(request)) => (Method::Take, write(request.try_into())),
             Some(Message::Move(request)) => (Method::Move, write(request.try_into())),
             Some(Message::Look(request)) => {
-                (Method::Look, request.try_into().map(Request::Read).map(Self::Request))
+                (Method::Look, request.try_into().map(Request::read).map(Self::Request))
             }
             Some(Message::Txn(request)) => (Method::Txn, write(request.try_into())),
             Some(Message::Batch(request)) => (Method::Batch, request.try_into().map(Self::Batch)),
@@ -75,7 +78,7 @@ impl Operation {
     /// The bytes of keys and values.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Request(Request::Read(read)) => read.key.len(),
+            Self::Request(Request::Read(request)) => request.read.key_bytes(),
             Self::Request(Request::Write(write)) => write.operation.payload_bytes(),
             Self::Batch(batch) => batch.bytes,
             Self::Invalid(_) => 0,
@@ -112,7 +115,7 @@ impl RunDone {
 /// Runs a group.
 pub(super) async fn run_group(api: Arc<Api>, group: RequestBatch, ctx: Ctx) -> RunDone {
     let (count, is_write) = (group.results(), group.is_write());
-    let mut bytes_left = MAX_READ_BYTES;
+    let mut bytes_left = MAX_READ_BYTES.get();
     let (overflow, work) = (Overflow::Defer, &mut WorkBudget::new(&api.admission.work));
     let done = api.frontend.execute_in_turn(group, &mut bytes_left, overflow, work, ctx).await;
     let mut done = match done {

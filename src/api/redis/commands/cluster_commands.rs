@@ -174,6 +174,8 @@ fn describe(
     let name = subcommand(arguments);
     let arity = |count| check_arity(&format!("cluster|{name}"), count, arguments);
     let all = || topology.cluster_shards(cluster, map);
+    // Only a node itself lists a node that is loading.
+    let loading = cluster.is_loading().then(|| cluster.node().id);
     let reply = match name.as_str() {
         "keyslot" => {
             arity(3)?;
@@ -183,8 +185,8 @@ fn describe(
             arity(3)?;
             return replicas(cluster, &all(), &arguments[2]);
         }
-        "slots" => slots(&all()),
-        "shards" => Reply::Array(all().iter().map(shard).collect()),
+        "slots" => slots(&all(), loading),
+        "shards" => Reply::Array(all().iter().map(|one| shard(one, loading)).collect()),
         "nodes" => {
             let lines = lines(cluster, &all());
             Reply::text(lines.into_iter().map(|line| line + "\n").collect())
@@ -270,7 +272,8 @@ async fn own_partition(
 ) -> Result<Option<View>, Error> {
     let only = PartitionSet::of(partition);
     let query = Query::Partitions { keyspace, partitions: Some(only) };
-    match client.node.frontend.query(query, client.ctx()).await.map(|answer| answer.found) {
+    let read = client.node.frontend.query_with(query, client.own_consistency(), client.ctx());
+    match read.await.map(|answer| answer.found) {
         Ok(Found::View(view)) => Ok(Some(view.within(only))),
         Ok(Found::NoKeyspace) => Err(Rejection::NoKeyspace.into()),
         Ok(_) => Err(wrong_answer()),
@@ -308,7 +311,7 @@ fn node_id(cluster_node: &ClusterNode) -> String {
 }
 
 /// Each range of slots, with its primary and the replicas.
-fn slots(all: &[ClusterShard]) -> Reply {
+fn slots(all: &[ClusterShard], loading: Option<u64>) -> Reply {
     let node = |cluster_node: &ClusterNode| {
         let (host, port) = (Reply::bulk(&*cluster_node.address.host), cluster_node.address.port);
         let more = Reply::Map(Vec::new());
@@ -324,7 +327,8 @@ fn slots(all: &[ClusterShard]) -> Reply {
     all.sort_by_key(|(range, _)| *range);
     let entry = |(range, shard): ([u16; 2], &ClusterShard)| {
         let range = range.into_iter().map(|slot| Reply::Integer(slot.into()));
-        Reply::Array(range.chain(shard.nodes.iter().map(node)).collect())
+        let replicas = shard.nodes[1..].iter().filter(|one| Some(one.id) != loading);
+        Reply::Array(range.chain(shard.nodes[..1].iter().chain(replicas).map(node)).collect())
     };
     Reply::Array(all.into_iter().map(entry).collect())
 }
@@ -334,10 +338,11 @@ fn map<const N: usize>(pairs: [(&str, Reply); N]) -> Reply {
 }
 
 /// An element of CLUSTER SHARDS.
-fn shard(shard: &ClusterShard) -> Reply {
+fn shard(shard: &ClusterShard, loading: Option<u64>) -> Reply {
     let node = |(at, cluster_node): (usize, &ClusterNode)| {
         let host = || Reply::bulk(&*cluster_node.address.host);
         let port = || Reply::Integer(cluster_node.address.port.into());
+        let health = if Some(cluster_node.id) == loading { "loading" } else { "online" };
         map([
             ("id", Reply::bulk(node_id(cluster_node))),
             // The same port speaks TLS.
@@ -347,7 +352,7 @@ fn shard(shard: &ClusterShard) -> Reply {
             ("endpoint", host()),
             ("role", Reply::bulk(if at == 0 { "master" } else { "replica" })),
             ("replication-offset", Reply::Integer(0)),
-            ("health", Reply::bulk("online")),
+            ("health", Reply::bulk(health)),
         ])
     };
     let slots = ranges(shard).flatten().map(|slot| Reply::Integer(slot.into()));

@@ -20,7 +20,7 @@ use crate::{
         },
         session::{caller::Caller, client::Client},
     },
-    service::KeyspaceName,
+    service::{Consistency, KeyspaceName},
 };
 
 /// The commands of this file.
@@ -173,7 +173,11 @@ pub(super) async fn database_of(
         return Ok((0, KeyspaceName::default()));
     }
     let name = database.to_string();
-    if client.keyspaces().await?.iter().any(|keyspace| keyspace.name == name) {
+    let mut known = client.keyspaces(client.consistency()).await?;
+    if known.iter().all(|keyspace| keyspace.name != name) && client.confirms_misses() {
+        known = client.keyspaces(Consistency::Linearizable).await?;
+    }
+    if known.iter().any(|keyspace| keyspace.name == name) {
         return Ok((database, name.try_into()?));
     }
     Err(match database < DATABASES {

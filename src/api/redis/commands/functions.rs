@@ -34,6 +34,7 @@ use crate::{
         values::{pattern::Pattern, rdb},
     },
     error::Error,
+    service::Consistency,
 };
 
 /// The commands of this file.
@@ -96,17 +97,17 @@ fn function<'a>(
 async fn compile(client: &Client, code: &[u8]) -> Result<Arc<Library>, Reply> {
     client.node.scripts.accept(code)?;
     let owner = (!client.node.access.allows_all(client.role())).then(|| client.role_name());
-    let library = Library::new(library::name_in(code)?, owner, code);
-    let functions = registered(client, &library).await?;
-    if functions.is_empty() {
+    let mut library = Library::new(library::name_in(code)?, owner, Bytes::copy_from_slice(code));
+    library.functions = registered(client, &library).await?;
+    if library.functions.is_empty() {
         return Err(Reply::error("ERR No functions registered"));
     }
-    Ok(Arc::new(Library { functions, ..library }))
+    Ok(Arc::new(library))
 }
 
 async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>, Reply> {
     let arguments = vec![Bytes::new()];
-    let text = library.script.clone();
+    let text = library.script();
     let plan =
         lua::plan(&Script { text, keys: Vec::new(), arguments, only_reads: true }, table::find);
     let Plan::Change(change) = plan else { return Ok(Vec::new()) };
@@ -134,7 +135,7 @@ async fn change(
     change: impl Fn(&Catalog, &mut Vec<Arc<Library>>) -> Result<(), Reply>,
 ) -> Result<(), Reply> {
     for _ in 0..MAX_ATTEMPTS {
-        let catalog = Catalog::for_administration(client).await?;
+        let catalog = Catalog::for_administration(client, Consistency::Linearizable).await?;
         let mut all = catalog.stored().cloned().collect();
         change(&catalog, &mut all)?;
         let writes = catalog.writes(all, client.node.frontend.feature_level())?;
@@ -219,7 +220,7 @@ async fn flush(client: &Client, options: &Arguments) -> Result<Reply, Reply> {
 /// several roles with the same name.
 async fn listed(client: &Client) -> Result<(Catalog, Vec<Arc<Library>>), Reply> {
     scripts::check_reader(client)?;
-    let catalog = Catalog::for_administration(client).await?;
+    let catalog = Catalog::for_administration(client, client.consistency()).await?;
     let listed = if catalog.owner.is_none() { catalog.visible() } else { catalog.in_effect() };
     let listed = listed.into_iter().cloned().collect();
     Ok((catalog, listed))

@@ -27,11 +27,14 @@ use crate::{
         CollectionQuery, CollectionResult, MAX_STAGED_BYTES, Score, ScoreRule, Span, ValueType,
         Wanted,
     },
+    threshold,
 };
 
 const SORTED_SET: ValueType = ValueType::SortedSet;
-/// How many members a search reads at once.
-const PAGE: usize = 256;
+threshold! {
+    /// How many members a search reads at once.
+    const PAGE = 256, at least 1;
+}
 
 /// The commands of this file.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -402,14 +405,15 @@ impl Search {
             let bound = |number: u64| Score::new(number as f64).unwrap_or_default();
             let (low, high) =
                 (Bound::Included(bound(range.start)), Bound::Excluded(bound(range.end)));
-            for skip in (0..).step_by(PAGE) {
+            for skip in (0..).step_by(PAGE.get()) {
                 if found.len() >= enough {
                     break;
                 }
                 let span = Span::Scores(low, high);
-                let wanted = Wanted::Elements { span, backwards: false, skip, most: PAGE as u64 };
+                let wanted =
+                    Wanted::Elements { span, backwards: false, skip, most: PAGE.get() as u64 };
                 let page = txn.query(key, &look(wanted), usize::MAX)?.elements;
-                let (is_last, missing) = (page.len() < PAGE, enough - found.len());
+                let (is_last, missing) = (page.len() < PAGE.get(), enough - found.len());
                 let inside = page.into_iter().filter_map(|(member, score)| {
                     Some((member, self.shape.distance(middle, place_of(score))?, score))
                 });

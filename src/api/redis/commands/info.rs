@@ -145,7 +145,7 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
                 ("pubsub_patterns", &patterns),
             ]),
         ),
-        ("Replication", Replication::of(client).info(node.cluster.is_cut_off())),
+        ("Replication", Replication::of(client).info(loading || node.cluster.is_cut_off())),
         ("CPU", processor_time().unwrap_or_default()),
         ("Cluster", lines([("cluster_enabled", &u8::from(client.port != Port::Usual))])),
         ("Keyspace", databases.collect()),

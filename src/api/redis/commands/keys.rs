@@ -20,7 +20,7 @@ use crate::{
             pattern::Pattern,
         },
     },
-    service::{ValuePart, budget},
+    service::{Consistency, ValuePart, budget},
     state::{
         Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, Range, Right,
         ScanCursor, Ttl, TxnOperation, ValueType, View, ViewEntry, validate_key,
@@ -330,7 +330,8 @@ fn flushall<'a>(
     async move {
         check_flush(arguments)?;
         // Other keyspaces belong to others: SELECT cannot reach them.
-        let keyspaces = client.keyspaces().await?.into_iter().map(|keyspace| keyspace.name);
+        let keyspaces = client.keyspaces(Consistency::Linearizable).await?;
+        let keyspaces = keyspaces.into_iter().map(|keyspace| keyspace.name);
         let numbers = keyspaces.filter(|name| number(name.as_bytes()).is_some());
         let all: Vec<_> =
             std::iter::once(DEFAULT_KEYSPACE_NAME.to_owned()).chain(numbers).collect();

@@ -12,7 +12,7 @@ use crate::{
         node::wait_queues::Ticket,
         planning::{
             command::{Command, Flag, Run},
-            wait::Wait,
+            wait::{After, Wait},
         },
         protocol::reply::Reply,
         session::client::TIMEOUT,
@@ -100,6 +100,9 @@ impl Handler<'_> {
                 Err(error) => error.into(),
             });
         }
+        // XREAD meets its consistency level once: in the search for `$`, or else in its first look.
+        // The log checks what any other command finds.
+        let mut needs_level = wait.wants() == 0 && !wait.after().contains(&After::End);
         if let Err(error) = self.client.note_ends_anywhere(&mut wait).await {
             return Ok(error.into());
         }
@@ -120,15 +123,20 @@ impl Handler<'_> {
             if self.node.pauses.stops(true) {
                 self.pause(true).await?;
             }
-            let consistency = match is_last_look {
+            let consistency = match needs_level || is_last_look {
                 true => self.client.own_consistency(),
                 false => Consistency::LOCAL,
             };
             match self.take_in_turn(&wait, Some(&ticket), consistency).await? {
                 Ok(Some(found)) => return Ok(found),
-                Ok(None) => {}
+                Ok(None) => needs_level = false,
                 // Nothing was taken, and the next leader will be there soon.
                 Err(Error::Unavailable(_) | Error::NotLeader { .. }) if !is_last_look => {}
+                // A pop is a write, which a new member takes while it catches up.
+                Err(Error::Starting(_))
+                    if wait.wants() > 0
+                        && self.node.cluster.leader().is_some()
+                        && !is_last_look => {}
                 Err(error) => return Ok(error.into()),
             }
             if is_last_look {

@@ -272,7 +272,9 @@ impl Handler<'_> {
     /// Whether the leader should run a command: it must read before it writes, or follows one that
     /// does.
     fn goes_to_leader(&self, plan: &Plan, origin: &Origin<'_>, writes: bool) -> bool {
-        let follows = self.for_leader.needs_leader();
+        // A local read must not fail with the write before it.
+        let stays = || !writes && self.client.has_local_reads() && self.node.cluster.is_cut_off();
+        let follows = self.for_leader.needs_leader() && !stays();
         let goes = match plan {
             Plan::Publish(_) => false,
             Plan::Change(_) => writes || follows,

@@ -39,11 +39,12 @@ impl Handler<'_> {
                 self.timer.start();
                 // Neighbouring reads that arrived together share a read index. A command between
                 // them may have seen a later state than this node has.
-                let (only_reads, arrivals) = (!origin.1, self.wire.arrivals);
+                let (only_reads, arrivals) =
+                    (!origin.1 && !origin.0.is_watched(), self.wire.arrivals);
                 let shares = self.confirmed_read.take() == Some((self.commands - 1, arrivals));
                 self.client.read_index = match (only_reads, shares) {
                     (true, true) => ReadIndex::Shared,
-                    (true, false) => ReadIndex::Quorum,
+                    (true, false) => ReadIndex::ByLevel,
                     (false, _) => ReadIndex::Own,
                 };
                 let mut work = self.client.work();
@@ -69,6 +70,7 @@ impl Handler<'_> {
             }
             Plan::Publish(published) => {
                 self.settle_pipeline().await?;
+                Box::pin(self.node.channels.pace_publisher(&published)).await;
                 self.timer.start();
                 let reply = self.client.publish(&published);
                 self.reply(reply.unwrap_or_else(|error| error));
@@ -212,7 +214,7 @@ impl Handler<'_> {
             if self.wire.is_over() {
                 self.pipeline.refuse(group, &unread());
             } else {
-                let (frontend, weight) = (&self.node.frontend, group.results());
+                let (frontend, weight) = (&self.node.frontend, group.size());
                 self.pipeline.execute(group, &mut self.client, frontend, &mut work).await;
                 // Large values divide a command into many groups, and a read may never wait.
                 if self.pipeline.is_in_command() && pacing::is_over(weight) {

@@ -37,7 +37,7 @@ use self::{
     command_timer::CommandTimer,
     ends::End,
     pipeline::Pipeline,
-    wire::{ARRIVAL_TIMEOUT, FEW_BYTES, IDLE_BYTES, Wire, socket},
+    wire::{ARRIVAL_TIMEOUT, FEW_BYTES, IDLE_BYTES, Wire},
 };
 use super::{
     execution::remote::queue::BatchQueue,
@@ -45,12 +45,12 @@ use super::{
     protocol::{
         arguments::Arguments,
         reply::Reply,
-        request::{ARGUMENT_BYTES, Broken, MAX_BYTES, Parser, Request},
+        request::{ARGUMENT_BYTES, Broken, Parser, Request},
     },
-    session::client::Client,
+    session::{client::Client, queue::Queue},
 };
 use crate::{
-    net::{Connection, Stream},
+    net::{Connection, Stream, socket},
     observe::Step,
     service::{ITEM_BYTES, ResponsePermit, is_large, offload_polls},
 };
@@ -247,11 +247,11 @@ impl Handler<'_> {
                         self.throttle().await;
                     }
                 }
-                Ok(Some(Request::TooLarge(bytes))) => {
+                Ok(Some(Request::Skipped(error))) => {
+                    self.wire.release();
                     self.settle_leader().await?;
-                    self.pipeline.push_reply(Reply::Error(format!(
-                        "ERR the command has {bytes} bytes and the limit is {MAX_BYTES}; split it"
-                    )));
+                    self.client.transactions.queue.iter_mut().for_each(Queue::break_off);
+                    self.pipeline.push_reply(error);
                     self.timer.add(&self.client, None, true);
                 }
                 Ok(None) => break,
@@ -273,6 +273,9 @@ impl Handler<'_> {
             self.dismiss(error.into());
         }
         self.client.show(self.client.command);
+        if self.commands > before {
+            self.wire.release();
+        }
         self.reserve().await.map(|()| self.commands - before)
     }
 
@@ -314,24 +317,30 @@ impl Handler<'_> {
         self.parser.is_in_request() || !self.wire.input.is_empty()
     }
 
-    /// Counts a request that has not arrived as a whole. If the node has no room, the client must
-    /// leave, because the rest cannot be told from commands.
+    /// Waits for the memory of a request that has not arrived as a whole, or else skips it.
     async fn reserve(&mut self) -> Result<(), End> {
         let held = self.parser.held();
         if held > 0 && held < IDLE_BYTES {
             self.parser.detach();
         }
-        let bytes = held + self.wire.input.len().max(self.parser.expects());
-        if self.wire.may_hold(bytes) {
+        let bytes = held + if self.parser.expects() > 0 { 0 } else { self.wire.input.len() };
+        let estimate = self.parser.estimate().max(bytes);
+        if self.wire.may_hold(bytes, estimate) {
             return Ok(());
         }
+        // Both may share the buffer of an earlier request.
+        self.parser.detach();
+        self.wire.input = self.wire.input[..].into();
         let ended = self.ended();
         let held = tokio::select! {
-            held = self.wire.hold(bytes) => held,
+            held = Box::pin(self.wire.hold(estimate)) => held?,
             end = ended => return Err(end),
         };
-        if let Err(error) = held {
-            self.dismiss(error.into());
+        match held {
+            Ok(()) => {}
+            Err(error) if self.parser.is_in_request() => self.parser.skip(error.into()),
+            // The rest of an inline command cannot be told from the next one.
+            Err(error) => self.dismiss(error.into()),
         }
         Ok(())
     }

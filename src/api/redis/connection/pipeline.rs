@@ -1,7 +1,8 @@
 //! Commands on data that were read and are not answered yet.
 //!
 //! Neighbouring reads become one query, and neighbouring writes one log entry. A group starts only
-//! after the one before is done, so the commands of a client take effect in their order.
+//! after the one before is done, so the commands of a client take effect in their order. All
+//! reads of a command are one request, an [`AtomicRead`], so they see one state.
 
 use std::{collections::VecDeque, iter::repeat_n};
 
@@ -16,21 +17,27 @@ use crate::{
         values::operations::{Answer, Operations, Outcomes, Transaction, next},
     },
     error::Error,
+    planted::{self, Bug},
     service::{
-        Completed, Frontend, ITEM_BYTES, Overflow, Request, RequestBatch, WorkBudget, offload,
-        wrong_outcome,
+        AtomicRead, Completed, Frontend, ITEM_BYTES, Overflow, ReadKeys, Request, RequestBatch,
+        WorkBudget, offload, read_too_large, wrong_outcome,
     },
-    state::{MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, Operation, Outcome, Txn, TxnOperation},
+    state::{MAX_BATCH_BYTES, Operation, Outcome, Txn, TxnOperation},
+    threshold,
 };
 
-/// The most commands that wait at once.
-const MAX_COMMANDS: usize = 1024;
+threshold! {
+    /// The most commands that wait at once.
+    const MAX_COMMANDS = 1024, at least 8;
+}
 /// The same while the node's memory is short.
 const FEW_COMMANDS: usize = 32;
 /// An idle client keeps room for so many operations.
 const KEPT_REQUESTS: usize = 32;
-/// The most bytes of values that one group of reads returns. A single value always fits.
-const MAX_READ_BYTES: usize = MAX_BATCH_BYTES;
+threshold! {
+    /// The most bytes of values that one group of reads returns. A single command always fits.
+    const MAX_READ_BYTES = MAX_BATCH_BYTES, at least 1;
+}
 
 #[derive(Default)]
 pub(crate) struct Pipeline {
@@ -60,7 +67,7 @@ impl Pipeline {
 
     pub(crate) fn is_full(&self) -> bool {
         let count = self.commands.len();
-        count >= MAX_COMMANDS
+        count >= MAX_COMMANDS.get()
             || count > 0 && count.is_multiple_of(FEW_COMMANDS) && crate::memory::is_short()
     }
 
@@ -91,6 +98,11 @@ impl Pipeline {
                 let txn = Txn { compares, then: list, independent, ..Txn::default() };
                 list = vec![TxnOperation::Write(Operation::Txn(txn))];
             }
+            None if list.len() > 1 && !planted::has(Bug::TornReads) => {
+                if let Some(read) = AtomicRead::of_operations(&list, part) {
+                    return self.push_read(client, read, has_slot_rule(), answer);
+                }
+            }
             None => {}
         }
         let requests = list.len();
@@ -99,6 +111,22 @@ impl Pipeline {
         }
         let request = |one| Request::new(keyspace.clone(), one, part, consistency);
         self.requests.extend(list.into_iter().map(request));
+        self.commands.push_back(UnansweredCommand { outcomes: requests, requests, answer });
+    }
+
+    /// Adds a command that reads several keys: as one request, or as one for each hash slot.
+    fn push_read(&mut self, client: &Client, read: AtomicRead, by_slot: bool, answer: Answer) {
+        let (reads, answer): (_, Answer) = if by_slot {
+            let (reads, order) = read.by_slot();
+            (reads, Box::new(move |slots| answer(&mut order.restore(slots))))
+        } else {
+            let count = read.keys().len();
+            (vec![read], Box::new(move |all| answer(&mut all.flat_map(|all| all.into_keys(count)))))
+        };
+        let (keyspace, consistency, requests) =
+            (client.keyspace(), client.consistency(), reads.len());
+        let request = |read| ReadKeys { keyspace: keyspace.clone(), read, consistency };
+        self.requests.extend(reads.into_iter().map(request).map(Request::Read));
         self.commands.push_back(UnansweredCommand { outcomes: requests, requests, answer });
     }
 
@@ -152,13 +180,19 @@ impl Pipeline {
         let tracking = &client.node.tracking;
         let written = if tracking.is_active() { group.written_keys() } else { Vec::new() };
         let begun = Instant::now();
-        let mut room = MAX_READ_BYTES;
+        let mut room = MAX_READ_BYTES.get();
         match frontend.execute(group, &mut room, Overflow::Defer, work, client.ctx()).await {
             Ok(done) => {
-                let found = done.results.iter().filter_map(|done| value_bytes(done, is_write));
-                let (reads, bytes) =
-                    found.fold((0, 0), |(reads, all), bytes| (reads + 1, all + bytes));
-                self.bytes += bytes;
+                let (mut reads, mut writes) = (0, 0);
+                for result in &done.results {
+                    match keys_read(result, is_write) {
+                        0 => writes += 1,
+                        keys => {
+                            reads += keys;
+                            self.bytes += result.memory_bytes();
+                        }
+                    }
+                }
                 if is_write {
                     client.wrote(done.revision);
                     let mut written = written
@@ -182,16 +216,15 @@ impl Pipeline {
                     }
                 }
                 let (traffic, took) = (&client.node.metrics.traffic, begun.elapsed());
-                if done.results.len() > reads {
-                    traffic.wrote(done.results.len() - reads, took);
+                if writes > 0 {
+                    traffic.wrote(writes, took);
                 }
                 if reads > 0 {
                     traffic.read(reads, took);
                 }
                 done.deferred.into_iter().rev().for_each(|rest| self.deferred.push_front(rest));
                 if self.bytes > MAX_REPLY_BYTES {
-                    let why = "the values have more than 64 MiB; get them by several commands";
-                    self.fail(&Error::Invalid(why.into()), done.results.len());
+                    self.fail(&read_too_large(), done.results.len());
                 } else {
                     self.outcomes.extend(done.results);
                 }
@@ -203,16 +236,17 @@ impl Pipeline {
         }
     }
 
-    /// Takes the requests at the front that run together. The keys of one command stay together if
-    /// a group can hold them, so that MGET reads one state.
+    /// Takes the requests at the front that run together. Those of one command stay together if a
+    /// group can hold them, so that DEL is one log entry.
     pub(crate) fn next_group(&mut self, has_slow_network: bool) -> Option<RequestBatch> {
         if let Some(group) = self.deferred.pop_front() {
             return Some(group);
         }
         let mut group: Option<RequestBatch> = None;
         for command in &mut self.commands {
-            let before = group.as_ref().map_or(0, RequestBatch::results);
-            if before > 0 && before + command.requests > MAX_BATCH_OPERATIONS {
+            let own = self.requests.iter().take(command.requests);
+            if command.requests > 1 && group.as_ref().is_some_and(|group| !group.has_room_for(own))
+            {
                 break;
             }
             while command.requests > 0
@@ -251,13 +285,16 @@ impl Pipeline {
     }
 }
 
-/// The bytes of the value that a read found; `None` for a write. With writes, reads of elements
-/// count as such.
-fn value_bytes(done: &Completed, is_with_writes: bool) -> Option<usize> {
+/// How many keys a request has read; 0 for a write. With writes, reads of elements count as such.
+fn keys_read(done: &Completed, is_with_writes: bool) -> usize {
+    let is_read = |outcome: &Outcome| match outcome {
+        Outcome::Got(_) => true,
+        _ => !is_with_writes,
+    };
     match &done.outcome {
-        Ok(Outcome::Collection(result)) if !is_with_writes => Some(result.memory_bytes()),
-        Ok(Outcome::Got(found)) => Some(found.as_ref().map_or(0, |found| found.value.len())),
-        _ => None,
+        Ok(Outcome::Txn { results, .. }) if results.iter().all(is_read) => results.len(),
+        Ok(outcome) => usize::from(is_read(outcome)),
+        Err(_) => 0,
     }
 }
 

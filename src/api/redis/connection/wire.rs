@@ -5,8 +5,8 @@
 //! replies are pending, both sides would wait for ever. So the node reads on while it writes.
 //!
 //! # Invariants
-//! * The node executes commands while few bytes of replies are pending. Otherwise it only reads
-//!   commands ahead, because most commands are smaller than their replies.
+//! * The node executes commands while few bytes of replies are pending, or while replies are
+//!   smaller than their commands. Otherwise it only reads commands ahead.
 //! * Pending replies and commands that were read ahead count towards the node's response budget,
 //!   and take at most three quarters of it. At that limit, commands are refused
 //!   ([`Wire::is_over`]).
@@ -26,9 +26,10 @@ use std::{
 
 use bytes::BytesMut;
 use futures::FutureExt;
+use rustix::io::ioctl_fionread;
+use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, Interest, Ready},
-    net::TcpStream,
     time::sleep,
 };
 
@@ -39,11 +40,15 @@ use crate::{
         protocol::reply::Output,
     },
     error,
-    net::{ClientsTurn, Connection, Stream},
-    service::{MemoryPool, PERMIT_TIMEOUT, Permit, Presence, ResponseBudget, ResponsePermit},
+    memory::{self, SocketCharge},
+    net::{ClientsTurn, Connection, Shortage, Stream, socket},
+    service::{
+        PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget, RequestMemory, ResponseBudget,
+        ResponsePermit,
+    },
 };
 
-/// How long a request may make no progress, and how long one waits for room.
+/// How long a request may make no progress.
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes that are read ahead from a client that waits for elements.
 const MAX_READ_AHEAD: usize = 256 * 1024;
@@ -56,6 +61,10 @@ const LEAST_READ_BYTES: usize = 4 * 1024;
 const MOST_READ_BYTES: usize = 64 * 1024;
 /// The node executes commands while fewer bytes of replies are pending.
 pub(crate) const FEW_BYTES: usize = 256 * 1024;
+/// What a client that is blocked in its write may buffer beyond the response budget, and how much
+/// memory must be free for that. Without a memory limit, the queues of its socket are that large.
+const LOAN_BYTES: usize = 8 << 20;
+const LOAN_MARGIN: u64 = 64 << 20;
 
 pub(crate) struct Wire<'a> {
     stream: &'a mut Stream,
@@ -72,18 +81,22 @@ pub(crate) struct Wire<'a> {
     read_bytes: usize,
     /// How often bytes have arrived.
     pub(crate) arrivals: u64,
+    /// The bytes that have arrived since all replies were sent.
+    received: usize,
     pub(crate) output: Output,
     /// The bytes that were copied for replies which are not written yet.
     pub(crate) unwritten: usize,
     /// The part of the node's response budget that the buffers take. Small ones take none.
     budget: Option<ResponsePermit>,
+    /// Set while the buffers have [`LOAN_BYTES`] besides.
+    loan: Option<SocketCharge>,
     /// Set while the client leaves replies unread.
     unread: Option<ClientsTurn>,
-    /// For the part of a large request that has arrived. Set until the rest arrives.
-    request: Option<Permit>,
+    /// For a large request, until it has run.
+    request: Option<RequestMemory>,
     unfinished: Option<ClientsTurn>,
     /// For a large buffer to read many commands at once.
-    many: Option<Permit>,
+    many: Option<RequestMemory>,
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
     /// ahead. The client may wait until the node reads.
     is_stuck: bool,
@@ -106,9 +119,11 @@ impl<'a> Wire<'a> {
             has_ended: false,
             read_bytes: LEAST_READ_BYTES,
             arrivals: 0,
+            received: 0,
             output: Output::default(),
             unwritten: 0,
             budget: None,
+            loan: None,
             unread: None,
             request: None,
             unfinished: None,
@@ -159,13 +174,18 @@ impl<'a> Wire<'a> {
     /// Makes room for the next bytes: the rest of an argument, or as many as the client usually
     /// sends at once, if the node has that much memory.
     fn prepare(&mut self, rest: usize) {
+        // More room would copy the large argument that is nearly complete.
+        if rest > 0 && self.input.len() >= MOST_READ_BYTES {
+            return self.input.reserve(rest);
+        }
         let Self { node, connection, many, .. } = self;
-        let (admission, usual) = (&node.admission, self.read_bytes);
+        let (budget, usual) = (&node.admission.request_bytes, self.read_bytes);
         let may_read_usual = rest >= usual
             || usual <= IDLE_BYTES
-            || admission.has_spare(MemoryPool::Requests)
-                && !crate::memory::is_short()
-                && admission.may_resize(many, MemoryPool::Requests, usual, connection);
+            || self.request.is_some()
+            || budget.has_spare()
+                && !memory::is_short()
+                && budget.try_reserve(many, usual, connection);
         self.input.reserve(rest.max(if may_read_usual { usual } else { IDLE_BYTES }));
     }
 
@@ -177,6 +197,7 @@ impl<'a> Wire<'a> {
             self.input = BytesMut::from(&self.input[..]);
         }
         self.output.shrink(IDLE_BYTES);
+        self.loan.take_if(|_| self.output.is_empty() && self.ahead.is_empty());
     }
 
     /// Gives back the memory of a command that begins to wait. What the client has sent after it
@@ -185,7 +206,14 @@ impl<'a> Wire<'a> {
         self.input = BytesMut::from(&self.input[..]);
         self.shrink(0);
         let Self { node, connection, request, input, .. } = self;
-        node.admission.resize(request, MemoryPool::Requests, input.len(), connection)
+        let budget = &node.admission.request_bytes;
+        request.take_if(|_| !RequestBudget::is_needed(input.len()));
+        request.iter_mut().for_each(|memory| memory.shrink(input.len()));
+        if budget.try_reserve(request, input.len(), connection) {
+            Ok(())
+        } else {
+            Err(budget.refusal())
+        }
     }
 
     /// Whether the node may read ahead from a client that waits. With much, the client gives way
@@ -195,24 +223,30 @@ impl<'a> Wire<'a> {
         let bytes = self.input.len() + LEAST_READ_BYTES;
         self.read_bytes = LEAST_READ_BYTES;
         let may = bytes <= MAX_READ_AHEAD
-            && node.admission.has_spare(MemoryPool::Requests)
-            && node.admission.may_resize(request, MemoryPool::Requests, bytes, connection);
+            && node.admission.request_bytes.has_spare()
+            && node.admission.request_bytes.try_reserve(request, bytes, connection);
         if request.is_some() && unfinished.is_none() {
             *unfinished = Some(connection.wait());
         }
         may
     }
 
-    /// Counts the part of a request that has arrived, with the room for its next argument. Returns
-    /// false if there is no room.
-    pub(crate) fn may_hold(&mut self, bytes: usize) -> bool {
-        let Self { node, connection, request, unfinished, .. } = self;
-        let may = node.admission.may_resize(request, MemoryPool::Requests, bytes, connection);
-        if request.is_none() {
-            *unfinished = None;
-        } else if unfinished.is_none() {
-            *unfinished = Some(connection.wait());
+    /// Gives back the memory of a request that has run, or is skipped.
+    pub(crate) fn release(&mut self) {
+        (self.request, self.unfinished) = (None, None);
+    }
+
+    /// Takes memory for an incomplete request, which needs `bytes` now and probably `estimate` in
+    /// all. Returns false if it must wait.
+    pub(crate) fn may_hold(&mut self, bytes: usize, estimate: usize) -> bool {
+        if !RequestBudget::is_needed(bytes) {
+            self.release();
+            return true;
         }
+        let Self { node, connection, request, unfinished, .. } = self;
+        let may = request.as_ref().is_some_and(|memory| memory.covers(bytes))
+            || node.admission.request_bytes.try_reserve(request, estimate, connection);
+        *unfinished = may.then(|| unfinished.take().unwrap_or_else(|| connection.wait()));
         may
     }
 
@@ -222,15 +256,24 @@ impl<'a> Wire<'a> {
         self.unfinished = None;
     }
 
-    /// As [`Self::may_hold`], but waits until other clients make room.
-    pub(crate) async fn hold(&mut self, bytes: usize) -> error::Result<()> {
-        let Self { node, connection, request, .. } = self;
-        let (admission, patience) = (&node.admission, ARRIVAL_TIMEOUT);
-        admission
-            .resize_in_time(request, MemoryPool::Requests, bytes, connection, patience)
-            .await?;
-        self.may_hold(bytes);
-        Ok(())
+    /// Waits for the memory of an incomplete request, and sends replies meanwhile.
+    pub(crate) async fn hold(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
+        self.many = None;
+        // A client that is blocked in its write cannot read.
+        self.unread.take_if(|_| self.output.len() < FEW_BYTES);
+        let queue = SockRef::from(socket(self.stream)).recv_buffer_size().unwrap_or(0);
+        let _queue = SocketCharge::new(queue.min(bytes) as u64);
+        let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
+        let (budget, mut memory) = (&node.admission.request_bytes, self.request.take());
+        let held = {
+            let mut held = pin!(budget.reserve(&mut memory, bytes, &connection, REQUEST_PATIENCE));
+            poll_fn(|cx| {
+                let _ = self.poll_send(cx)?;
+                held.as_mut().poll(cx).map(io::Result::Ok)
+            })
+            .await?
+        };
+        Ok(held.map(|()| (self.request, self.unfinished) = (memory, Some(connection.wait()))))
     }
 
     /// Waits until the node has room for a reply of this many bytes. Meanwhile the client may read
@@ -247,6 +290,12 @@ impl<'a> Wire<'a> {
                 break room;
             }
             let is_unread = !self.output.is_empty();
+            if is_unread && self.borrow() {
+                self.take_budget();
+            }
+            if self.buffered_bytes() + bytes <= self.loan_bytes() {
+                return Ok(());
+            }
             if is_unread {
                 self.unread.get_or_insert_with(|| connection.wait());
             }
@@ -278,19 +327,36 @@ impl<'a> Wire<'a> {
         if poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await?.is_ready() {
             return Ok(());
         }
-        self.unread.get_or_insert_with(|| self.connection.wait());
         let (peer, connection) = (Arc::clone(&self.peer), Arc::clone(&self.connection));
+        let mut give_way = Box::pin(connection.give_way());
+        let mut make_room = Box::pin(connection.make_room(Shortage::Replies));
         loop {
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
-            if has_budget && (self.output.len() < most || is_full && self.is_stuck) {
+            if (!has_budget || is_full) && self.borrow() {
+                continue;
+            }
+            // Without any budget, the client may be blocked in its write: it waits for the node.
+            let is_its_turn = has_budget
+                || self.request.is_some()
+                || self.budget.as_ref().is_some_and(|budget| budget.bytes() > 0);
+            self.unread =
+                is_its_turn.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
+            let saves_memory =
+                most == FEW_BYTES && !is_full && self.buffered_bytes() < self.received;
+            if has_budget && (self.output.len() < most || saves_memory || is_full && self.is_stuck)
+            {
                 return Ok(());
             }
             let reads = has_budget && !is_full && !self.has_ended;
             tokio::select! {
-                is_sent = self.progress(reads) => if is_sent? { return Ok(()) },
+                is_sent = self.progress(reads) => match is_sent? {
+                    true => return Ok(()),
+                    false => give_way.set(connection.give_way()),
+                },
                 end = peer.killed() => return Err(end),
-                never = connection.give_way() => match never {},
-                () = sleep(PERMIT_TIMEOUT), if !has_budget => self.connection.cut_least_active(),
+                never = &mut give_way => match never {},
+                never = &mut make_room, if !has_budget => match never {},
+                () = sleep(PERMIT_TIMEOUT / 10), if !has_budget => {}
                 () = sleep(PERMIT_TIMEOUT), if has_budget && is_full => self.is_stuck = true,
             }
         }
@@ -349,7 +415,21 @@ impl<'a> Wire<'a> {
 
     fn limit(&self) -> usize {
         let all = self.node.admission.responses.bytes();
-        (all - all / 4).max(FEW_BYTES)
+        (all - all / 4).max(FEW_BYTES) + self.loan_bytes()
+    }
+
+    fn loan_bytes(&self) -> usize {
+        if self.loan.is_some() { LOAN_BYTES } else { 0 }
+    }
+
+    /// Borrows free memory if the client has sent more than the node has read.
+    fn borrow(&mut self) -> bool {
+        let is_sending = || ioctl_fionread(socket(self.stream)).is_ok_and(|bytes| bytes > 0);
+        if self.loan.is_some() || !memory::has_room_for(LOAN_MARGIN) || !is_sending() {
+            return false;
+        }
+        self.loan = SocketCharge::new(LOAN_BYTES as u64);
+        self.loan.is_some()
     }
 
     fn buffered_bytes(&self) -> usize {
@@ -358,7 +438,7 @@ impl<'a> Wire<'a> {
 
     /// Takes as much of the response budget as is needed. Returns false if the rest is too small.
     fn take_budget(&mut self) -> bool {
-        let bytes = self.buffered_bytes();
+        let bytes = self.buffered_bytes().saturating_sub(self.loan_bytes());
         self.node.admission.responses.resize(&mut self.budget, bytes)
     }
 
@@ -383,18 +463,20 @@ impl<'a> Wire<'a> {
             return Poll::Ready(Ok(()));
         }
         while let Some(next) = self.output.next() {
-            let written = ready!(Pin::new(&mut *self.stream).poll_write(cx, next))?;
+            let written = Pin::new(&mut *self.stream).poll_write(cx, next);
+            self.connection.record_write(&written);
+            let written = ready!(written)?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.output.advance(written);
             self.is_stuck = false;
-            self.record_activity();
             self.node.metrics.redis.written_bytes.inc_by(written as u64);
         }
         ready!(Pin::new(&mut *self.stream).poll_flush(cx))?;
         self.output.flushed();
-        (self.budget, self.unread) = (None, None);
+        (self.budget, self.unread, self.received) = (None, None, 0);
+        self.loan.take_if(|_| self.ahead.is_empty());
         Poll::Ready(Ok(()))
     }
 
@@ -410,29 +492,14 @@ impl<'a> Wire<'a> {
 
     fn has_read(&mut self, read: usize) {
         self.arrivals += 1;
+        self.received = self.received.saturating_add(read);
         self.has_ended |= read == 0;
-        self.record_activity();
+        self.connection.record_transfer(read);
         self.node.metrics.redis.read_bytes.inc_by(read as u64);
-    }
-
-    /// Notes that the client reads or sends. When the node is short of memory, it closes the
-    /// connection that has kept it waiting without activity for the longest.
-    fn record_activity(&self) {
-        if self.unread.is_some() || self.unfinished.is_some() {
-            self.connection.record_activity();
-        }
     }
 
     /// The error that has ended the connection, if one has.
     fn stream_error(&self) -> io::Result<()> {
         socket(self.stream).take_error()?.map_or(Ok(()), Err)
-    }
-}
-
-/// The socket of a connection.
-pub(crate) fn socket(stream: &Stream) -> &TcpStream {
-    match stream {
-        Stream::Left(socket) => socket,
-        Stream::Right(tls) => tls.get_ref().0,
     }
 }

@@ -100,7 +100,7 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
     let Some(operations) = operations else { return Ok(as_change(watched, steps)) };
     let list = || operations.iter().flat_map(|planned| &planned.list);
     let writes = list().any(|operation| matches!(operation, TxnOperation::Write(_)));
-    // One query would not read all of them at the same state.
+    // So many commands make their replies within the budget.
     if !writes && !splits && watched.is_empty() && list().count() > MAX_QUERY_KEYS {
         return Ok(as_change(watched, steps));
     }

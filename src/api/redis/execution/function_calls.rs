@@ -5,12 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::script_calls::source;
-use crate::api::redis::{
-    commands::{scripts, table},
-    node::{catalog::Catalog, script_cache::split_keys},
-    planning::command::Source,
-    protocol::{arguments::Arguments, reply::Reply},
-    session::client::Client,
+use crate::{
+    api::redis::{
+        commands::{scripts, table},
+        node::{catalog::Catalog, script_cache::split_keys},
+        planning::command::Source,
+        protocol::{arguments::Arguments, reply::Reply},
+        session::client::Client,
+    },
+    service::Consistency,
 };
 
 const NOT_FOUND: &str = "ERR Function not found";
@@ -23,10 +26,10 @@ pub(crate) async fn as_script(
     if !is_call(arguments) {
         return Ok(None);
     }
-    let catalog = load_catalog(client).await?;
+    let catalog = load_catalog(client, &arguments[1..2], table::may_write(arguments)).await?;
     match translate(client, &catalog, arguments) {
         Err(error) if catalog.owner.is_none() && error == Reply::error(NOT_FOUND) => {
-            let all = Catalog::for_administration(client).await?;
+            let all = Catalog::for_administration(client, client.consistency()).await?;
             let owner = all.function(&arguments[1]).and_then(|(library, _)| library.owner.as_ref());
             Err(owner.map_or(error, |owner| {
                 Reply::Error(format!(
@@ -40,22 +43,42 @@ pub(crate) async fn as_script(
     }
 }
 
-/// Reads the libraries for this command and those that arrived with it.
-async fn load_catalog(client: &mut Client) -> Result<Arc<Catalog>, Reply> {
-    if let Some(catalog) = &client.libraries {
-        return Ok(Arc::clone(catalog));
+/// Reads the libraries for these functions, and for the commands that arrived with their calls. A
+/// call that may write never runs a stale library.
+async fn load_catalog(
+    client: &mut Client,
+    functions: &[Bytes],
+    writes: bool,
+) -> Result<Arc<Catalog>, Reply> {
+    let mut catalog = match client.libraries.clone() {
+        Some(catalog) if !catalog.may_be_stale || !writes && client.has_local_reads() => catalog,
+        _ if writes => read_catalog(client, Consistency::Linearizable).await?,
+        _ => read_catalog(client, client.consistency()).await?,
+    };
+    let lacks_one = || functions.iter().any(|name| catalog.function(name).is_none());
+    if catalog.may_be_stale && lacks_one() && client.confirms_misses() {
+        catalog = read_catalog(client, Consistency::Linearizable).await?;
     }
+    Ok(catalog)
+}
+
+async fn read_catalog(
+    client: &mut Client,
+    consistency: Consistency,
+) -> Result<Arc<Catalog>, Reply> {
+    client.libraries = None;
     scripts::check_reader(client)?;
-    let catalog = Arc::new(Catalog::for_calls(client).await?);
+    let catalog = Arc::new(Catalog::for_calls(client, consistency).await?);
     Ok(Arc::clone(client.libraries.insert(catalog)))
 }
 
 /// Reads the libraries if the transaction calls any function. After an error, the transaction finds
 /// none, and fails for the same reason.
 pub(crate) async fn prepare(client: &mut Client) {
-    let mut queued = client.transactions.queue.iter().flat_map(|queue| &queue.commands);
-    if queued.any(|arguments| is_call(arguments)) {
-        drop(load_catalog(client).await);
+    let queued = client.transactions.queue.iter().flat_map(|queue| &queue.commands);
+    let functions: Vec<_> = queued.filter(|one| is_call(one)).map(|one| one[1].clone()).collect();
+    if !functions.is_empty() {
+        drop(load_catalog(client, &functions, client.transactions.writes()).await);
     }
 }
 
@@ -91,11 +114,11 @@ fn translate(
     // The name that is added below must not count as a key.
     split_keys(arguments)?;
     let known = &client.node.scripts;
-    if known.text(&library.sha1).is_none() {
-        known.remember(library.sha1.clone(), library.script.clone(), client.role_name());
+    if known.text(library.sha1()).is_none() {
+        known.remember(library.sha1().to_owned(), library.script(), client.role_name());
     }
     let mut words = arguments.to_vec();
-    let sha1 = library.sha1.clone().into();
+    let sha1 = library.sha1().to_owned().into();
     scripts::replace(&mut words, Source::Sha1, sha1, !function.only_reads);
     // The library takes the last argument for the name of its function.
     words.push(function.name.clone().into());

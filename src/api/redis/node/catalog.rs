@@ -17,12 +17,11 @@
 //! the shared value, so below [`OWN_VALUES_LEVEL`] all libraries are there, each with its owner.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Arc,
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::library::{self, Function, Library};
 use crate::{
@@ -44,16 +43,6 @@ pub(crate) struct StoredLibraries {
     pub(crate) libraries: Vec<Arc<Library>>,
 }
 
-/// The values as this node has read them last, by key.
-#[derive(Default)]
-pub(crate) struct CatalogCache(Mutex<HashMap<Bytes, Arc<StoredLibraries>>>);
-
-impl CatalogCache {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, Arc<StoredLibraries>>> {
-        self.0.lock()
-    }
-}
-
 /// The libraries that a client sees.
 pub(crate) struct Catalog {
     /// The owner of the libraries that the client loads; `None` if it may write everything.
@@ -62,6 +51,8 @@ pub(crate) struct Catalog {
     pub(crate) owners: Vec<String>,
     /// The value of each of these roles, and then the shared one.
     pub(crate) values: Vec<Arc<StoredLibraries>>,
+    /// Whether it comes from a local read.
+    pub(crate) may_be_stale: bool,
 }
 
 impl Catalog {

@@ -4,7 +4,7 @@
 //! functions as fields. Release 0.3 takes any other field for a function, and of several fields
 //! `code` only the last. So the owner is in an earlier field `code`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ pub(crate) struct Function {
     pub(crate) only_reads: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) struct Library {
     pub(crate) name: String,
     /// The role that has loaded the library. `None` for a shared library: one of a role that may
@@ -34,19 +34,41 @@ pub(crate) struct Library {
     pub(crate) owner: Option<String>,
     pub(crate) code: Bytes,
     pub(crate) functions: Vec<Function>,
-    /// The script that runs any of its functions, and its SHA-1.
-    pub(crate) script: Bytes,
-    pub(crate) sha1: String,
+    sha1: OnceLock<String>,
+}
+
+impl PartialEq for Library {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { name, owner, code, functions, sha1: _ } = self;
+        (name, owner, code, functions) == (&other.name, &other.owner, &other.code, &other.functions)
+    }
 }
 
 impl Library {
     /// A library whose functions are not known yet.
-    pub(crate) fn new(name: String, owner: Option<String>, code: &[u8]) -> Self {
+    pub(crate) fn new(name: String, owner: Option<String>, code: Bytes) -> Self {
+        Self { name, owner, code, functions: Vec::new(), sha1: OnceLock::new() }
+    }
+
+    /// The script that runs any of its functions.
+    pub(crate) fn script(&self) -> Bytes {
         // The first line has the name. Its end stays, so that errors name the right line.
-        let first = code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len());
-        let script = [b"return redis.library(function()", &code[first..], b"\nend)"].concat();
-        let (code, functions) = (Bytes::copy_from_slice(code), Vec::new());
-        Self { name, owner, code, functions, sha1: sha1(&script), script: script.into() }
+        let first = self.code.iter().position(|byte| *byte == b'\n').unwrap_or(self.code.len());
+        [b"return redis.library(function()", &self.code[first..], b"\nend)"].concat().into()
+    }
+
+    /// The SHA-1 of that script.
+    pub(crate) fn sha1(&self) -> &str {
+        self.sha1.get_or_init(|| sha1(&self.script()))
+    }
+
+    /// About the memory that it retains. Its texts are also in the value that it shares.
+    pub(crate) fn bytes(&self) -> usize {
+        let of_function = |function: &Function| {
+            size_of::<Function>() + function.name.len() + function.description.len()
+        };
+        let functions: usize = self.functions.iter().map(of_function).sum();
+        self.code.len() + 2 * (size_of::<Self>() + self.name.len() + functions)
     }
 
     fn pack(&self) -> Bytes {
@@ -62,7 +84,7 @@ impl Library {
         Fields::pack(fields.iter().map(|(name, value)| (*name, &value[..])))
     }
 
-    fn unpack(name: &[u8], packed: &[u8]) -> Self {
+    fn unpack(name: &[u8], packed: &Bytes) -> Self {
         let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         let (mut owner, mut code, mut functions) = (None, &b""[..], Vec::new());
         for field in Fields::new(packed) {
@@ -83,7 +105,7 @@ impl Library {
             }
             functions.push(function);
         }
-        Self { functions, ..Self::new(text(name), owner, code) }
+        Self { functions, ..Self::new(text(name), owner, packed.slice_ref(code)) }
     }
 }
 
@@ -94,9 +116,11 @@ pub(crate) fn encode(libraries: &[Arc<Library>]) -> Bytes {
     Fields::pack(names.zip(packed.iter().map(|packed| &packed[..])))
 }
 
-/// The libraries in a value.
-pub(crate) fn decode(value: &[u8]) -> Vec<Arc<Library>> {
-    Fields::new(value).map(|field| Arc::new(Library::unpack(field.name, field.value))).collect()
+/// The libraries in a value. Their code shares its memory.
+pub(crate) fn decode(value: &Bytes) -> Vec<Arc<Library>> {
+    Fields::new(value)
+        .map(|field| Arc::new(Library::unpack(field.name, &value.slice_ref(field.value))))
+        .collect()
 }
 
 /// The name in the first line, such as `#!lua name=counters`.
@@ -137,7 +161,7 @@ mod tests {
     fn the_format_stays() {
         let function = Function { name: "f".into(), description: "d".into(), only_reads: true };
         let library = |owner: Option<&str>| {
-            let library = Library::new("a".into(), owner.map(str::to_owned), b"#!x");
+            let library = Library::new("a".into(), owner.map(str::to_owned), "#!x".into());
             vec![Arc::new(Library { functions: vec![function.clone()], ..library })]
         };
         let rest =
@@ -147,7 +171,7 @@ mod tests {
             (library(Some("cart")), format!("\x01a\x44\x04code\x0aowner=cart{rest}")),
         ] {
             assert_eq!(encode(&libraries), golden);
-            assert_eq!(decode(golden.as_bytes()), libraries);
+            assert_eq!(decode(&golden.into()), libraries);
         }
     }
 }

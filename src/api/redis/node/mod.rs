@@ -7,6 +7,7 @@
 //! - `topology` and `other_shards` know where clients of Redis Cluster reach the nodes.
 
 pub(super) mod catalog;
+pub(super) mod catalog_cache;
 pub(super) mod clients;
 pub(super) mod command_stats;
 pub(super) mod costs;
@@ -29,7 +30,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 use self::{
-    catalog::CatalogCache,
+    catalog_cache::CatalogCache,
     clients::Clients,
     command_stats::CommandStats,
     costs::Costs,
@@ -95,6 +96,8 @@ impl Node {
         let mut checks = self.cluster.checks().into_iter();
         let why = checks
             .find_map(|check| check.failing.filter(|_| ["member", "open"].contains(&check.name)));
+        let loading = || "it has not caught up with the leader".to_owned();
+        let why = why.or_else(|| self.cluster.is_loading().then(loading));
         self.has_begun.store(why.is_none(), Relaxed);
         why
     }

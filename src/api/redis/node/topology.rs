@@ -9,6 +9,7 @@
 //! # Invariants
 //! - Only members that have just named their address are shown. Some clients remember a dead one
 //!   for long. Members without this port, and those of an earlier release, name none.
+//! - A new member names no address until it has caught up, so that clients send it no reads.
 //! - The exception is a node that is cut off. It shows all members that it has known, and itself as
 //!   a replica, and replies `CLUSTERDOWN`. Otherwise its clients would never ask another node.
 

@@ -38,7 +38,7 @@ impl Plan {
         matches!(self, Self::Operations(one) if !one.list.is_empty() && one.transaction.is_none())
     }
 
-    /// Operations that take effect one by one.
+    /// Reads that see one state, or writes that take effect one by one.
     pub(crate) fn operations(
         list: Vec<TxnOperation>,
         answer: impl FnOnce(Outcomes<'_>) -> Result<Reply, Reply> + Send + 'static,

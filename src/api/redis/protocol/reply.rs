@@ -4,19 +4,25 @@ use std::{collections::VecDeque, iter::repeat_n};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::service::budget;
+use crate::{service::budget, threshold};
 
 /// The most bytes of values in the reply to one command.
 pub(crate) const MAX_REPLY_BYTES: usize = 64 * 1024 * 1024;
 pub(crate) const TOO_MANY_VALUES: &str =
     "ERR the values have more than 64 MiB; get them by several commands";
 
-/// A long reply is written in parts of about this size, so that its buffer is never copied.
-const PART_BYTES: usize = 256 * 1024;
+threshold! {
+    /// A long reply is written in parts of about this size, so that its buffer is never copied.
+    const PART_BYTES = 256 * 1024, at least 16;
+    /// Values of at least this many bytes are not copied into the buffer of a reply.
+    const LARGE_BYTES = 16 * 1024, at least 4;
+    /// The same once a part is full. Such values are copied only just before they are sent.
+    const DEFERRED_BYTES = 256, at least 2;
+}
+/// Short parts are joined to this size, so that each does not need a system call.
+const JOINED_BYTES: usize = 64 * 1024;
 /// About what the protocol adds to each value.
 const FRAMING_BYTES: usize = 8;
-/// Values of at least this many bytes are not copied into the buffer of a reply.
-const LARGE_BYTES: usize = 16 * 1024;
 
 /// The version of the protocol that a client has chosen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -184,10 +190,27 @@ impl Output {
     }
 
     /// The bytes to send next.
-    pub(crate) fn next(&self) -> Option<&[u8]> {
+    pub(crate) fn next(&mut self) -> Option<&[u8]> {
+        if self.sent == 0 && self.parts.len() > 1 {
+            self.join_first_parts();
+        }
         match self.parts.front() {
             Some((first, _)) => Some(&first[self.sent..]),
             None => Some(&self.tail[..]).filter(|tail| !tail.is_empty()),
+        }
+    }
+
+    fn join_first_parts(&mut self) {
+        let (mut count, mut bytes) = (0, 0);
+        while let Some((part, 1)) = self.parts.get(count)
+            && bytes + part.len() <= JOINED_BYTES
+        {
+            (count, bytes) = (count + 1, bytes + part.len());
+        }
+        if count > 1 {
+            let mut joined = BytesMut::with_capacity(bytes);
+            self.parts.drain(..count).for_each(|(part, _)| joined.put_slice(&part));
+            self.parts.push_front((joined.freeze(), 1));
         }
     }
 
@@ -303,8 +326,9 @@ impl Output {
     }
 
     fn put(&mut self, bytes: Bytes) {
-        if bytes.len() < LARGE_BYTES {
-            if self.tail.len() + bytes.len() > PART_BYTES {
+        let is_deferred = bytes.len() >= DEFERRED_BYTES.get() && self.len() >= PART_BYTES.get();
+        if bytes.len() < LARGE_BYTES.get() && !is_deferred {
+            if self.tail.len() + bytes.len() > PART_BYTES.get() {
                 self.end_part();
             }
             self.tail.put_slice(&bytes);
@@ -371,7 +395,7 @@ mod tests {
 
     #[test]
     fn both_versions_are_written() {
-        let large = "x".repeat(LARGE_BYTES);
+        let large = "x".repeat(LARGE_BYTES.get());
         let map = || Reply::Map(vec![(Reply::bulk("a"), Reply::Integer(-7))]);
         for (reply, two, three) in [
             (Reply::OK, "+OK\r\n", "+OK\r\n"),

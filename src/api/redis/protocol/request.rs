@@ -9,7 +9,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::arguments::{Arguments, number};
+use super::{
+    arguments::{Arguments, number},
+    reply::Reply,
+};
 use crate::state::{MAX_BATCH_BYTES, MAX_TXN_OPERATIONS};
 
 /// The most bytes of a request: an MSET may set as many keys as a transaction. Larger ones are
@@ -18,6 +21,8 @@ pub(crate) const MAX_BYTES: usize =
     MAX_BATCH_BYTES + 64 * 1024 + 2 * MAX_TXN_OPERATIONS * ARGUMENT_BYTES;
 /// What an argument costs besides its bytes.
 pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();
+/// About what the operation and the outcome for an argument take.
+const OPERATION_BYTES: usize = 192;
 /// What follows an argument. Like Redis, the parser does not look at it.
 const LINE_BREAK_BYTES: usize = 2;
 /// The most arguments that a request may announce.
@@ -39,8 +44,8 @@ const FEW_DIGITS: usize = 6;
 pub(crate) enum Request {
     /// The name of the command and its arguments. Never empty.
     Command(Vec<Bytes>),
-    /// The request had this many bytes, which is too large. It was skipped.
-    TooLarge(usize),
+    /// The request was too large, or got no memory. This is its error.
+    Skipped(Reply),
 }
 
 /// The client does not speak the protocol. The text is for the client.
@@ -57,6 +62,8 @@ pub(crate) struct Parser {
     rest: Option<usize>,
     /// The bytes of the arguments so far, including those that were skipped.
     bytes: usize,
+    /// Why the rest of the request is skipped, unless it is too large.
+    refusal: Option<Reply>,
 }
 
 impl Parser {
@@ -103,16 +110,25 @@ impl Parser {
         }
         let arguments = std::mem::take(&mut self.arguments);
         let bytes = std::mem::take(&mut self.bytes);
-        Ok(Some(if bytes > MAX_BYTES {
-            Request::TooLarge(bytes)
-        } else {
-            Request::Command(arguments)
+        Ok(Some(match self.refusal.take() {
+            _ if bytes > MAX_BYTES => too_large(bytes),
+            Some(error) => Request::Skipped(error),
+            None => Request::Command(arguments),
         }))
+    }
+
+    /// Skips the rest of the present request, which then gets this error.
+    pub(crate) fn skip(&mut self, error: Reply) {
+        (self.arguments, self.refusal) = (Vec::new(), Some(error));
+    }
+
+    fn skips(&self) -> bool {
+        self.bytes > MAX_BYTES || self.refusal.is_some()
     }
 
     /// How many more bytes the next argument needs, if that is known.
     pub(crate) fn expects(&self) -> usize {
-        self.rest.filter(|_| self.bytes <= MAX_BYTES).unwrap_or(0)
+        self.rest.filter(|_| !self.skips()).unwrap_or(0)
     }
 
     /// Whether a part of a request has arrived.
@@ -127,7 +143,14 @@ impl Parser {
 
     /// The bytes of the arguments that wait for the rest of their request.
     pub(crate) fn held(&self) -> usize {
-        self.bytes.min(MAX_BYTES)
+        if self.skips() { 0 } else { self.bytes }
+    }
+
+    /// The memory of the whole request while it runs, if its other arguments are like those so far.
+    pub(crate) fn estimate(&self) -> usize {
+        let known = self.arguments.len() + usize::from(self.rest.is_some());
+        let each = self.held().div_ceil(known.max(1)) + OPERATION_BYTES;
+        each.saturating_mul(self.arguments.len() + self.missing).min(MAX_BYTES)
     }
 
     fn rest_of_argument(
@@ -160,7 +183,7 @@ impl Parser {
 
     /// Takes the next argument with its line break. Returns false if it is not complete.
     fn take_argument(&mut self, input: &mut BytesMut, rest: usize) -> bool {
-        if self.bytes > MAX_BYTES {
+        if self.skips() {
             // Nobody needs the argument, so it need not arrive as a whole.
             let here = rest.min(input.len());
             input.advance(here);
@@ -241,6 +264,11 @@ fn take_line(input: &mut BytesMut, too_long: &str) -> Result<Option<Bytes>, Brok
         Some(short) => line.slice(..short.len()),
         None => line,
     }))
+}
+
+fn too_large(bytes: usize) -> Request {
+    let why = format!("ERR the command has {bytes} bytes and the limit is {MAX_BYTES}; split it");
+    Request::Skipped(Reply::Error(why))
 }
 
 fn broken(why: &str) -> Broken {
@@ -365,13 +393,13 @@ mod tests {
         let parts: Vec<&[u8]> = input.chunks(9999).collect();
         let (found, broken) = parse(&parts, false);
         let size = large + 3 + 2 * ARGUMENT_BYTES;
-        assert_eq!((found, broken), (vec![Request::TooLarge(size), command(&["PING"])], None));
+        assert_eq!((found, broken), (vec![too_large(size), command(&["PING"])], None));
 
         // No argument is too large, and the request has arrived as a whole.
         let argument = [&b"$999999\r\n"[..], &[b'x'; 999_999], b"\r\n"].concat();
         let input = [b"*5\r\n", &argument.repeat(5)[..]].concat();
         let size = 5 * (999_999 + ARGUMENT_BYTES);
-        assert_eq!(parse(&[&input], false), (vec![Request::TooLarge(size)], None));
+        assert_eq!(parse(&[&input], false), (vec![too_large(size)], None));
     }
 
     #[test]

@@ -2,17 +2,26 @@
 //!
 //! A node reads and writes them for a client, but with its own permissions.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use crate::{
     api::redis::session::client::Client,
     error::{Error, Rejection, Result},
-    service::{Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write, wrong_outcome},
+    service::{
+        Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write, wrong_answer, wrong_outcome,
+    },
     state::{
-        Compare, MAX_VALUE_BYTES, Operation, Outcome, Policy, Relation, Test, Txn, TxnOperation,
-        Versioned,
+        Compare, Found, KeyspaceInfo, MAX_VALUE_BYTES, Operation, Outcome, PLACEHOLDER_CAP, Policy,
+        Query, Relation, Test, Txn, TxnOperation, Versioned,
     },
 };
+
+/// In a cache without free memory, such a keyspace begins with at most this part of the cache.
+const FULL_CACHE_PART: u64 = 16;
+/// How often a write is repeated after its keyspace was created or enlarged.
+const MAX_RETRIES: usize = 4;
 
 /// Such a keyspace. The first write creates it.
 pub(crate) struct NodeKeyspace {
@@ -28,18 +37,45 @@ impl NodeKeyspace {
         self.name.to_owned().try_into()
     }
 
-    pub(crate) async fn get(&self, client: &Client, key: &[u8]) -> Result<Option<Versioned>> {
+    /// Whether a local read finds no such keyspace. The lookup of its name would ask the leader.
+    async fn is_missing(&self, client: &Client, consistency: Consistency) -> Result<bool> {
+        if !matches!(consistency, Consistency::Local { .. }) {
+            return Ok(false);
+        }
+        let read = client.node.frontend.query_with(Query::Keyspaces, consistency, as_node(client));
+        let found = read.await?.found;
+        Ok(matches!(found, Found::Keyspaces(all) if all.iter().all(|one| one.name != self.name)))
+    }
+
+    pub(crate) async fn get(
+        &self,
+        client: &Client,
+        key: &[u8],
+        consistency: Consistency,
+    ) -> Result<Option<Versioned>> {
+        let consistency = with_own_writes(client, consistency);
+        if self.is_missing(client, consistency).await? {
+            return Ok(None);
+        }
         let (keyspace, key) = (self.name()?, Bytes::copy_from_slice(key));
-        let (part, consistency) = (ValuePart::Whole, Consistency::Linearizable);
-        let read = Read { keyspace, key, look: None, part, consistency };
+        let read = Read { keyspace, key, look: None, part: ValuePart::Whole, consistency };
         let got = client.node.frontend.get(read, as_node(client)).await;
         Ok(if_exists(got)?.and_then(|got| got.found))
     }
 
     /// The versions of keys, without their values. A missing key has the version 0.
-    pub(crate) async fn versions(&self, client: &Client, keys: &[Bytes]) -> Result<Vec<u64>> {
+    pub(crate) async fn versions(
+        &self,
+        client: &Client,
+        keys: &[Bytes],
+        consistency: Consistency,
+    ) -> Result<Vec<u64>> {
+        let consistency = with_own_writes(client, consistency);
+        if self.is_missing(client, consistency).await? {
+            return Ok(vec![0; keys.len()]);
+        }
         let (frontend, name) = (&client.node.frontend, self.name()?);
-        let heads = frontend.heads(&name, keys, Consistency::Linearizable, as_node(client)).await;
+        let heads = frontend.heads(&name, keys, consistency, as_node(client)).await;
         let heads = if_exists(heads)?.unwrap_or_else(|| vec![None; keys.len()]);
         Ok(heads.into_iter().map(|head| head.map_or(0, |head| head.version)).collect())
     }
@@ -57,10 +93,12 @@ impl NodeKeyspace {
         let then = writes.into_iter().map(TxnOperation::Write).collect();
         let txn = Operation::Txn(Txn { compares, then, ..Txn::default() });
         let mut written = self.write(client, txn.clone()).await;
-        if let Err(Error::Rejected(rejection)) = &written
-            && self.prepare(client, rejection).await?
-        {
-            written = self.write(client, txn).await;
+        for _ in 0..MAX_RETRIES {
+            match &written {
+                Err(Error::Rejected(rejection)) if self.prepare(client, rejection).await? => {}
+                _ => break,
+            }
+            written = self.write(client, txn.clone()).await;
         }
         match written? {
             Outcome::Txn { succeeded, .. } => Ok(succeeded),
@@ -70,29 +108,57 @@ impl NodeKeyspace {
 
     /// Creates the keyspace or raises its cap, if that is why a write was rejected.
     async fn prepare(&self, client: &Client, rejection: &Rejection) -> Result<bool> {
-        let Self { name, cap, policy } = *self;
         match rejection {
             Rejection::NoKeyspace => {
-                let create = Operation::CreateKeyspace { name: name.into(), cap, policy };
-                match client.node.frontend.command(create, as_node(client)).await {
-                    Ok(_) | Err(Error::Rejected(Rejection::KeyspaceExists)) => Ok(true),
-                    Err(error) => Err(error),
+                let mut created = self.create(client, self.cap).await;
+                if reduced_cap(&created).is_some() {
+                    created = self.create(client, PLACEHOLDER_CAP).await;
                 }
+                created.map(|()| true)
             }
-            Rejection::NoRoom { cap, .. } if policy == Policy::NoEviction => {
-                // Enough for another value of the largest size, with its key.
-                let cap = Some(cap + MAX_VALUE_BYTES as u64 * 9 / 8);
-                let raise = Operation::SetKeyspace { cap, policy: None, evict: false };
-                self.write(client, raise).await.map(|_| true)
-            }
+            Rejection::NoRoom { needed, cap } => self.enlarge(client, *cap, *needed).await,
             Rejection::Txn { rejection, .. } => Box::pin(self.prepare(client, rejection)).await,
             _ => Ok(false),
         }
     }
 
+    async fn create(&self, client: &Client, cap: u64) -> Result<()> {
+        let create = Operation::CreateKeyspace { name: self.name.into(), cap, policy: self.policy };
+        match client.node.frontend.command(create, as_node(client)).await {
+            Ok(_) | Err(Error::Rejected(Rejection::KeyspaceExists)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Raises a cap that is too small for `needed` bytes. In a full cache, "default" evicts keys
+    /// for it. As in Redis, a cache that cannot evict takes scripts, but no libraries.
+    async fn enlarge(&self, client: &Client, cap: u64, needed: u64) -> Result<bool> {
+        let grows = self.policy == Policy::NoEviction;
+        let wanted = match cap < self.cap {
+            true => self.cap,
+            // Enough for another value of the largest size, with its key.
+            false if grows => cap + MAX_VALUE_BYTES as u64 * 9 / 8,
+            false => return Ok(false),
+        };
+        // A lower max memory has scaled the caps down, and `wanted` would lower this one.
+        let keyspaces = keyspaces(client).await?;
+        if keyspaces.iter().any(|one| one.name == self.name && one.cap > wanted) {
+            return Ok(false);
+        }
+        let raise = |cap, evict| Operation::SetKeyspace { cap: Some(cap), policy: None, evict };
+        let raised = self.write(client, raise(wanted, false)).await;
+        let Some(reduced) = reduced_cap(&raised) else { return raised.map(|_| true) };
+        if grows && !default_evicts(&keyspaces) {
+            return Ok(false);
+        }
+        self.write(client, raise(reduced.max(cap + needed).min(wanted), true)).await.map(|_| true)
+    }
+
     async fn write(&self, client: &Client, operation: Operation) -> Result<Outcome> {
         let write = Write { keyspace: self.name()?, session: None, operation };
-        match client.node.frontend.write(write, as_node(client)).await?.1.outcome {
+        let (_, applied) = client.node.frontend.write(write, as_node(client)).await?;
+        client.scripts_revision.fetch_max(applied.revision, Relaxed);
+        match applied.outcome {
             Outcome::Rejected(rejection) => Err(rejection.into()),
             outcome => Ok(outcome),
         }
@@ -102,8 +168,44 @@ impl NodeKeyspace {
     pub(crate) async fn clear(&self, client: &Client) -> Result<()> {
         let frontend = &client.node.frontend;
         let deleted = frontend.delete_prefix(self.name()?, Bytes::new(), as_node(client)).await;
-        if_exists(deleted).map(drop)
+        let revision = if_exists(deleted)?.map_or(0, |deleted| deleted.revision);
+        client.scripts_revision.fetch_max(revision, Relaxed);
+        Ok(())
     }
+}
+
+/// Makes a local read see what the client has loaded or deleted.
+fn with_own_writes(client: &Client, mut consistency: Consistency) -> Consistency {
+    if let Consistency::Local { min_revision, .. } = &mut consistency {
+        *min_revision = client.scripts_revision.load(Relaxed);
+    }
+    consistency
+}
+
+/// If a cap was rejected for lack of free memory: the cap to begin with instead.
+fn reduced_cap<T>(result: &Result<T>) -> Option<u64> {
+    match result {
+        Err(Error::Rejected(
+            Rejection::CapBelowUsage { stored: bytes, .. }
+            | Rejection::CapsTooLarge { available: bytes },
+        )) => Some(bytes / FULL_CACHE_PART),
+        _ => None,
+    }
+}
+
+async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceInfo>> {
+    let found = client.node.frontend.query(Query::Keyspaces, as_node(client)).await?.found;
+    let Found::Keyspaces(keyspaces) = found else { return Err(wrong_answer()) };
+    Ok(keyspaces)
+}
+
+/// Whether "default" can give up memory by evicting keys.
+fn default_evicts(keyspaces: &[KeyspaceInfo]) -> bool {
+    keyspaces.iter().filter(|keyspace| keyspace.id == 0).all(|default| match default.policy {
+        Policy::AllKeys => true,
+        Policy::Volatile | Policy::VolatileTtl => default.expiring > 0,
+        Policy::NoEviction => false,
+    })
 }
 
 /// `None` if the keyspace was never created.

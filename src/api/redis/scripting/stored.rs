@@ -19,6 +19,7 @@ use crate::{
         values::operations::plain_set,
     },
     error::Error,
+    service::Consistency,
     state::{Fields, Operation, Policy, Ttl},
 };
 
@@ -88,7 +89,10 @@ pub(crate) async fn find(client: &Client, wanted: &str) -> Result<Option<Bytes>,
     if wanted.len() != SHA1_DIGITS {
         return Ok(None);
     }
-    let found = KEYSPACE.get(client, wanted.as_bytes()).await?;
+    let mut found = KEYSPACE.get(client, wanted.as_bytes(), client.consistency()).await?;
+    if found.is_none() && client.confirms_misses() {
+        found = KEYSPACE.get(client, wanted.as_bytes(), Consistency::Linearizable).await?;
+    }
     // Others may write to the keyspace too.
     Ok(found.map(|found| found.value).filter(|text| sha1(text) == wanted))
 }
@@ -104,7 +108,7 @@ pub(crate) async fn store(client: &Client, sha1: &str, text: &Bytes) -> Result<(
         if !client.node.access.needs_token() {
             return Ok(KEYSPACE.write_if(client, [], vec![set]).await.map(drop)?);
         }
-        let found = KEYSPACE.get(client, &INDEX).await?;
+        let found = KEYSPACE.get(client, &INDEX, Consistency::Linearizable).await?;
         let (version, mut index) =
             found.map(|found| (found.version, Index::decode(&found.value))).unwrap_or_default();
         let mut writes = vec![set.clone()];

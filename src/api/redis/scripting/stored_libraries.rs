@@ -14,6 +14,7 @@ use crate::{
         protocol::reply::Reply,
         session::client::Client,
     },
+    service::Consistency,
     state::{MAX_VALUE_BYTES, Policy},
 };
 
@@ -29,8 +30,13 @@ pub(crate) const KEYSPACE: NodeKeyspace = NodeKeyspace {
 
 /// The name, the owner and the code of each library in a value of [`KEYSPACE`].
 pub(crate) fn libraries_in(value: &[u8]) -> Vec<(String, Option<String>, Bytes)> {
-    let all = library::decode(value).into_iter();
+    let all = library::decode(&Bytes::copy_from_slice(value)).into_iter();
     all.map(|library| (library.name.clone(), library.owner.clone(), library.code.clone())).collect()
+}
+
+/// Copies a small value, which may be a slice of a far larger reply of another shard.
+fn detached(value: Bytes) -> Bytes {
+    if value.len() < MAX_VALUE_BYTES / 16 { Bytes::copy_from_slice(&value) } else { value }
 }
 
 fn key_of(role: &str) -> Bytes {
@@ -39,38 +45,50 @@ fn key_of(role: &str) -> Bytes {
 
 impl Catalog {
     /// The libraries that a client may call.
-    pub(crate) async fn for_calls(client: &Client) -> Result<Self, Reply> {
-        Self::read(client, client.node.access.trusted_by(client.role())).await
+    pub(crate) async fn for_calls(
+        client: &Client,
+        consistency: Consistency,
+    ) -> Result<Self, Reply> {
+        Self::read(client, client.node.access.trusted_by(client.role()), consistency).await
     }
 
     /// The libraries that a client may list. With the permission to write everything, it sees all.
-    pub(crate) async fn for_administration(client: &Client) -> Result<Self, Reply> {
+    pub(crate) async fn for_administration(
+        client: &Client,
+        consistency: Consistency,
+    ) -> Result<Self, Reply> {
         let access = &client.node.access;
         if access.allows_all(client.role()) {
-            return Self::read(client, access.defined_roles()).await;
+            return Self::read(client, access.defined_roles(), consistency).await;
         }
-        Self::for_calls(client).await
+        Self::for_calls(client, consistency).await
     }
 
-    async fn read(client: &Client, owners: Vec<String>) -> Result<Self, Reply> {
+    async fn read(
+        client: &Client,
+        owners: Vec<String>,
+        consistency: Consistency,
+    ) -> Result<Self, Reply> {
         let keys = owners.iter().map(|role| key_of(role)).chain([Bytes::from_static(SHARED_KEY)]);
         let keys: Vec<Bytes> = keys.collect();
         let (cache, mut values) = (&client.node.libraries, Vec::with_capacity(keys.len()));
-        for (version, key) in KEYSPACE.versions(client, &keys).await?.into_iter().zip(keys) {
-            let known = cache.lock().get(&key).filter(|known| known.version == version).cloned();
-            if let Some(known) = known {
+        let versions = KEYSPACE.versions(client, &keys, consistency).await?;
+        for (version, key) in versions.into_iter().zip(keys) {
+            if let Some(known) = cache.get(&key, version) {
                 values.push(known);
                 continue;
             }
-            let found = if version == 0 { None } else { KEYSPACE.get(client, &key).await? };
+            let found =
+                if version == 0 { None } else { KEYSPACE.get(client, &key, consistency).await? };
             let (version, libraries) = found
-                .map(|found| (found.version, library::decode(&found.value)))
+                .map(|found| (found.version, library::decode(&detached(found.value))))
                 .unwrap_or_default();
-            let value = Arc::new(StoredLibraries { key: key.clone(), version, libraries });
-            cache.lock().insert(key, Arc::clone(&value));
+            let value = Arc::new(StoredLibraries { key, version, libraries });
+            cache.insert(Arc::clone(&value));
             values.push(value);
         }
         let owner = (!client.node.access.allows_all(client.role())).then(|| client.role_name());
-        Ok(Self { owner, owners, values })
+        let may_be_stale = matches!(consistency, Consistency::Local { .. });
+        Ok(Self { owner, owners, values, may_be_stale })
     }
 }

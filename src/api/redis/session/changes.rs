@@ -57,11 +57,8 @@ impl Client {
         let (keys, ctx) = ((&self.keyspace, reach), self.ctx());
         let only_reads = match self.read_index {
             ReadIndex::Shared => Some(Consistency::LOCAL),
-            ReadIndex::Quorum if self.node.consistency == Consistency::Lease => {
-                Some(Consistency::Lease)
-            }
-            ReadIndex::Quorum => Some(Consistency::Linearizable),
-            ReadIndex::Own | ReadIndex::Confirmed => None,
+            ReadIndex::ByLevel | ReadIndex::Confirmed => Some(self.own_consistency()),
+            ReadIndex::Own => None,
         };
         let read = match only_reads {
             Some(consistency) => {
@@ -73,7 +70,8 @@ impl Client {
             Some(done) => (0, done),
             None => node.frontend.run_solo(keys, &change, work, ctx).await?,
         };
-        self.read_index = if revision == 0 { ReadIndex::Confirmed } else { ReadIndex::Own };
+        let has_read = only_reads.is_some() && revision == 0;
+        self.read_index = if has_read { ReadIndex::Confirmed } else { ReadIndex::Own };
         let (traffic, duration) = (&node.metrics.traffic, begun.elapsed());
         // It has no revision if it only read.
         if revision > 0 {

@@ -1,6 +1,6 @@
 //! What the node knows of a client, and what its commands need from the node.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -26,8 +26,8 @@ use crate::{
     net::Connection,
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, MemoryPool, Permit, Refusal,
-        RoleId, WorkBudget, record_command, wrong_answer,
+        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Permit, Refusal, RoleId,
+        WorkBudget, record_command, wrong_answer,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, Found, KeyspaceInfo, Query, Right},
 };
@@ -61,6 +61,10 @@ pub(crate) struct Client {
     /// The name of the last command that it was allowed to run.
     pub(crate) command: &'static str,
     pub(crate) keyspace: KeyspaceName,
+    /// The consistency of its reads without READONLY.
+    pub(crate) default_consistency: Consistency,
+    /// The revision of its last change of the stored scripts or libraries.
+    pub(crate) scripts_revision: AtomicU64,
     /// Whether its reads may be stale.
     pub(crate) reads_locally: bool,
     /// Whether its present command shares the read index of the command before it.
@@ -86,11 +90,11 @@ pub(crate) struct Client {
 pub(crate) enum ReadIndex {
     /// It must ask the leader.
     Own,
-    /// It only reads, so no log entry checks its copy. It must ask a quorum first.
-    Quorum,
-    /// It only reads, and this node has caught up with the leader since it arrived.
+    /// It only reads, so no log entry checks its copy. The client's consistency level decides.
+    ByLevel,
+    /// It only reads, and a read has met the consistency level since it arrived.
     Shared,
-    /// It has only read, and this node had caught up with the leader for that.
+    /// It has only read, and has met the consistency level on this node.
     Confirmed,
 }
 
@@ -124,6 +128,8 @@ impl Client {
             peer,
             login: login.map(|login| (login, Arc::new(node.access.term(login)))),
             command: "",
+            default_consistency: node.consistency,
+            scripts_revision: AtomicU64::new(0),
             node,
             connection,
             port,
@@ -247,7 +253,18 @@ impl Client {
     }
 
     pub(crate) fn consistency(&self) -> Consistency {
-        if self.reads_locally { Consistency::LOCAL } else { self.node.consistency }
+        if self.reads_locally { Consistency::LOCAL } else { self.default_consistency }
+    }
+
+    /// Whether its reads need no leader.
+    pub(crate) fn has_local_reads(&self) -> bool {
+        matches!(self.consistency(), Consistency::Local { .. })
+    }
+
+    /// Whether to ask the leader for a database, script or function that a read has not found. It
+    /// may have been created a moment ago.
+    pub(crate) fn confirms_misses(&self) -> bool {
+        self.has_local_reads() && self.node.cluster.present_leader().is_ok()
     }
 
     /// The revision that its local reads must see.
@@ -255,9 +272,9 @@ impl Client {
         self.written
     }
 
-    /// How reads see the client's own writes, if the node's setting lets them be stale.
+    /// The consistency of its reads, such that they see its own writes.
     pub(crate) fn own_consistency(&self) -> Consistency {
-        match self.node.consistency {
+        match self.consistency() {
             Consistency::Local { min_revision, max_staleness } => {
                 Consistency::Local { min_revision: min_revision.max(self.written), max_staleness }
             }
@@ -331,7 +348,7 @@ impl Client {
     fn resize_reservation(&mut self, bytes: usize) -> Result<()> {
         let Reservation { permit, bytes: before } = &mut self.reservation;
         if bytes != *before {
-            self.node.admission.resize(permit, MemoryPool::Clients, bytes, &self.connection)?;
+            self.node.admission.keep(permit, bytes, &self.connection)?;
             *before = bytes;
         }
         Ok(())
@@ -357,6 +374,8 @@ impl Client {
             login: _,
             command: _,
             keyspace: _,
+            default_consistency: _,
+            scripts_revision: _,
             reads_locally: _,
             read_index: _,
             work_of_reply: _,
@@ -409,8 +428,9 @@ impl Client {
     }
 
     /// The keyspaces that the client may use.
-    pub(crate) async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
-        let answer = self.node.frontend.query(Query::Keyspaces, self.ctx()).await?;
+    pub(crate) async fn keyspaces(&self, consistency: Consistency) -> Result<Vec<KeyspaceInfo>> {
+        let answer =
+            self.node.frontend.query_with(Query::Keyspaces, consistency, self.ctx()).await?;
         let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
         Ok(keyspaces)
     }

@@ -2,12 +2,12 @@
 
 use prost::Message;
 
-use super::client::Client;
+use super::client::{Client, ReadIndex};
 use crate::{
     api::redis::{node::Node, protocol::reply::Version},
     error::Result,
     proto::link::{RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted},
-    service::{Repeat, WorkBudget, wrong_answer},
+    service::{Repeat, WorkBudget, freshness, wrong_answer},
     state::PartitionSet,
 };
 
@@ -33,6 +33,10 @@ impl Client {
         work: &mut WorkBudget,
     ) -> Result<Option<RedisAnswer>> {
         let Node { frontend, access, tracking, channels, .. } = &*self.node;
+        let only_reads = match wanted {
+            Wanted::Wait(_) => !writes,
+            _ => self.read_index != ReadIndex::Own,
+        };
         let mut request = Request::Redis(RedisCommand {
             database: self.database,
             role: access.name(self.role()),
@@ -42,6 +46,7 @@ impl Client {
             offered_bytes: 0,
             partitions: piece.map(|piece| piece.to_bytes().to_vec().into()).unwrap_or_default(),
             is_monitored: channels.is_monitored(),
+            freshness: freshness(self.own_consistency()).filter(|_| only_reads),
         });
         let repeat = if writes { Repeat::Never } else { Repeat::Safe };
         let answer = loop {

@@ -17,12 +17,15 @@ use crate::{
     api::redis::protocol::reply::Reply,
     service::{Collection, budget},
     state::{EntryId, Fingerprint, Pending, StreamMetadata},
+    threshold,
 };
 
-/// The most entries of a part.
-const PART: usize = 4 * 1024;
-/// How many consumers of parts are remembered, of all parts together. Each takes some 50 bytes.
-const MAX_KNOWN: usize = 64 * 1024;
+threshold! {
+    /// The most entries of a part.
+    const PART = 4 * 1024, at least 2;
+    /// How many consumers of parts are remembered, of all parts together. Each takes some 50 bytes.
+    const MAX_KNOWN = 64 * 1024, at least 2;
+}
 
 /// How many entries of a part each consumer has. Names are remembered by their hash.
 type Counts = BTreeMap<u64, u64>;
@@ -65,7 +68,7 @@ pub(crate) fn search<'a>(
     let hash = consumer.map(xxh3_64);
     let mut at = places.start;
     while at < places.end {
-        let (len, fingerprint) = stream.part_at(at..places.end.min(at + PART));
+        let (len, fingerprint) = stream.part_at(at..places.end.min(at + PART.get()));
         let part = at..at + len;
         at = part.end;
         if let (Some(hash), Some(fingerprint)) = (hash, fingerprint)
@@ -93,7 +96,7 @@ pub(crate) fn count<'a>(
     let places = stream.pending_of(group, EntryId::MIN);
     let (mut at, mut counts) = (places.start, Counts::new());
     while at < places.end {
-        let (len, fingerprint) = stream.part_at(at..places.end.min(at + PART));
+        let (len, fingerprint) = stream.part_at(at..places.end.min(at + PART.get()));
         let part = at..at + len;
         at = part.end;
         let found = match fingerprint {
@@ -121,7 +124,7 @@ fn consumers_of(
     }
     let counts = Arc::new(count_part(stream, part)?);
     let mut known = known();
-    if known.consumers + counts.len() > MAX_KNOWN {
+    if known.consumers + counts.len() > MAX_KNOWN.get() {
         *known = Known::default();
     }
     known.consumers += counts.len();

@@ -88,6 +88,7 @@ impl Grants {
         if !(may_grant && !length.is_zero() && self.enter(term)) {
             return None;
         }
+        debug_assert!(now + length <= leading.until, "a read lease outlasts the leader's lease");
         let follower = self.followers.entry(follower).or_default();
         follower.sequence = follower.sequence.max(sequence);
         follower.until = follower.until.max(now + length);

@@ -11,11 +11,14 @@ use crate::{
     },
     state::{Footprint, Query},
     store::{Log, Position},
+    threshold,
     time::UnixMillis,
 };
 
-/// The most entries that are examined. With more, a read waits for all of them.
-const MAX_ENTRIES: u64 = 64;
+threshold! {
+    /// The most entries that are examined. With more, a read waits for all of them.
+    const MAX_ENTRIES = 64, at least 1;
+}
 
 /// Consecutive entries of one leader's log.
 #[derive(Debug, Default)]
@@ -62,7 +65,7 @@ impl Unapplied {
     ///
     /// Other reads wait meanwhile, so one call decodes at most [`MAX_APPEND_BYTES`].
     fn load(&mut self, log: &Log, applied: u64, last: Position) -> Option<()> {
-        if last.index.saturating_sub(applied) >= MAX_ENTRIES {
+        if last.index.saturating_sub(applied) >= MAX_ENTRIES.get() as u64 {
             return None;
         }
         if self.term != last.term || applied >= self.next() {
@@ -74,7 +77,7 @@ impl Unapplied {
             self.first += 1;
         }
         if self.next() <= last.index {
-            let records = log.read(self.next(), last.index + 1, MAX_APPEND_BYTES).ok()?;
+            let records = log.read(self.next(), last.index + 1, MAX_APPEND_BYTES.get()).ok()?;
             // A snapshot or another leader may have replaced them.
             records.first().filter(|record| record.index == self.next())?;
             for record in records {

@@ -91,6 +91,15 @@ pub fn check_reply(bytes: impl FnOnce() -> usize) -> Result<()> {
     with(Ok(()), |work| work.check_reply(bytes))
 }
 
+/// As [`check_reply`] for values that share the memory of the state. Encoding them for the other
+/// node copies them twice, so this node needs free memory too.
+pub(crate) fn check_shared_reply(bytes: usize) -> Result<()> {
+    with(Ok(()), |work| match work.caller_bytes {
+        Some(_) => work.check_reply(|| bytes).and_then(|()| work.expect(2 * bytes)),
+        None => Ok(()),
+    })
+}
+
 /// Whether the request must begin again as long work.
 pub(crate) fn must_wait() -> bool {
     with(false, |work| work.must_wait)

@@ -56,19 +56,26 @@ use crate::{
     memory::{self, Hold},
     net::Connection,
     service::{Ctx, ResponsePermit},
+    threshold,
 };
 
-/// The most steps of short work.
-const SHORT_STEPS: usize = 4 * 1024;
+threshold! {
+    /// The most steps of short work.
+    const SHORT_STEPS = 4 * 1024, at least 2;
+}
 /// Short work may take this much real time, and then as much CPU time again. Only the second clock
 /// needs a system call, and only the first one runs while the thread is preempted.
 const SHORT_TIME: Duration = Duration::from_micros(1500);
-/// The most memory of short work. A change of the largest value copies it once or twice.
-const SHORT_BYTES: usize = 4 * 1024 * 1024;
+threshold! {
+    /// The most memory of short work. A change of the largest value copies it once or twice.
+    const SHORT_BYTES = 4 * 1024 * 1024, at least 1024;
+}
 /// A request may keep this much without a permit. The limit on connections bounds the sum.
 const FEW_BYTES: usize = 64 * 1024;
-/// The steps between two readings of the clock.
-const CLOCK_STEPS: usize = 64;
+threshold! {
+    /// The steps between two readings of the clock.
+    const CLOCK_STEPS = 64, at least 1;
+}
 /// A client may close its side after its last command, and still wait for the reply. For so long, a
 /// closed connection does not end its work.
 const GRACE: Duration = Duration::from_secs(1);
@@ -213,7 +220,7 @@ impl WorkBudget {
     fn step(&mut self, steps: usize) -> Result<()> {
         self.steps = self.steps.saturating_add(steps);
         self.unclocked_steps = self.unclocked_steps.saturating_add(steps);
-        if self.unclocked_steps >= CLOCK_STEPS { self.check() } else { self.reserve(0) }
+        if self.unclocked_steps >= CLOCK_STEPS.get() { self.check() } else { self.reserve(0) }
     }
 
     fn check(&mut self) -> Result<()> {
@@ -225,7 +232,11 @@ impl WorkBudget {
                 self.short_deadline = Some(ThreadTime::after(SHORT_TIME));
             }
             let is_over = self.short_deadline.is_some_and(ThreadTime::is_over);
-            return if is_over || self.steps > SHORT_STEPS { Err(self.restart(0)) } else { Ok(()) };
+            return if is_over || self.steps > SHORT_STEPS.get() {
+                Err(self.restart(0))
+            } else {
+                Ok(())
+            };
         };
         if now >= long.deadline {
             // On a busy machine, the deadline comes before the end of a script's CPU time.
@@ -246,7 +257,7 @@ impl WorkBudget {
 
     /// Only the script fails, not its transaction.
     fn end_script(&mut self) -> Error {
-        self.unclocked_steps = CLOCK_STEPS;
+        self.unclocked_steps = CLOCK_STEPS.get();
         Error::Invalid("the script has no time for this".into())
     }
 
@@ -271,7 +282,7 @@ impl WorkBudget {
         }
         let bytes = self.bytes().saturating_add(more);
         match self.long {
-            None if bytes <= SHORT_BYTES => Ok(()),
+            None if bytes <= SHORT_BYTES.get() => Ok(()),
             _ if bytes > self.request_bytes() => Err(self.fail(too_large(self.request_bytes()))),
             None => Err(self.restart(bytes)),
             Some(_) if !self.finds_memory(bytes, more) => Err(self.fail(no_memory(bytes))),

@@ -11,8 +11,12 @@ use tokio::{
     task::block_in_place,
 };
 
-/// A little more than the largest value. Copying or encoding it takes about a millisecond.
-const LARGE_BYTES: usize = 1280 * 1024;
+use crate::threshold;
+
+threshold! {
+    /// A little more than the largest value. Copying or encoding it takes about a millisecond.
+    const LARGE_BYTES = 1280 * 1024, at least 4 * ITEM_BYTES;
+}
 /// What handling an argument or an element costs, as bytes that could be copied meanwhile.
 pub const ITEM_BYTES: usize = 512;
 /// The threads that offloaded work may keep. Further work runs where it is.
@@ -28,7 +32,7 @@ pub(super) fn leave_runtime<T>(work: impl FnOnce() -> T) -> T {
 
 /// Runs work on this many bytes. If they are many, other connections do not wait for it.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    match (bytes >= LARGE_BYTES).then(|| THREADS.try_acquire()) {
+    match (bytes >= LARGE_BYTES.get()).then(|| THREADS.try_acquire()) {
         Some(Ok(_thread)) => leave_runtime(work),
         _ => work(),
     }
@@ -42,5 +46,5 @@ pub async fn offload_polls<F: Future>(bytes: usize, future: F) -> F::Output {
 
 /// Whether work on this many bytes is offloaded.
 pub fn is_large(bytes: usize) -> bool {
-    bytes >= LARGE_BYTES
+    bytes >= LARGE_BYTES.get()
 }

@@ -36,14 +36,14 @@ fn endless() {
 async fn short_work_ends_after_many_steps_or_much_time_or_much_memory() {
     let pool = pool();
     let ways: [fn(); 4] = [
-        || drop(budget::step(SHORT_STEPS + 1)),
+        || drop(budget::step(SHORT_STEPS.get() + 1)),
         endless,
-        || drop(budget::reserve(SHORT_BYTES + 1)),
-        || assert!(allocate(1000).len() <= 1 + SHORT_BYTES / MIB),
+        || drop(budget::reserve(SHORT_BYTES.get() + 1)),
+        || assert!(allocate(1000).len() <= 1 + SHORT_BYTES.get() / MIB),
     ];
     for way in ways {
         let mut work = WorkBudget::new(&pool);
-        work.run(|| budget::step(SHORT_STEPS)).unwrap().unwrap();
+        work.run(|| budget::step(SHORT_STEPS.get())).unwrap().unwrap();
         work.forget_attempt();
         assert!(work.run(way).is_err() && work.must_wait());
         work.wait(None, None, CTX).await.unwrap();

@@ -22,11 +22,11 @@ impl Change<'_> {
     }
 
     pub(in crate::state) fn after(&self, ms: u64) -> UnixMillis {
-        UnixMillis(self.clock.0.saturating_add_unsigned(ms))
+        UnixMillis(self.ttl_clock.0.saturating_add_unsigned(ms))
     }
 
     pub(in crate::state) fn has_passed(&self, deadline: Option<UnixMillis>) -> bool {
-        deadline.is_some_and(|deadline| deadline <= self.clock)
+        deadline.is_some_and(|deadline| deadline <= self.ttl_clock)
     }
 
     /// Removes a key if it exists, and returns the revision.

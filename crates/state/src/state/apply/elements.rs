@@ -83,7 +83,7 @@ impl Change<'_> {
         current: Option<&Record>,
     ) -> Result<u64, Rejection> {
         // Such a value is refused before it enters the log.
-        let elements = Elements::unpack(value, self.clock).map_err(|_| Rejection::WrongType)?;
+        let elements = Elements::unpack(value, self.ttl_clock).map_err(|_| Rejection::WrongType)?;
         self.make_room_for(key, &elements, current)?;
         Ok(self.write_elements(key, elements, deadline))
     }

@@ -11,12 +11,13 @@ use crate::state::{Garbage, Machine, ValueType, garbage::Dismantle};
 /// A slice ends after so many bytes. Each allocation counts [`STEP_BYTES`] more.
 const SLICE_BYTES: usize = 256 * 1024;
 const STEP_BYTES: usize = 1024;
-/// A larger record has pages of its own.
-const SHARES_PAGES_BYTES: usize = 16 * 1024;
+/// A record of more than so many of the allocator's pages has pages of its own.
+const MAX_SHARED_PAGES: usize = 4;
 
 /// How far a pass has come.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub struct Defragmentation {
+    page_bytes: usize,
     keyspace: u32,
     trees: Place,
     order: u64,
@@ -25,6 +26,17 @@ pub struct Defragmentation {
     /// The history shares the records from this version on, and does not count them. A copy would
     /// take their memory twice.
     in_history: u64,
+}
+
+impl Defragmentation {
+    /// Begins a pass for an allocator with this page size.
+    pub fn new(page_bytes: usize) -> Self {
+        Self { page_bytes, keyspace: 0, trees: None, order: 0, place: 0, in_history: 0 }
+    }
+
+    fn begin_keyspace(&mut self, keyspace: u32) {
+        *self = Self { keyspace, ..Self::new(self.page_bytes) };
+    }
 }
 
 /// The old allocations of a slice.
@@ -60,12 +72,12 @@ impl Machine {
     pub fn defragment(&mut self, pass: &mut Defragmentation) -> Option<Garbage> {
         let (id, keyspace) = self.keyspaces.range_mut(pass.keyspace..).next()?;
         if *id != pass.keyspace {
-            *pass = Defragmentation { keyspace: *id, ..Defragmentation::default() };
+            pass.begin_keyspace(*id);
         }
         let mut moved = Moved::default();
         pass.in_history = self.history.floor().revision;
         if keyspace.defragment(pass, &mut moved).is_none() {
-            *pass = Defragmentation { keyspace: id.saturating_add(1), ..Default::default() };
+            pass.begin_keyspace(id.saturating_add(1));
         }
         let mut garbage = Garbage::default();
         garbage.add(moved.bytes as u64, moved);
@@ -111,7 +123,7 @@ impl Trees {
             let bytes = record.requested_bytes();
             let is_shared =
                 record.value_type() == ValueType::LargeHash || record.version() >= pass.in_history;
-            if bytes <= SHARES_PAGES_BYTES && !is_shared {
+            if bytes <= MAX_SHARED_PAGES * pass.page_bytes && !is_shared {
                 moved.add(self.replace(record.reallocated(), 0), bytes);
             } else {
                 moved.steps += 1;

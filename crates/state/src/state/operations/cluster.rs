@@ -77,6 +77,61 @@ impl<'a> Alone<'a> for row::SetBudget<'a> {
     }
 }
 
+impl<'a> Alone<'a> for row::SetSurcharge<'a> {
+    const COST: usize = MAX_KEYSPACES;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(0)
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.varint((*self.keyspace).into());
+        out.varint(*self.bytes);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        Ok(Operation::SetSurcharge { keyspace: reader.varint_u32()?, bytes: reader.varint()? })
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        let Context { machine, hash, .. } = context;
+        let keyspace = machine.keyspaces.get_mut(self.keyspace).ok_or(Rejection::NoKeyspace)?;
+        keyspace.surcharge = *self.bytes;
+        hash.keyspace(*self.keyspace, &[b"surcharge", &self.bytes.to_le_bytes()[..]].concat());
+        machine.distribute_cap();
+        Ok(Outcome::Done)
+    }
+}
+
+impl<'a> Alone<'a> for row::TrimHistory<'a> {
+    const COST: usize = 1;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(0)
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.varint(*self.revision);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        reader.varint().map(Operation::TrimHistory)
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        context.machine.history.trim_through(*self.revision);
+        Ok(Outcome::Done)
+    }
+}
+
 impl<'a> Alone<'a> for row::RaiseLevel<'a> {
     const COST: usize = 1;
 

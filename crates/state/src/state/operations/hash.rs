@@ -259,7 +259,7 @@ impl Change<'_> {
         self.make_room_to_grow(growth, self.keyspace.bytes_of(&current), Some(&current))?;
         // As in a packed hash, a write counts even if the value stays the same.
         let writes = !matches!(edit, HashEdit::Delete(_) | HashEdit::Put(_));
-        let clock = self.clock;
+        let clock = self.ttl_clock;
         let mut result = 0;
         self.change_elements(key, ValueType::LargeHash, Some(current), writes, |hash| {
             result = edit.apply_to(hash, clock)?;
@@ -278,7 +278,7 @@ impl Change<'_> {
     ) -> Result<Outcome, Rejection> {
         let mut fields = Elements::of_hash(current.map_or(b"", Record::value));
         let before = fields.summary();
-        let result = edit.apply_to(&mut fields, self.clock)?;
+        let result = edit.apply_to(&mut fields, self.ttl_clock)?;
         let packed = fields.pack_hash().filter(|packed| packed.len() <= MAX_PACKED_HASH_BYTES);
         let deadline = current.and_then(Record::deadline).map(UnixMillis);
         match packed {

@@ -32,6 +32,12 @@ const HAS_CAP: u8 = 1;
 const HAS_POLICY: u8 = 2;
 const EVICT: u8 = 4;
 
+/// A keyspace with this cap can be created in a full cache, at the cost of at most one key of each
+/// keyspace without a cap. [`Operation::SetKeyspace`] can then evict keys for a real cap.
+pub const PLACEHOLDER_CAP: u64 = 1;
+/// Below this feature level, such a keyspace needs a free byte.
+const PLACEHOLDER_LEVEL: u32 = 5;
+
 impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
     const COST: usize = MAX_KEYSPACES;
 
@@ -64,7 +70,9 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
         machine.check_share(id, cap)?;
         // A new keyspace shrinks the share of "default", which must not evict keys.
         let new = Keyspace::new(self.name, cap, *self.policy, machine.feature_level);
-        machine.try_to_share(false, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
+        let is_placeholder = cap == PLACEHOLDER_CAP && machine.feature_level >= PLACEHOLDER_LEVEL;
+        machine
+            .try_to_share(is_placeholder, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
         machine.note_creation(self.name, (cap, *self.policy), 0, hash);
         hash.keyspace(id, self.name.as_bytes());
         machine.hash_keyspace(id, hash);

@@ -38,6 +38,7 @@ use super::{
     map::Record,
 };
 use crate::error::{Rejection, Result};
+pub use keyspaces::PLACEHOLDER_CAP;
 
 /// An operation on one or two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {

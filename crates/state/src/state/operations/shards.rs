@@ -5,7 +5,7 @@ use super::{Alone, AloneFacts};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Command, MAX_KEYSPACES, Operation, Outcome, SPREAD_LEVEL,
+        Command, MAX_KEYSPACES, Operation, Outcome, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL,
         apply::Context,
         codec::{
             DecodeError,
@@ -54,7 +54,11 @@ impl<'a> Alone<'a> for row::Step<'a> {
     const COST: usize = 64;
 
     fn level_of_parts(&self) -> u32 {
-        if self.step.concerns_partitions() { SPREAD_LEVEL } else { 1 }
+        match self.step {
+            ShardStep::Learn(told) if told.has_tombstones() => TOMBSTONE_LEVEL,
+            step if step.concerns_partitions() => SPREAD_LEVEL,
+            _ => 1,
+        }
     }
 
     fn facts(&self) -> AloneFacts<'a> {

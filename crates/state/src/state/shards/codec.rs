@@ -7,6 +7,7 @@
 //! |---|---|
 //! | table | version (1), shard, cluster, \[installation\], next keyspace, revision, addresses, clusters (count; shard, id), unheard (count; shard), keyspaces (count; id, name, cap, policy, owner, number, stayed, \[wanted\], \[freeze, target\], \[run, batches, \[complete\]\]) |
 //! | table with partitions | version (2), the same, and after a keyspace's policy: \[revision, splits multi, \[gathers at\]\]. With that, the rest of the keyspace comes 256 times. In the end: \[revision, active shards\], dividing (count; id, splits multi) |
+//! | table with tombstones | version (3), as version 2, then replaced clusters (count; id), pending drops (count; id, name, count, shards) |
 //! | addresses | count; shard, count of texts, texts |
 //! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions, 12 divide, 13 set spread, 14 set active; then the fields of [`ShardStep`] in their order. For a partition, 15 and its number come first |
 //! | batch | the fields of [`CopyBatch`] in their order, but the partition first |
@@ -26,6 +27,7 @@ use super::{
     rules::{Freeze, Number, Owner, Partition, Progress, Row, Sender, Table},
     steps::ShardStep,
     table::{Listed, ShardTable, SpreadSettings, part},
+    tombstones::PendingDrop,
 };
 use crate::{
     state::{
@@ -49,6 +51,8 @@ type Read<T> = Result<T, DecodeError>;
 const VERSION: u8 = 1;
 /// Only a table that needs it has this version, so earlier releases read all others.
 const WITH_PARTITIONS: u8 = 2;
+/// The same holds for this version.
+const WITH_TOMBSTONES: u8 = 3;
 /// The next byte is the partition of the step that follows.
 const OF_PARTITION: u8 = 15;
 /// The longest DNS name with a port.
@@ -139,11 +143,20 @@ pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32,
     })
 }
 
+fn version_of(table: &ShardTable) -> u8 {
+    match (table.has_tombstones(), table.concerns_partitions()) {
+        (true, _) => WITH_TOMBSTONES,
+        (false, true) => WITH_PARTITIONS,
+        (false, false) => VERSION,
+    }
+}
+
 /// Encodes a table of shards.
 pub fn encode_table(table: &ShardTable) -> Bytes {
     let (mut out, rules) = (Writer::default(), &table.rules);
-    let has_partitions = table.concerns_partitions();
-    out.u8(if has_partitions { WITH_PARTITIONS } else { VERSION });
+    let version = version_of(table);
+    let has_partitions = version >= WITH_PARTITIONS;
+    out.u8(version);
     out.varint(rules.me.shard.into());
     out.raw(&rules.me.cluster);
     put_maybe(&mut out, table.installation, |out, id| out.raw(&id));
@@ -184,6 +197,14 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
             put_numbers(out, &[(*id).into(), (*splits_multi).into()]);
         });
     }
+    if version >= WITH_TOMBSTONES {
+        put_all(&mut out, &rules.replaced, |out, cluster| out.raw(cluster));
+        put_all(&mut out, &table.drops, |out, (id, pending)| {
+            out.varint((*id).into());
+            out.bytes(pending.name.as_bytes());
+            put_all(out, &pending.awaited, |out, shard| out.varint((*shard).into()));
+        });
+    }
     out.finish()
 }
 
@@ -192,9 +213,10 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
 /// # Errors
 /// If the bytes are not exactly one table of a known version.
 pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
-    let has_partitions = bytes.first() == Some(&WITH_PARTITIONS);
+    let version = bytes.first().copied().unwrap_or(VERSION).clamp(VERSION, WITH_TOMBSTONES);
+    let has_partitions = version >= WITH_PARTITIONS;
     let reader = &mut Reader::new("table of shards", bytes);
-    reader.version(if has_partitions { WITH_PARTITIONS } else { VERSION })?;
+    reader.version(version)?;
     let me = Sender { shard: get_shard(reader)?, cluster: reader.array()? };
     let mut table = ShardTable {
         rules: Table::found(me, BTreeSet::new()),
@@ -204,6 +226,7 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
         addresses: get_addresses(reader)?,
         listed: BTreeMap::new(),
         dividing: BTreeMap::new(),
+        drops: BTreeMap::new(),
         active: None,
     };
     table.rules.clusters = get_by_shard(reader, Reader::array)?;
@@ -235,10 +258,27 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
         let dividing = get_all(reader, |one| Ok((one.varint_u32()?, get_flag(one)?)))?;
         let is_sorted = dividing.is_sorted_by(|one, next| one.0 < next.0);
         table.dividing = dividing.into_iter().collect();
-        let fits = is_sorted && table.concerns_partitions();
-        require(reader, fits, "its partitions are out of order, or it has none")?;
+        require(reader, is_sorted, "its partitions are out of order")?;
     }
+    if version >= WITH_TOMBSTONES {
+        get_tombstones(reader, &mut table)?;
+    }
+    require(reader, version == version_of(&table), "it does not need its version")?;
     require(reader, reader.left() == 0, "bytes follow its end").map(|()| table)
+}
+
+fn get_tombstones(reader: &mut Reader, table: &mut ShardTable) -> Read<()> {
+    let replaced: Vec<[u8; 16]> = get_all(reader, Reader::array)?;
+    require(reader, replaced.is_sorted_by(|one, next| one < next), "a cluster is out of order")?;
+    table.rules.replaced = replaced.into_iter().collect();
+    for _ in 0..reader.count(1)? {
+        let (id, name) = (reader.varint_u32()?, get_name(reader)?);
+        let last = table.drops.last_key_value().map(|(last, _)| *last);
+        require(reader, last < Some(id), "a dropped keyspace is out of order")?;
+        let awaited = get_by_shard(reader, |_| Ok(()))?.into_keys().collect();
+        table.drops.insert(id, PendingDrop { name, awaited });
+    }
+    Ok(())
 }
 
 fn get_spread(reader: &mut Reader) -> Read<SpreadSettings> {

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `rules` | who has a keyspace, and how that changes. `tests/models/shard` explores this file |
 //! | `table` | what a shard knows, and tells the others |
+//! | `tombstones` | what must not come back |
 //! | `placement` | whether this shard serves a request |
 //! | `spread`, `layout` | how a keyspace gets partitions; where each should be |
 //! | `steps` | the commands that change the table, and what they do to the keyspaces |
@@ -33,6 +34,7 @@ mod rules;
 mod spread;
 mod steps;
 mod table;
+mod tombstones;
 
 pub use copy::CopyBatch;
 pub use difference::{CopyRun, Departing};
@@ -41,6 +43,7 @@ pub use outlook::Outlook;
 pub use placement::PartitionMap;
 pub use steps::ShardStep;
 pub use table::{Placement, ShardTable};
+pub use tombstones::TOMBSTONE_LEVEL;
 
 use std::sync::Arc;
 

@@ -28,6 +28,9 @@
 //! other shard has admitted it ([`Table::admit`]), and it has heard what they know
 //! ([`Table::hear`]). From then on, the other shards refuse what the lost cluster sent.
 //!
+//! The lost cluster may only have been without power. Each shard keeps the ids of replaced
+//! clusters, and never admits one of them again.
+//!
 //! # A spread keyspace
 //! [`Table::spread`] replaces the row of a keyspace by an equal row for each partition. Each
 //! partition then moves by the rules above. A table that hears of a partition does the same to its
@@ -248,6 +251,9 @@ pub(crate) enum Refusal {
     /// The sender's data was lost since, or this shard does not know the sender yet.
     #[error("the sender is not the cluster that this shard knows under its number")]
     OtherCluster(Option<ClusterId>),
+    /// The sender lacks the writes that its successor has acknowledged.
+    #[error("another cluster has replaced the sender")]
+    Replaced,
     /// The answer is late, or a repetition.
     #[error("this cluster does not wait for this answer")]
     NotAwaited,
@@ -268,6 +274,8 @@ pub(crate) struct Table {
     pub(crate) clusters: BTreeMap<ShardId, ClusterId>,
     /// The shards that this cluster has not heard from since it began.
     pub(crate) unheard: BTreeSet<ShardId>,
+    /// The former clusters of all shards.
+    pub(crate) replaced: BTreeSet<ClusterId>,
 }
 
 impl Table {
@@ -282,6 +290,7 @@ impl Table {
             copies: BTreeMap::new(),
             clusters: BTreeMap::new(),
             unheard: others,
+            replaced: BTreeSet::new(),
         }
     }
 
@@ -291,7 +300,8 @@ impl Table {
     /// its target again.
     pub(crate) fn recover(self, cluster: ClusterId, others: BTreeSet<ShardId>) -> Self {
         let me = Sender { cluster, ..self.me };
-        Self { rows: self.rows, copies: self.copies, ..Self::found(me, others) }
+        let Self { rows, copies, replaced, .. } = self;
+        Self { rows, copies, replaced, ..Self::found(me, others) }
     }
 
     /// What the shard does with a request for this keyspace.
@@ -460,8 +470,9 @@ impl Table {
     /// lost, too.
     ///
     /// # Errors
-    /// If this shard knows another cluster than the one to replace.
+    /// If this shard knows another cluster than the one to replace, or if the sender was replaced.
     pub(crate) fn admit(&mut self, claim: &Claim, revision: &mut u64) -> Result<(), Refusal> {
+        self.check_not_replaced(claim.from)?;
         let known = self.clusters.get(&claim.from.shard).copied();
         if known == Some(claim.from.cluster) {
             return Ok(());
@@ -469,7 +480,8 @@ impl Table {
         if known != claim.replaces {
             return Err(Refusal::OtherCluster(known));
         }
-        if self.clusters.insert(claim.from.shard, claim.from.cluster).is_some() {
+        if let Some(former) = self.clusters.insert(claim.from.shard, claim.from.cluster) {
+            self.replaced.insert(former);
             *revision += LOST_REVISIONS;
         }
         Ok(())
@@ -499,6 +511,7 @@ impl Table {
         if to != self.me.cluster || !self.unheard.contains(&from.shard) {
             return Err(Refusal::NotAwaited);
         }
+        self.check_not_replaced(from)?;
         if self.clusters.contains_key(&from.shard) {
             self.check(from)?;
         }
@@ -549,8 +562,13 @@ impl Table {
 
     /// Refuses a sender that is not the present cluster of its shard.
     fn check(&self, sender: Sender) -> Result<(), Refusal> {
+        self.check_not_replaced(sender)?;
         let known = self.clusters.get(&sender.shard).copied();
         if known == Some(sender.cluster) { Ok(()) } else { Err(Refusal::OtherCluster(known)) }
+    }
+
+    fn check_not_replaced(&self, sender: Sender) -> Result<(), Refusal> {
+        if self.replaced.contains(&sender.cluster) { Err(Refusal::Replaced) } else { Ok(()) }
     }
 
     fn take_over_all(&mut self, owners: &[(Partition, Owner)]) -> Vec<(Partition, Records)> {

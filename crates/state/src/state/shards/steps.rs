@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{
+    TOMBSTONE_LEVEL,
     codec::encode_table,
     partitions_at,
     rules::{
@@ -40,8 +41,8 @@ pub enum ShardStep {
     },
     /// Take over what another shard knows.
     Learn(Box<ShardTable>),
-    /// Serve nothing until all other shards are heard again, because one of them has replaced this
-    /// cluster.
+    /// Serve nothing until all other shards are heard again, because one of them knows an earlier
+    /// cluster of this shard.
     Withdraw,
     /// Create a keyspace that begins on another shard.
     Create {
@@ -215,6 +216,7 @@ impl ShardTable {
         let exists = |id: u32| id == 0 || self.listed.contains_key(&id) || !self.has_seen(id);
         let owners = told.rules.rows.iter().filter(|(part, _)| exists(part.keyspace));
         let owners: Vec<_> = owners.map(|(part, row)| (*part, row.owner)).collect();
+        self.learn_tombstones(told);
         gone.iter().for_each(|id| self.unlist(*id));
         told.spread_keyspaces().for_each(|id| self.give_default_a_row(id));
 
@@ -252,7 +254,9 @@ impl Machine {
     }
 
     /// Makes a changed table the one of the state.
-    pub(super) fn keep_table(&mut self, mut table: ShardTable, hash: &mut EntryHash) {
+    pub(super) fn keep_table(&mut self, table: ShardTable, hash: &mut EntryHash) {
+        let mut table = table.at_level(self.feature_level);
+        table.forget_complete_drops();
         if table.shard() == 0 && table.unheard().is_empty() {
             table.installation.get_or_insert(table.cluster());
         }
@@ -296,6 +300,7 @@ impl Machine {
             addresses: BTreeMap::new(),
             listed: BTreeMap::new(),
             dividing: BTreeMap::new(),
+            drops: BTreeMap::new(),
             active: None,
             next_keyspace: self.next_keyspace,
             revision: 0,
@@ -309,7 +314,12 @@ impl Machine {
     /// Lets a recovered cluster wait for the other shards. Its leader proposes its new id.
     pub(in crate::state) fn recover_shard(&mut self) {
         let Some(table) = &mut self.shards else { return };
-        Arc::make_mut(table).begin_again([0; 16]);
+        let (lost, table) = (table.cluster(), Arc::make_mut(table));
+        let has_id = ![ShardTable::RECOVERED, ShardTable::FENCED].contains(&lost);
+        if has_id && self.feature_level >= TOMBSTONE_LEVEL {
+            table.rules.replaced.insert(lost);
+        }
+        table.begin_again(ShardTable::RECOVERED);
         if self.open {
             self.revision += rules::LOST_REVISIONS;
         }
@@ -325,6 +335,9 @@ impl Machine {
         }
         if self.keyspace_id(name).is_some() {
             return Err(Rejection::KeyspaceExists);
+        }
+        if table.is_some_and(|table| table.pending_drop(name).is_some()) {
+            return Err(Rejection::AwaitingShards);
         }
         let listed = table.map_or(0, |table| table.listed.range(1..).count() + 1);
         if self.keyspaces.len().max(listed) >= MAX_KEYSPACES {
@@ -356,6 +369,7 @@ impl Machine {
     /// Removes the row of a keyspace that was dropped, if there is a table.
     pub(in crate::state) fn note_drop(&mut self, id: u32, hash: &mut EntryHash) {
         if let Ok(mut table) = self.draft_table() {
+            table.await_drop(id);
             table.unlist(id);
             self.discard_keyspace(id);
             self.keep_table(table, hash);

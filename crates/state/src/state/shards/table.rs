@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     layout,
     rules::{Access, ClusterId, Number, Owner, Partition, Row, Table},
+    tombstones::PendingDrop,
 };
 use crate::{
     error::Rejection,
@@ -24,6 +25,8 @@ pub struct ShardTable {
     pub(super) listed: BTreeMap<u32, Listed>,
     /// The keyspaces that this shard divides, each with [`SpreadSettings::splits_multi`].
     pub(super) dividing: BTreeMap<u32, bool>,
+    /// The dropped keyspaces that other shards may still serve, by id.
+    pub(super) drops: BTreeMap<u32, PendingDrop>,
     /// The revision at which shard 0 has last said how many shards are active, and that number.
     pub(super) active: Option<(u64, u32)>,
     /// This shard has seen all lower ids.
@@ -318,6 +321,21 @@ impl ShardTable {
         }
     }
 
+    /// Whether this shard knows that a keyspace was dropped.
+    pub(super) fn has_dropped(&self, id: u32) -> bool {
+        self.has_seen(id) && self.name(id).is_none()
+    }
+
+    /// Whether another shard knows of a later change of a keyspace: its creation, its spread, new
+    /// settings, or its drop.
+    pub fn lacks_change_of(&self, told: &Self, id: u32) -> bool {
+        !self.has_dropped(id)
+            && (told.has_dropped(id)
+                || told.has_seen(id) && !self.has_seen(id)
+                || told.is_spread(id) && !self.is_spread(id)
+                || self.lacks_settings_of(told, id))
+    }
+
     /// Whether this table would change if the shard learned another one.
     pub fn lacks_news_of(&self, told: &Self) -> bool {
         let is_later = |(of, own): (&Partition, &Row)| {
@@ -331,6 +349,7 @@ impl ShardTable {
         };
         self.next_keyspace < told.next_keyspace
             || self.active < told.active
+            || self.lacks_tombstones_of(told)
             || told.is_spread(0) && !self.is_spread(0)
             || self.listed.keys().any(differs)
             || self.rules.rows.iter().any(is_later)

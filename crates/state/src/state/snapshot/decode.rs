@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::{
     BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
-    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IN_PARTITION, IS_COLLECTION,
-    IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED,
-    SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, VERSION, WATCH,
+    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION,
+    IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME,
+    POSITION, RETIRED, SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, VERSION, WATCH,
     section::{Section, chain},
 };
 use crate::{
@@ -27,6 +27,7 @@ use crate::{
         map::Record,
         partition,
         sessions::{MAX_CLOSED, Session},
+        surcharge::SURCHARGE_LEVEL,
         validate_keyspace_name,
     },
     time::UnixMillis,
@@ -93,6 +94,11 @@ impl SnapshotDecoder {
         let result = self.take(&section);
         self.failed = result.clone().err();
         result
+    }
+
+    /// The counted bytes of the snapshot's keys. They are known before the first key is read.
+    pub fn announced_bytes(&self) -> u64 {
+        self.announced.values().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
     /// Returns the state after the last section.
@@ -550,9 +556,19 @@ fn take_keyspaces(
             return Err(reader.inconsistent("a keyspace has an invalid name"));
         }
         let mut keyspace = Keyspace::new(&name, 0, Policy::default(), machine.feature_level);
-        let flags = reader.flags(DROPPED | flag(machine.feature_level >= SPREAD_LEVEL, DIVIDED))?;
+        let flags = reader.flags(
+            DROPPED
+                | flag(machine.feature_level >= SPREAD_LEVEL, DIVIDED)
+                | flag(machine.feature_level >= SURCHARGE_LEVEL, HAS_SURCHARGE),
+        )?;
         keyspace.dropped = flags & DROPPED != 0;
         keyspace.cap = reader.varint()?;
+        if flags & HAS_SURCHARGE != 0 {
+            keyspace.surcharge = reader.varint()?;
+            if keyspace.surcharge == 0 {
+                return Err(reader.inconsistent("a keyspace has a surcharge of 0"));
+            }
+        }
         keyspace.policy = get_policy(reader)?;
         announced.insert(id, (reader.varint()?, reader.varint()?));
         keyspace.evictions = reader.varint()?;

@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 use super::{
     BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
-    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HEADER, IN_PARTITION, IS_COLLECTION,
-    IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED,
-    SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
+    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION,
+    IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME,
+    POSITION, RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
     section::{SectionWriter, chain},
 };
 use crate::{
@@ -163,8 +163,13 @@ fn put_keyspaces(machine: &Machine, out: &mut Writer) {
     for (id, keyspace) in &machine.keyspaces {
         out.varint((*id).into());
         out.bytes(keyspace.name.as_bytes());
-        out.u8(flag(keyspace.dropped, DROPPED) | flag(keyspace.is_divided(), DIVIDED));
+        out.u8(flag(keyspace.dropped, DROPPED)
+            | flag(keyspace.is_divided(), DIVIDED)
+            | flag(keyspace.surcharge > 0, HAS_SURCHARGE));
         out.varint(keyspace.cap);
+        if keyspace.surcharge > 0 {
+            out.varint(keyspace.surcharge);
+        }
         put_policy(out, keyspace.policy);
         let order = &keyspace.whole;
         for number in [
@@ -226,7 +231,7 @@ fn pack<'a, T: 'a>(
 
 /// The usual rule: a section ends with the item that crosses the limit.
 fn is_short<T>(section: &SectionWriter, _: &T) -> bool {
-    section.len() < SECTION_BYTES
+    section.len() < SECTION_BYTES.get()
 }
 
 /// The session table, in one or more sections: each session, followed by its outcomes.
@@ -245,8 +250,8 @@ fn sessions(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
     // An outcome can be as long as a section. If it does not fit, it starts a new one.
     let has_room = |section: &SectionWriter, (_, session, sequence): &Item| {
         let outcome = sequence.map_or(0, |sequence| session.outcomes[&sequence].len());
-        let fits = section.len() <= 64 || section.len() + outcome <= SECTION_BYTES;
-        section.len() < SECTION_BYTES / 2 && fits
+        let fits = section.len() <= 64 || section.len() + outcome <= SECTION_BYTES.get();
+        section.len() < SECTION_BYTES.get() / 2 && fits
     };
     let begin = || SectionWriter::new(SESSIONS, VERSION, 256);
     pack(items, true, begin, has_room, |out, (id, session, sequence)| match sequence {
@@ -319,7 +324,7 @@ fn entries(
     packs: bool,
 ) -> impl Iterator<Item = SectionWriter> {
     let begin = move || {
-        let mut section = SectionWriter::new(ENTRIES, VERSION, SECTION_BYTES + 8 * 1024);
+        let mut section = SectionWriter::new(ENTRIES, VERSION, SECTION_BYTES.get() + 8 * 1024);
         section.out.varint(id.into());
         section
     };
@@ -359,13 +364,13 @@ fn elements(
     let mut rest = None;
     iter::from_fn(move || {
         rest.as_ref().or_else(|| collections.peek())?;
-        let mut section = SectionWriter::new(ELEMENTS, VERSION, SECTION_BYTES + 8 * 1024);
+        let mut section = SectionWriter::new(ELEMENTS, VERSION, SECTION_BYTES.get() + 8 * 1024);
         section.out.varint(id.into());
         place.into_iter().for_each(|place| section.out.varint(place));
-        while section.len() < SECTION_BYTES
+        while section.len() < SECTION_BYTES.get()
             && let Some((order, all, from)) = rest.take().or_else(|| collections.next())
         {
-            let end = all.end_of_part(from, SECTION_BYTES - section.len());
+            let end = all.end_of_part(from, SECTION_BYTES.get() - section.len());
             section.out.varint(order);
             section.out.varint((end - from) as u64);
             all.put_part(from..end, &mut section.out);
@@ -398,7 +403,7 @@ fn claims(claims: Leases) -> impl Iterator<Item = SectionWriter> {
 
 /// The operations of transactions that are not complete, in any number of sections.
 fn staged(machine: &Machine) -> impl Iterator<Item = SectionWriter> + use<> {
-    let begin = || SectionWriter::new(STAGED, VERSION, SECTION_BYTES);
+    let begin = || SectionWriter::new(STAGED, VERSION, SECTION_BYTES.get());
     let all: Vec<_> = machine.staged.iter().map(|(id, at, one)| (id, at, one.clone())).collect();
     pack(all.into_iter(), false, begin, is_short, |out, (id, deadline, operation)| {
         out.varint(id);

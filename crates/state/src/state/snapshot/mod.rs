@@ -11,7 +11,7 @@
 //! | 2 position | flags (1: last applied, 2: membership entry), \[term, index\], \[term, index\], `bytes` of a membership |
 //! | 3 state | clock (signed), revision, flags (1: open), state hash (8 bytes) |
 //! | 4 limits | memory cap (0: none), budget of the members (0: none) |
-//! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided), cap, policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets, \[for each of 256 partitions: next order, both hands, turn, the two revisions of its arrival\] |
+//! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided, 4: surcharge), cap, \[surcharge\], policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets, \[for each of 256 partitions: next order, both hands, turn, the two revisions of its arrival\] |
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
 //! | 8 sessions, one or many | to the end: 1, id, idle ms, deadline (signed), floor; or 2, id, sequence, `bytes` of an outcome; a session before its outcomes, ids and sequences ascending |
@@ -46,13 +46,17 @@ pub use decode::SnapshotDecoder;
 pub use encode::Sections;
 
 use super::{DecodeError, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership};
+use crate::threshold;
 
-/// A section of entries or sessions ends with the item that crosses this size.
-const SECTION_BYTES: usize = 248 * 1024;
+const USUAL_SECTION_BYTES: usize = 248 * 1024;
+threshold! {
+    /// A section of entries or sessions ends with the item that crosses this size.
+    const SECTION_BYTES = USUAL_SECTION_BYTES, at least 256;
+}
 
 /// The largest section: up to 248 KiB, then one entry of the largest size. Outcomes are never
 /// larger than entries. Files hold sections of up to 1.25 MiB (`store`).
-pub const MAX_SECTION_BYTES: usize = SECTION_BYTES + MAX_KEY_BYTES + MAX_VALUE_BYTES + 64;
+pub const MAX_SECTION_BYTES: usize = USUAL_SECTION_BYTES + MAX_KEY_BYTES + MAX_VALUE_BYTES + 64;
 
 const MAGIC: [u8; 8] = *b"LARDERSN";
 /// The only Raft group so far.
@@ -95,6 +99,7 @@ const CAUSE_BITS: u8 = 3;
 const HAD_VALUE: u8 = 2;
 const DROPPED: u8 = 1;
 const DIVIDED: u8 = 2;
+const HAS_SURCHARGE: u8 = 4;
 const SESSION: u8 = 1;
 const OUTCOME: u8 = 2;
 

@@ -22,12 +22,17 @@ use super::{
     segments::{RecordPosition, Segment, Segments},
     spares::{SegmentFile, Spares},
 };
-use crate::store::files::{SyncTarget, Syncer};
+use crate::{
+    store::files::{SyncTarget, Syncer},
+    threshold,
+};
 
-/// Payloads of at least this many bytes are written without a copy.
-const COPY_BELOW: usize = 16 * 1024;
-/// The number of buffered bytes that triggers a write.
-const WRITE_AT: u64 = 4 << 20;
+threshold! {
+    /// Payloads of at least this many bytes are written without a copy.
+    const COPY_BELOW = 16 * 1024, at least 32;
+    /// The number of buffered bytes that triggers a write.
+    const WRITE_AT = 4 << 20, at least 1;
+}
 
 /// Appends to the last segment.
 pub(super) struct Appender {
@@ -78,6 +83,11 @@ impl Appender {
 
     /// Appends an entry, which must follow the last one if the log has any.
     pub(super) fn append(&mut self, record: &Record) -> io::Result<()> {
+        debug_assert!(
+            self.tail.as_ref().is_none_or(|tail| tail.end.index == record.index),
+            "entry {} leaves a hole in the log",
+            record.index
+        );
         let length = (RECORD_BYTES + record.payload.len()) as u64;
         let fits = |tail: &Tail| {
             // An entry larger than a segment gets its own segment, which grows to fit.
@@ -92,7 +102,7 @@ impl Appender {
         self.segments.with(|all| all.back_mut().map(|segment| segment.note(tail.end)));
         self.gathered.add(&fields, &record.payload);
         tail.end = RecordPosition { index: record.index + 1, at: tail.end.at + length, sum };
-        let full = tail.end.at - tail.written >= WRITE_AT;
+        let full = tail.end.at - tail.written >= WRITE_AT.get() as u64;
         self.tail = Some(tail);
         if full { self.write() } else { Ok(()) }
     }
@@ -135,6 +145,11 @@ impl Appender {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether all appended entries are durable.
+    pub(super) fn is_synced(&self) -> bool {
+        self.tail.as_ref().is_none_or(|tail| tail.written == tail.end.at && !tail.unsynced)
     }
 
     /// Removes all entries from `next` on. Every append must be synced before.
@@ -189,7 +204,7 @@ impl Appender {
 impl WriteBuffer {
     fn add(&mut self, fields: &[u8], payload: &Bytes) {
         self.small.extend_from_slice(fields);
-        if payload.len() < COPY_BELOW {
+        if payload.len() < COPY_BELOW.get() {
             self.small.extend_from_slice(payload);
         } else {
             self.large.push((self.small.len(), payload.clone()));

@@ -1,6 +1,6 @@
 //! The log as callers see it. Every call changes it at once, and the disk follows.
 //!
-//! Invariants, which the tests check after every step:
+//! Invariants, which a build with debug assertions checks after every change:
 //! - The entries are `first..next`, and `next = last.index + 1`. Without entries, `last` is
 //!   `purged`.
 //! - `tail` holds the newest entries without a gap up to `next`. It includes every entry that the
@@ -108,6 +108,7 @@ impl Memory {
             self.last = Some(record.position());
             self.tail.push_back(record.clone());
         }
+        self.assert_bounds();
         Ok(appended)
     }
 
@@ -126,6 +127,7 @@ impl Memory {
         if epoch == self.epoch {
             self.written = self.written.max(next);
             self.evict();
+            self.assert_bounds();
         }
     }
 
@@ -156,6 +158,7 @@ impl Memory {
         self.sizes.truncate(next);
         self.epoch += 1;
         self.last = keep.or(self.purged);
+        self.assert_bounds();
     }
 
     /// Removes every entry up to `upto`, which may lie beyond the last entry.
@@ -170,6 +173,7 @@ impl Memory {
         self.purged = Some(upto);
         self.written = self.written.max(self.first);
         self.sizes.purge(self.first);
+        self.assert_bounds();
     }
 
     /// The lowest index in memory, or [`Memory::next`] if memory holds no entry.
@@ -194,16 +198,33 @@ impl Memory {
         self.sizes.since(index.saturating_add(1))
     }
 
+    /// The invariants that take constant time.
+    fn assert_bounds(&self) {
+        debug_assert!(
+            (self.first..=self.next()).contains(&self.written),
+            "the written entries end outside the log"
+        );
+        debug_assert!(
+            self.tail_from() <= self.written,
+            "an entry is neither in memory nor in the file"
+        );
+        debug_assert_eq!(
+            self.tail_from() + self.tail.len() as u64,
+            self.next(),
+            "the entries in memory have a gap"
+        );
+        debug_assert!(
+            !self.is_empty() || self.last == self.purged,
+            "an empty log does not end at its purged position"
+        );
+    }
+
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
-        assert!(self.written >= self.first && self.written <= self.next().max(self.first));
-        assert!(self.tail_from() <= self.written, "an entry is neither in memory nor in the file");
+        self.assert_bounds();
         let indexes: Vec<u64> = self.tail.iter().map(|r| r.index).collect();
         assert_eq!(indexes, (self.tail_from()..self.next()).collect::<Vec<_>>());
         assert_eq!(self.tail_bytes, self.tail.iter().map(cost).sum::<usize>());
-        if self.is_empty() {
-            assert_eq!(self.last, self.purged);
-        }
     }
 }
 

@@ -164,6 +164,10 @@ impl Queue {
     /// Frees the queue space of appends that are written.
     pub(super) fn release(&self, appends: usize, bytes: usize) {
         let mut waiting = self.waiting.lock();
+        debug_assert!(
+            appends <= waiting.appends && bytes <= waiting.bytes,
+            "the writer releases more than was queued"
+        );
         waiting.appends = waiting.appends.saturating_sub(appends);
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
         if waiting.appends_waiting_for_space > 0 {

@@ -15,11 +15,14 @@ use super::{
     segment::{self, End, HEADER_BYTES},
     spares::SegmentFile,
 };
+use crate::threshold;
 
-/// The distance between two notes, in bytes.
-const NOTE_EVERY: u64 = 64 * 1024;
-/// How many bytes are read from a file at once.
-const CHUNK: usize = 256 * 1024;
+threshold! {
+    /// The distance between two notes, in bytes.
+    const NOTE_EVERY = 64 * 1024, at least 256;
+    /// How many bytes are read from a file at once.
+    const CHUNK = 256 * 1024, at least 256;
+}
 
 /// The place of a record in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +54,7 @@ impl Segment {
 
     /// Notes the place of a record, unless the last note is close enough.
     pub(super) fn note(&mut self, place: RecordPosition) {
-        if self.notes.last().is_none_or(|last| place.at >= last.at + NOTE_EVERY) {
+        if self.notes.last().is_none_or(|last| place.at >= last.at + NOTE_EVERY.get() as u64) {
             self.notes.push(place);
         }
     }
@@ -174,7 +177,7 @@ impl Cursor {
             if left < count as u64 {
                 return Ok(None);
             }
-            let mut chunk = vec![0; count.max(CHUNK.min(left as usize))];
+            let mut chunk = vec![0; count.max(CHUNK.get().min(left as usize))];
             self.file.read_exact_at(&mut chunk, self.place.at)?;
             self.ahead = chunk.into();
         }

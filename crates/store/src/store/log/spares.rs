@@ -143,6 +143,11 @@ impl Spares {
         ready.iter().map(SegmentFile::bytes).sum()
     }
 
+    /// About the bytes that a nearly full disk would get back. Makes no system call.
+    pub(super) fn surplus_bytes(&self) -> u64 {
+        self.state.lock().ready.len().saturating_sub(1) as u64 * self.segment_bytes
+    }
+
     pub(super) fn stop(&self) {
         self.state.lock().stopped = true;
         self.changed.notify_all();

@@ -14,6 +14,7 @@ use crate::{
         error::StoreError,
         files::{FileSyncer, Syncer},
     },
+    threshold,
     time::{Clock, SystemClock},
 };
 
@@ -121,7 +122,7 @@ impl LogOptions {
             dir: dir.into(),
             incarnation,
             group: 0,
-            tail_bytes: 16 * 1024 * 1024,
+            tail_bytes: TAIL_BYTES.get(),
             waiting_bytes: 64 * 1024 * 1024,
             segment_bytes: None,
             on_sync: None,
@@ -135,8 +136,14 @@ impl LogOptions {
     }
 }
 
-/// The minimum and maximum default size of a segment, in bytes.
-const SEGMENT_BYTES: (u64, u64) = (1 << 20, 16 << 20);
+/// The default size of a segment on the smallest disks, in bytes.
+const MIN_SEGMENT_BYTES: u64 = 1 << 20;
+threshold! {
+    /// The default size of a segment on large disks, in bytes. Each segment is an open file.
+    const MAX_SEGMENT_BYTES = 16 << 20, at least 32 * 1024;
+    /// The default of [`LogOptions::tail_bytes`].
+    const TAIL_BYTES = 16 << 20, at least 0;
+}
 
 impl LogOptions {
     /// The size of the disk, in bytes.
@@ -148,10 +155,10 @@ impl LogOptions {
     /// The size of a segment: 1/64 of the disk, at most 16 MiB. So a small volume has room for
     /// several segments.
     pub(super) fn segment_bytes(&self) -> Result<u64, StoreError> {
-        let (least, most) = SEGMENT_BYTES;
+        let most = MAX_SEGMENT_BYTES.get() as u64;
         match self.segment_bytes {
             Some(bytes) => Ok(bytes),
-            None => Ok((self.disk_bytes()? / 64).clamp(least, most)),
+            None => Ok((self.disk_bytes()? / 64).max(MIN_SEGMENT_BYTES).min(most)),
         }
     }
 }

@@ -107,6 +107,7 @@ impl Writer {
             }
             Op::Vote { vote, done } => {
                 self.sync_before(done)?;
+                self.assert_synced("a vote");
                 self.vote.write(vote)?;
                 self.shared.memory.lock().vote = Some(vote);
                 self.sync()
@@ -146,6 +147,7 @@ impl Writer {
 
     /// Lowers the mark before removing the entries.
     fn truncate(&mut self, keep: Option<Position>) -> io::Result<()> {
+        self.assert_synced("a truncation");
         let lower = |position: &mut Option<Position>| match (&*position, keep) {
             (Some(p), Some(keep)) if p.index <= keep.index => {}
             _ => *position = keep.filter(|_| position.is_some()),
@@ -158,12 +160,21 @@ impl Writer {
         })?;
         lower(&mut self.last);
         lower(&mut self.committed);
-        self.appender.cut(keep.map_or(first, |keep| (keep.index + 1).max(first)))
+        let next = keep.map_or(first, |keep| (keep.index + 1).max(first));
+        debug_assert!(
+            self.shared.marker.record().synced.is_none_or(|synced| synced.index < next),
+            "the mark covers entry {next}, which is truncated"
+        );
+        self.appender.cut(next)
     }
 
     /// Raises the mark before releasing the segments.
     fn purge(&mut self, upto: Position) -> io::Result<()> {
         self.shared.marker.strict(|mark| {
+            debug_assert!(
+                mark.purged.is_none_or(|purged| purged.index <= upto.index),
+                "the purged position goes back to {upto:?}"
+            );
             mark.first = upto.index + 1;
             mark.purged = Some(upto);
             if mark.synced.is_none_or(|synced| synced.index < upto.index) {
@@ -198,6 +209,7 @@ impl Writer {
                 });
             }
         }
+        self.assert_synced("an acknowledgement");
         self.shared.marker.raise(self.last, self.committed);
         while let Some(done) = self.pending.pop_front() {
             done(Ok(()));
@@ -213,6 +225,13 @@ impl Writer {
         self.sync()?;
         self.pending.extend(self.next.take());
         Ok(())
+    }
+
+    fn assert_synced(&self, step: &str) {
+        debug_assert!(
+            self.appender.is_synced() || planted::has(Bug::AckBeforeSync),
+            "{step} overtakes the sync of an earlier append"
+        );
     }
 
     /// Stops, and fails all pending and queued operations.

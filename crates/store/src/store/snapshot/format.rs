@@ -6,11 +6,14 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{SnapshotEnd, SnapshotMeta};
-use crate::store::{
-    error::StoreError,
-    files::{Decoder, Malformed},
-    identity::ClusterId,
-    log::Position,
+use crate::{
+    store::{
+        error::StoreError,
+        files::{Decoder, Malformed},
+        identity::ClusterId,
+        log::Position,
+    },
+    threshold,
 };
 
 pub(super) const FORMAT: u32 = 1;
@@ -28,8 +31,10 @@ pub(super) const END_BYTES: usize = 4 + 8 + 8 + 4 + 4;
 pub const MAX_MEMBERSHIP_BYTES: usize = 1024 * 1024;
 /// The largest section, in bytes: a value of 1 MiB, plus 256 KiB for its key and other fields.
 pub const MAX_SECTION_BYTES: usize = 1024 * 1024 + 256 * 1024;
-/// A block gathers sections up to about this size, in bytes.
-pub(super) const BLOCK_TARGET: usize = 1024 * 1024;
+threshold! {
+    /// A block gathers sections up to about this size, in bytes.
+    pub(super) const BLOCK_TARGET = 1024 * 1024, at least 4096;
+}
 /// The largest uncompressed block, in bytes: one section of the largest size.
 pub(super) const MAX_UNCOMPRESSED: usize = 4 + MAX_SECTION_BYTES;
 /// The largest raw block, in bytes: its header and the worst case of LZ4.

@@ -71,7 +71,7 @@ impl SnapshotWriter {
                 format!("a section has {} bytes; the limit is {MAX_SECTION_BYTES}", section.len());
             return Err(StoreError::TooLarge(text));
         }
-        if self.gathered.len() + 4 + section.len() > BLOCK_TARGET {
+        if self.gathered.len() + 4 + section.len() > BLOCK_TARGET.get() {
             self.flush_block()?;
         }
         self.gathered.extend_from_slice(&(section.len() as u32).to_be_bytes());
@@ -108,6 +108,10 @@ impl SnapshotWriter {
         let end = self.end.encode();
         self.write(&end)?;
         self.file.flush().map_err(StoreError::io("write", &self.temporary))?;
+        debug_assert!(
+            self.gathered.is_empty() && self.file.buffer().is_empty(),
+            "the last sync misses a part of the snapshot"
+        );
         self.file.get_ref().finish().map_err(StoreError::io("sync", &self.temporary))?;
         let names = self.snapshots.lock_names();
         if names.closed {

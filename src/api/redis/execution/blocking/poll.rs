@@ -4,6 +4,7 @@ use std::{sync::Arc, task::Poll};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use tokio::time::Instant;
 
 use super::taken::{Taken, Taking, Writer};
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
-    state::{self, Answer, EntryId, Query, Summary, ValueType, Versioned, partition},
+    state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned, partition},
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.
@@ -36,6 +37,14 @@ impl From<Error> for PollResult {
     fn from(error: Error) -> Self {
         Reply::from(error).into()
     }
+}
+
+/// The result of one attempt to pop.
+enum Pop {
+    Taken(Box<Taken>),
+    Nothing,
+    /// An earlier key was created after the read, so nothing was taken.
+    Conflict,
 }
 
 /// The values in an answer, and their elements if they have some.
@@ -118,10 +127,42 @@ impl Client {
                 return self.read_group((read, &wait.command), ticket, consistency, work).await;
             }
         };
+        let (begun, mut consistency) = (Instant::now(), consistency);
+        loop {
+            match self.pop_first(wait, take, ticket, consistency).await? {
+                Pop::Taken(taken) => {
+                    let reply = reply(&taken.key, taken.picked.clone());
+                    return Ok(Some(PollResult { taken: Some(*taken), reply }));
+                }
+                Pop::Conflict if !self.ctx().remaining(begun).timeout.is_zero() => {
+                    consistency = Consistency::Linearizable;
+                }
+                Pop::Conflict | Pop::Nothing => break,
+            }
+        }
+        if let Some(ticket) = ticket {
+            ticket.has_looked();
+        }
+        Ok(None)
+    }
+
+    /// Reads the keys, and pops from the first suitable one. The log checks that the missing keys
+    /// before it are still missing.
+    async fn pop_first(
+        &mut self,
+        wait: &Wait,
+        take: &Take,
+        ticket: Option<&Ticket>,
+        consistency: Consistency,
+    ) -> Result<Pop> {
         let found =
             self.node.frontend.heads(&self.keyspace, &wait.keys, consistency, self.ctx()).await?;
+        let mut missing = Vec::new();
         for (key, found) in wait.keys.iter().zip(found) {
-            let Some(found) = found else { continue };
+            let Some(found) = found else {
+                missing.push(key.clone());
+                continue;
+            };
             if found.value_type != wait.value_type {
                 // It may have become another type while the client waits.
                 if ticket.is_none_or(Ticket::is_new) {
@@ -134,7 +175,8 @@ impl Client {
             if count <= older {
                 continue;
             }
-            let taking = self.writer().take(key.clone(), wait.value_type, take.clone());
+            let taking =
+                self.writer().take(key.clone(), wait.value_type, take.clone(), missing.clone());
             let mut taking = Taking(Some(taking.boxed()));
             // The write is in the leader's queue now, so those of younger clients come later. On
             // the way from another node, they could overtake it.
@@ -151,22 +193,20 @@ impl Client {
                 Poll::Pending => taking.await,
             };
             match taken {
-                Ok(taken) => {
+                Ok(None) => return Ok(Pop::Conflict),
+                Ok(Some(taken)) => {
                     self.wrote(taken.revision);
                     if !taken.picked.elements.is_empty() {
-                        let reply = reply(&taken.key, taken.picked.clone());
-                        return Ok(Some(PollResult { taken: Some(taken), reply }));
+                        return Ok(Pop::Taken(Box::new(taken)));
                     }
+                    missing.push(key.clone());
                 }
                 // The key has another type by now, unless it is that of the target.
                 Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => {}
                 Err(error) => return Err(error),
             }
         }
-        if let Some(ticket) = ticket {
-            ticket.has_looked();
-        }
-        Ok(None)
+        Ok(Pop::Nothing)
     }
 
     /// Reads later entries of some streams.

@@ -4,21 +4,27 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use tokio::{runtime::Handle, task::JoinHandle};
+use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 
 use crate::{
     api::redis::node::{Node, messages::tracking::WrittenKey},
     error::{Error, Rejection, Result},
-    service::{Ctx, KeyspaceName, Write, wrong_outcome},
+    service::{Ctx, KeyspaceName, Write, is_disk_full, wrong_outcome},
     state::{
-        CollectionResult, Edit, End, MAX_TXN_ANSWER_BYTES, Operation, Outcome, ScoreRule, Take,
-        ValueType,
+        CollectionResult, Compare, Edit, End, MAX_TXN_ANSWER_BYTES, Operation, Outcome, ScoreRule,
+        Take, Test, Txn, TxnOperation, ValueType,
     },
 };
+
+/// A pop checks that so many earlier keys are still missing. The longest keys then fit a log entry.
+const MAX_GUARDED_KEYS: usize = 1000;
+/// The pause between two attempts to put elements back while disks are full.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Elements on their way to a client. If this is dropped before they arrive, they go back.
 pub(crate) struct Taken {
@@ -68,27 +74,53 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    async fn write(&self, operation: Operation, ctx: Ctx) -> Result<(u64, Outcome)> {
+    /// Writes unless one of the `missing` keys exists.
+    async fn write(
+        &self,
+        mut operation: Operation,
+        missing: &[Bytes],
+        ctx: Ctx,
+    ) -> Result<Option<(u64, Outcome)>> {
         let written = operation.keys().map(|key| WrittenKey { key: key.clone(), version: None });
-        let written = written.collect();
+        let (written, frontend) = (written.collect(), &self.node.frontend);
+        frontend.check_slots(&self.keyspace, &operation, ctx)?;
+        if !missing.is_empty() {
+            let compare = |key: &Bytes| Compare { key: key.clone(), test: Test::Exists(false) };
+            let compares = missing.iter().take(MAX_GUARDED_KEYS).map(compare).collect();
+            let then = vec![TxnOperation::Write(operation)];
+            operation = Operation::Txn(Txn { compares, then, independent: true, ..Txn::default() });
+        }
         let write = Write { keyspace: self.keyspace.clone(), session: None, operation };
-        let (_, applied) = self.node.frontend.write(write, ctx).await?;
+        // The command has passed the slot rule with all its keys.
+        let (_, applied) = frontend.write_in_any_slots(write, ctx).await?;
+        let outcome = match applied.outcome {
+            Outcome::Txn { mut results, .. } => results.pop(),
+            outcome => Some(outcome),
+        };
+        let Some(outcome) = outcome else { return Ok(None) };
         self.node.tracking.wrote(self.client, self.database, written, applied.revision);
-        match applied.outcome {
+        match outcome {
             Outcome::Rejected(rejection) => Err(rejection.into()),
-            outcome => Ok((applied.revision, outcome)),
+            outcome => Ok(Some((applied.revision, outcome))),
         }
     }
 
-    /// Takes elements of a key.
-    pub(super) async fn take(self, key: Bytes, value_type: ValueType, take: Take) -> Result<Taken> {
+    /// Takes elements of a key. `None` if one of the `missing` keys exists by then.
+    pub(super) async fn take(
+        self,
+        key: Bytes,
+        value_type: ValueType,
+        take: Take,
+        missing: Vec<Bytes>,
+    ) -> Result<Option<Taken>> {
         let end = take.from.unwrap_or(End::Last);
         let is_moved = take.to.is_some();
         let mut operation = Operation::Take { key: key.clone(), value_type, take };
         let (revision, picked) = loop {
-            match self.write(operation.clone(), self.ctx).await {
-                Ok((revision, Outcome::Collection(picked))) => break (revision, picked),
-                Ok(_) => return Err(wrong_outcome(None)),
+            match self.write(operation.clone(), &missing, self.ctx).await {
+                Ok(Some((revision, Outcome::Collection(picked)))) => break (revision, picked),
+                Ok(Some(_)) => return Err(wrong_outcome(None)),
+                Ok(None) => return Ok(None),
                 Err(error @ Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
                     operation = operation.with_room(MAX_TXN_ANSWER_BYTES).ok_or(error)?;
                 }
@@ -109,23 +141,42 @@ impl Writer {
             };
             Operation::Edit { key: key.clone(), value_type, edit }
         });
-        Ok(Taken { writer: self, key, revision, picked, put_back })
+        Ok(Some(Taken { writer: self, key, revision, picked, put_back }))
     }
 
     /// Returns elements to where they were, even if the client has lost its rights.
-    async fn put_back(&self, operation: Operation) {
-        if let Err(error) = self.write(operation, Ctx::default()).await {
+    async fn put_back(self, operation: Operation) {
+        if self.try_put_back(&operation).await {
+            return;
+        }
+        // A full disk accepts a pop, but no push. The connection does not wait for disk space.
+        tokio::spawn(async move {
+            while !self.try_put_back(&operation).await {
+                sleep(FULL_DISK_PAUSE).await;
+            }
+        });
+    }
+
+    /// Returns false if the write must be repeated because disks are full, or there is no leader.
+    async fn try_put_back(&self, operation: &Operation) -> bool {
+        if let Err(error) = self.write(operation.clone(), &[], Ctx::default()).await {
+            if is_disk_full(&error)
+                || matches!(error, Error::NotLeader { .. } | Error::Unavailable(_))
+            {
+                return false;
+            }
             tracing::warn!(%error, "an element was taken for a client that has gone, and is lost");
         }
+        true
     }
 }
 
 /// Elements that are being taken. The work goes on if the connection is cut off meanwhile, because
 /// the write may be on its way.
-pub(super) struct Taking(pub(super) Option<BoxFuture<'static, Result<Taken>>>);
+pub(super) struct Taking(pub(super) Option<BoxFuture<'static, Result<Option<Taken>>>>);
 
 impl Future for Taking {
-    type Output = Result<Taken>;
+    type Output = Result<Option<Taken>>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(work) = &mut self.0 else { return Poll::Pending };

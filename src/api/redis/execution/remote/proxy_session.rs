@@ -20,12 +20,17 @@ use crate::{
             databases::keyspace_of,
             reply::{Reply, Version},
         },
-        session::{caller::ReadModifyWrite, client::Client},
+        session::{
+            caller::ReadModifyWrite,
+            client::{Client, ReadIndex},
+        },
     },
     error::Result,
     net::Connection,
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
-    service::{Ctx, ITEM_BYTES, Reach, WorkBudget, is_large, offload, run_with_restarts},
+    service::{
+        Ctx, ITEM_BYTES, Reach, WorkBudget, consistency_of, is_large, offload, run_with_restarts,
+    },
     state::PartitionSet,
 };
 
@@ -44,12 +49,17 @@ pub(crate) async fn run(
         names_written,
         is_monitored,
         partitions,
+        freshness,
         work: wanted,
         ..
     } = command;
     let login = node.access.login_as(&role)?;
     let mut client = Client::proxy_session(node, connection, login, ctx.timeout);
     client.select(database, keyspace_of(database)?);
+    client.default_consistency = consistency_of(freshness);
+    if freshness.is_some() {
+        client.read_index = ReadIndex::ByLevel;
+    }
     client.version = if is_three { Version::Three } else { Version::Two };
     client.written_keys = names_written.then(Vec::new);
     client.script_calls = is_monitored.then(Vec::new);

@@ -21,13 +21,16 @@ use crate::{
         values::operations::Operations,
     },
     state::{PartitionMap, partition_of_slot},
+    threshold,
 };
 
-/// The most commands for one message, and the bytes from which on no more join.
-const MAX_COMMANDS: usize = 256;
-const MANY_BYTES: usize = 256 * 1024;
-/// The most plain commands that are held. More of them are worth a round trip of their own.
-const MAX_HELD: usize = 16;
+threshold! {
+    /// The most commands for one message, and the bytes from which on no more join.
+    const MAX_COMMANDS = 256, at least 2;
+    const MANY_BYTES = 256 * 1024, at least 64;
+    /// The most plain commands that are held. More of them are worth a round trip of their own.
+    const MAX_HELD = 16, at least 1;
+}
 /// A longer script goes by its SHA-1, because the leader usually knows it.
 const SHORT_SCRIPT_BYTES: usize = 256;
 
@@ -60,7 +63,7 @@ impl BatchQueue {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() >= MAX_COMMANDS || self.bytes >= MANY_BYTES
+        self.waiting.len() >= MAX_COMMANDS.get() || self.bytes >= MANY_BYTES.get()
     }
 
     /// Whether its commands go to the leader. Otherwise they are only held.
@@ -69,7 +72,7 @@ impl BatchQueue {
     }
 
     pub(crate) fn may_hold(&self) -> bool {
-        self.waiting.len() < MAX_HELD && !self.is_full()
+        self.waiting.len() < MAX_HELD.get() && !self.is_full()
     }
 
     /// Adds a command for the leader.
@@ -93,7 +96,7 @@ impl BatchQueue {
         let next = self.waiting.pop_front();
         if self.waiting.is_empty() {
             (self.bytes, self.needs_leader) = (0, false);
-            self.waiting.shrink_to(MAX_COMMANDS / 8);
+            self.waiting.shrink_to(MAX_COMMANDS.get() / 8);
         }
         next
     }

@@ -32,6 +32,11 @@ use crate::{
 const MAX_ADDED_BYTES: usize = 256 * 1024;
 
 impl Origin<'_> {
+    /// Whether it is an EXEC after WATCH. A stale copy cannot tell that no key has changed.
+    pub(crate) fn is_watched(&self) -> bool {
+        matches!(self, Self::Remote(RemoteCommand::Transaction { watched, .. }) if !watched.is_empty())
+    }
+
     /// The words of a single command that looks at all keys.
     fn survey(&self) -> Option<&[Bytes]> {
         let words = match self {

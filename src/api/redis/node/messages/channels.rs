@@ -17,18 +17,21 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    inbox::{Delivery, Inbox, Message},
+    fanout::Fanout,
+    inbox::{BACKLOG_BYTES, Delivery, Inbox, Message},
     subscriptions::Subscriptions,
 };
 use crate::{
     api::redis::{protocol::reply::Reply, values::pattern::Pattern},
     error::Error,
+    memory,
     service::{Access, Published, RoleId, SoftLimit},
     state::{DEFAULT_KEYSPACE_NAME, Extent, MAX_KEY_BYTES, Right},
 };
@@ -43,6 +46,11 @@ const MAX_SUBSCRIPTIONS: usize = 16 * 1024;
 const MAX_PATTERNS: usize = 1024;
 /// What a subscription takes besides its name, in bytes.
 const SUBSCRIPTION_BYTES: usize = 256;
+/// Unread messages may exceed their limit up to this part of the node's memory, while that is free.
+const BURST_PART: u64 = 16;
+/// How often and how long a producer of messages pauses at most while the node sends a backlog.
+const MAX_PAUSES: usize = 50;
+const PAUSE: Duration = Duration::from_millis(1);
 /// What the names of all channels for notifications begin with.
 const NOTIFICATIONS: &[u8] = b"__key";
 
@@ -119,6 +127,8 @@ impl<'a> Notice<'a> {
 pub(crate) struct Channels {
     access: Arc<Access>,
     topics: Mutex<Topics>,
+    /// Locked after `topics`.
+    fanout: Mutex<Fanout<Delivery>>,
     /// The subscriptions on other members.
     pub(crate) all_subscriptions: Arc<Subscriptions>,
     /// The bytes of all messages that wait for subscribers, and their limit.
@@ -138,20 +148,25 @@ struct Topics {
 /// By the id of the client.
 type Subscribers = BTreeMap<u64, Arc<Inbox>>;
 
+fn is_draining(subscribers: &Subscribers) -> bool {
+    subscribers.values().any(|inbox| inbox.is_draining())
+}
+
 impl Topics {
-    /// The subscribers to a channel, each with the pattern that matches.
-    fn matching(&self, notice: &Notice<'_>) -> impl Iterator<Item = (Option<&Bytes>, &Arc<Inbox>)> {
+    /// The subscribers to a channel, and to each pattern that matches.
+    fn matching(
+        &self,
+        notice: &Notice<'_>,
+    ) -> impl Iterator<Item = (Option<&Bytes>, &Subscribers)> {
         let (channel, is_notification) = (&notice.published.channel, notice.is_notification);
         let matches = move |pattern: &Pattern| {
             (!is_notification || pattern.prefix().starts_with(NOTIFICATIONS))
                 && suits_patterns(channel)
                 && pattern.matches(channel)
         };
-        let exact = self.channels.get(channel).into_iter().flat_map(BTreeMap::values);
+        let exact = self.channels.get(channel).map(|subscribers| (None, subscribers));
         let patterns = self.patterns.iter().filter(move |(_, (pattern, _))| matches(pattern));
-        exact.map(|inbox| (None, inbox)).chain(patterns.flat_map(|(name, (_, subscribers))| {
-            subscribers.values().map(move |inbox| (Some(name), inbox))
-        }))
+        exact.into_iter().chain(patterns.map(|(name, (_, subscribers))| (Some(name), subscribers)))
     }
 
     fn all(&self) -> impl Iterator<Item = (&Bytes, &Subscribers)> {
@@ -206,8 +221,8 @@ impl Channels {
     /// `unread` counts the messages that subscribers have not read.
     pub(crate) fn new(access: Arc<Access>, unread: Arc<SoftLimit>) -> Arc<Self> {
         let (topics, all_subscriptions) = (Mutex::default(), Subscriptions::new());
-        let is_monitored = AtomicBool::new(false);
-        Arc::new(Self { access, topics, all_subscriptions, unread, is_monitored })
+        let (fanout, is_monitored) = Default::default();
+        Arc::new(Self { access, topics, fanout, all_subscriptions, unread, is_monitored })
     }
 
     fn add(&self, kind: Kind, name: &Bytes, inbox: &Arc<Inbox>) {
@@ -240,9 +255,8 @@ impl Channels {
     pub(crate) fn show(&self, line: Bytes) {
         let topics = self.topics.lock();
         let message = Message::line(line, &self.unread);
-        for inbox in topics.monitors.values().filter(|one| self.access.allows_all(one.role())) {
-            inbox.push(Delivery::new(&message, None));
-        }
+        let monitors = topics.monitors.values().filter(|one| self.access.allows_all(one.role()));
+        self.enqueue(monitors, || Delivery::new(&message, None));
         drop(message);
         self.make_room(&topics);
     }
@@ -283,21 +297,70 @@ impl Channels {
     pub(crate) fn deliver(&self, notice: &Notice<'_>) -> usize {
         let topics = self.topics.lock();
         let (mut may_read, mut message, mut count) = (self.may_read(notice), None, 0);
-        for (pattern, inbox) in topics.matching(notice) {
-            if may_read(inbox) && !(notice.is_elsewhere && inbox.hears_one_shard.load(Relaxed)) {
+        for (pattern, subscribers) in topics.matching(notice) {
+            let recipients = subscribers.values().filter(|inbox| {
+                may_read(inbox) && !(notice.is_elsewhere && inbox.hears_one_shard.load(Relaxed))
+            });
+            count += self.enqueue(recipients, || {
                 let new = || Message::new(notice.published.clone(), &self.unread);
-                inbox.push(Delivery::new(message.get_or_insert_with(new), pattern.cloned()));
-                count += 1;
-            }
+                Delivery::new(message.get_or_insert_with(new), pattern.cloned())
+            });
         }
         drop(message);
         self.make_room(&topics);
         count
     }
 
+    /// Queues a delivery, which is created only if it has a recipient. Returns their number.
+    fn enqueue<'a>(
+        &self,
+        recipients: impl Iterator<Item = &'a Arc<Inbox>>,
+        mut delivery: impl FnMut() -> Delivery,
+    ) -> usize {
+        let (mut shared, mut count) = (None, 0);
+        for inbox in recipients {
+            let (bytes, item) = shared.get_or_insert_with(|| {
+                let delivery = delivery();
+                (delivery.bytes(), self.fanout.lock().share(delivery, &self.unread))
+            });
+            inbox.push(item, *bytes);
+            count += 1;
+        }
+        count
+    }
+
+    /// Waits while the node sends a backlog to the subscribers of this message. Queueing is faster
+    /// than sending, so a pipeline would otherwise overflow the inboxes of prompt subscribers.
+    pub(crate) async fn pace_publisher(&self, published: &Published) {
+        let notice = Notice::published(published);
+        self.pace(|topics| topics.matching(&notice).any(|(_, all)| is_draining(all))).await;
+    }
+
+    /// The same for the subscribers of notifications.
+    pub(super) async fn pace_notifications(&self) {
+        self.pace(|topics| {
+            topics.all().any(|(name, all)| gets_notifications(name) && is_draining(all))
+        })
+        .await;
+    }
+
+    async fn pace(&self, has_backlog: impl Fn(&Topics) -> bool) {
+        for _ in 0..MAX_PAUSES {
+            if self.unread.held() <= BACKLOG_BYTES || !has_backlog(&self.topics.lock()) {
+                return;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
     /// Ends the connections of the slowest subscribers, if all together leave too much unread.
     fn make_room(&self, topics: &Topics) {
-        while self.unread.is_exceeded() {
+        let has_free_memory = || {
+            memory::watermarks()
+                .is_some_and(|marks| self.unread.held() as u64 <= marks.limit / BURST_PART)
+                && !memory::is_short()
+        };
+        while self.unread.is_exceeded() && !has_free_memory() {
             let Some(slowest) = topics.slowest() else { break };
             slowest.close(
                 "subscribers together have too many unread messages, and this one has the most",
@@ -309,17 +372,30 @@ impl Channels {
     pub(crate) fn receivers(&self, published: &Published) -> usize {
         let notice = Notice::published(published);
         let mut may_read = self.may_read(&notice);
-        let here =
-            self.topics.lock().matching(&notice).filter(|(_, inbox)| may_read(inbox)).count();
+        let count =
+            |(_, all): (_, &Subscribers)| all.values().filter(|inbox| may_read(inbox)).count();
+        let here: usize = self.topics.lock().matching(&notice).map(count).sum();
         here + self.all_subscriptions.receivers(&published.channel)
     }
 
-    /// Ends the connections that get notifications, because some were lost.
-    pub(crate) fn lose_notifications(&self) {
-        for (name, subscribers) in self.topics.lock().all() {
-            if gets_notifications(name) {
-                let why = "this node has missed keyspace notifications";
-                subscribers.values().for_each(|inbox| inbox.close(why));
+    /// Ends the connections that may get notifications of these databases, because some were lost.
+    pub(crate) fn lose_notifications(&self, databases: &[u32]) {
+        let close = |subscribers: &Subscribers| {
+            let why = "this node has missed keyspace notifications";
+            subscribers.values().for_each(|inbox| inbox.close(why));
+        };
+        let starts = |database| ["space", "event"].map(|kind| format!("__key{kind}@{database}__:"));
+        for start in databases.iter().flat_map(starts).map(Bytes::from) {
+            let topics = self.topics.lock();
+            let later = topics.channels.range(start.clone()..);
+            later.take_while(|(name, _)| name.starts_with(&start)).for_each(|(_, all)| close(all));
+            for (name, (pattern, all)) in &topics.patterns {
+                let prefix = pattern.prefix();
+                if gets_notifications(name)
+                    && (prefix.starts_with(&start) || start.starts_with(prefix))
+                {
+                    close(all);
+                }
             }
         }
     }

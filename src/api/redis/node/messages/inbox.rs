@@ -1,21 +1,25 @@
 //! The messages that wait for a subscriber.
 //!
 //! # Invariants
-//! - A publisher never waits for a subscriber. A subscriber that leaves too much unread loses its
-//!   connection, as in Redis. So it knows that it has missed something.
+//! - A publisher waits only for the node to send a backlog, not for a subscriber that has stopped
+//!   reading. A subscriber that leaves too much unread loses its connection, as in Redis. So it
+//!   knows that it has missed something.
 //! - Each message is in memory once, for all its subscribers, and counts as unread until the last
 //!   of them has taken it.
 
 use std::{
-    collections::VecDeque,
     sync::{Arc, atomic::AtomicBool},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
-use super::channels::shown;
+use super::{
+    channels::shown,
+    fanout::{FanoutQueue, SharedItem},
+};
 use crate::{
     api::redis::protocol::reply::Reply,
     net::Connection,
@@ -24,6 +28,10 @@ use crate::{
 
 /// The most bytes of messages that wait for one subscriber. A single message always fits.
 const MAX_UNREAD_BYTES: usize = 8 * 1024 * 1024;
+/// From so many unread bytes on, a subscriber has a backlog.
+pub(super) const BACKLOG_BYTES: usize = 1024 * 1024;
+/// How long a connection may take to send the messages that it has taken.
+const SEND_TIME: Duration = Duration::from_millis(20);
 
 /// Bytes that count as unread until this is dropped.
 struct Unread {
@@ -74,7 +82,7 @@ impl Message {
     }
 }
 
-/// A message on its way to one subscriber.
+/// A message on its way to the subscribers of one channel or pattern.
 pub(crate) struct Delivery {
     message: Arc<Message>,
     /// The pattern that matched the channel; `None` for a subscriber to the channel itself.
@@ -88,13 +96,13 @@ impl Delivery {
         Self { message: Arc::clone(message), pattern, _unread }
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.message.unread.bytes
     }
 }
 
-impl From<Delivery> for Reply {
-    fn from(delivery: Delivery) -> Self {
+impl From<Arc<Delivery>> for Reply {
+    fn from(delivery: Arc<Delivery>) -> Self {
         let Published { channel, message } = match &delivery.message.content {
             Content::Published(published) => published.clone(),
             Content::Line(line) => return Self::Encoded(line.clone()),
@@ -102,7 +110,7 @@ impl From<Delivery> for Reply {
         let word = |word| Self::Bulk(Bytes::from_static(word));
         let (channel, is_sharded) = shown(&channel);
         let (channel, message) = (Self::Bulk(channel), Self::Bulk(message));
-        Self::Push(match delivery.pattern {
+        Self::Push(match delivery.pattern.clone() {
             Some(pattern) => vec![word(b"pmessage"), Self::Bulk(pattern), channel, message],
             None if is_sharded => vec![word(b"smessage"), channel, message],
             None => vec![word(b"message"), channel, message],
@@ -123,16 +131,26 @@ pub(crate) struct Inbox {
 
 struct UnreadMessages {
     role: RoleId,
-    messages: VecDeque<Delivery>,
+    messages: FanoutQueue<Delivery>,
     bytes: usize,
+    /// Whether the connection is ready for more messages.
+    is_awaited: bool,
+    /// When the connection last took messages.
+    taken_at: Option<Instant>,
     /// Whether the connection ends, and takes no more messages.
     is_closed: bool,
 }
 
 impl Inbox {
     pub(crate) fn new(id: u64, role: RoleId, connection: Arc<Connection>) -> Arc<Self> {
-        let waiting =
-            UnreadMessages { role, messages: VecDeque::new(), bytes: 0, is_closed: false };
+        let waiting = UnreadMessages {
+            role,
+            messages: FanoutQueue::default(),
+            bytes: 0,
+            is_awaited: false,
+            taken_at: None,
+            is_closed: false,
+        };
         let (waiting, hears_one_shard) = (Mutex::new(waiting), AtomicBool::new(false));
         Arc::new(Self { id, hears_one_shard, connection, waiting, arrived: Notify::new() })
     }
@@ -149,17 +167,26 @@ impl Inbox {
     /// The bytes of all messages but the first one, which always fits.
     pub(crate) fn excess(&self) -> usize {
         let waiting = self.waiting.lock();
-        waiting.bytes - waiting.messages.front().map_or(0, Delivery::bytes)
+        let first = waiting.messages.front().map_or(0, |first| first.bytes());
+        waiting.bytes - first + waiting.messages.overhead_bytes()
     }
 
-    pub(crate) fn push(&self, delivery: Delivery) {
+    /// Whether the subscriber has a backlog that waits for the node, rather than for the client.
+    pub(super) fn is_draining(&self) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.bytes > BACKLOG_BYTES
+            && (waiting.is_awaited || waiting.taken_at.is_some_and(|at| at.elapsed() < SEND_TIME))
+    }
+
+    /// Adds a delivery with these [bytes](Delivery::bytes).
+    pub(super) fn push(&self, delivery: &SharedItem<Delivery>, bytes: usize) {
         let mut waiting = self.waiting.lock();
         if waiting.is_closed {
             return;
         }
-        waiting.bytes += delivery.bytes();
-        waiting.messages.push_back(delivery);
-        let is_full = waiting.bytes > MAX_UNREAD_BYTES && waiting.messages.len() > 1;
+        waiting.bytes += bytes;
+        waiting.messages.push(delivery);
+        let is_full = waiting.bytes > MAX_UNREAD_BYTES && waiting.bytes > bytes;
         drop(waiting);
         if is_full {
             self.close("it does not read its messages fast enough");
@@ -176,7 +203,7 @@ impl Inbox {
         let bytes = std::mem::take(&mut waiting.bytes);
         let unread = std::mem::take(&mut waiting.messages);
         drop(waiting);
-        let unread = unread.len();
+        let unread = unread.count();
         self.connection.cut_off(&format!(
             "{why}; the Redis subscriber misses {unread} messages with {bytes} bytes"
         ));
@@ -184,22 +211,42 @@ impl Inbox {
 
     /// Returns once a message waits.
     pub(crate) async fn arrived(&self) {
+        let _awaited = AwaitGuard::new(self);
         while self.waiting.lock().messages.is_empty() {
             self.arrived.notified().await;
         }
     }
 
     /// Takes the next messages: as many as have `most` bytes, or one.
-    pub(crate) fn take(&self, most: usize) -> Vec<Delivery> {
+    pub(crate) fn take(&self, most: usize) -> Vec<Arc<Delivery>> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         let mut waiting = self.waiting.lock();
-        while let Some(next) = waiting.messages.front().map(Delivery::bytes)
+        while let Some(next) = waiting.messages.front().map(|next| next.bytes())
             && (taken.is_empty() || bytes + next <= most)
         {
             bytes += next;
-            taken.extend(waiting.messages.pop_front());
+            taken.extend(waiting.messages.pop());
         }
         waiting.bytes -= bytes;
+        if bytes > 0 {
+            waiting.taken_at = Some(Instant::now());
+        }
         taken
+    }
+}
+
+/// Marks an inbox as awaited until it is dropped.
+struct AwaitGuard<'a>(&'a Inbox);
+
+impl<'a> AwaitGuard<'a> {
+    fn new(inbox: &'a Inbox) -> Self {
+        inbox.waiting.lock().is_awaited = true;
+        Self(inbox)
+    }
+}
+
+impl Drop for AwaitGuard<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.lock().is_awaited = false;
     }
 }

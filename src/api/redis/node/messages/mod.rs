@@ -7,6 +7,7 @@
 
 pub(crate) mod caching;
 pub(crate) mod channels;
+mod fanout;
 pub(crate) mod inbox;
 pub(crate) mod invalidations;
 pub(crate) mod notifications;

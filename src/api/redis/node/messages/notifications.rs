@@ -12,6 +12,7 @@
 //! - The node watches the changes only while a client has subscribed to such a channel.
 //! - A subscriber gets all notifications of the changes after its subscription, or it loses its
 //!   connection. While the node hears from no leader, the notifications wait.
+//! - Lost changes of one database do not affect the subscribers of other databases.
 //!
 //! [`Frontend::watch`]: crate::service::Frontend::watch
 
@@ -21,7 +22,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::{
     sync::Mutex,
-    task::JoinHandle,
+    task::{JoinHandle, yield_now},
     time::{self, Instant, sleep},
 };
 
@@ -37,10 +38,7 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
-    state::{
-        Cause, KeyChange, MAX_WATCHED_RANGES, PartitionSet, Position, ValueType, Versioned,
-        WatchedRange,
-    },
+    state::{Cause, KeyChange, PartitionSet, Position, ValueType, Versioned, WatchedRange},
 };
 
 /// How often to look for new databases.
@@ -133,7 +131,7 @@ impl Notifications {
         Ok(())
     }
 
-    /// The numbers that SELECT takes now. Those above the limit of a watch are left out.
+    /// The numbers that SELECT takes now.
     fn databases(&self) -> Vec<u32> {
         self.keyspaces().into_iter().map(|(database, _)| database).collect()
     }
@@ -145,7 +143,7 @@ impl Notifications {
             let database = u32::try_from(number(keyspace.name.as_bytes())?).ok();
             Some((database.filter(|number| *number > 0)?, keyspace.id))
         });
-        std::iter::once((0, 0)).chain(numbers).take(MAX_WATCHED_RANGES).collect()
+        std::iter::once((0, 0)).chain(numbers).collect()
     }
 
     /// Ends the notifications if no client wants them. A client that begins meanwhile waits for the
@@ -308,7 +306,7 @@ impl Notifier {
         // The subscribers' own rights count when a message is delivered.
         let watch = shared
             .frontend
-            .watch(
+            .internal_watch(
                 Watch { ranges, after, keys_only: true, ..Watch::default() },
                 Ctx::within(timeout),
             )
@@ -363,6 +361,8 @@ impl Notifier {
             Ok(found) => {
                 found.changes.iter().for_each(|change| self.notify(change));
                 self.follow(found.position);
+                drop(found);
+                self.shared.channels.pace_notifications().await;
                 return true;
             }
             Err(error) if error.apart().is_some() && self.shared.frontend.shards().is_some() => {
@@ -374,12 +374,7 @@ impl Notifier {
         self.lose();
         match error {
             Error::Rejected(Rejection::NoKeyspace) => return false,
-            // Later subscribers miss nothing, because the new watch has begun.
-            Error::Compacted { .. } => {
-                if self.restart(self.databases.clone(), None).await {
-                    self.shared.channels.lose_notifications();
-                }
-            }
+            Error::Compacted { .. } => self.skip_gap().await,
             error => {
                 tracing::debug!(%error, "keyspace notifications are delayed");
                 sleep(FAILURE_PAUSE).await;
@@ -389,19 +384,74 @@ impl Notifier {
     }
 
     /// Watches these databases. If that fails, the next look for changes shows it again.
-    async fn restart(&mut self, databases: Vec<u32>, after: Option<Position>) -> bool {
-        match Self::new(&self.shared, databases, after, Ctx::DEFAULT_TIMEOUT).await {
-            Ok(next) => {
-                let known = (std::mem::take(&mut self.numbers), self.watch.position());
-                *self = Self { known, ..next };
-                true
+    async fn restart(&mut self, databases: Vec<u32>, after: Option<Position>) {
+        if let Some(next) = self.successor(databases, after).await {
+            let known = (std::mem::take(&mut self.numbers), self.watch.position());
+            *self = Self { known, ..next };
+        }
+    }
+
+    async fn successor(&self, databases: Vec<u32>, after: Option<Position>) -> Option<Self> {
+        let next = Self::new(&self.shared, databases, after, Ctx::DEFAULT_TIMEOUT).await;
+        if let Err(error) = &next {
+            tracing::debug!(%error, "keyspace notifications cannot resume yet");
+            sleep(FAILURE_PAUSE).await;
+        }
+        next.ok()
+    }
+
+    /// Goes on from the present after the history has dropped changes. Disconnects the subscribers
+    /// of the affected databases. Later subscribers miss nothing, because the new watch has begun.
+    async fn skip_gap(&mut self) {
+        let Some(next) = self.successor(self.databases.clone(), None).await else { return };
+        let mut lost = self.salvage(next.watch.position()).await;
+        if self.shared.frontend.shards().is_none() {
+            // The first changes of a new database may be in the gap.
+            let all = self.shared.databases().into_iter();
+            lost.extend(all.filter(|database| !self.databases.contains(database)));
+        }
+        self.shared.channels.lose_notifications(&lost);
+        *self = next;
+    }
+
+    /// Notifies up to `end` for each database whose changes the history still has. Returns the
+    /// others, which it finds by bisection.
+    async fn salvage(&self, end: Position) -> Vec<u32> {
+        let mut failed = vec![(self.watch.ranges(), self.watch.position())];
+        let mut lost = Vec::new();
+        while let Some((ranges, position)) = failed.pop() {
+            if let [only] = ranges {
+                lost.extend(self.numbers.get(&only.keyspace));
+                continue;
             }
-            Err(error) => {
-                tracing::debug!(%error, "keyspace notifications cannot resume yet");
-                sleep(FAILURE_PAUSE).await;
-                false
+            for half in ranges.chunks(ranges.len().div_ceil(2)) {
+                let reached = self.notify_between(half, position, end).await;
+                failed.extend((reached < end).then_some((half, reached)));
             }
         }
+        lost
+    }
+
+    /// Notifies of the changes in some ranges up to `end`. Returns how far that was possible.
+    async fn notify_between(
+        &self,
+        ranges: &[WatchedRange],
+        mut after: Position,
+        end: Position,
+    ) -> Position {
+        if ranges.iter().all(|range| self.known.0.contains_key(&range.keyspace)) {
+            after = after.max(self.known.1);
+        }
+        let frontend = &self.shared.frontend;
+        let mut watch = frontend.resume_watch(ranges.into(), after, Duration::ZERO, Ctx::default());
+        while watch.position() < end
+            && let Ok(found) = watch.next().await
+        {
+            let changes = found.changes.iter().filter(|change| change.position() <= end);
+            changes.for_each(|change| self.notify(change));
+            yield_now().await;
+        }
+        watch.position()
     }
 
     fn follow(&self, position: Position) {

@@ -109,6 +109,7 @@ impl SpreadNotifier {
                 followed = self.follower.next() => match followed {
                     Ok(followed) => {
                         self.notify(followed);
+                        self.shared.channels.pace_notifications().await;
                         continue;
                     }
                     Err(_) => break,
@@ -145,7 +146,7 @@ impl SpreadNotifier {
         let Followed { partitions, changes, is_remote, position, has_missed } = followed;
         let (shared, database) = (&self.shared, self.database);
         if has_missed {
-            shared.channels.lose_notifications();
+            shared.channels.lose_notifications(&[database]);
         }
         changes.iter().for_each(|change| shared.notify(database, change, is_remote));
         match position {

@@ -1,0 +1,55 @@
+//! Surcharges: the part of a keyspace's cap that pays for the allocator's rounding of its keys.
+//!
+//! The rounding is an estimate that a release may change, so apply must not depend on it. The
+//! leader reads it, and proposes surcharges (`cluster::rounding`).
+
+use super::{
+    Machine,
+    keyspace::{Keyspace, Standing},
+};
+
+/// The feature level from which a keyspace may have a surcharge.
+pub(super) const SURCHARGE_LEVEL: u32 = 5;
+/// A surcharge takes at most this part of a cap, as the rounding does.
+const MAX_PART: u64 = 4;
+
+/// The allocator's rounding in a keyspace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyspaceRounding {
+    /// The id of the keyspace.
+    pub keyspace: u32,
+    /// The bytes that its keys take beyond their counted bytes.
+    pub bytes: u64,
+    /// The bytes that are taken from its cap.
+    pub surcharge: u64,
+    /// The largest surcharge that it can get now.
+    pub max_surcharge: u64,
+}
+
+impl Keyspace {
+    /// What the surcharge leaves of a cap.
+    pub(super) fn after_surcharge(&self, cap: u64) -> u64 {
+        cap - self.surcharge.min(cap / MAX_PART)
+    }
+}
+
+impl Machine {
+    /// The rounding of each keyspace.
+    pub fn roundings(&self) -> Vec<KeyspaceRounding> {
+        let share = self.caps_within(self.effective_cap());
+        let rounding = |(id, keyspace): (&u32, &Keyspace)| {
+            let bytes = keyspace.allocated_bytes().saturating_sub(keyspace.bytes());
+            let can_pay =
+                self.feature_level >= SURCHARGE_LEVEL && keyspace.standing == Standing::Served;
+            let cap = share(keyspace.cap).filter(|_| can_pay).unwrap_or(0);
+            let (surcharge, max_surcharge) = (keyspace.surcharge, cap / MAX_PART);
+            KeyspaceRounding { keyspace: *id, bytes, surcharge, max_surcharge }
+        };
+        self.keyspaces.iter().map(rounding).collect()
+    }
+
+    /// The sum of all surcharges.
+    pub fn surcharges(&self) -> u64 {
+        self.keyspaces.values().fold(0, |sum, keyspace| sum.saturating_add(keyspace.surcharge))
+    }
+}

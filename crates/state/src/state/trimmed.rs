@@ -1,0 +1,141 @@
+//! The keys of the changes that the history has dropped.
+//!
+//! One entry that deletes large values can push everything out of the history before any watch has
+//! read it. With the keys alone, a watch of other keys can tell that it has missed nothing.
+//!
+//! # Invariants
+//! - This is not replicated state, and apply never depends on it. A snapshot does not have it.
+//! - All dropped changes of a keyspace after its [floor](TrimmedKeys::floor_of) are here.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::Arc,
+};
+
+use super::{MAX_KEYSPACES, Position};
+
+/// A chunk is full with so many keys, or so many bytes of them.
+const CHUNK_KEYS: usize = 512;
+const CHUNK_KEY_BYTES: usize = 16 * 1024;
+/// About 1 MiB in all.
+const MAX_CHUNKS: usize = 32;
+
+/// A change without its values.
+pub(super) struct TrimmedKey<'a> {
+    pub(super) at: Position,
+    pub(super) keyspace: u32,
+    /// Empty if the keyspace was cleared.
+    pub(super) key: &'a [u8],
+}
+
+#[derive(Debug, Clone, Default)]
+struct Chunk {
+    /// The position, the keyspace, and the place in `keys`.
+    changes: Vec<(Position, u32, Range<u32>)>,
+    keys: Vec<u8>,
+}
+
+impl Chunk {
+    fn since(&self, position: Position) -> impl DoubleEndedIterator<Item = TrimmedKey<'_>> {
+        let known = self.changes.partition_point(|(at, ..)| *at <= position);
+        self.changes[known..].iter().map(|(at, keyspace, key)| TrimmedKey {
+            at: *at,
+            keyspace: *keyspace,
+            key: &self.keys[key.start as usize..key.end as usize],
+        })
+    }
+}
+
+/// The keys of the latest dropped changes, the oldest first.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TrimmedKeys {
+    full: VecDeque<Arc<Chunk>>,
+    open: Chunk,
+    /// By keyspace, the last change whose key is gone too.
+    floors: BTreeMap<u32, Position>,
+    /// The floor of all other keyspaces.
+    floor: Position,
+}
+
+impl TrimmedKeys {
+    /// Knows nothing about the changes up to a position.
+    pub(super) fn from(floor: Position) -> Self {
+        Self { floor, ..Self::default() }
+    }
+
+    pub(super) fn push(&mut self, TrimmedKey { at, keyspace, key }: TrimmedKey<'_>) {
+        let Chunk { changes, keys } = &self.open;
+        if changes.len() == CHUNK_KEYS || keys.len() + key.len() > CHUNK_KEY_BYTES {
+            self.close_chunk();
+        }
+        let Chunk { changes, keys } = &mut self.open;
+        changes.push((at, keyspace, keys.len() as u32..(keys.len() + key.len()) as u32));
+        keys.extend_from_slice(key);
+    }
+
+    fn close_chunk(&mut self) {
+        // A clone has no spare capacity.
+        self.full.push_back(Arc::new(self.open.clone()));
+        self.open.changes.clear();
+        self.open.keys.clear();
+        if self.full.len() > MAX_CHUNKS
+            && let Some(oldest) = self.full.pop_front()
+        {
+            let lasts = oldest.changes.chunk_by(|a, b| a.1 == b.1).filter_map(<[_]>::last);
+            self.floors.extend(lasts.map(|(at, keyspace, _)| (*keyspace, *at)));
+        }
+        // Most of them then belong to dropped keyspaces.
+        if self.floors.len() > 2 * MAX_KEYSPACES {
+            self.floor = std::mem::take(&mut self.floors).into_values().fold(self.floor, Ord::max);
+        }
+    }
+
+    /// The position after which all dropped changes of a keyspace are here.
+    pub(super) fn floor_of(&self, keyspace: u32) -> Position {
+        self.floors.get(&keyspace).copied().unwrap_or(self.floor)
+    }
+
+    /// The keys after a position.
+    pub(super) fn since(
+        &self,
+        position: Position,
+    ) -> impl DoubleEndedIterator<Item = TrimmedKey<'_>> {
+        let chunks = self.full.iter().map(Arc::as_ref).chain([&self.open]);
+        chunks.flat_map(move |chunk| chunk.since(position))
+    }
+
+    /// The position after which the history has dropped no change of a keyspace.
+    pub(super) fn last_of(&self, keyspace: u32) -> Position {
+        let floor = self.floor_of(keyspace);
+        self.since(floor).rfind(|one| one.keyspace == keyspace).map_or(floor, |last| last.at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_change_is_kept_or_below_the_floor_of_its_keyspace() {
+        const CHANGES: u64 = 60_000;
+        for keyspaces in [3, 3 * MAX_KEYSPACES as u64] {
+            let keyspace = |revision: u64| (revision / 5 % keyspaces) as u32;
+            let key = |revision: u64| revision.to_string().repeat(revision as usize % 13);
+            let mut trimmed = TrimmedKeys::default();
+            for revision in 1..CHANGES {
+                let (at, keyspace) = (Position::after(revision), keyspace(revision));
+                trimmed.push(TrimmedKey { at, keyspace, key: key(revision).as_bytes() });
+            }
+            let kept: Vec<_> = trimmed.since(Position::default()).collect();
+            let first = kept[0].at.revision;
+            assert!(kept.len() <= (MAX_CHUNKS + 1) * CHUNK_KEYS);
+            assert!(kept.iter().map(|one| one.at.revision).eq(first..CHANGES));
+            assert!(kept.iter().all(|one| one.key == key(one.at.revision).as_bytes()));
+            assert!((1..first).all(|gone| gone <= trimmed.floor_of(keyspace(gone)).revision));
+            assert!(trimmed.floors.len() <= 2 * MAX_KEYSPACES);
+            let is_idle_unaffected = trimmed.last_of(u32::MAX) == Position::default();
+            assert_eq!(is_idle_unaffected, keyspaces == 3);
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Reads the messages of a request.
+//!
+//! A large message waits for its memory as soon as its prefix has arrived. Each message has its own
+//! buffer, so an idle stream has none.
+
+use std::{future::poll_fn, io::Read, time::Duration};
+
+use bytes::{Buf, Bytes, BytesMut};
+use flate2::bufread::GzDecoder;
+use futures::FutureExt;
+use hyper::{HeaderMap, body::Body};
+use tokio::{
+    task::yield_now,
+    time::{Instant, timeout_at},
+};
+use tonic::metadata::MetadataMap;
+
+use super::{MAX_REQUEST_BYTES, errors, paced::Caller};
+use crate::{
+    error::{Error, Result},
+    net::{ClientsTurn, RequestBody},
+    service::{REQUEST_PATIENCE, RequestMemory},
+};
+
+/// The bytes before a message: one flag for compression, and the length in four bytes.
+pub(super) const PREFIX_BYTES: usize = 5;
+/// How long a single request may take to arrive, and a message of a stream may make no progress.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A message that is not decoded yet.
+pub(super) struct Received {
+    pub(super) message: Bytes,
+    pub(super) memory: Option<RequestMemory>,
+}
+
+pub(super) struct Requests {
+    body: RequestBody,
+    /// The rest of the last frame.
+    data: Bytes,
+    is_gzip: bool,
+    is_stream: bool,
+    /// How much longer the message may wait for memory.
+    patience: Duration,
+    /// Set while the client must go on, with the time since when.
+    turn: Option<(Instant, ClientsTurn)>,
+}
+
+impl Requests {
+    /// A stream of messages.
+    pub(super) fn new(body: RequestBody, metadata: &MetadataMap) -> Self {
+        let is_gzip = metadata.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
+        let (data, patience) = (Bytes::new(), REQUEST_PATIENCE);
+        Self { body, data, is_gzip, is_stream: true, patience, turn: None }
+    }
+
+    /// The only message. A wait for memory takes up to half of `timeout`, and is deducted from it.
+    pub(super) async fn only(
+        &mut self,
+        caller: &Caller,
+        timeout: &mut Duration,
+    ) -> Result<Received> {
+        (self.is_stream, self.patience) = (false, *timeout / 2);
+        let received = self.read(caller).await?;
+        let received = received.ok_or_else(|| errors::unreadable("the message is missing"))?;
+        if self.fill(caller, true).await? {
+            return Err(errors::unreadable("more data follow the message"));
+        }
+        *timeout -= *timeout / 2 - self.patience;
+        self.turn = None;
+        Ok(received)
+    }
+
+    /// The next message of a stream; `None` at its end.
+    pub(super) async fn next(&mut self, caller: &Caller) -> Result<Option<Received>> {
+        let received = self.read(caller).await;
+        (self.turn, self.patience) = (None, REQUEST_PATIENCE);
+        received
+    }
+
+    async fn read(&mut self, caller: &Caller) -> Result<Option<Received>> {
+        if !self.fill(caller, !self.is_stream).await? {
+            return Ok(None);
+        }
+        let mut prefix = self.take(caller, PREFIX_BYTES).await?;
+        let (is_compressed, length) = (prefix.get_u8() != 0, prefix.get_u32() as usize);
+        drop(prefix);
+        if length > MAX_REQUEST_BYTES {
+            return Err(errors::too_long());
+        }
+        if is_compressed && !self.is_gzip {
+            return Err(not_gzip());
+        }
+        let mut memory = None;
+        self.reserve(caller, &mut memory, length).await?;
+        let mut message = self.take(caller, length).await?;
+        if is_compressed {
+            self.turn = None;
+            message = Box::pin(self.gunzip(caller, &message, &mut memory)).await?;
+        }
+        Ok(Some(Received { message, memory }))
+    }
+
+    async fn reserve(
+        &mut self,
+        caller: &Caller,
+        memory: &mut Option<RequestMemory>,
+        bytes: usize,
+    ) -> Result<()> {
+        let (budget, connection) = (&caller.api.admission.request_bytes, &caller.connection);
+        if !budget.try_reserve(memory, bytes, connection) {
+            self.turn = None;
+            // A stream with unread responses is not polled, but its place in the queue gets memory.
+            let _held = connection.hold_request();
+            let (begun, _paused) = (Instant::now(), self.body.pause());
+            Box::pin(budget.reserve(memory, bytes, connection, self.patience)).await?;
+            self.patience = self.patience.saturating_sub(begun.elapsed());
+        }
+        Ok(())
+    }
+
+    /// The next bytes. They are copied only if they come in several frames.
+    async fn take(&mut self, caller: &Caller, length: usize) -> Result<Bytes> {
+        if self.data.len() >= length {
+            return Ok(self.data.split_to(length));
+        }
+        let mut joined = BytesMut::new();
+        while joined.len() < length {
+            let missing = length - joined.len();
+            if !self.fill(caller, true).await? {
+                return Err(errors::unreadable(&format!("the message lacks {missing} bytes")));
+            }
+            joined.reserve(missing);
+            joined.extend_from_slice(&self.data.split_to(missing.min(self.data.len())));
+        }
+        Ok(joined.freeze())
+    }
+
+    /// Waits for data; false at the end of the body. If they are due, the wait has a time limit.
+    async fn fill(&mut self, caller: &Caller, are_due: bool) -> Result<bool> {
+        while self.data.is_empty() {
+            if self.body.is_end_stream() {
+                return Ok(false);
+            }
+            let mut next = poll_fn(|cx| self.body.poll_data(cx));
+            let data = match (&mut next).now_or_never() {
+                Some(data) => data,
+                None if are_due => {
+                    let now = Instant::now();
+                    let (since, _) =
+                        self.turn.get_or_insert_with(|| (now, caller.connection.wait()));
+                    let deadline = if self.is_stream { now } else { *since } + ARRIVAL_TIMEOUT;
+                    Box::pin(timeout_at(deadline, next)).await.map_err(|_| late())?
+                }
+                None => next.await,
+            };
+            let Some(data) = data.map_err(|error| self.broken(&error))? else { return Ok(false) };
+            self.data = data;
+        }
+        Ok(true)
+    }
+
+    fn broken(&self, error: &h2::Error) -> Error {
+        if !self.is_stream {
+            return errors::unreadable(&format!("the stream broke: {error}"));
+        }
+        Error::Unavailable(format!(
+            "the request stream broke: {error}; operations without a response were not accepted"
+        ))
+    }
+
+    /// Decompresses a message. Its memory grows as if it had arrived uncompressed.
+    async fn gunzip(
+        &mut self,
+        caller: &Caller,
+        compressed: &[u8],
+        memory: &mut Option<RequestMemory>,
+    ) -> Result<Bytes> {
+        /// Other requests have their turn after so many bytes.
+        const SLICE_BYTES: usize = 64 * 1024;
+        let (mut decoder, mut message) = (GzDecoder::new(compressed), Vec::new());
+        loop {
+            let read = decoder.by_ref().take(SLICE_BYTES as u64).read_to_end(&mut message);
+            let read = read.map_err(|why| errors::unreadable(&format!("it is no gzip: {why}")))?;
+            if message.len() > MAX_REQUEST_BYTES {
+                return Err(errors::too_long());
+            }
+            let is_whole = read < SLICE_BYTES;
+            // The decoder has buffers of its own while it waits.
+            let bytes = message.len() + if is_whole { 0 } else { compressed.len() + SLICE_BYTES };
+            self.reserve(caller, memory, bytes).await?;
+            if is_whole {
+                message.shrink_to_fit();
+                return Ok(message.into());
+            }
+            yield_now().await;
+        }
+    }
+}
+
+/// Refuses a stream that announces an unknown compression, before its first message.
+pub(super) fn check_encoding(headers: &HeaderMap) -> Result<()> {
+    let encoding = headers.get("grpc-encoding");
+    if encoding.is_none_or(|name| name == "gzip" || name == "identity") {
+        Ok(())
+    } else {
+        Err(not_gzip())
+    }
+}
+
+fn not_gzip() -> Error {
+    let why = "the request has another compression than gzip; use gzip, or none";
+    Error::Unimplemented(why.into())
+}
+
+fn late() -> Error {
+    let why = format!("the request did not arrive within {ARRIVAL_TIMEOUT:?}; send it again");
+    Error::DeadlineExceeded(why)
+}

@@ -1,0 +1,67 @@
+//! Decides which keyspace pays when the allocator's rounding lowers the usable memory.
+//!
+//! A lower budget shrinks "default" first, whichever keyspace has the rounding. That is harmless
+//! while it takes only unused memory. If it would evict keys of another keyspace, the keyspaces
+//! whose rounding has grown get a surcharge instead.
+//!
+//! # Invariants
+//! - The budget less all surcharges is the usable memory. So surcharges cost no capacity.
+//! - While the usable memory stays the same, no cap changes. So an upgrade evicts nothing.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use crate::state::{KeyspaceRounding, Machine, Operation};
+
+/// The rounding of each keyspace when the budget was last up to date, or this node a follower.
+#[derive(Debug, Default)]
+pub(super) struct RoundingBaseline(BTreeMap<u32, u64>);
+
+impl RoundingBaseline {
+    pub(super) fn of(machine: &Machine) -> Self {
+        Self(machine.roundings().iter().map(|now| (now.keyspace, now.bytes)).collect())
+    }
+
+    fn growth(&self, now: &KeyspaceRounding) -> i128 {
+        i128::from(now.bytes) - i128::from(self.0.get(&now.keyspace).copied().unwrap_or(0))
+    }
+
+    /// The operations that lead to this usable memory; 0 means no limit. It changes in multiples of
+    /// `step`, so a keyspace may pay up to one step more than it has grown.
+    pub(super) fn plan(&self, machine: &Machine, usable: u64, step: u64) -> Vec<Operation> {
+        let (budget, mut roundings) = (machine.limits().budget, machine.roundings());
+        let present = budget.saturating_sub(machine.surcharges());
+        let (mut operations, mut surcharges) = (Vec::new(), machine.surcharges());
+        let mut set = |rounding: &KeyspaceRounding, bytes| {
+            if bytes != rounding.surcharge {
+                surcharges = surcharges - rounding.surcharge + bytes;
+                operations.push(Operation::SetSurcharge { keyspace: rounding.keyspace, bytes });
+            }
+        };
+        roundings.sort_by_key(|rounding| Reverse(self.growth(rounding)));
+        if usable == 0 || usable > present {
+            let mut surplus = if usable == 0 { u64::MAX } else { usable - present };
+            for rounding in roundings.iter().rev() {
+                let refund = rounding.surcharge.min(surplus);
+                surplus -= refund;
+                set(rounding, rounding.surcharge - refund);
+            }
+        } else {
+            let mut deficit = present - usable;
+            for rounding in &roundings {
+                let Ok(growth @ 1..) = u64::try_from(self.growth(rounding)) else { break };
+                if machine.evicted_by(budget - deficit).all(|id| id == rounding.keyspace) {
+                    break;
+                }
+                let headroom =
+                    rounding.max_surcharge.min(rounding.bytes).saturating_sub(rounding.surcharge);
+                let charge = deficit.min(growth + step).min(headroom);
+                deficit -= charge;
+                set(rounding, rounding.surcharge + charge);
+            }
+        }
+        if usable + surcharges != budget {
+            operations.push(Operation::SetBudget(usable + surcharges));
+        }
+        operations
+    }
+}

@@ -1,0 +1,109 @@
+//! The memory of client connections and their sockets, on a node with a memory limit.
+//!
+//! cgroup v2 charges the queues of sockets to the process. So they are bounded here, and a full one
+//! counts as memory in use.
+
+use std::{io, sync::atomic::Ordering::Relaxed, task::Poll};
+
+use socket2::SockRef;
+use tokio::net::TcpStream;
+
+use super::{Connection, Connections, Shortage};
+use crate::memory::{self, SocketCharge};
+
+/// All client connections may take this part of the memory limit, and more while memory is free.
+const GUARANTEED_PART: u64 = 6;
+/// What TLS adds to an idle connection.
+const TLS_BYTES: usize = 13 * 1024;
+/// A socket takes no more data while it has this much that it cannot send. Data in flight do not
+/// count, so a distant client is no slower.
+const UNSENT_BYTES: u32 = 32 * 1024;
+/// The kernel still fills its last segment.
+const BACKLOG_BYTES: u64 = UNSENT_BYTES as u64 + 64 * 1024;
+/// With less free memory, stalled clients lose their send queues.
+const SOCKET_MARGIN: u64 = 16 << 20;
+/// A receive queue has this part of the memory limit.
+const RECEIVE_PART: u64 = 2048;
+/// Linux doubles the size that is set, and by default allows no more than this: see socket(7).
+const MOST_RECEIVE_BYTES: u64 = 2 * 212_992;
+/// Above this memory limit, the kernel sizes the receive queues.
+const AMPLE_LIMIT: u64 = 4 << 30;
+
+/// What a connection of a client port costs.
+#[derive(Debug, Clone, Copy)]
+pub struct Footprint {
+    /// The memory of an idle connection without TLS.
+    pub idle_bytes: usize,
+    /// Whether the protocol can make a client wait while the node reads on. Otherwise, a request
+    /// that waits for memory fills the receive queue.
+    pub has_flow_control: bool,
+}
+
+impl Footprint {
+    pub(in crate::net) fn bytes(self, has_tls: bool) -> usize {
+        self.idle_bytes + if has_tls { TLS_BYTES } else { 0 }
+    }
+
+    pub(in crate::net) fn bound_queues(self, stream: &TcpStream) -> io::Result<()> {
+        let Some(marks) = memory::watermarks() else { return Ok(()) };
+        let socket = SockRef::from(stream);
+        if !self.has_flow_control && marks.limit <= AMPLE_LIMIT {
+            let bytes = (marks.limit / RECEIVE_PART).clamp(128 * 1024, MOST_RECEIVE_BYTES);
+            socket.set_recv_buffer_size(bytes as usize / 2)?;
+        }
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
+        Ok(())
+    }
+}
+
+impl Connections {
+    /// Whether this port has more connections than the node's memory allows. They need as much free
+    /// memory as they take, because those that are still silent have allocated nothing.
+    pub(super) fn is_crowded(&self) -> bool {
+        let Some(marks) = memory::watermarks().filter(|_| self.idle_bytes > 0) else {
+            return false;
+        };
+        let ports = self.group.ports();
+        let all: u64 = ports.iter().map(|port| port.bytes()).sum();
+        all > marks.limit / GUARANTEED_PART
+            && self.bytes() * ports.len() as u64 >= all
+            && !memory::has_room_for(all)
+    }
+
+    fn bytes(&self) -> u64 {
+        let count = self.lock().connections.len().saturating_sub(self.ending.load(Relaxed));
+        (count * self.idle_bytes) as u64
+    }
+
+    /// Closes connections whose memory the node needs by now.
+    pub(in crate::net) fn shed(&self) {
+        if !memory::has_room_for(SOCKET_MARGIN) {
+            self.group.cut_stalled(Shortage::Sockets);
+        }
+        for _ in 0..self.limit / 16 {
+            if !self.is_crowded() {
+                return;
+            }
+            let mut open = self.lock();
+            let count = open.connections.len();
+            open.end_one(count);
+        }
+    }
+}
+
+impl Connection {
+    /// Records the result of a write to the socket.
+    pub fn record_write(&self, written: &Poll<io::Result<usize>>) {
+        let is_full = written.is_pending();
+        *self.backlog.lock() = is_full.then(|| SocketCharge::new(BACKLOG_BYTES)).flatten();
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.record_transfer(*bytes);
+        }
+    }
+
+    /// Whether the send queue is full, and counts as memory in use.
+    pub(in crate::net) fn has_backlog(&self) -> bool {
+        self.backlog.lock().is_some()
+    }
+}

@@ -1,0 +1,183 @@
+//! Finds the clients that stall, and closes their connections when others wait for their memory.
+//!
+//! It is a client's *turn* while it must read a reply or finish a request. A client that waits for
+//! the node has no turn, so it never stalls. Time counts in *looks*, which the waiting requests
+//! take: a pause of the node itself is then a single look, and blames no client.
+
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::{Connection, GroupState, PAUSE};
+
+/// The most turns of all clients of a port.
+pub(super) const MAX_TURNS: usize = 16 * 1024;
+/// A client stalls if its socket moves less than this during some looks of a turn.
+pub(super) const PROGRESS_BYTES: usize = 16 * 1024;
+/// Their number, which allows for a pause of a busy client. Long reads wait for the memory of
+/// replies, and have less than three seconds.
+pub(super) const REQUEST_LOOKS: usize = 30;
+pub(super) const STALL_LOOKS: usize = 15;
+/// Their number soon after another client has stalled. A crowd of them may be in the queue.
+const CROWD_LOOKS: usize = 4;
+/// A request closes no connection before it has waited so many looks.
+const QUIET_LOOKS: usize = 10;
+/// It also stalls if one turn lasts so many looks. Its progress may be on other streams.
+pub(super) const TURN_LOOKS: usize = 80;
+
+/// What has run out. It decides which connections are worth closing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shortage {
+    /// The memory of unread replies.
+    Replies,
+    /// The memory of requests, or one address's share of it.
+    Requests(Option<IpAddr>),
+    /// The memory of the process, which includes the send queues.
+    Sockets,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Looks {
+    /// The number of activities before each look, the newest first.
+    activities: VecDeque<u64>,
+    newest: Option<Instant>,
+    /// The shortages that the newest look has handled.
+    handled: Vec<Shortage>,
+    last_cut: Option<Instant>,
+}
+
+impl Looks {
+    fn advance(&mut self, activities: u64) {
+        if self.newest.is_none_or(|at| at.elapsed() >= PAUSE) {
+            self.newest = Some(Instant::now());
+            self.activities.truncate(TURN_LOOKS);
+            self.activities.push_front(activities);
+            self.handled.clear();
+        }
+    }
+}
+
+impl GroupState {
+    /// The activities before which progress and turns are old; `None` if it has looked just now.
+    fn look(&self, shortage: Shortage) -> Option<[u64; 2]> {
+        let mut looks = self.looks.lock();
+        looks.advance(self.activities.load(Relaxed));
+        if looks.handled.contains(&shortage) {
+            return None;
+        }
+        looks.handled.push(shortage);
+        let is_crowd = looks.last_cut.is_some_and(|at| at.elapsed() < PAUSE * STALL_LOOKS as u32);
+        let still = match shortage {
+            Shortage::Requests(_) if !is_crowd => REQUEST_LOOKS,
+            Shortage::Replies if !is_crowd => STALL_LOOKS,
+            _ => CROWD_LOOKS,
+        };
+        Some([still, TURN_LOOKS].map(|ago| looks.activities.get(ago).map_or(0, |at| *at)))
+    }
+
+    pub(super) fn cut_stalled(&self, shortage: Shortage) {
+        let Some(marks) = self.look(shortage) else { return };
+        let mut stalled = Vec::new();
+        for port in self.ports() {
+            let open = port.lock();
+            let holders = open.connections.values().filter(|one| one.holds(shortage));
+            stalled.extend(holders.filter(|one| one.stalls(marks)).cloned());
+        }
+        // One reply may take all of that memory, so one connection may be enough.
+        if shortage == Shortage::Replies {
+            stalled = Vec::from_iter(stalled.into_iter().min_by_key(|one| one.last_activity()));
+        }
+        for connection in stalled {
+            self.looks.lock().last_cut = Some(Instant::now());
+            connection.cut_off(
+                "its client does not read its replies or does not finish its request, and other \
+                 clients need the memory",
+            );
+        }
+    }
+}
+
+impl Connection {
+    /// Closes stalled connections, perhaps this one, for as long as the caller waits for memory.
+    pub async fn make_room(&self, shortage: Shortage) -> Infallible {
+        let group = &self.port.group;
+        for _ in 0..QUIET_LOOKS {
+            group.looks.lock().advance(group.activities.load(Relaxed));
+            sleep(PAUSE).await;
+        }
+        loop {
+            group.cut_stalled(shortage);
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Counts something that the client must read or send, until the result is dropped.
+    pub fn wait(self: &Arc<Self>) -> ClientsTurn {
+        let since = self.port.group.next();
+        self.turns.lock().insert(since);
+        if self.port.turns.fetch_add(1, Relaxed) >= MAX_TURNS {
+            self.port.group.cut_stalled(Shortage::Replies);
+        }
+        ClientsTurn { connection: Arc::clone(self), since }
+    }
+
+    /// Notes that the connection has memory for a request, until the result is dropped.
+    pub fn hold_request(self: &Arc<Self>) -> HeldRequest {
+        self.held_requests.fetch_add(1, Relaxed);
+        HeldRequest(Arc::clone(self))
+    }
+
+    /// Records that the socket has received or taken so many bytes.
+    pub fn record_transfer(&self, bytes: usize) {
+        let before = self.transferred.fetch_add(bytes, Relaxed);
+        if before % PROGRESS_BYTES + bytes >= PROGRESS_BYTES || self.is_link() {
+            self.record_activity();
+            self.last_progress.store(self.last_activity(), Relaxed);
+        }
+    }
+
+    fn holds(&self, shortage: Shortage) -> bool {
+        match shortage {
+            Shortage::Replies => true,
+            Shortage::Requests(address) => {
+                self.held_requests.load(Relaxed) > 0
+                    && address.is_none_or(|address| self.address.ip() == address)
+            }
+            Shortage::Sockets => self.has_backlog(),
+        }
+    }
+
+    fn stalls(&self, [recently, long_ago]: [u64; 2]) -> bool {
+        let Some(oldest) = self.turns.lock().first().copied() else { return false };
+        let is_still = oldest.max(self.last_progress.load(Relaxed)) < recently;
+        (is_still || oldest < long_ago && !self.is_link()) && !self.cut.is_cancelled()
+    }
+}
+
+/// Something that the client must read or send, and that the node waits for.
+pub struct ClientsTurn {
+    connection: Arc<Connection>,
+    since: u64,
+}
+
+impl Drop for ClientsTurn {
+    fn drop(&mut self) {
+        self.connection.record_activity();
+        self.connection.turns.lock().remove(&self.since);
+        self.connection.port.turns.fetch_sub(1, Relaxed);
+    }
+}
+
+/// See [`Connection::hold_request`].
+pub struct HeldRequest(Arc<Connection>);
+
+impl Drop for HeldRequest {
+    fn drop(&mut self) {
+        self.0.held_requests.fetch_sub(1, Relaxed);
+    }
+}

@@ -1,0 +1,125 @@
+//! Replication lag, and when it makes a node unready.
+//!
+//! # Purpose
+//! A follower behind a slow link, disk or CPU still hears heartbeats, but its reads time out. Each
+//! node measures its own lag. The leader asks the voters whether they are caught up, and its
+//! heartbeats say whether a quorum is.
+//!
+//! # Invariants
+//! - A node never reports itself as caught up while it lags. So the quorum is one without this
+//!   node, and an overload of all followers makes none of them unready.
+//! - Readiness has hysteresis: two thresholds, and the lag must stay beyond one for [`HOLD`].
+//!
+//! # Not here
+//! The measurement (`reads::freshness`), and the leader's poll (`storage::full_disk`).
+
+use std::{
+    sync::{Weak, atomic::Ordering},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    raft::{node::Node, peers::hello::HelloAnswer},
+    state::has_quorum,
+};
+
+/// How often a node samples its lag.
+const ROUND: Duration = Duration::from_millis(250);
+/// The lower threshold, unless the election timeout is long. The upper one is twice as high.
+const TOLERANCE: Duration = Duration::from_millis(1500);
+/// How long the lag must stay beyond a threshold.
+const HOLD: Duration = Duration::from_secs(2);
+
+/// Decides from samples whether a node lags.
+pub(crate) struct LagDetector {
+    /// The last time at which the data is known to have been current, or else the node's start.
+    current_at: Instant,
+    is_lagging: bool,
+    /// Since when all samples contradict `is_lagging`.
+    crossed_at: Option<Instant>,
+}
+
+impl LagDetector {
+    pub(crate) fn new() -> Self {
+        Self { current_at: Instant::now(), is_lagging: false, crossed_at: None }
+    }
+
+    /// Takes a sample. `None` stands for a time without a leader, which proves nothing.
+    fn sample(&mut self, now: Instant, lag: Option<Duration>, tolerance: Duration) {
+        let crosses = |lag| if self.is_lagging { lag < tolerance } else { lag > 2 * tolerance };
+        self.crossed_at = lag.is_some_and(crosses).then(|| self.crossed_at.unwrap_or(now));
+        if self.crossed_at.take_if(|since| now - *since >= HOLD).is_some() {
+            self.is_lagging = !self.is_lagging;
+        }
+    }
+}
+
+/// Samples the lag until the node is dropped.
+pub(crate) async fn run(node: Weak<Node>) {
+    loop {
+        sleep(ROUND).await;
+        let Some(node) = node.upgrade() else { return };
+        let lag = node.replication_lag();
+        let lag = node.live_leader().map(|_| lag);
+        let tolerance = TOLERANCE.max(node.leader_view().patience());
+        node.lag.lock().sample(Instant::now(), lag, tolerance);
+    }
+}
+
+impl Node {
+    /// For how long this node may have missed acknowledged writes, at most since its start.
+    pub fn replication_lag(&self) -> Duration {
+        let as_of = self.leader_view().staleness().and_then(|age| Instant::now().checked_sub(age));
+        let mut lag = self.lag.lock();
+        lag.current_at = lag.current_at.max(as_of.unwrap_or(lag.current_at));
+        lag.current_at.elapsed()
+    }
+
+    /// Whether this node lags while a quorum is caught up. Clients should use other nodes then.
+    pub fn lags_behind_quorum(&self) -> bool {
+        self.quorum_caught_up.load(Ordering::Relaxed)
+            && !self.is_leader()
+            && self.lag.lock().is_lagging
+    }
+
+    /// Whether this node counts towards the quorum that is caught up.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let follows = self.live_leader().is_some() && self.leader_view().has_caught_up();
+        let lag = self.lag.lock();
+        follows && !lag.is_lagging && lag.crossed_at.is_none()
+    }
+
+    /// On the leader, records from the replies of the other voters whether a quorum is caught up.
+    pub(crate) fn record_caught_up_voters(&self, answers: &[HelloAnswer]) {
+        let is_caught_up = |id: &u64| {
+            *id == self.peers().local_node().raft_id
+                || answers.iter().any(|answer| answer.from.raft_id == *id && answer.caught_up)
+        };
+        let members = self.effective_membership();
+        let quorum = has_quorum(members.membership().get_joint_config(), is_caught_up);
+        self.quorum_caught_up.store(quorum, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_lag_beyond_a_threshold_changes_the_verdict() {
+        let (mut detector, mut now) = (LagDetector::new(), Instant::now());
+        let mut lags_after = |seconds: &[u64]| {
+            for lag in seconds {
+                now += HOLD / 2;
+                detector.sample(now, Some(Duration::from_secs(*lag)), TOLERANCE);
+            }
+            detector.is_lagging
+        };
+        assert!(!lags_after(&[9, 9, 2, 2, 2, 9, 9]));
+        assert!(lags_after(&[9]));
+        assert!(lags_after(&[0, 0, 2, 2, 2, 0, 0]));
+        assert!(!lags_after(&[0]));
+    }
+}

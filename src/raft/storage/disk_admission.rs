@@ -1,0 +1,64 @@
+//! Which commands a leader accepts while disks are full.
+//!
+//! Commands that remove data are accepted, but their log entries take space too. They may use most
+//! of the watermark. Beyond that, they share an allowance that fits into the log's spare segment.
+//! Its second half is for bulk removals, so that a flood of `DEL` cannot keep out `FLUSHDB`.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+
+use crate::{
+    error::{Error, Result},
+    raft::node::Node,
+    state::{DiskUse, codec::decode_command},
+};
+
+/// Half of the smallest segment of the log.
+const ALLOWANCE_BYTES: u64 = 512 * 1024;
+/// About what a log entry takes besides its command.
+const ENTRY_BYTES: u64 = 64;
+/// The beginning of every refusal.
+const DISK_FULL: &str = "the disk of the leader or of a majority is nearly full";
+
+/// Whether a leader has refused a command because disks are full.
+pub fn is_disk_full(error: &Error) -> bool {
+    matches!(error, Error::ResourceExhausted(why) if why.contains(DISK_FULL))
+}
+
+/// The used part of the allowance, in bytes.
+#[derive(Default)]
+pub(crate) struct RemovalAllowance(AtomicU64);
+
+impl RemovalAllowance {
+    pub(crate) fn renew(&self) {
+        self.0.store(0, Relaxed);
+    }
+
+    fn take(&self, bytes: u64, limit: u64) -> bool {
+        let fits = self.0.load(Relaxed) + bytes <= limit;
+        fits && self.0.fetch_add(bytes, Relaxed) + bytes <= limit
+    }
+}
+
+impl Node {
+    /// Checks whether a leader that [refuses writes](Self::refuses_writes) accepts this command.
+    pub(crate) fn admit_on_full_disk(&self, command: &Bytes) -> Result<()> {
+        let refuse = |advice: &str| {
+            Err(Error::ResourceExhausted(format!(
+                "{DISK_FULL}; {advice}free space on the nodes' disks to resume writes"
+            )))
+        };
+        let limit = match decode_command(command.clone()).map(|it| it.operation.disk_use()) {
+            _ if !self.log.has_spare() => return refuse(""),
+            Ok(DiskUse::BulkRemoval) => ALLOWANCE_BYTES,
+            Ok(DiskUse::Removal) => ALLOWANCE_BYTES / 2,
+            Ok(DiskUse::Growth) | Err(_) => return refuse("delete keys, or "),
+        };
+        let bytes = command.len() as u64 + ENTRY_BYTES;
+        if self.log.space().allows_removals() || self.removal_allowance.take(bytes, limit) {
+            return Ok(());
+        }
+        refuse("delete whole keyspaces, or ")
+    }
+}

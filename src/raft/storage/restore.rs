@@ -1,0 +1,57 @@
+//! Loads the state at a start, within the memory limit.
+//!
+//! A start passes through every state since the newest snapshot. These may be far larger than the
+//! present one. An error that names the memory is more useful than an OOM kill at each start.
+
+use std::io;
+
+use super::state_machine::apply_log_with;
+use crate::{
+    memory,
+    state::{Machine, SnapshotDecoder},
+    store::{Log, Snapshots},
+};
+
+const MIB: u64 = 1 << 20;
+
+/// Returns the committed state, and the most counted bytes that it had on the way.
+///
+/// # Errors
+/// Of the kind `OutOfMemory` if the process would exceed its limit.
+pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64)> {
+    let mut machine = Machine::new();
+    if let Some(file) = snapshots.newest().map_err(io::Error::other)? {
+        let mut decoder = SnapshotDecoder::new();
+        let log_bytes = log.bytes_since(file.meta().last.map_or(0, |last| last.index));
+        for section in file.sections() {
+            decoder.push(section.map_err(io::Error::other)?).map_err(io::Error::other)?;
+            check_memory(|| decoder.announced_bytes().saturating_add(log_bytes))?;
+        }
+        machine = decoder.finish().map_err(io::Error::other)?;
+    }
+    let mut peak_bytes = machine.bytes();
+    let end = log.committed().map_or(0, |committed| committed.index + 1);
+    let machine = apply_log_with(machine, log, end, |machine| {
+        peak_bytes = peak_bytes.max(machine.bytes());
+        let applied = machine.last_applied().map_or(0, |last| last.index);
+        check_memory(|| peak_bytes + log.bytes_since(applied))
+    })?;
+    Ok((machine, peak_bytes))
+}
+
+/// Fails shortly before the limit. A state that grew within this limit stays far below that mark.
+fn check_memory(data_bytes: impl FnOnce() -> u64) -> io::Result<()> {
+    let Some(marks) = memory::watermarks() else { return Ok(()) };
+    if memory::has_room_for(0) || memory::usage().used() <= marks.resident {
+        return Ok(());
+    }
+    // The rule of docs/sizing.md.
+    let limit = marks.limit / MIB;
+    let needed = (data_bytes() / MIB * 7 / 5 + 120).max(limit + limit / 4);
+    let message = format!(
+        "the snapshot and the log do not fit into the memory limit of {limit}Mi; start this node \
+         with its previous limit, or about {needed}Mi, and then follow \"Lower the memory limit\" \
+         in docs/sizing.md"
+    );
+    Err(io::Error::new(io::ErrorKind::OutOfMemory, message))
+}

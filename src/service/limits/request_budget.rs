@@ -1,0 +1,312 @@
+//! Limits the memory of large requests, from their first bytes until they have run.
+//!
+//! A request asks for its whole size, and waits in order: first for its address's share, then for
+//! the node's budget. Meanwhile the node does not read it. Smaller requests pass that queue while
+//! a reserve of another quarter has room.
+//!
+//! # Invariants
+//! - One request can always finish. A request that outgrows its permit may exceed the budget, one
+//!   at a time. So requests that hold memory never wait for each other.
+//! - A waiting request closes only connections that hold this memory and stall.
+
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{sleep, timeout},
+};
+
+use super::{admission::SMALL_BYTES, response_budget::ResponseBudget};
+use crate::{
+    error::{Error, Result},
+    memory,
+    net::{Connection, HeldRequest, Shortage},
+    observe::{Limit, Metrics, step},
+};
+
+/// How long a request without a deadline waits for memory.
+pub const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
+/// About what a request has buffered by the time that it waits.
+const WAITING_BYTES: usize = 64 * 1024;
+/// A request of up to this part of the budget may use the reserve.
+const SMALL_PART: usize = 32;
+/// So many requests may wait in any case. More need free memory.
+const FEW_WAITING: usize = 256;
+
+/// The bytes that the large requests of all clients may take.
+#[derive(Debug)]
+pub struct RequestBudget {
+    bytes: usize,
+    free: Arc<Semaphore>,
+    shares: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
+    reserve: Arc<Semaphore>,
+    overdraft: Arc<Semaphore>,
+    waiting: AtomicUsize,
+    responses: ResponseBudget,
+    metrics: Arc<Metrics>,
+}
+
+/// Memory for a request, until it is dropped.
+pub struct RequestMemory {
+    /// Of the address's share, and of the node's budget.
+    parts: [OwnedSemaphorePermit; 2],
+    /// Of the reserve, in their place.
+    reserved: Option<OwnedSemaphorePermit>,
+    overdraft: Option<OwnedSemaphorePermit>,
+    _held: HeldRequest,
+}
+
+impl RequestMemory {
+    /// Whether it is enough for a request of this size.
+    pub fn covers(&self, bytes: usize) -> bool {
+        let mut permits = self.reserved.iter().chain(&self.parts[1..]);
+        self.overdraft.is_some() || permits.any(|permit| bytes <= permit.num_permits())
+    }
+
+    /// Gives back all beyond this size.
+    pub fn shrink(&mut self, bytes: usize) {
+        self.overdraft = None;
+        for part in &mut self.parts {
+            drop(part.split(part.num_permits().saturating_sub(bytes)));
+        }
+    }
+
+    fn add(memory: &mut Option<Self>, parts: [OwnedSemaphorePermit; 2], to: &Arc<Connection>) {
+        match memory {
+            Some(memory) => memory.parts.iter_mut().zip(parts).for_each(|(own, n)| own.merge(n)),
+            None => {
+                *memory =
+                    Some(Self { parts, reserved: None, overdraft: None, _held: to.hold_request() })
+            }
+        }
+    }
+}
+
+impl RequestBudget {
+    pub(super) fn new(bytes: usize, responses: ResponseBudget, metrics: Arc<Metrics>) -> Self {
+        let bytes = bytes.min(u32::MAX as usize);
+        let [free, reserve, overdraft] =
+            [bytes, bytes / 4, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        let (shares, waiting) = Default::default();
+        Self { bytes, free, shares, reserve, overdraft, waiting, responses, metrics }
+    }
+
+    /// Whether a request of this size needs memory. The number of requests bounds the small ones.
+    pub fn is_needed(bytes: usize) -> bool {
+        bytes >= SMALL_BYTES
+    }
+
+    /// Whether less than half is in use. The rest is for clients that cannot do with less.
+    pub fn has_spare(&self) -> bool {
+        self.free.available_permits() > self.bytes / 2
+    }
+
+    /// Makes `memory` enough for a request of this size, if that needs no wait.
+    pub fn try_reserve(
+        &self,
+        memory: &mut Option<RequestMemory>,
+        bytes: usize,
+        connection: &Arc<Connection>,
+    ) -> bool {
+        !Self::is_needed(bytes) || self.try_reserve_any(memory, bytes, connection)
+    }
+
+    /// The same, but a small request counts too.
+    pub fn try_reserve_any(
+        &self,
+        memory: &mut Option<RequestMemory>,
+        bytes: usize,
+        connection: &Arc<Connection>,
+    ) -> bool {
+        match memory {
+            Some(memory) if memory.covers(bytes) => return true,
+            None if self.must_yield() => return false,
+            _ => {}
+        }
+        let take = |memory: Option<&RequestMemory>, bytes| {
+            let missing = self.missing(memory, bytes, connection);
+            let [share, node] = missing.map(|(of, more)| of.try_acquire_many_owned(more).ok());
+            Some([share?, node?])
+        };
+        if let Some(parts) = take(memory.as_ref(), bytes) {
+            RequestMemory::add(memory, parts, connection);
+            return true;
+        }
+        if memory.is_some() || bytes > self.bytes / SMALL_PART {
+            return false;
+        }
+        let reserved = Arc::clone(&self.reserve).try_acquire_many_owned(bytes as u32).ok();
+        *memory = reserved.zip(take(None, 0)).map(|(reserved, parts)| RequestMemory {
+            parts,
+            reserved: Some(reserved),
+            overdraft: None,
+            _held: connection.hold_request(),
+        });
+        memory.is_some()
+    }
+
+    /// Waits until `memory` is enough for a request of this size.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` after `patience`, or at once if there is no memory to wait with.
+    pub async fn reserve(
+        &self,
+        memory: &mut Option<RequestMemory>,
+        bytes: usize,
+        connection: &Arc<Connection>,
+        patience: Duration,
+    ) -> Result<()> {
+        let (ahead, _waiting) = (self.waiting.fetch_add(1, Relaxed), Waiting(&self.waiting));
+        if ahead >= FEW_WAITING && !memory::has_room_for((ahead * WAITING_BYTES) as u64) {
+            return Err(self.refusal());
+        }
+        let _step = step("admission");
+        let grown = timeout(patience, self.grow(memory, bytes, connection)).await;
+        grown.ok().flatten().ok_or_else(|| self.refusal())
+    }
+
+    /// Counts a refusal, and returns its error.
+    pub fn refusal(&self) -> Error {
+        self.metrics.refused_at(Limit::InFlightBytes);
+        Error::ResourceExhausted(format!(
+            "this node is at its limit of {} bytes in flight; nothing was applied; try again \
+             later, or on another node",
+            self.bytes
+        ))
+    }
+
+    async fn grow(
+        &self,
+        memory: &mut Option<RequestMemory>,
+        bytes: usize,
+        connection: &Arc<Connection>,
+    ) -> Option<()> {
+        let [share, node] = self.missing(memory.as_ref(), bytes, connection);
+        let in_order = async {
+            let share = acquire(share, Some(connection.address().ip()), connection).await?;
+            let node = acquire(node, None, connection).await?;
+            while self.must_yield() {
+                sleep(memory::POLL).await;
+            }
+            Some([share, node])
+        };
+        let overdraft = acquire((Arc::clone(&self.overdraft), 1), None, connection);
+        tokio::select! {
+            parts = in_order => RequestMemory::add(memory, parts?, connection),
+            overdraft = overdraft, if memory.is_some() => memory.as_mut()?.overdraft = overdraft,
+        }
+        Some(())
+    }
+
+    /// Replies that wait for memory retain the values that further writes would replace.
+    fn must_yield(&self) -> bool {
+        self.responses.is_exhausted() && memory::is_short()
+    }
+
+    /// What a request lacks of its address's share, and of the budget. A larger one runs alone.
+    fn missing(
+        &self,
+        memory: Option<&RequestMemory>,
+        bytes: usize,
+        connection: &Connection,
+    ) -> [(Arc<Semaphore>, u32); 2] {
+        let lacks = |part: usize, most: usize| {
+            let has = memory.map_or(0, |memory| memory.parts[part].num_permits());
+            bytes.min(most).saturating_sub(has) as u32
+        };
+        let (address, share_bytes) = (connection.address().ip(), self.bytes - self.bytes / 4);
+        let mut shares = self.shares.lock();
+        let share = shares.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let share = Arc::new(Semaphore::new(share_bytes));
+            shares.retain(|_, share| share.strong_count() > 0);
+            shares.insert(address, Arc::downgrade(&share));
+            share
+        });
+        [(share, lacks(0, share_bytes)), (Arc::clone(&self.free), lacks(1, self.bytes))]
+    }
+}
+
+/// Waits for permits, which the clients of an address or of all addresses hold.
+async fn acquire(
+    (semaphore, permits): (Arc<Semaphore>, u32),
+    holders: Option<IpAddr>,
+    connection: &Connection,
+) -> Option<OwnedSemaphorePermit> {
+    tokio::select! {
+        biased;
+        permit = semaphore.acquire_many_owned(permits) => permit.ok(),
+        never = connection.make_room(Shortage::Requests(holders)) => match never {},
+    }
+}
+
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    const PART: usize = SMALL_BYTES;
+
+    fn budget(parts: usize) -> RequestBudget {
+        let metrics = Arc::new(Metrics::new("test", []));
+        RequestBudget::new(parts * PART, ResponseBudget::new(PART), metrics)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_fill_the_budget_and_then_grow_all_finish() {
+        let (budget, client) = (budget(8), Connection::alone());
+        let request = async |_| {
+            let mut memory = None;
+            for parts in 1..=5 {
+                if !budget.try_reserve(&mut memory, parts * PART, &client) {
+                    let grown =
+                        budget.reserve(&mut memory, parts * PART, &client, REQUEST_PATIENCE);
+                    grown.await.unwrap();
+                }
+                tokio::task::yield_now().await;
+            }
+        };
+        join_all((0..20).map(request)).await;
+        assert_eq!(budget.free.available_permits(), 8 * PART);
+    }
+
+    #[test]
+    fn a_small_request_passes_large_ones() {
+        let (budget, client, mut large) = (budget(SMALL_PART), Connection::alone(), None);
+        assert!(budget.try_reserve(&mut large, SMALL_PART * PART, &client));
+        assert_eq!(
+            [1, 2].map(|parts| budget.try_reserve(&mut None, parts * PART, &client)),
+            [true, false]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_queue_of_one_address_does_not_delay_another() {
+        let (budget, mut held, mut next) = (budget(8), None, None);
+        let [greedy, other] = [1, 2].map(|last| Connection::alone_from([10, 0, 0, last]));
+        assert!(budget.try_reserve(&mut held, 6 * PART, &greedy));
+        let (late, passed) =
+            tokio::join!(budget.reserve(&mut next, PART, &greedy, REQUEST_PATIENCE), async {
+                tokio::time::advance(REQUEST_PATIENCE / 2).await;
+                budget.try_reserve(&mut None, 2 * PART, &other)
+            });
+        assert!(passed && matches!(late, Err(Error::ResourceExhausted(_))));
+    }
+}

@@ -1,0 +1,67 @@
+//! Asks for a snapshot when a restart would need far more memory than the max memory allows.
+//!
+//! A restart loads the newest snapshot and replays the log. So it needs memory for the largest
+//! state since that snapshot, also after max memory was lowered. Deletions alone cause no snapshot:
+//! the node is still sized for the data, which then stay on its disk for a while.
+
+use std::collections::BTreeMap;
+
+use crate::state::Machine;
+
+/// A snapshot must save so many bytes at a restart, and this part of them.
+const MIN_SAVED_BYTES: u64 = 4 * 1024 * 1024;
+const MIN_SAVED_PART: u64 = 16;
+
+/// The most counted bytes in some period.
+#[derive(Default)]
+struct Peaks {
+    total: u64,
+    by_keyspace: BTreeMap<u32, u64>,
+}
+
+/// The largest state that a restart would pass through.
+#[derive(Default)]
+pub(super) struct RestartPeak {
+    /// The index of the newest snapshot.
+    newest: Option<u64>,
+    since_snapshot: Peaks,
+    /// Since the request for the next snapshot.
+    since_request: Peaks,
+}
+
+impl RestartPeak {
+    /// Begins with the snapshot and the peak of this node's start.
+    pub(super) fn new(newest: Option<u64>, total: u64) -> Self {
+        Self { newest, since_snapshot: Peaks { total, ..Peaks::default() }, ..Self::default() }
+    }
+
+    pub(super) fn record_request(&mut self) {
+        self.since_request = Peaks::default();
+    }
+
+    /// Records the present state. Returns whether a snapshot is due.
+    pub(super) fn observe(&mut self, newest: Option<u64>, state: &Machine) -> bool {
+        if std::mem::replace(&mut self.newest, newest) != newest {
+            self.since_snapshot = std::mem::take(&mut self.since_request);
+        }
+        let (limits, keyspaces) = (state.limits(), state.keyspaces());
+        for peaks in [&mut self.since_snapshot, &mut self.since_request] {
+            peaks.total = peaks.total.max(limits.bytes);
+            for keyspace in &keyspaces {
+                let peak = peaks.by_keyspace.entry(keyspace.id).or_default();
+                *peak = keyspace.bytes.max(*peak);
+            }
+        }
+        let Peaks { total, by_keyspace } = &self.since_snapshot;
+        let excess = |peak: u64, cap: u64, bytes: u64| match cap {
+            0 => 0,
+            _ => peak.saturating_sub(cap.max(bytes)),
+        };
+        let of_keyspaces = keyspaces
+            .iter()
+            .map(|keyspace| excess(by_keyspace[&keyspace.id], keyspace.cap, keyspace.bytes));
+        let saved = excess(*total, limits.effective_cap, limits.bytes).max(of_keyspaces.sum());
+        let is_evicting = || state.bytes_over_caps() > 0 && state.is_due(state.clock());
+        saved >= MIN_SAVED_BYTES.max(total / MIN_SAVED_PART) && !is_evicting()
+    }
+}

@@ -1,0 +1,290 @@
+//! Answers a group of reads from one state, as far as the answer's room and the budget allow.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use tokio::{task::yield_now, time::Instant};
+
+use super::atomic_read::{AtomicRead, KeyRead};
+use crate::{
+    error::{Error, Rejection, Result},
+    service::{
+        BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
+        WorkBudget, budget, shards::route, too_many_values, wrong_answer,
+    },
+    state::{
+        Answer, CollectionQuery, Elements, Extent, Found, MAX_QUERY_KEYS, Outcome, Query, Right,
+        ValueType, Versioned, View, partition,
+    },
+    threshold,
+    time::UnixMillis,
+};
+
+/// The most bytes of values that a read of several keys returns.
+pub(crate) const MAX_ATOMIC_READ_BYTES: usize = 64 * 1024 * 1024;
+
+/// The most memory that the elements in the answer to one read take.
+const MAX_LOOK_BYTES: usize = 128 * 1024 * 1024;
+
+/// What a field of a small hash takes at least, with its value.
+const FIELD_BYTES: usize = 16;
+
+threshold! {
+    /// A group with more keys reads a frozen view.
+    const QUERY_KEYS = MAX_QUERY_KEYS, at least 2;
+}
+
+/// As `value_bytes` and `overflow` of [`Frontend::execute`].
+pub(super) type Room<'a> = (&'a mut usize, Overflow);
+
+/// The state from which a group is answered.
+enum ReadSource {
+    /// What a query has found, by the index of each key in the group.
+    Query(Vec<Option<Versioned>>, BTreeMap<usize, Elements>),
+    View(Box<View>),
+}
+
+impl Frontend {
+    /// The results of these reads, up to the first deferred one, from whichever shard has them.
+    pub(super) async fn read_anywhere(
+        &self,
+        of: (&KeyspaceName, Consistency),
+        reads: &[&AtomicRead],
+        (value_bytes, overflow): Room<'_>,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<BatchResult> {
+        let begun = Instant::now();
+        route!(
+            self.read_here(of, reads, (value_bytes, overflow), work, ctx.remaining(begun)).await,
+            shard => {
+                let (room, ctx) = ((&mut *value_bytes, overflow), ctx.remaining(begun));
+                Box::pin(self.read_elsewhere(shard, of, reads, room, work, ctx)).await
+            }
+        )
+    }
+
+    async fn read_here(
+        &self,
+        (keyspace, consistency): (&KeyspaceName, Consistency),
+        reads: &[&AtomicRead],
+        room: Room<'_>,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<BatchResult> {
+        let count = reads.iter().map(|read| read.keys().len()).sum();
+        if count > QUERY_KEYS.get() {
+            return Box::pin(self.read_view((keyspace, consistency), reads, room, work, ctx)).await;
+        }
+        let query = |keyspace| Query::Get { keyspace, keys: keys_of(reads, count) };
+        let (id, Answer { revision, clock, found }) =
+            self.read(keyspace, query, consistency, ctx).await?;
+        let source = match found {
+            Found::Values { values, elements, .. } if values.len() == count => {
+                ReadSource::Query(values, elements)
+            }
+            _ => return Err(wrong_answer()),
+        };
+        let results = work.enter(|| self.results(id, source, reads, clock, room));
+        Ok(BatchResult::new(revision, clock, results))
+    }
+
+    /// Reads from a frozen view, because a query of so many keys would lock the state for too long.
+    async fn read_view(
+        &self,
+        (keyspace, consistency): (&KeyspaceName, Consistency),
+        reads: &[&AtomicRead],
+        room: Room<'_>,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<BatchResult> {
+        if !self.cache.allows_all(ctx) {
+            let id = self.keyspace(keyspace, ctx).await?;
+            reads.iter().try_for_each(|read| self.check_read(id, read, ctx))?;
+        }
+        let keys = keys_of(reads, 0);
+        let partitions = keys.iter().map(|key| partition(key)).collect();
+        let (id, view) = self.frozen(keyspace, Some(partitions), consistency, ctx).await?;
+        let (revision, clock) = (view.revision(), view.clock());
+        let source = ReadSource::View(Box::new(view));
+        let results = work.enter(|| self.results(id, source, reads, clock, room));
+        if !results.is_empty() {
+            // Only a query tells eviction which keys were used. It must not wait for a move.
+            let at_once = Ctx { timeout: Duration::ZERO, ..ctx };
+            for keys in keys.chunks(MAX_QUERY_KEYS) {
+                let query = Query::Get { keyspace: id, keys: keys.to_vec() };
+                drop(self.cache.read(query, Consistency::LOCAL, at_once).await);
+                yield_now().await;
+            }
+        }
+        Ok(BatchResult::new(revision, clock, results))
+    }
+
+    pub(super) fn check_read(&self, keyspace: u32, read: &AtomicRead, ctx: Ctx) -> Result<()> {
+        let mut keys = read.keys().iter().map(|(key, ..)| Extent::key(key));
+        keys.try_for_each(|key| self.cache.check_right(keyspace, &key, Right::Read, ctx))
+    }
+
+    /// The results up to the first deferred read. Counts their hits and misses.
+    fn results(
+        &self,
+        keyspace: u32,
+        source: ReadSource,
+        reads: &[&AtomicRead],
+        clock: UnixMillis,
+        (value_bytes, overflow): Room<'_>,
+    ) -> Vec<Completed> {
+        let ttl_clock = self.ttl_clock(clock);
+        let mut tally = Tally { room: *value_bytes, hits: 0, misses: 0 };
+        let mut reader = GroupReader { source, ttl_clock, overflow, may_defer: false, tally };
+        let (mut results, mut index) = (Vec::with_capacity(reads.len()), 0);
+        for read in reads {
+            let result = match read.keys() {
+                [only] => reader.one(index, only),
+                several => reader.several(index, several),
+            };
+            let Some(result) = result else { break };
+            results.push(result);
+            index += read.keys().len();
+            (tally, reader.may_defer) = (reader.tally, overflow == Overflow::Defer);
+        }
+        *value_bytes = tally.room;
+        self.metrics.reads.count(keyspace, tally.hits, tally.misses);
+        results
+    }
+}
+
+fn keys_of(reads: &[&AtomicRead], capacity: usize) -> Vec<Bytes> {
+    let mut keys = Vec::with_capacity(capacity);
+    for read in reads {
+        keys.extend(read.keys().iter().map(|(key, ..)| key.clone()));
+    }
+    keys
+}
+
+/// What the reads so far have left of the answer's bytes, and what they have found.
+#[derive(Clone, Copy)]
+struct Tally {
+    room: usize,
+    hits: u64,
+    misses: u64,
+}
+
+/// Makes the results of a group. Its methods return `None` for a read that is deferred.
+struct GroupReader {
+    source: ReadSource,
+    ttl_clock: UnixMillis,
+    overflow: Overflow,
+    /// Whether a read without room is deferred. A large answer gets a group of its own.
+    may_defer: bool,
+    tally: Tally,
+}
+
+impl GroupReader {
+    fn one(&mut self, index: usize, (key, look, part): &KeyRead) -> Option<Completed> {
+        let (found, elements) = match &mut self.source {
+            ReadSource::Query(values, elements) => (values[index].take(), elements.remove(&index)),
+            ReadSource::View(view) => match budget::step(1) {
+                Ok(()) => view.get_with_elements(key),
+                Err(error) => return self.completed(Err(error)),
+            },
+        };
+        let (is_hit, room) = (found.is_some(), self.tally.room);
+        let outcome = match look {
+            Some(look) => {
+                let cost = match (&found, &elements) {
+                    (_, Some(elements)) => look.cost(elements),
+                    // The answer shares the memory of the hash.
+                    (Some(hash), None) => (hash.value.len() / FIELD_BYTES, 0),
+                    (None, None) => (0, 0),
+                };
+                if self.may_defer && cost.1 > room {
+                    return None;
+                }
+                let room = (self.overflow == Overflow::Refuse).then_some(room);
+                look_at(look, cost, room, found, elements)
+            }
+            None if elements.is_none() || *part != ValuePart::Whole => Ok(part.of(found)),
+            // A hash with elements is copied into one value.
+            None => budget::check().and_then(|()| {
+                let whole = found.map(|found| found.whole(elements.as_ref()));
+                budget::keep().map(|()| Outcome::Got(whole))
+            }),
+        };
+        let mut done = self.completed(outcome)?;
+        let bytes = done.counted_bytes(self.overflow);
+        if bytes > room {
+            match (self.overflow, look) {
+                (Overflow::Defer, _) if self.may_defer => return None,
+                (Overflow::Defer, _) => {}
+                (Overflow::Refuse, Some(_)) => {
+                    done.outcome = Err(Rejection::AnswerTooLarge { limit: room as u64 }.into());
+                }
+                (Overflow::Refuse, None) => done.outcome = Err(too_many_values()),
+            }
+        }
+        if done.outcome.is_ok() || look.is_some() {
+            self.tally.room = room.saturating_sub(bytes);
+            *(if is_hit { &mut self.tally.hits } else { &mut self.tally.misses }) += 1;
+        }
+        Some(done)
+    }
+
+    /// If one key is deferred, the results of the keys before it are dropped.
+    fn several(&mut self, first: usize, keys: &[KeyRead]) -> Option<Completed> {
+        let (mut results, mut bytes, mut shared) = (Vec::with_capacity(keys.len()), 0, 0);
+        for (index, key) in (first..).zip(keys) {
+            let done = self.one(index, key)?;
+            bytes += done.memory_bytes();
+            shared += if key.1.is_none() { done.memory_bytes() } else { 0 };
+            results.push(match done.outcome {
+                Ok(outcome) => outcome,
+                Err(Error::Rejected(rejection)) => Outcome::Rejected(rejection),
+                Err(_) => return Some(done),
+            });
+            if bytes > MAX_ATOMIC_READ_BYTES {
+                return self.completed(Err(read_too_large()));
+            }
+            // The room no longer bounds the time.
+            if self.tally.room == 0
+                && let Err(error) = budget::check()
+            {
+                return self.completed(Err(error));
+            }
+        }
+        let fits = if self.tally.room == 0 { budget::check_shared_reply(shared) } else { Ok(()) };
+        self.completed(fits.map(|()| Outcome::Txn { succeeded: true, results }))
+    }
+
+    fn completed(&self, outcome: Result<Outcome>) -> Option<Completed> {
+        let is_deferred = outcome.is_err() && budget::must_wait();
+        (!is_deferred).then_some(Completed { outcome, ttl_clock: self.ttl_clock })
+    }
+}
+
+/// Reads the elements of a key. An answer with more bytes of values than `room` will be refused.
+fn look_at(
+    look: &CollectionQuery,
+    cost: (usize, usize),
+    room: Option<usize>,
+    found: Option<Versioned>,
+    elements: Option<Elements>,
+) -> Result<Outcome> {
+    // The cost counts each element twice.
+    budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.1 / 2))?;
+    let result = budget::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
+        Ok(match (&found, &elements) {
+            (Some(found), None) if found.value_type == ValueType::Hash => {
+                look.answer_packed(&found.value, most_bytes)
+            }
+            (Some(_), None) => Err(Rejection::WrongType),
+            (_, elements) => look.answer(elements.as_ref(), most_bytes),
+        }?)
+    })?;
+    budget::keep().map(|()| Outcome::Collection(result))
+}
+
+/// The error of a read that exceeds [`MAX_ATOMIC_READ_BYTES`].
+pub(crate) fn read_too_large() -> Error {
+    Error::Invalid("the values have more than 64 MiB; get them by several commands".into())
+}

@@ -1,0 +1,153 @@
+//! Fencing: keeps requests away from a cluster that was replaced, and has come back.
+//!
+//! Such a cluster has a quorum, the addresses of its shard, and old data. Each node names its
+//! cluster when a link opens, and callers send data only to the admitted cluster. The replaced
+//! cluster stops serving for good once it reaches another shard.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::{
+    Shards,
+    link::Link,
+    reports::{REPORT_TIMEOUT, table_of},
+    wire::decode,
+};
+use crate::{
+    error::{Error, Result},
+    proto::link::{AskReport, Report, call::Request},
+    service::Ctx,
+    state::ShardTable,
+    store::ClusterId,
+};
+
+/// Why a replaced cluster does not serve.
+pub(super) const REPLACED: &str = "another cluster has replaced this one, so its data are \
+    outdated; stop its nodes, and let them join that cluster with empty data directories";
+
+/// Why a node of another shard gets no call.
+pub(super) fn not_admitted(shard: u32, cluster: [u8; 16]) -> String {
+    format!(
+        "its cluster {} was replaced, or is not admitted yet; make sure that the setting `shards` \
+         names a running node of the current cluster of shard {shard}",
+        ClusterId(cluster)
+    )
+}
+
+/// A node's report that its majority has confirmed.
+struct Candidate {
+    table: ShardTable,
+    report: Report,
+    link: Arc<Link>,
+}
+
+impl Shards {
+    /// The id of this node's cluster; `None` until it has one.
+    pub fn own_cluster(&self) -> Option<ClusterId> {
+        self.host.peers().cluster()
+    }
+
+    /// The cluster that this shard has admitted as another shard.
+    pub fn admitted(&self, shard: u32) -> Option<ClusterId> {
+        self.with_table(|table| table.cluster_of(shard))?.map(ClusterId)
+    }
+
+    /// Whether this node knows that its cluster was replaced.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Relaxed) || self.with_table(ShardTable::is_fenced) == Some(true)
+    }
+
+    /// Makes this node refuse requests. If it leads, it also commits that with its settings.
+    pub(super) fn fence(&self) {
+        if !self.is_replaced.swap(true, Relaxed) {
+            tracing::warn!("{REPLACED}");
+        }
+    }
+
+    /// Refuses a request after [`Self::fence`]. Needs no quorum, and takes no lock.
+    pub(super) fn check_fence(&self) -> Result<()> {
+        match self.is_replaced.load(Relaxed) {
+            true => Err(Error::Unavailable(format!("shard {}: {REPLACED}", self.number))),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a node of this cluster may get a call for a shard.
+    pub(super) fn may_call(&self, shard: u32, cluster: [u8; 16], request: &Request) -> bool {
+        let precedes_admission = matches!(
+            request,
+            Request::Report(AskReport { only_clock: false, .. }) | Request::FinishUpgrade(_)
+        );
+        let allows = |table: &ShardTable| {
+            let is_admitted = table.cluster_of(shard).is_none_or(|known| known == cluster);
+            !table.is_replaced(cluster) && (is_admitted || precedes_admission)
+        };
+        self.with_table(allows) != Some(false)
+    }
+
+    /// Chooses the report that speaks for a shard. If the first one is not from the admitted
+    /// cluster, several clusters may run at the shard's addresses.
+    ///
+    /// # Errors
+    /// `Unavailable` if only clusters reply that cannot be admitted.
+    pub(super) async fn choose_report(
+        &self,
+        shard: u32,
+        (report, link): (Report, Arc<Link>),
+        ctx: Ctx,
+    ) -> Result<(Report, Arc<Link>)> {
+        let admitted = self.admitted(shard);
+        if admitted.is_some_and(|cluster| cluster.to_string() == report.cluster_id) {
+            return Ok((report, link));
+        }
+        let Some((own, table)) = self.with_table(ShardTable::clone).zip(table_of(&report)?) else {
+            return Ok((report, link));
+        };
+        self.look_for_own_tombstone(&table);
+        let refusal = format!("{}: {}", link.address, not_admitted(shard, table.cluster()));
+        let mut all = vec![Candidate { table, report, link }];
+        all.extend(self.candidates(shard, Ctx::within(ctx.timeout.min(REPORT_TIMEOUT) / 2)).await);
+        let rank = |candidate: &&Candidate| {
+            let cluster = candidate.table.cluster();
+            let has_successor = all.iter().any(|other| other.table.is_replaced(cluster));
+            (admitted != Some(ClusterId(cluster)), has_successor, candidate.table.unheard().len())
+        };
+        let best = all.iter().filter(|candidate| own.accepts(&candidate.table)).min_by_key(rank);
+        let chosen = best.map(|best| best.table.cluster());
+        for other in all.iter().filter(|candidate| Some(candidate.table.cluster()) != chosen) {
+            other.link.fail();
+        }
+        best.map(|best| (best.report.clone(), Arc::clone(&best.link)))
+            .ok_or_else(|| Error::Unavailable(format!("shard {shard} does not serve: {refusal}")))
+    }
+
+    /// Fences this node if another shard knows that its cluster was replaced.
+    pub(super) fn look_for_own_tombstone(&self, told: &ShardTable) {
+        if self.own_cluster().is_some_and(|cluster| told.is_replaced(cluster.0))
+            && self.with_table(|own| own.is_replaced(told.cluster())) != Some(true)
+        {
+            self.fence();
+        }
+    }
+
+    /// Whether a majority of this cluster replies at any known address of its shard.
+    pub(super) async fn has_quorum(&self, shard: u32, cluster: [u8; 16], ctx: Ctx) -> bool {
+        let all = self.candidates(shard, ctx).await;
+        all.iter().any(|candidate| candidate.table.cluster() == cluster)
+    }
+
+    /// Asks all known addresses of a shard.
+    async fn candidates(&self, shard: u32, ctx: Ctx) -> Vec<Candidate> {
+        let deadline = Instant::now() + ctx.timeout;
+        let ask = |link: Arc<Link>| async move {
+            let call = self.addressed(shard, Request::Report(AskReport::default()));
+            let answer = link.call(self, call, deadline).await.ok()?;
+            let report = decode(Bytes::copy_from_slice(&answer)).ok()?;
+            Some(Candidate { table: table_of(&report).ok()??, report, link })
+        };
+        join_all(self.links.all(shard).into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,7 @@
+//! All reads of a command or a transaction see one state; in a spread keyspace, those of one slot.
+
+#[cfg(debug_assertions)]
+mod generated;
+mod judge;
+mod large;
+mod pops;

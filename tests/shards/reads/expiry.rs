@@ -1,0 +1,50 @@
+//! Every way of reading agrees on when a key has expired.
+//!
+//! A key with a TTL of 1 ms is overdue at once, and stays until the leader's next tick. In that
+//! time, a read that goes by another clock misses a key that the next read finds.
+
+use larder::proto::v1::Consistency::Linearizable;
+
+use super::probes::{Reader, ask, databases, expire, fill, reads};
+use crate::harness::{Cluster, Installation, Options, PATIENCE, Redis, converges};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_one_read_has_missed_never_comes_back() {
+    let all = Installation::start(&[1, 1]).await;
+    let reads = reads(all.node(0)).await;
+    for database in databases(&all).await {
+        let mut reader = Reader::connect(all.node(0), database, Linearizable).await;
+        let (probes, mut exist) = (reader.probes(&reads).await, false);
+        for probe in &probes {
+            if !exist {
+                fill(&mut reader.redis).await;
+                expire(&mut reader.redis, 1).await;
+            }
+            let found = reader.finds(probe).await.unwrap();
+            exist = reader.has_keys().await;
+            assert!(found || !exist, "{:?} misses a key of database {database}", probe.read);
+        }
+        converges("the keys to expire", PATIENCE, async || {
+            (!reader.has_keys().await).then_some(()).ok_or("they exist".into())
+        })
+        .await;
+        reader.assert_all(&probes, false).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_that_may_write_use_the_clock_of_reads() {
+    let cluster = Cluster::start(&Options { nodes: 1, ..Options::default() }).await;
+    let redis = &mut Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    for _ in 0..20 {
+        ask(redis, "SET k v PX 1").await.unwrap();
+        let in_script = ask(redis, "EVAL return(redis.call('get','k')) 1 k").await.unwrap();
+        ask(redis, "WATCH k").await.unwrap();
+        let found = ask(redis, "GET k").await.unwrap() == "v";
+        assert!(in_script == "v" || !found, "the key came back");
+        for line in ["MULTI", "SET k 42 KEEPTTL", "EXEC"] {
+            ask(redis, line).await.unwrap();
+        }
+        assert!(!found || ask(redis, "PTTL k").await.unwrap() != "-1", "the key lost its TTL");
+    }
+}

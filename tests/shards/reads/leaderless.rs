@@ -1,0 +1,122 @@
+//! Every read honours its consistency level: without a leader, only `local` reads work, and they
+//! hide expired keys.
+
+use futures::future::join_all;
+use larder::proto::v1::Consistency::{Linearizable, Local};
+
+use super::probes::{Read, Reader, Way, ask, databases, expire, fill, reads};
+use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
+
+/// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
+const TTL_MS: u64 = 2000;
+
+/// Two shards, each with a voter and a read replica.
+async fn start() -> Installation {
+    let mut all = Installation::prepare(&[2, 2], &["--seeds", "0"]);
+    all.shards.iter_mut().for_each(|shard| shard.nodes[1].args.push("--read-replica".into()));
+    all.started().await
+}
+
+fn replica(all: &Installation) -> &Node {
+    &all.shards[0].nodes[1]
+}
+
+async fn kill_voters(all: &mut Installation) {
+    all.converged().await;
+    all.shards.iter_mut().for_each(|shard| shard.nodes[0].kill());
+}
+
+async fn becomes(redis: &mut Redis, line: &str, expected: &str) {
+    converges(line, PATIENCE, async || {
+        let reply = ask(redis, line).await?;
+        (reply == expected).then_some(()).ok_or(reply)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_local_reads_work_and_they_hide_expired_keys() {
+    let mut all = start().await;
+    let reads = reads(all.node(0)).await;
+    let (mut filled, mut refused) = (Vec::new(), Vec::new());
+    for database in databases(&all).await {
+        let mut writer = Reader::connect(all.node(0), database, Linearizable).await;
+        let probes = writer.probes(&reads).await;
+        fill(&mut writer.redis).await;
+        // Each refusal takes seconds and a connection. So only two commands run in all ways.
+        for read in probes.iter().map(|probe| probe.read.clone()) {
+            let is_skipped = matches!(&read, Read::Redis(way, line)
+                if (*way, database) != (Way::Alone, 0)
+                    && !line.starts_with("get ")
+                    && !line.starts_with("xrange "));
+            if !is_skipped {
+                refused.push((Reader::connect(replica(&all), database, Linearizable).await, read));
+            }
+        }
+        // It may write, so it needs a leader at any level.
+        let pop = Read::Redis(Way::Alone, "LMPOP 1 none LEFT".into());
+        refused.push((Reader::connect(replica(&all), database, Local).await, pop));
+        filled.push((database, probes));
+    }
+    kill_voters(&mut all).await;
+    let replies = refused.iter_mut().map(async |(reader, read)| (reader.run(read).await, read));
+    let mut served = join_all(replies).await;
+    served.retain(|(reply, _)| reply.is_ok());
+    assert!(served.is_empty(), "these need no leader: {served:?}");
+    for (database, probes) in &filled {
+        let mut reader = Reader::connect(replica(&all), *database, Local).await;
+        reader.assert_all(probes, true).await;
+        becomes(&mut reader.redis, "XREAD BLOCK 1 STREAMS {t}stream $", "nothing").await;
+        becomes(&mut reader.redis, &format!("SCRIPT EXISTS {:040}", 0), "[0]").await;
+    }
+
+    all.start_all().await;
+    let mut writers = Vec::new();
+    for (database, _) in &filled {
+        let mut redis = Reader::connect(all.node(0), *database, Linearizable).await.redis;
+        becomes(&mut redis, "EXISTS {t}string", "1").await;
+        writers.push(redis);
+    }
+    for redis in &mut writers {
+        // The hash ends with its only field, before the other keys do.
+        ask(redis, &format!("HPEXPIRE {{t}}hash {} FIELDS 1 a", TTL_MS - 100)).await.unwrap();
+        expire(redis, TTL_MS).await;
+        ask(redis, "PERSIST {t}hash").await.unwrap();
+    }
+    kill_voters(&mut all).await;
+    for (database, probes) in &filled {
+        let mut reader = Reader::connect(replica(&all), *database, Local).await;
+        becomes(&mut reader.redis, "EXISTS {t}string", "0").await;
+        reader.assert_all(probes, false).await;
+    }
+    // The reads have not changed the state.
+    all.start_all().await;
+    all.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_reads_hide_expired_fields_also_after_a_restart() {
+    let mut all = start().await;
+    let redis = &mut Redis::connect(&all.node(0).socket(3)).await.unwrap();
+    ask(redis, "HSET hash early 1 late 2").await.unwrap();
+    ask(redis, "HEXPIRE hash 3600 FIELDS 1 late").await.unwrap();
+    ask(redis, &format!("HSETEX emptied PX {TTL_MS} FIELDS 1 only 1")).await.unwrap();
+    ask(redis, &format!("HPEXPIRE hash {TTL_MS} FIELDS 1 early")).await.unwrap();
+    kill_voters(&mut all).await;
+    for restarts in [false, true] {
+        let node = &mut all.shards[0].nodes[1];
+        if restarts {
+            node.terminate();
+            node.exit(PATIENCE).await;
+            node.start();
+            eventually("a PING", PATIENCE, async || Redis::connect(&node.socket(3)).await).await;
+        }
+        let redis = &mut Reader::connect(node, 0, Local).await.redis;
+        becomes(redis, "HLEN hash", "1").await;
+        let many = format!("EXISTS hash{}", " emptied".repeat(2000));
+        assert_eq!(ask(redis, &many).await.unwrap(), "1");
+        for line in ["HGETALL hash", "EVAL_RO return(redis.call('hgetall','hash')) 0"] {
+            assert_eq!(ask(redis, line).await.unwrap(), "[late, 2]");
+        }
+    }
+}

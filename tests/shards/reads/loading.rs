@@ -1,0 +1,56 @@
+//! A new node answers no `local` read before it has caught up once.
+
+use larder::proto::v1::Consistency::{Linearizable, Local};
+
+use super::probes::{Reader, ask, fill, reads};
+use crate::harness::{
+    Cluster, Options, PATIENCE, Redis, content, eventually,
+    network::{Network, Way},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_replica_is_loading_until_it_has_caught_up() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 2, ..Options::with("--seeds", 0) });
+    let network = Network::between(&mut cluster, 1);
+    for node in &mut cluster.nodes {
+        let address = node.socket(4);
+        node.args.extend(["--redis-cluster-addr".into(), address]);
+    }
+    cluster.nodes[1].args.push("--read-replica".into());
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_ready(PATIENCE).await;
+    let reads = reads(&cluster.nodes[0]).await;
+    let mut writer = Reader::connect(&cluster.nodes[0], 0, Linearizable).await;
+    let probes = writer.probes(&reads).await;
+    for number in 0..8 {
+        cluster.client(0).set("large", content(number, 500_000)).await.unwrap();
+    }
+    fill(&mut writer.redis).await;
+
+    let wire = network.wire(0, 1);
+    wire.cut_after(3_000_000);
+    cluster.nodes[1].start();
+    eventually("the copy to stall", PATIENCE, async || {
+        wire.is_cut().then_some(()).ok_or("not yet".into())
+    })
+    .await;
+    let replica = &cluster.nodes[1];
+    let mut reader = Reader::connect(replica, 0, Local).await;
+    for probe in &probes {
+        let reply = reader.run(&probe.read).await;
+        let is_loading = |error: &String| error.contains("does not serve requests yet");
+        assert!(reply.as_ref().is_err_and(is_loading), "{:?}: {reply:?}", probe.read);
+    }
+    for line in ["PING", "SELECT 1", "GET large"] {
+        assert!(ask(&mut reader.redis, line).await.unwrap_err().starts_with("LOADING"), "{line}");
+    }
+    assert!(ask(&mut reader.redis, "INFO").await.unwrap().contains("loading:1"));
+    let topology = &mut Redis::open(&replica.socket(4)).await.unwrap();
+    assert!(ask(topology, "CLUSTER SHARDS").await.unwrap().contains("loading"));
+    assert!(replica.ready().await.is_err());
+
+    wire.set(Way::Open);
+    eventually("a PING", PATIENCE, async || ask(&mut reader.redis, "PING").await).await;
+    reader.assert_all(&probes, true).await;
+    assert!(!ask(topology, "CLUSTER SHARDS").await.unwrap().contains("loading"));
+}

@@ -1,0 +1,244 @@
+//! The judges of safety, beside the clients of `tests/shards`. Each step uses a random node.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    time::Duration,
+};
+
+use futures::future::select_all;
+use larder::proto::{Unary, v1 as pb};
+use rand::{random, random_range};
+use tokio::time::timeout;
+
+use super::{BALLAST, pick, roles};
+use crate::{
+    harness::{Failure, Installation, PATIENCE, Rpc, content, converges, only, within},
+    shards::{
+        resp::{Redis, Reply},
+        support::*,
+    },
+};
+
+/// The keyspace that evicts.
+pub const FULL: &str = "full";
+pub const ATTEMPT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy)]
+pub enum Judge {
+    /// A term has one leader, and equal applied indexes have equal states.
+    Replication,
+    /// After a write, no node returns the earlier value.
+    FreshReads,
+    /// Two keys that are written together are never read apart.
+    AtomicReads,
+    /// A `local` read finds a key that all members have had for long.
+    LocalReads,
+    /// A watch gets each value of a counter once and in order.
+    Watch,
+    /// A full keyspace takes writes. They also cause snapshots.
+    Eviction,
+    /// No key outlasts the drop of its keyspace, and no later write is dropped with it.
+    Drop,
+    /// A role has its permissions, and no others.
+    Roles,
+}
+
+impl Judge {
+    /// All that need no credentials.
+    pub const ALL: [Self; 7] = [
+        Self::Replication,
+        Self::FreshReads,
+        Self::AtomicReads,
+        Self::LocalReads,
+        Self::Watch,
+        Self::Eviction,
+        Self::Drop,
+    ];
+}
+
+/// `None` if a fault has kept the step from its verdict.
+pub type Step = Option<Result<(), String>>;
+
+pub struct Judges {
+    /// Each with the number of its verdicts.
+    chosen: Vec<(Judge, Cell<u64>)>,
+    clients: Vec<Rpc>,
+    redis_sockets: Vec<String>,
+    shards: u32,
+    /// The incarnation of the leader, by shard and term.
+    leaders: RefCell<BTreeMap<(u32, u64), String>>,
+    /// By shard and applied index.
+    hashes: RefCell<BTreeMap<(u32, u64), u64>>,
+    last_failure: RefCell<Option<Failure>>,
+}
+
+impl Judges {
+    pub fn new(all: &Installation, chosen: &[Judge]) -> Self {
+        Self {
+            chosen: chosen.iter().map(|judge| (*judge, Cell::new(0))).collect(),
+            clients: all.nodes().map(only).collect(),
+            redis_sockets: all.nodes().map(|node| node.socket(3)).collect(),
+            shards: all.shards.len() as u32,
+            leaders: RefCell::default(),
+            hashes: RefCell::default(),
+            last_failure: RefCell::default(),
+        }
+    }
+
+    /// Returns the first violation.
+    pub async fn run(&self) -> String {
+        let repeat = async |(judge, verdicts): &(Judge, Cell<u64>)| loop {
+            endure(Duration::from_millis(random_range(0..500))).await;
+            match self.step(*judge).await {
+                Some(Ok(())) => verdicts.set(verdicts.get() + 1),
+                Some(Err(wrong)) => return format!("{judge:?}: {wrong}"),
+                None => {}
+            }
+        };
+        select_all(self.chosen.iter().map(|one| Box::pin(repeat(one)))).await.0
+    }
+
+    /// Waits for another verdict of each judge.
+    pub async fn more(&self) {
+        for ((judge, now), (_, before)) in self.chosen.iter().zip(self.chosen.clone()) {
+            converges(&format!("a verdict of {judge:?}"), PATIENCE, async || {
+                ensure(*now > before, format!("{:?}", self.last_failure.borrow()))
+            })
+            .await;
+        }
+    }
+
+    async fn step(&self, judge: Judge) -> Step {
+        match judge {
+            Judge::Replication => self.replication().await,
+            Judge::FreshReads => self.fresh_reads().await,
+            Judge::AtomicReads => timeout(ATTEMPT, self.atomic_reads()).await.ok()?,
+            Judge::LocalReads => self.local_read().await,
+            Judge::Watch => timeout(5 * ATTEMPT, self.watch()).await.ok()?,
+            Judge::Eviction => {
+                let value = content(random(), 60_000);
+                let request = pb::SetRequest { value, ..set(FULL, random::<u8>(), "") };
+                self.send(request).await.ok().map(|_| Ok(()))
+            }
+            Judge::Drop => self.drop_and_create().await,
+            Judge::Roles => match random_range(0..4) {
+                0 => roles::judge_protected_keys(self.client()).await,
+                1 => roles::judge_grpc(self.client()).await,
+                _ => timeout(ATTEMPT, roles::judge_redis(self.redis_socket())).await.ok()?,
+            },
+        }
+    }
+
+    fn client(&self) -> &Rpc {
+        &self.clients[random_range(0..self.clients.len())]
+    }
+
+    fn redis_socket(&self) -> &str {
+        &self.redis_sockets[random_range(0..self.redis_sockets.len())]
+    }
+
+    async fn send<M: Unary + 'static>(&self, message: M) -> Result<M::Answer, Failure> {
+        let reply = self.client().send(within(ATTEMPT, message)).await;
+        reply.inspect_err(|failure| *self.last_failure.borrow_mut() = Some(failure.clone()))
+    }
+
+    /// The replies that come soon.
+    async fn ask_all<M: Unary + Clone + 'static>(&self, message: M) -> Vec<M::Answer> {
+        let replies = self.clients.iter().map(|one| one.send(within(ATTEMPT / 8, message.clone())));
+        futures::future::join_all(replies).await.into_iter().flatten().collect()
+    }
+
+    async fn replication(&self) -> Step {
+        let all = self.ask_all(pb::StatusRequest::default()).await;
+        let (mut leaders, mut hashes) = (self.leaders.borrow_mut(), self.hashes.borrow_mut());
+        all.first()?;
+        Some(all.iter().filter(|status| status.ready).try_for_each(|status| {
+            let &pb::StatusResponse { shard, term, applied_index, state_hash, .. } = status;
+            if status.role() == pb::Role::Leader {
+                let first = leaders.entry((shard, term)).or_insert(status.incarnation.clone());
+                ensure(*first == status.incarnation, format!("two leaders in term {term}"))?;
+            }
+            let first = hashes.entry((shard, applied_index)).or_insert(state_hash);
+            ensure(*first == state_hash, format!("two states at index {applied_index}"))
+        }))
+    }
+
+    async fn fresh_reads(&self) -> Step {
+        let write = within(ATTEMPT / 8, increment("1", "fresh", None));
+        let written = self.client().send(write).await.ok()?.value;
+        let level = pick(&[pb::Consistency::Linearizable, pb::Consistency::Lease]);
+        let found = self.ask_all(at_level(level, get("1", "fresh"))).await;
+        let least = found.iter().map(|one| text(&one.value).parse().unwrap_or(0)).min()?;
+        Some(ensure(least >= written, format!("a {level:?} read got {least} after {written}")))
+    }
+
+    async fn atomic_reads(&self) -> Step {
+        let mut writer = Redis::try_at(self.redis_socket(), "1").await?;
+        let mut reader = Redis::try_at(self.redis_socket(), "1").await?;
+        let write = format!("MSET {{t}}a {0} {{t}}b {0}", random::<u32>());
+        let read = pick(&[
+            "MGET {t}a counter fresh {t}b",
+            "MULTI\nGET {t}a\nLRANGE {t}list 0 -1\nGET {t}b\nEXEC",
+            "EVAL \"return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}\" 2 {t}a {t}b",
+        ]);
+        let read_meanwhile = async {
+            for _ in 0..6 {
+                let Reply::List(values) = reader.try_all(read).await?.pop()? else { return None };
+                if values.first() != values.last() {
+                    return Some(Err(format!("{read} got {values:?}")));
+                }
+            }
+            Some(Ok(()))
+        };
+        tokio::join!(writer.try_ask(&write), read_meanwhile).1
+    }
+
+    async fn local_read(&self) -> Step {
+        let key = format!("key-{:05}", random_range(0..BALLAST));
+        let found = self.ask_all(at_level(pb::Consistency::Local, get("", &key))).await;
+        let worst = found.iter().min_by_key(|one| one.found)?;
+        Some(ensure(worst.found, format!("{key} is missing: {:?}", worst.header)))
+    }
+
+    async fn watch(&self) -> Step {
+        let (keyspace, key) = ("1".into(), bytes("counter"));
+        let ranges = vec![pb::WatchRange { keyspace, key, ..Default::default() }];
+        let request = pb::WatchRequest { ranges, ..Default::default() };
+        let mut changes = self.client().cache().watch(request).await.ok()?.into_inner();
+        let mut values = Vec::<u64>::new();
+        while values.len() < 8 {
+            for change in changes.message().await.ok()??.changes {
+                values.push(text(&change.entry.unwrap().value).parse().unwrap());
+            }
+            if !values.is_sorted_by(|earlier, later| earlier + 1 == *later) {
+                return Some(Err(format!("the watch got {values:?}")));
+            }
+        }
+        Some(Ok(()))
+    }
+
+    /// Each step has its own name, because a request without a reply may still take effect.
+    async fn drop_and_create(&self) -> Step {
+        let name = format!("dropped-{}", random::<u32>());
+        for _ in 0..2 {
+            let (shard, policy) = (random_range(0..self.shards), pb::Policy::NoEviction.into());
+            let create =
+                pb::CreateKeyspaceRequest { name: name.clone(), shard, policy, cap_bytes: 0 };
+            self.send(create).await.ok()?;
+            for expected in 1..=2 {
+                let sum = self.send(increment(&name, "key", None)).await.ok()?.value;
+                if sum != expected {
+                    return Some(Err(format!("increment {expected} in {name} got the sum {sum}")));
+                }
+            }
+            self.send(pb::DropKeyspaceRequest { name: name.clone() }).await.ok()?;
+        }
+        Some(Ok(()))
+    }
+}
+
+fn at_level(level: pb::Consistency, request: pb::GetRequest) -> pb::GetRequest {
+    let read = Some(pb::ReadOptions { consistency: level.into(), ..Default::default() });
+    pb::GetRequest { read, ..request }
+}

@@ -1,0 +1,117 @@
+//! One random run of the simulation, which `tests/sim/run` starts. The seed chooses a [`Plan`], and
+//! then rounds of faults and operations, while clients judge what they see. After each round the
+//! faults end, and the installation must recover.
+//!
+//! `kernel/` makes the run deterministic, including all random numbers here.
+
+mod burst;
+mod faults;
+mod judges;
+mod operations;
+mod plan;
+mod recovery;
+mod rig;
+mod roles;
+mod spread_drop;
+
+use std::{fmt::Display, sync::LazyLock, time::Duration};
+
+use rand::{random_range, random_ratio, seq::IndexedRandom};
+use tokio::time::Instant;
+
+use self::{judges::Judges, plan::Plan, recovery::Recovery, rig::Rig, spread_drop::SpreadDrop};
+use crate::shards::{clients::Clients, promises::Promises, support::*, witnesses::Witnesses};
+
+const ROUNDS: usize = 5;
+/// The keys in "default" that nobody changes.
+const BALLAST: usize = 12;
+
+fn pick<T: Copy>(choices: &[T]) -> T {
+    *choices.choose(&mut rand::rng()).unwrap()
+}
+
+/// Prints an event. `run.py` counts the words that begin with a capital.
+fn report(event: impl Display) {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    println!("{:8.3} s: {event}", START.elapsed().as_secs_f64());
+}
+
+async fn round(rig: &mut Rig, plan: &Plan) {
+    let mut spread = if plan.spread_drops { SpreadDrop::prepare(&rig.all).await } else { None };
+    if plan.recoveries && random_ratio(1, 2) {
+        rig.recovery = Recovery::begin(rig).await;
+    }
+    for events_left in (1..=random_range(1..=4)).rev() {
+        let shard = random_range(0..plan.shards.len());
+        if random_ratio(1, if plan.shards.len() > 1 { 2 } else { 3 }) {
+            pick(&plan.operations).begin(rig, shard).await;
+        } else {
+            if random_ratio(1, 4) {
+                rig.start_burst("1", 20).await;
+            }
+            let node = rig.victim(shard).await;
+            pick(&plan.faults).strike(rig, shard, node).await;
+        }
+        if let Some(spread) = spread.take_if(|_| random_ratio(1, events_left)) {
+            rig.requests.spawn(spread.run());
+            // The faults outlast the time for which a shard waits for another one.
+            endure(2 * A_WHILE).await;
+        }
+        endure(Duration::from_millis(random_range(0..pick(&[30, 500, 3000, 5000])))).await;
+    }
+    report("the faults end");
+    rig.heal().await;
+}
+
+#[tokio::test]
+#[ignore = "tests/sim/run runs it"]
+async fn a_random_run() {
+    let seed = std::env::var("SIM_SEED").expect("tests/sim/run sets it").parse().unwrap();
+    let plan = Plan::random();
+    report(format!("the plan is {plan:?}"));
+    let mut rig = Rig::start(&plan, seed).await;
+    fill(&rig.all.at(0), "", BALLAST).await;
+    let ballast = dump(&rig.all.at(0), "").await;
+    rig.all.converged().await;
+
+    slow_down_clients(plan.slowdown);
+    let clients = Clients::start(&rig.all, &["1"], &plan.clients, seed).await;
+    let promises = plan.promises.then(|| Promises::start(&rig.all, seed));
+    let mut witnesses = plan.witnesses.then(|| Witnesses::start(&rig.all, BALLAST, seed));
+    let judges = Judges::new(&rig.all, &plan.judges);
+    let rounds = async {
+        clients.more("before the faults").await;
+        for _ in 0..ROUNDS {
+            round(&mut rig, &plan).await;
+            clients.more("after the faults").await;
+            assert_eq!(clients.violations(), [""; 0]);
+            judges.more().await;
+            if let Some(witnesses) = &mut witnesses {
+                witnesses.more("after the faults").await;
+            }
+        }
+    };
+    tokio::select! {
+        () = rounds => report("the clients stop"),
+        wrong = judges.run() => panic!("{wrong}"),
+    }
+
+    let mut verdicts = vec![clients.finish().await];
+    if let Some(witnesses) = witnesses {
+        verdicts.push(witnesses.finish().await);
+    }
+    if let Some(promises) = &promises {
+        promises.stop();
+    }
+    rig.await_moves().await;
+    if let Some(promises) = promises {
+        verdicts.push(promises.finish(&rig.all).await);
+    }
+    for verdict in verdicts {
+        report(verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
+    }
+    let mut kept = dump(&rig.all.at(0), "").await;
+    kept.retain(|entry| entry.key.starts_with(b"key-"));
+    assert_same(&kept, &ballast);
+    rig.all.converged().await;
+}

@@ -1,0 +1,100 @@
+//! The topology, settings, clients and faults of one run.
+
+use rand::{random, random_range, random_ratio, seq::IndexedRandom};
+
+use super::{faults::Fault, judges::Judge, operations::Operation, pick};
+use crate::{
+    harness::released,
+    shards::clients::Kind::{self, Consumer, Counter, Lock, Producer, Registers},
+};
+
+#[derive(Debug, Clone, Copy)]
+pub struct Shard {
+    pub voters: usize,
+    pub replicas: usize,
+}
+
+#[derive(Debug)]
+pub struct Plan {
+    pub shards: Vec<Shard>,
+    pub round_trip_ms: u64,
+    /// The most that a node's clock drifts, in parts per million.
+    pub drift_ppm: i32,
+    read_leases: bool,
+    short_timeouts: bool,
+    threshold_seed: Option<u32>,
+    /// The factor by which clients are slower than in the tests of real processes.
+    pub slowdown: u64,
+    pub clients: Vec<Kind>,
+    pub promises: bool,
+    pub witnesses: bool,
+    pub judges: Vec<Judge>,
+    pub faults: Vec<Fault>,
+    pub operations: Vec<Operation>,
+    /// Whether the nodes have credentials and roles.
+    pub roles: bool,
+    /// Whether rounds may begin with the recovery from a lost quorum.
+    pub recoveries: bool,
+    /// Whether each round drops a spread keyspace.
+    pub spread_drops: bool,
+}
+
+/// With few kinds in a run, each strikes repeatedly, and in combination with each other one.
+fn subset<T: Copy>(all: &[T]) -> Vec<T> {
+    all.sample(&mut rand::rng(), random_range(2..=all.len().min(6))).copied().collect()
+}
+
+impl Plan {
+    pub fn random() -> Self {
+        let count = pick(&[1, 1, 1, 2, 2, 3]);
+        let voters: &[usize] = if count == 1 { &[1, 3, 3, 3, 3, 3, 5] } else { &[1, 3] };
+        let shard = |_| Shard { voters: pick(voters), replicas: pick(&[0, 0, 0, 1]) };
+        let mut operations = Operation::OF_CLUSTERS.to_vec();
+        if count > 1 {
+            operations.extend(Operation::OF_SHARDS.repeat(2));
+        }
+        let mut plan = Self {
+            shards: (0..count).map(shard).collect(),
+            round_trip_ms: pick(&[0, 0, 4, 20]),
+            drift_ppm: pick(&[0, 1000]),
+            read_leases: random(),
+            short_timeouts: random_ratio(1, 3),
+            threshold_seed: pick(&[None, Some(0), Some(random()), Some(random())]),
+            slowdown: pick(&[15, 30]),
+            clients: [
+                [Registers, Counter],
+                pick(&[[Registers; 2], [Lock; 2], [Producer, Consumer]]),
+            ]
+            .concat(),
+            promises: random_ratio(1, 3),
+            witnesses: random_ratio(1, 6),
+            judges: subset(&Judge::ALL),
+            faults: subset(&Fault::ALL),
+            operations: subset(&operations),
+            roles: random_ratio(1, 3),
+            recoveries: random_ratio(1, 3),
+            spread_drops: count > 1 && random_ratio(1, 3),
+        };
+        plan.judges.extend(plan.roles.then_some(Judge::Roles));
+        // A drop matters most when a shard serves its clients, but does not hear the others.
+        plan.faults.extend(plan.spread_drops.then_some(Fault::DegradeShardLinks));
+        plan
+    }
+
+    /// The arguments of all nodes.
+    pub fn args(&self) -> Vec<String> {
+        let mut args = vec!["--snapshot-log-bytes=1Mi".to_owned()];
+        args.push(format!("--read-leases={}", self.read_leases));
+        if self.short_timeouts {
+            args.push("--heartbeat-ms=50".into());
+            args.push("--election-timeout-min-ms=300".into());
+            args.push("--election-timeout-max-ms=600".into());
+        }
+        if !released() {
+            let bug = std::env::var("SIM_PLANT").ok().filter(|bug| !bug.is_empty());
+            args.extend(bug.map(|bug| format!("--plant={bug}")));
+            args.extend(self.threshold_seed.map(|seed| format!("--threshold-seed={seed}")));
+        }
+        args
+    }
+}

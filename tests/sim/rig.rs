@@ -1,0 +1,221 @@
+//! An installation with its networks and machines, and the judge of its liveness.
+
+use std::{collections::BTreeSet, fs, time::Duration};
+
+use larder::proto::v1::{self as pb, Role};
+use rand::{random_range, random_ratio};
+use tokio::{task::JoinSet, time::timeout};
+
+use super::{burst, judges::FULL, plan::Plan, recovery::Recovery, roles};
+use crate::{
+    harness::{
+        Installation, PATIENCE, converges,
+        machine::{Machine, Syncs},
+        network::{Network, Way},
+        only, signal,
+    },
+    shards::support::*,
+};
+
+pub const READ_REPLICA: &str = "--read-replica";
+
+pub struct Rig {
+    pub all: Installation,
+    /// The ordinals of each shard's voters. The first three are its seeds.
+    pub voters: Vec<Vec<usize>>,
+    pub active_shards: usize,
+    pub networks: Vec<Network>,
+    pub machines: Vec<Vec<Machine>>,
+    /// The requests of operators and bursts in this round.
+    pub requests: JoinSet<()>,
+    /// By shard and ordinal.
+    pub paused: BTreeSet<(usize, usize)>,
+    /// The nodes that were told to stop in this round.
+    pub terminated: BTreeSet<(usize, usize)>,
+    /// The shards that have lost the data of a voter in this round.
+    degraded: BTreeSet<usize>,
+    /// The recovery with which this round has begun.
+    pub recovery: Option<Recovery>,
+}
+
+impl Rig {
+    /// Starts all nodes, and creates the keyspaces of the clients.
+    pub async fn start(plan: &Plan, seed: u64) -> Self {
+        let sizes: Vec<_> = plan.shards.iter().map(|one| one.voters + one.replicas).collect();
+        let mut all = Installation::prepare(&sizes, &[]).with_network(seed);
+        let (mut networks, mut machines) = (Vec::new(), Vec::new());
+        for cluster in &mut all.shards {
+            let network = Network::between(cluster, seed);
+            if plan.round_trip_ms > 0 {
+                network.set_round_trip(Duration::from_millis(plan.round_trip_ms));
+            }
+            networks.push(network);
+            machines.push(cluster.nodes.iter_mut().map(Machine::with_page_cache).collect());
+            let scale_file = cluster.home().join("scale");
+            for node in &mut cluster.nodes {
+                node.args.extend(plan.args());
+                node.args.push(format!("--scale-file={}", scale_file.display()));
+                let drift = random_range(-plan.drift_ppm..=plan.drift_ppm);
+                node.wrapper.push(format!("SIM_DRIFT_PPM={drift}"));
+            }
+        }
+        if plan.roles {
+            roles::enable(&mut all);
+        }
+        let mut rig = Self {
+            all,
+            voters: plan.shards.iter().map(|shard| (0..shard.voters).collect()).collect(),
+            active_shards: sizes.len(),
+            networks,
+            machines,
+            requests: JoinSet::new(),
+            paused: BTreeSet::new(),
+            terminated: BTreeSet::new(),
+            degraded: BTreeSet::new(),
+            recovery: None,
+        };
+        rig.configure();
+        rig.heal().await;
+        for name in ["1", "2", FULL] {
+            rig.all.create(name, random_range(0..sizes.len() as u32)).await;
+        }
+        rig.all.at(0).call(random_cap()).await.unwrap();
+        if plan.roles {
+            roles::write_protected_keys(&rig.all.at(0)).await;
+        }
+        rig
+    }
+
+    /// Derives the seeds and the read replicas from the voters.
+    pub fn configure(&mut self) {
+        for (cluster, voters) in self.all.shards.iter_mut().zip(&self.voters) {
+            for node in &mut cluster.nodes {
+                node.args.retain(|arg| arg != READ_REPLICA);
+                node.args.extend((!voters.contains(&node.ordinal)).then(|| READ_REPLICA.into()));
+            }
+        }
+        self.write_scale_files();
+    }
+
+    pub fn write_scale_files(&self) {
+        for (cluster, voters) in self.all.shards.iter().zip(&self.voters) {
+            let seeds: Vec<_> = voters.iter().take(3).map(usize::to_string).collect();
+            let (seeds, count) = (seeds.join(","), self.active_shards);
+            let text = format!("seeds = \"{seeds}\"\nactive_shards = {count}\n");
+            fs::write(cluster.home().join("scale"), text).unwrap();
+        }
+    }
+
+    /// Returns when the burst has had the time for its first writes.
+    pub async fn start_burst(&mut self, keyspace: &str, writes: u64) {
+        let client = self.all.anywhere(random_range(0..self.all.nodes().count()));
+        self.requests.spawn(burst::run(client, keyspace.to_owned(), writes));
+        endure(Duration::from_millis(random_range(0..40))).await;
+    }
+
+    /// A node of the shard, most often its leader.
+    pub async fn victim(&self, shard: usize) -> usize {
+        let cluster = &self.all.shards[shard];
+        let any = random_range(0..cluster.nodes.len());
+        match timeout(Duration::from_millis(20), cluster.status(any)).await {
+            Ok(Ok(pb::StatusResponse { leader: Some(leader), .. })) if random_ratio(1, 2) => {
+                leader.name.parse().unwrap_or(any)
+            }
+            _ => any,
+        }
+    }
+
+    /// Whether a quorum survives the loss of this node's data. If so, the loss is counted.
+    pub fn allow_loss(&mut self, shard: usize, node: usize) -> bool {
+        let voters = &self.voters[shard];
+        self.recovery.as_ref().is_none_or(|recovery| recovery.shard != shard)
+            && (!voters.contains(&node) || voters.len() > 1 && self.degraded.insert(shard))
+    }
+
+    /// Kills a node. Panics if it has ended without a reason.
+    pub fn kill(&mut self, shard: usize, ordinal: usize) {
+        let node = &mut self.all.shards[shard].nodes[ordinal];
+        let may_end = self.terminated.remove(&(shard, ordinal))
+            || self.machines[shard][ordinal].has_syncs(Syncs::Fail);
+        if node.runs() && !may_end {
+            node.kill();
+        }
+        node.strike();
+        node.reap();
+        self.paused.remove(&(shard, ordinal));
+    }
+
+    /// Ends all faults. Then every node must become ready, get its role back, and serve.
+    pub async fn heal(&mut self) {
+        self.networks.iter().for_each(Network::heal);
+        self.all.set_wires(Way::Open);
+        for (shard, node) in std::mem::take(&mut self.paused) {
+            signal("CONT", self.all.shards[shard].nodes[node].pid());
+        }
+        for shard in 0..self.machines.len() {
+            for node in 0..self.machines[shard].len() {
+                if self.machines[shard][node].has_syncs(Syncs::Fail) {
+                    self.kill(shard, node);
+                }
+                self.machines[shard][node].set_syncs(Syncs::Work);
+            }
+        }
+        for (shard, node) in std::mem::take(&mut self.terminated) {
+            self.all.shards[shard].nodes[node].exit(PATIENCE).await;
+        }
+        self.all.shards.iter_mut().for_each(|cluster| cluster.start_all());
+        if let Some(recovery) = self.recovery.take() {
+            // The nodes that have just started meet both clusters.
+            endure(Duration::from_millis(random_range(0..4000))).await;
+            recovery.finish(self);
+        }
+        for (cluster, voters) in self.all.shards.iter_mut().zip(&self.voters) {
+            for node in &mut cluster.nodes {
+                let (client, mut ticks) = (only(node), pace(10));
+                converges(
+                    &format!("the recovery of {}", node.log.display()),
+                    PATIENCE,
+                    async || {
+                        ticks.tick().await;
+                        assert!(!node.ended(), "{:?}", node.crash());
+                        let status = client.status().await?;
+                        ensure(status.ready, status.not_ready_because.join("; "))?;
+                        let votes = matches!(status.role(), Role::Leader | Role::Follower);
+                        ensure(
+                            votes == voters.contains(&node.ordinal),
+                            status.role().as_str_name(),
+                        )?;
+                        Ok(client.call(get("", "any")).await?)
+                    },
+                )
+                .await;
+            }
+        }
+        std::mem::take(&mut self.requests).join_all().await;
+        self.degraded.clear();
+    }
+
+    /// Every move must end, and leave its keyspace with one owner.
+    pub async fn await_moves(&self) {
+        let (client, mut ticks) = (self.all.at(0), pace(20));
+        converges("the end of all moves", 5 * PATIENCE, async || {
+            ticks.tick().await;
+            let listed = client.call(pb::ListShardsRequest {}).await?;
+            ensure(listed.spread.iter().all(|one| one.done), format!("{:?}", listed.spread))?;
+            for name in ["default", "1", "2", FULL] {
+                let places = Installation::places(&listed.shards, name);
+                let is_spread = listed.spread.iter().any(|one| one.name == name);
+                let rests = places.iter().all(|(_, found)| found.moving.is_none());
+                ensure(rests && (is_spread || places.len() == 1), format!("{name}: {places:?}"))?;
+            }
+            Ok(())
+        })
+        .await;
+    }
+}
+
+/// A max memory for the keyspace that evicts.
+pub fn random_cap() -> pb::SetKeyspaceRequest {
+    let (cap_bytes, policy) = (Some(random_range(1 << 20..2 << 20)), pb::Policy::AllKeys.into());
+    pb::SetKeyspaceRequest { name: FULL.into(), cap_bytes, policy, evict: true }
+}

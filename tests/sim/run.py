@@ -1,0 +1,102 @@
+"""Runs whole clusters in a deterministic simulation. docs/simulation.md explains it."""
+
+import argparse
+import platform
+import random
+import re
+import shutil
+import subprocess
+import sys
+import textwrap
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from simulator import RANDOM_TEST, Case, Outcome, Simulator, cargo
+
+# A line of tests/sim/mod.rs that names a fault or an operation.
+EVENT = re.compile(r"^ *[\d.]+ s: ([A-Z]\w+)", re.MULTILINE)
+SKIPPED = 77
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="tests/sim/run", description=__doc__)
+    add = parser.add_argument
+    add("--seed", type=int, nargs="+", default=[random.randrange(10**9)], help="default: random")
+    add("--count", type=int, default=1, help="the number of consecutive seeds from each --seed")
+    add("--twice", action="store_true", help="run each seed twice, and compare the traces")
+    add("--test", metavar="REGEX", nargs="+", help="run the tests of tests/system.rs that begin so")
+    nodes = parser.add_mutually_exclusive_group().add_argument
+    nodes("--plant", metavar="BUG", default="", help="plant a bug of crates/base/src/planted.rs")
+    nodes("--release", action="store_true", help="use a release build: faster, but no assertions")
+    nodes("--binary", type=Path, help="use this dynamically linked release build")
+    options = parser.parse_args()
+    if not all(0 <= seed < 2**32 for seed in options.seed) or options.count < 1:
+        parser.error("--seed must be from 0 to 4294967295, and --count at least 1")
+    return options
+
+
+def missing() -> str | None:
+    if (sys.platform, platform.machine(), platform.libc_ver()[0]) != ("linux", "x86_64", "glibc"):
+        return "Linux with glibc on x86-64"
+    if shutil.disk_usage("/dev/shm").free < 2 << 30:
+        return "2 GiB free in /dev/shm"
+    return None
+
+
+def replay_command(case: Case, options: argparse.Namespace) -> str:
+    binary = f" --binary {options.binary}" if options.binary else ""
+    return f"tests/sim/run {case}{' --release' if options.release else binary}"
+
+
+def run_case(simulator: Simulator, case: Case, options: argparse.Namespace, show: bool) -> Outcome:
+    outcome = simulator.run(case, show=show)
+    report = f"{outcome.simulated_seconds:.0f} s in {outcome.real_seconds:.1f} s, {outcome.trace}"
+    if not outcome.passed:
+        report += "\n" + ("" if show else textwrap.indent(outcome.output, "    "))
+        report += f"    logs and data: {outcome.directory}"
+    elif options.twice and (again := simulator.run(case)).trace != outcome.trace:
+        outcome.passed = False
+        report += f", but the second run has the trace {again.trace}"
+    if not outcome.passed:
+        commit = subprocess.getoutput("git describe --always --dirty")
+        report += f"\n    replay at {commit}: {replay_command(case, options)}"
+    print(f"{'ok' if outcome.passed else 'FAILED'} {case}: {report}", flush=True)
+    return outcome
+
+
+def find_tests(simulator: Simulator, patterns: list[str]) -> list[str]:
+    names = simulator.test_names()
+    for pattern in patterns:
+        if not any(re.match(pattern, name) for name in names):
+            advice = "see `cargo test --test system -- --list`"
+            sys.exit(f"tests/sim/run: no test matches {pattern}; {advice}")
+    return [name for name in names if re.match("|".join(patterns), name)]
+
+
+def main() -> int:
+    options = parse()
+    if need := missing():
+        print(f"SKIPPED: sim: it needs {need}")
+        return SKIPPED
+    release = ["build", "--release", "--package", "larder", "--bin", "larder"]
+    simulator = Simulator(cargo("larder", *release) if options.release else options.binary)
+    tests = find_tests(simulator, options.test) if options.test else [RANDOM_TEST]
+    seeds = [first + offset for first in options.seed for offset in range(options.count)]
+    cases = [Case(seed, test, options.plant) for seed in seeds for test in tests]
+    with ThreadPoolExecutor(simulator.cpus.qsize()) as pool:
+        runs = list(pool.map(lambda one: run_case(simulator, one, options, len(cases) == 1), cases))
+    if events := Counter(event for run in runs for event in EVENT.findall(run.output)):
+        print("events:", ", ".join(f"{name} {count}" for name, count in sorted(events.items())))
+    simulated = sum(run.simulated_seconds for run in runs)
+    speed = simulated / sum(run.real_seconds for run in runs)
+    failed = sum(not run.passed for run in runs)
+    print(
+        f"test result: {len(runs) - failed} passed; {failed} failed; "
+        f"{simulated:.0f} simulated seconds, at {speed:.1f} times real time"
+    )
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
