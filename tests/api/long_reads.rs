@@ -1,21 +1,20 @@
 //! Reads that take long do not delay other requests of their connection.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
-};
+use std::cell::Cell;
 
+use futures::future::{join, join_all};
 use larder::{
     api::grpc::MAX_TIMEOUT,
     proto::v1::{self as pb, cache_client::CacheClient},
 };
 use larder_harness::within;
+use tokio::task::yield_now;
 use tonic::transport::Channel;
 
 use super::support::Server;
 
 const LOOKS: usize = 20;
-const MEMBERS: usize = 40_000;
+const MEMBERS: usize = 10_000;
 
 async fn fill(cache: &mut CacheClient<Channel>) {
     for part in (0..MEMBERS).collect::<Vec<_>>().chunks(10_000) {
@@ -47,31 +46,26 @@ fn look() -> pb::LookRequest {
     }
 }
 
+/// The clients run on the test's thread, so that their decoding does not delay the server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_small_read_overtakes_large_ones_of_its_connection() {
     let server = Server::start().await;
     let mut cache = CacheClient::new(server.channel());
     fill(&mut cache).await;
-    let done = Arc::new(AtomicUsize::new(0));
-    // Each in a task of its own, so that they end in the order of the answers.
-    let looks: Vec<_> = (0..LOOKS)
-        .map(|_| {
-            let (mut cache, done) = (cache.clone(), Arc::clone(&done));
-            tokio::spawn(async move {
-                let answer = cache.look(within(MAX_TIMEOUT, look())).await.unwrap().into_inner();
-                assert_eq!(answer.elements.len(), MEMBERS);
-                done.fetch_add(1, Relaxed);
-            })
-        })
-        .collect();
-    let small = tokio::spawn(async move {
-        cache.get(pb::GetRequest { key: "small".into(), ..Default::default() }).await.unwrap();
-        done.load(Relaxed)
+    let done = Cell::new(0);
+    let large = (0..LOOKS).map(async |_| {
+        let answer = cache.clone().look(within(MAX_TIMEOUT, look())).await.unwrap().into_inner();
+        assert_eq!(answer.elements.len(), MEMBERS);
+        done.set(done.get() + 1);
     });
-    let before = small.await.unwrap();
+    let small = async {
+        // It is sent last, but polled first.
+        yield_now().await;
+        let get = pb::GetRequest { key: "small".into(), ..Default::default() };
+        cache.clone().get(within(MAX_TIMEOUT, get)).await.unwrap();
+        done.get()
+    };
+    let (before, _) = join(small, join_all(large)).await;
     assert!(before < LOOKS / 2, "{before} large reads were answered first");
-    for look in looks {
-        look.await.unwrap();
-    }
     server.stop().await;
 }

@@ -215,6 +215,9 @@ impl Frontend {
         // Nobody cancels it before this future ends.
         let done;
         (done, *work, *value_bytes) = long.await.ok().flatten().ok_or_else(wrong_answer)?;
+        // Long reads end at about the same time. Their connection would encode all responses
+        // before it reads its next request.
+        work.throttle().await;
         done
     }
 

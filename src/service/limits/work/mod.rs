@@ -163,6 +163,13 @@ impl WorkBudget {
         }
     }
 
+    /// Lets cheaper requests run first: see [`WorkPool::throttle`].
+    pub(crate) async fn throttle(&self) {
+        if let Some(pool) = &self.pool {
+            pool.throttle().await;
+        }
+    }
+
     /// Notes that all results so far have been dropped.
     pub(crate) fn forget_attempt(&mut self) {
         (self.retained, self.steps) = (0, 0);
