@@ -447,7 +447,7 @@ impl Server {
 
         let stop_clients = watch::Sender::new(false);
         let ports = 2 + usize::from(listeners.redis_cluster.is_some());
-        let connections = files::connections(api::grpc::Limits::default().connections, ports);
+        let connections = files::connections(&config, ports);
         let peer_options = PortOptions {
             tls: security.peer_port.clone(),
             connections: connections.others,
@@ -483,7 +483,7 @@ impl Server {
             cluster: view.clone(),
             metrics: metrics.clone(),
             security,
-            connections: connections.clients,
+            connections,
         };
         let of_cluster = redis_cluster.map(|listener| {
             let port = listener.local_addr().map_or(0, |address| address.port());

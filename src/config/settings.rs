@@ -213,6 +213,14 @@ pub struct Settings {
     /// milliseconds.
     #[arg(long, value_name = "MS", default_value = "60000")]
     pub retire_after_ms: u64,
+    /// The most connections to each client port. 0: one for each 100 KiB of the memory limit, from
+    /// 4096 to 65536; without a memory limit, 10000.
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub max_connections: u32,
+    /// The most key ranges of all watches, plus calls that wait for a lock or a fill. 0: one for
+    /// each 256 KiB of the memory limit, from 2048 to 16384.
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub max_watches: u32,
     /// Ask gRPC clients to reconnect after about this time, such as 10m, which spreads them over
     /// the nodes. Calls in progress finish, and watches resume. 0: never.
     #[arg(long, value_name = "TIME", default_value = "0")]
@@ -315,6 +323,13 @@ impl Settings {
         }
         at_least("snapshot_log_bytes", Some(self.snapshot_log_bytes), MIN_SNAPSHOT_LOG_BYTES)?;
         at_least("history_bytes", Some(self.history_bytes), ByteSize(MIN_HISTORY_BYTES))?;
+        for (name, most) in
+            [("max_connections", self.max_connections), ("max_watches", self.max_watches)]
+        {
+            if most > 0 {
+                within(name, most.into(), 128..=1_000_000)?;
+            }
+        }
         within("history_days", self.history_days.into(), 1..=3650)?;
         at_least("disk_limit", self.disk_limit, MIN_DISK_LIMIT)
     }

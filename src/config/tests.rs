@@ -249,6 +249,8 @@ fn an_invalid_value_error_names_the_key_the_value_and_the_range() {
         (refused(|r| r.disk_limit = Some(ByteSize(5))), &["disk_limit = 5", "32Mi"]),
         (refused(|r| r.snapshot_log_bytes = ByteSize(5)), &["snapshot_log_bytes = 5", "1Mi"]),
         (refused(|r| r.history_bytes = ByteSize(5)), &["history_bytes = 5", "3Mi"]),
+        (refused(|r| r.max_connections = 1), &["max_connections = 1", "128"]),
+        (refused(|r| r.max_watches = 1), &["max_watches = 1", "128"]),
         (refused(|r| r.history_days = 0), &["history_days = 0", "3650"]),
         (refused(|r| r.heartbeat_ms = 0), &["heartbeat_ms = 0", "1 to"]),
         (refused(|r| r.heartbeat_ms = 200), &["election_timeout_min_ms = 500", "600 or more"]),

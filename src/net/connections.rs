@@ -11,6 +11,7 @@
 //!   eighth at most.
 //! - An address that holds fewer connections than another one loses none to a newcomer.
 
+mod files;
 mod footprint;
 mod stalls;
 
@@ -32,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::stalls::Looks;
 pub use self::{
+    files::FileShare,
     footprint::Footprint,
     stalls::{ClientsTurn, HeldRequest, Shortage},
 };
@@ -57,6 +59,7 @@ struct GroupState {
     activities: AtomicU64,
     looks: Mutex<Looks>,
     closings: LogRate,
+    files: OnceLock<FileShare>,
 }
 
 /// The open connections of one port.
@@ -191,12 +194,12 @@ impl Connections {
     /// Adds a connection. At the limit, another one is asked to end. If too many of those that were
     /// asked are still there, one of them is cut off.
     pub(super) fn open(self: &Arc<Self>, address: SocketAddr) -> Arc<Connection> {
-        let is_crowded = self.is_crowded();
+        let (is_crowded, limit) = (self.is_crowded(), self.present_limit());
         let mut guard = self.lock();
         let open = &mut *guard;
         let (count, at_once) = (open.connections.len(), 1 + self.limit / 64);
         let staying = count.saturating_sub(self.ending.load(Relaxed));
-        let limit = if is_crowded { staying.min(self.limit) } else { self.limit };
+        let limit = if is_crowded { staying.min(limit) } else { limit };
         if staying >= limit {
             open.end_one(limit);
         }
@@ -569,6 +572,17 @@ mod tests {
         assert_eq!(cut, 1000 - 640 - 640 / 8);
         all.iter().for_each(|connection| connection.closed());
         assert_eq!(port.ending.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn ports_share_the_files_beyond_their_reserves() {
+        let group = PortGroup::default();
+        group.share_files(FileShare { total: 100, reserved: 20 });
+        let staying = [(); 2].map(|()| Connections::new(90, 0, &group)).each_ref().map(|port| {
+            let all: Vec<_> = (0..90).map(|_| port.open(from(1))).collect();
+            all.iter().filter(|one| !one.is_ending()).count()
+        });
+        assert_eq!(staying, [80, 20]);
     }
 
     #[test]

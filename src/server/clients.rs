@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::OptionFuture;
 use tokio::{net::TcpListener, sync::watch};
 
-use super::{DRAIN, buffer, security::Security, stopped};
+use super::{DRAIN, buffer, files::Connections, security::Security, stopped};
 use crate::{
     api,
     cluster::memory_budget::MemoryBudget,
@@ -16,6 +16,11 @@ use crate::{
     service::{Admission, Cache, ClusterView},
 };
 
+/// By default, a node has one watch for so many bytes of its memory limit.
+const BYTES_PER_WATCH: u64 = 256 * 1024;
+/// More would slow down writes.
+const MOST_WATCHES: usize = 16_384;
+
 /// What the ports serve.
 pub(super) struct Served {
     pub(super) cache: Arc<dyn Cache>,
@@ -23,7 +28,7 @@ pub(super) struct Served {
     pub(super) metrics: Arc<Metrics>,
     pub(super) security: Security,
     /// The most connections to each port.
-    pub(super) connections: usize,
+    pub(super) connections: Connections,
 }
 
 /// Serves the ports until `stop` is set.
@@ -36,9 +41,11 @@ pub(super) fn serve(
 ) -> impl Future<Output = Result<()>> + Send + use<> {
     let Served { cache, cluster, metrics, security, connections } = served;
     let Security { access, client_port: tls, .. } = security;
+    let Connections { clients: connections, share, .. } = connections;
     let limits = limits(config, connections);
     let admission = Admission::new(&limits, metrics.clone());
     let group = admission.ports.clone();
+    group.share_files(share);
     let of_redis = api::redis::Deps {
         cache: cache.clone(),
         cluster: cluster.clone(),
@@ -66,7 +73,13 @@ fn limits(config: &ServeConfig, connections: usize) -> api::grpc::Limits {
     let clients = budget.and_then(|budget| usize::try_from(budget.clients).ok());
     let clients = clients.unwrap_or(usize::MAX);
     let work = budget.and_then(|budget| usize::try_from(budget.work).ok());
+    let watches = match (config.settings.max_watches, config.memory_limit_bytes) {
+        (0, None) => usual.watches,
+        (0, Some(limit)) => ((limit / BYTES_PER_WATCH) as usize).clamp(usual.watches, MOST_WATCHES),
+        (chosen, _) => chosen as usize,
+    };
     api::grpc::Limits {
+        watches,
         work_bytes: work.unwrap_or(usual.work_bytes),
         drain: DRAIN,
         connection_age: Some(config.settings.max_connection_age.0).filter(|age| !age.is_zero()),

@@ -5,6 +5,8 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
+use crate::{config::ServeConfig, net::FileShare, service::Limits};
+
 /// Files for the log, snapshots, the history and the runtime.
 const OWN_FILES: usize = 128;
 /// The most connections of other nodes, and of probes. A few would do, but with more a flood of new
@@ -12,11 +14,17 @@ const OWN_FILES: usize = 128;
 const OTHERS: usize = 1024;
 /// What remains for clients even if the limit is very low.
 const MIN_CONNECTIONS: usize = 16;
+/// By default, a client port has one connection for so many bytes of the memory limit.
+const BYTES_PER_CONNECTION: u64 = 100 * 1024;
+/// The bounds of that default. The files for the lower one are reserved for each port.
+const LEAST_DEFAULT: usize = 4096;
+const MOST_DEFAULT: usize = 65_536;
 
 /// The most connections on each port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Connections {
     pub(super) clients: usize,
+    pub(super) share: FileShare,
     /// For other nodes, and the same for probes.
     pub(super) others: usize,
 }
@@ -30,12 +38,20 @@ pub fn raise_limit() {
     }
 }
 
-/// Divides the files that the process may open. Each of the `ports` for clients gets at most
-/// `wanted`.
-pub(super) fn connections(wanted: usize, ports: usize) -> Connections {
+/// Divides the files that the process may open. There are so many `ports` for clients.
+pub(super) fn connections(config: &ServeConfig, ports: usize) -> Connections {
+    let by_memory =
+        |limit| ((limit / BYTES_PER_CONNECTION) as usize).clamp(LEAST_DEFAULT, MOST_DEFAULT);
+    let (wanted, expected) = match config.settings.max_connections as usize {
+        0 => (
+            config.memory_limit_bytes.map_or(Limits::default().connections, by_memory),
+            LEAST_DEFAULT,
+        ),
+        chosen => (chosen, chosen),
+    };
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     let connections = divide(files.unwrap_or(usize::MAX), wanted, ports);
-    if connections.clients < wanted {
+    if connections.clients < expected {
         tracing::warn!(
             files,
             connections = connections.clients,
@@ -50,8 +66,10 @@ fn divide(files: usize, wanted: usize, ports: usize) -> Connections {
     // A port may exceed its limit by an eighth while connections close.
     let fit = files.saturating_sub(OWN_FILES) / 9 * 8;
     let others = (fit / 8).clamp(MIN_CONNECTIONS, OTHERS);
-    let clients = (fit.saturating_sub(2 * others) / ports).clamp(MIN_CONNECTIONS, wanted);
-    Connections { clients, others }
+    let total = fit.saturating_sub(2 * others).max(ports * MIN_CONNECTIONS);
+    let reserved = (total / ports).min(LEAST_DEFAULT);
+    let clients = wanted.min(total - (ports - 1) * reserved);
+    Connections { clients, share: FileShare { total, reserved }, others }
 }
 
 #[cfg(test)]
@@ -60,9 +78,15 @@ mod tests {
 
     #[test]
     fn connections_leave_files_for_the_node() {
-        assert_eq!(divide(1024, 4096, 2), Connections { clients: 297, others: 99 });
-        assert_eq!(divide(1024, 4096, 3), Connections { clients: 198, others: 99 });
-        assert_eq!(divide(100, 4096, 2), Connections { clients: 16, others: 16 });
-        assert_eq!(divide(1024 * 1024, 4096, 2), Connections { clients: 4096, others: 1024 });
+        for (files, ports, expected) in [
+            (1024, 2, (297, 99)),
+            (1024, 3, (198, 99)),
+            (100, 2, (16, 16)),
+            (16_384, 2, (8304, 1024)),
+            (1024 * 1024, 2, (10_000, 1024)),
+        ] {
+            let Connections { clients, others, .. } = divide(files, 10_000, ports);
+            assert_eq!((clients, others), expected);
+        }
     }
 }

@@ -8,6 +8,7 @@
 )]
 
 mod atomic_reads;
+mod client_limits;
 mod discovery;
 mod failover;
 mod forming;

@@ -17,8 +17,8 @@ use crate::{
     memory::{self, Usage},
     proto::v1 as pb,
     service::{
-        BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS, WATCHES,
-        Write, wrong_answer,
+        BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS, Write,
+        wrong_answer,
     },
     state::{
         Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
@@ -177,7 +177,7 @@ fn fixed(limits: &Limits, info: &LimitsInfo) -> Vec<pb::Limit> {
         ("pipeline_bytes", pipeline::MAX_BYTES as u64),
         ("event_streams", EVENT_STREAMS as u64),
         ("backups", BACKUPS as u64),
-        ("watches", WATCHES as u64),
+        ("watches", limits.watches as u64),
         ("watch_ranges", MAX_WATCHED_RANGES as u64),
         ("watch_history_bytes", info.history_bytes_limit),
         ("claim_ms", MAX_CLAIM_MS),

@@ -3,7 +3,7 @@
 //! cgroup v2 charges the queues of sockets to the process. So they are bounded here, and a full one
 //! counts as memory in use.
 
-use std::{io, sync::atomic::Ordering::Relaxed, task::Poll};
+use std::{io, task::Poll};
 
 use socket2::SockRef;
 use tokio::net::TcpStream;
@@ -72,8 +72,7 @@ impl Connections {
     }
 
     fn bytes(&self) -> u64 {
-        let count = self.lock().connections.len().saturating_sub(self.ending.load(Relaxed));
-        (count * self.idle_bytes) as u64
+        (self.staying() * self.idle_bytes) as u64
     }
 
     /// Closes connections whose memory the node needs by now.

@@ -55,8 +55,8 @@ pub const EVENT_STREAMS: usize = 16;
 /// The most backups that a node makes at once. Each keeps a frozen view of the state, and room on
 /// the disk.
 pub const BACKUPS: usize = 1;
-/// The most ranges of all watches. Each change is compared with every one of them.
-pub const WATCHES: usize = 2048;
+/// The default limit on watches of the smallest nodes.
+const LEAST_WATCHES: usize = 2048;
 
 /// Limits on concurrent work, over all connections.
 ///
@@ -82,6 +82,8 @@ pub struct Limits {
     pub scan_view_bytes: u64,
     /// Open pipelines. Each has up to 8 MiB of operations and about 8 MiB of responses.
     pub pipelines: usize,
+    /// Ranges of all watches. Each change is compared with every one of them.
+    pub watches: usize,
     /// Connections. Beyond it, the one that was still for the longest is closed.
     pub connections: usize,
     /// Concurrent streams of one connection. HTTP/2 makes the client wait. Fifteen sixteenths of
@@ -107,7 +109,8 @@ impl Default for Limits {
             scans: 64,
             scan_view_bytes: 1024 * 1024 * 1024,
             pipelines: 1024,
-            connections: 4096,
+            watches: LEAST_WATCHES,
+            connections: 10_000,
             streams_per_connection: 512,
             connection_age: None,
             unread: Duration::from_secs(30),
@@ -225,7 +228,7 @@ impl Admission {
             pipelines: Counter::new(limits.pipelines),
             events: Counter::new(EVENT_STREAMS),
             backups: Counter::new(BACKUPS),
-            watches: Counter::new(WATCHES),
+            watches: Counter::new(limits.watches),
             work: WorkPool::new(responses.clone(), limits.work_bytes),
             responses,
             messages: Arc::new(SoftLimit::new(limits.answer_bytes / 2)),
@@ -238,7 +241,9 @@ impl Admission {
     /// A place for the client's address, which gets at most three quarters of all requests in
     /// flight.
     pub fn place(&self, connection: &Arc<Connection>) -> Result<AddressPlace> {
-        let share = self.requests.limit - self.requests.limit / 4;
+        // An open watch keeps its place.
+        let places = self.requests.limit + self.watches.limit.saturating_sub(LEAST_WATCHES);
+        let share = places - places / 4;
         connection.take_place(share).ok_or_else(|| {
             self.metrics.refused_at(Limit::InFlightRequests);
             Error::ResourceExhausted(format!(
@@ -485,13 +490,13 @@ mod tests {
     #[test]
     fn an_address_cannot_take_all_scans_pipelines_or_watches() {
         let (admission, metrics) =
-            admission(Limits { scans: 8, pipelines: 8, ..Limits::default() });
+            admission(Limits { scans: 8, pipelines: 8, watches: 8, ..Limits::default() });
         let from = |last: u8| Ctx { from: Some(([10, 0, 0, last], 1).into()), ..Ctx::default() };
         type Take = fn(&Arc<Admission>, Ctx) -> Result<Permit>;
         let takes: [Take; 3] = [
             |admission, ctx| admission.scan(ctx),
             |admission, ctx| admission.pipeline(ctx),
-            |admission, ctx| admission.watch(WATCHES / 8, ctx),
+            |admission, ctx| admission.watch(1, ctx),
         ];
         for take in takes {
             let mut greedy: Vec<_> = (0..6).map(|_| take(&admission, from(1)).unwrap()).collect();
