@@ -13,6 +13,7 @@
 
 mod files;
 mod footprint;
+mod isolation;
 mod stalls;
 
 use std::{
@@ -139,6 +140,7 @@ pub struct Connection {
     /// The bytes that its socket has moved.
     transferred: AtomicUsize,
     held_requests: AtomicUsize,
+    needs: isolation::Needs,
     /// Set while its send queue is full.
     backlog: Mutex<Option<SocketCharge>>,
 }
@@ -239,6 +241,7 @@ impl Connections {
             last_progress: AtomicU64::new(0),
             transferred: AtomicUsize::new(0),
             held_requests: AtomicUsize::new(0),
+            needs: isolation::Needs::default(),
             backlog: Mutex::default(),
         });
         open.connections.insert(id, Arc::clone(&connection));
@@ -444,6 +447,11 @@ impl Connection {
     /// Whether the whole port closes.
     pub(super) fn port_closes(&self) -> bool {
         self.port.closing.is_cancelled()
+    }
+
+    /// Returns once the whole port closes.
+    pub(super) async fn port_closed(&self) {
+        self.port.closing.cancelled().await;
     }
 
     /// Removes the connection from its port. Its socket is closed.

@@ -28,6 +28,9 @@ use super::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection that gives way to another one may take to finish its requests.
 const GIVE_WAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same on a node that is cut off. Its requests end at their deadlines, and a Redis client that
+/// gets no reply may repeat a write.
+const SENT_AWAY_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this time without data, the kernel asks whether the client is still there. Load balancers
 /// forget connections that are silent for longer than some four minutes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
@@ -234,18 +237,29 @@ async fn speak(
             }
         }
     };
-    let patience = if connection.port_closes() { options.drain } else { GIVE_WAY_TIMEOUT };
+    let patience = match connection.port_closes() {
+        true => options.drain,
+        false if connection.is_sent_away() => SENT_AWAY_TIMEOUT,
+        false => GIVE_WAY_TIMEOUT,
+    };
     let deadline = Instant::now() + patience;
     if ended.is_none() {
         protocol.finish(http.as_mut());
-        ended = timeout_at(deadline, http).await.ok();
+        let drained = async {
+            connection.port_closed().await;
+            time::sleep(options.drain).await;
+        };
+        tokio::select! {
+            done = Box::pin(timeout_at(deadline, http)) => ended = done.ok(),
+            () = Box::pin(drained) => {}
+        }
     }
     match ended {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::debug!(%error, "a connection failed"),
         None => connection.log_closing("its requests did not finish in time"),
     }
-    deadline
+    if connection.is_sent_away() { Instant::now() + GIVE_WAY_TIMEOUT } else { deadline }
 }
 
 async fn accept_failed(error: &io::Error) {

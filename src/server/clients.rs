@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join};
 use tokio::{net::TcpListener, sync::watch};
 
 use super::{DRAIN, buffer, files::Connections, security::Security, stopped};
@@ -46,6 +46,8 @@ pub(super) fn serve(
     let admission = Admission::new(&limits, metrics.clone());
     let group = admission.ports.clone();
     group.share_files(share);
+    let view = cluster.clone();
+    let isolation = group.clone().disconnect_while(move || view.is_cut_off());
     let of_redis = api::redis::Deps {
         cache: cache.clone(),
         cluster: cluster.clone(),
@@ -62,7 +64,12 @@ pub(super) fn serve(
     let grpc = api::grpc::serve(grpc, of_grpc, stopped(stop));
     let has_redis = redis.usual.is_some() || redis.cluster.is_some();
     let redis = has_redis.then(|| api::redis::serve(redis, of_redis, stopped(stop)));
-    async move { tokio::join!(grpc, OptionFuture::from(redis)).0 }
+    async move {
+        tokio::select! {
+            (served, _) = join(grpc, OptionFuture::from(redis)) => served,
+            never = isolation => match never {},
+        }
+    }
 }
 
 /// The usual limits, or less on a node with little memory.

@@ -15,6 +15,7 @@ mod forming;
 mod full_disk;
 mod guide;
 mod history;
+mod isolation;
 mod keyspaces;
 mod lag;
 mod levels;

@@ -376,6 +376,7 @@ impl Counted {
         if SERVER_ERRORS.contains(&code) {
             step.fail();
         }
+        method.note_needs(&caller.connection, code, begun);
         if method.counts_at_end() && code == Code::Ok {
             return;
         }

@@ -5,6 +5,8 @@
 //! complete. A test compares the table with the protos.
 
 use hyper::Request;
+use tokio::time::Instant;
+use tonic::Code;
 
 use super::{
     backup,
@@ -12,7 +14,7 @@ use super::{
     dispatch::{Call, Route},
     events, pipeline, scan, watch,
 };
-use crate::net::RequestBody;
+use crate::net::{Connection, RequestBody};
 use crate::observe::{RequestKind, RequestMethod};
 
 /// Who may call a method.
@@ -197,6 +199,21 @@ impl Method {
     /// Whether it only reads or writes data.
     pub(super) fn is_on_data(self) -> bool {
         matches!(self.row().metrics.kind, RequestKind::Read | RequestKind::Write)
+    }
+
+    /// Notes what a call tells about its client, for the case that the node is cut off. Any read
+    /// may be `local`, so only a failure shows that the client needs a quorum.
+    pub(super) fn note_needs(self, connection: &Connection, code: Code, begun: Instant) {
+        let has_failed = matches!(
+            code,
+            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
+        );
+        let is_of_application = !self.needs_admin() && self.row().permit != Permit::None;
+        if self == Self::Watch || has_failed && is_of_application {
+            connection.needs_quorum(|| begun);
+        } else if code == Code::Ok && self.is_on_data() {
+            connection.mark_as_served();
+        }
     }
 
     /// Whether it needs the role of an administrator.

@@ -65,14 +65,18 @@ impl Caller {
         Ctx { timeout, role: self.login.role, from: Some(self.connection.address()) }
     }
 
-    /// Returns once a stream must end, with the reason: the server stops, or the proof that the
-    /// client has shown is gone.
+    /// Returns once a stream must end, with the reason: the server stops or is cut off, or the
+    /// proof that the client has shown is gone.
     pub(super) fn ended(&self) -> BoxFuture<'static, Error> {
         // A child token has a lock that no other stream uses.
         let stopping = self.api.stopping.child_token();
         let term = self.api.access.term(self.login);
+        let connection = Arc::clone(&self.connection);
         async move {
             tokio::select! {
+                () = connection.sent_away() => {
+                    Error::Unavailable("this node has no leader; connect to another one".into())
+                }
                 () = stopping.cancelled() => Error::Shutdown,
                 () = term.over() => Access::gone(),
             }

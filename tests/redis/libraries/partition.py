@@ -53,7 +53,7 @@ class Network:
 
 def assert_is_down(nodes: Nodes, ordinal: int) -> None:
     """Waits until a node sends cluster clients away, and tells others that nothing was applied."""
-    usual, cluster = (Connection(nodes.address, nodes.port(ordinal, kind)) for kind in (3, 4))
+    cluster = Connection(nodes.address, nodes.port(ordinal, 4))
 
     def is_down() -> bool:
         reply = cluster.ask("GET", "key")
@@ -64,5 +64,5 @@ def assert_is_down(nodes: Nodes, ordinal: int) -> None:
     listed = cluster.ask("CLUSTER", "NODES")
     assert b"myself,slave" in listed and listed.count(b"connected") == 3, listed
     for command in ("SET", "unsent", "1"), ("XADD", "unsent", "*", "a", "1"):
-        reply = usual.ask(*command)
+        reply = Connection(nodes.address, nodes.port(ordinal, 3)).ask(*command)
         assert reply.startswith(b"-MASTERDOWN"), (command, reply)

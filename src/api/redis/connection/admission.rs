@@ -1,5 +1,7 @@
 //! What comes before a command: whether the client may run it now, and what it caches of it.
 
+use tokio::time::Instant;
+
 use super::command_timer::count_rejected;
 use crate::{
     api::redis::{
@@ -8,6 +10,7 @@ use crate::{
             transactions::{queue, takes},
         },
         execution::exec::read_keys,
+        node::topology::Port,
         planning::command::{Command, Flag, Run},
         protocol::{arguments::Arguments, errors, reply::Reply, request::bytes_of_copy},
         session::{
@@ -25,6 +28,7 @@ impl Client {
     /// are queued, which their reply says.
     pub(crate) fn admit(&mut self, arguments: &Arguments) -> Result<&'static Command, Reply> {
         let found = self.find(arguments).and_then(|command| {
+            self.note_needs(command);
             self.check_slots(command, arguments)?;
             self.redirect(command, arguments)?;
             self.reserve_memory(command, arguments)?;
@@ -60,6 +64,21 @@ impl Client {
         self.check_subscriber(command)?;
         self.command = command.name;
         Ok(command)
+    }
+
+    /// Notes whether the client must leave a node that is cut off. A client of Redis Cluster finds
+    /// another node by itself, unless it only listens.
+    fn note_needs(&self, command: &Command) {
+        let needs_quorum = match command.run {
+            Run::Subscribe(_) => true,
+            Run::Data(_) | Run::Waiting(_) | Run::Publish(_) | Run::Script(_) => {
+                self.port == Port::Usual
+            }
+            _ => false,
+        };
+        if needs_quorum {
+            self.connection.needs_quorum(Instant::now);
+        }
     }
 
     /// Remembers the keys that a command is about to read, if the client caches them. `command` is

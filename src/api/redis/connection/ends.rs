@@ -26,7 +26,8 @@ pub(crate) enum End {
     /// The client has sent its last command. It has closed its side, has sent QUIT, or has sent
     /// something after which no command can follow.
     Left,
-    /// Its token is no longer valid, the node stops, or another client needs the place.
+    /// Its token is no longer valid, the node stops or is cut off, or another client needs the
+    /// place.
     Dismissed,
     /// CLIENT KILL.
     Killed,

@@ -269,6 +269,7 @@ impl Handler<'_> {
         self.settle().await?;
         self.timer.settled(&self.client);
         self.client.libraries = None;
+        self.connection.set_reads_locally(self.client.has_local_reads());
         if let Err(error) = self.client.settle_reservation() {
             self.dismiss(error.into());
         }

@@ -1,0 +1,95 @@
+//! Disconnects the clients of a node that is cut off from its quorum.
+//!
+//! A load balancer chooses a node only for new connections. So clients would stay on a node that
+//! cannot serve them. Those that need no quorum stay: admins, and readers of `local`.
+
+use std::{
+    convert::Infallible,
+    future::pending,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::{Connection, PortGroup};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// For so many intervals the node must be cut off. After a pause of its own process, it needs a
+/// moment to hear the leader.
+const CONFIRMATIONS: usize = 4;
+/// A new client stays this long. If no node has a quorum, clients must not reconnect in a loop.
+const GRACE: Duration = Duration::from_secs(4);
+
+/// What a connection needs of its node.
+#[derive(Default)]
+pub(super) struct Needs {
+    quorum_since: OnceLock<Instant>,
+    reads_locally: AtomicBool,
+    /// Whether a request on data has succeeded since the node was found to be cut off.
+    is_served: AtomicBool,
+    is_sent_away: AtomicBool,
+}
+
+impl Needs {
+    fn are_unmet(&self) -> bool {
+        self.quorum_since.get().is_some_and(|since| since.elapsed() >= GRACE)
+            && !self.reads_locally.load(Relaxed)
+            && !self.is_served.load(Relaxed)
+    }
+}
+
+impl PortGroup {
+    /// Ends the connections that need a quorum, whenever the node `is_cut_off`.
+    pub async fn disconnect_while(self, is_cut_off: impl Fn() -> bool) -> Infallible {
+        let mut intervals = 0;
+        loop {
+            sleep(INTERVAL).await;
+            intervals = if is_cut_off() { intervals + 1 } else { 0 };
+            for port in self.0.ports().iter().filter(|_| intervals > 0) {
+                for connection in port.lock().connections.values().filter(|one| !one.is_link()) {
+                    let needs = &connection.needs;
+                    if intervals == 1 {
+                        needs.is_served.store(false, Relaxed);
+                    } else if intervals > CONFIRMATIONS && needs.are_unmet() {
+                        needs.is_sent_away.store(true, Relaxed);
+                        connection.end("this node has no leader, so its client should try another");
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Notes that the client needs a quorum. The first call says since when.
+    pub fn needs_quorum(&self, since: impl FnOnce() -> Instant) {
+        self.needs.quorum_since.get_or_init(since);
+    }
+
+    /// Notes whether all reads of the client are `local`.
+    pub fn set_reads_locally(&self, reads_locally: bool) {
+        self.needs.reads_locally.store(reads_locally, Relaxed);
+    }
+
+    /// Notes that a request on data has succeeded.
+    pub fn mark_as_served(&self) {
+        self.needs.is_served.store(true, Relaxed);
+    }
+
+    /// Whether it ends because the node is cut off.
+    pub(in crate::net) fn is_sent_away(&self) -> bool {
+        self.needs.is_sent_away.load(Relaxed)
+    }
+
+    /// Returns once it ends because the node is cut off.
+    pub async fn sent_away(&self) {
+        self.ended().await;
+        if !self.is_sent_away() {
+            pending::<()>().await;
+        }
+    }
+}

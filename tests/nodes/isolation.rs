@@ -1,0 +1,53 @@
+//! A node that is cut off sends away the clients that need a quorum.
+
+use std::time::Duration;
+
+use larder::proto::v1 as pb;
+use tokio::time::timeout;
+
+use crate::harness::{
+    Cluster, Options, PATIENCE, Redis, Rpc, eventually,
+    network::{Network, Way},
+    within,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_admins_and_local_readers_stay_on_an_isolated_node() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 3, ..Options::default() });
+    let network = Network::between(&mut cluster, 1);
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let node = &cluster.nodes[0];
+    let client = async |commands: &[&[&str]]| {
+        eventually("a served client", PATIENCE, async || {
+            let mut redis = Redis::connect(&node.socket(3)).await?;
+            for command in commands {
+                redis.ask(command).await?;
+            }
+            Ok(redis)
+        })
+        .await
+    };
+    let mut local = client(&[&["READONLY"], &["SET", "key", "1"], &["GET", "key"]]).await;
+    let mut admin = client(&[&["CLIENT", "ID"]]).await;
+    let writer = client(&[&["SET", "other", "1"]]).await;
+    let subscriber = client(&[&["SUBSCRIBE", "news"]]).await;
+
+    network.around(0, Way::Cut);
+    let grpc = Rpc::new(vec![node.socket(0)], 0);
+    let get = pb::GetRequest { key: "key".into(), ..Default::default() };
+    eventually("three closed connections", PATIENCE, async || {
+        drop(grpc.cache().get(within(Duration::from_secs(1), get.clone())).await);
+        let closed = std::fs::read_to_string(&node.log)
+            .unwrap()
+            .matches("its client should try another")
+            .count();
+        (closed >= 3).then_some(()).ok_or(format!("{closed} are closed"))
+    })
+    .await;
+    for mut redis in [writer, subscriber] {
+        timeout(PATIENCE, redis.reply()).await.unwrap().unwrap_err();
+    }
+    assert_eq!(local.ask(&["GET", "key"]).await.unwrap(), "1");
+    admin.ask(&["CLIENT", "ID"]).await.unwrap();
+}
