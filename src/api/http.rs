@@ -35,7 +35,7 @@ use crate::{
     net::{self, Connection, Handler, Http1},
     observe::{Exposition, KeyspaceSample, Metrics, ReadCount},
     service::{Access, ClusterView, Heartbeat, ReadinessCheck, Status},
-    state::KeyspaceInfo,
+    state::{KeyspaceInfo, Policy},
     time::Clock,
 };
 
@@ -233,6 +233,8 @@ fn refresh(metrics: &Metrics, status: &Status) {
     metrics.state.cap_bytes.set(status.cap_bytes);
     metrics.state.over_cap_bytes.set(status.over_cap_bytes);
     metrics.disk_bytes.set(status.disk_bytes);
+    metrics.memory_resident_bytes.set(crate::observe::resident_bytes().unwrap_or(0));
+    metrics.memory_limit_bytes.set(crate::memory::watermarks().map_or(0, |marks| marks.limit));
     let waited = crate::memory::waited().as_secs_f64().to_bits();
     metrics.memory_backpressure.inner().store(waited, std::sync::atomic::Ordering::Relaxed);
     metrics.disk_hung_seconds.set(status.disk_hung_ms / 1000);
@@ -247,6 +249,7 @@ fn keyspaces(deps: &Deps) -> Vec<KeyspaceSample> {
             keys: keyspace.keys,
             bytes: keyspace.bytes,
             cap_bytes: keyspace.effective_cap,
+            evicts: keyspace.policy != Policy::NoEviction,
             evictions: keyspace.evictions,
             expirations: keyspace.expirations,
             hits,

@@ -23,6 +23,8 @@ pub struct KeyspaceSample {
     pub bytes: u64,
     /// `larder_keyspace_cap_bytes`: the effective cap, or 0 without one.
     pub cap_bytes: u64,
+    /// `larder_keyspace_evicts`: whether its policy evicts.
+    pub evicts: bool,
     /// `larder_keyspace_evictions_total`
     pub evictions: u64,
     /// `larder_keyspace_expirations_total`
@@ -47,7 +49,7 @@ impl KeyspaceSamples {
 /// A metric's name, help, type and value.
 type Column = (&'static str, &'static str, MetricType, fn(&KeyspaceSample) -> u64);
 
-const COLUMNS: [Column; 7] = [
+const COLUMNS: [Column; 8] = [
     ("keyspace_keys", "Keys in the keyspace", MetricType::Gauge, |k| k.keys),
     (
         "keyspace_bytes",
@@ -60,6 +62,12 @@ const COLUMNS: [Column; 7] = [
         "The effective max memory of the keyspace in bytes; 0: no limit",
         MetricType::Gauge,
         |k| k.cap_bytes,
+    ),
+    (
+        "keyspace_evicts",
+        "0 if the policy of the keyspace is noeviction, else 1",
+        MetricType::Gauge,
+        |k| k.evicts.into(),
     ),
     ("keyspace_evictions", "Keys evicted from the keyspace", MetricType::Counter, |k| k.evictions),
     ("keyspace_expirations", "Keys in the keyspace that expired", MetricType::Counter, |k| {

@@ -1,7 +1,7 @@
 //! The node's metrics, in one registry.
 //!
-//! This file defines every metric name that an operator can put on a dashboard. Counter handles are
-//! resolved once, so counting a request costs an atomic addition and a short lock for the
+//! This module defines every metric name that an operator can put on a dashboard. Counter handles
+//! are resolved once, so counting a request costs an atomic addition and a short lock for the
 //! histogram, without a lookup by label.
 //!
 //! Prometheus computes percentiles from the histograms' buckets. No metric has a key or a client as
@@ -23,12 +23,12 @@ use prometheus_client::{
 };
 
 use super::{
-    Clients, Exposition, KeyspaceSamples, LastHour, LeaseReads, Reads, ShardSamples, Traffic,
-    exposition, tracing,
+    Clients, Exposition, KeyspaceSamples, LastHour, LeaseReads, Reads, RedisTraffic, ShardSamples,
+    Traffic, exposition, redis::redis_traffic, tracing,
 };
 
 /// Buckets of the request histogram, in seconds: from a local read to the longest deadline.
-const REQUEST_SECONDS: [f64; 16] = [
+pub(super) const REQUEST_SECONDS: [f64; 16] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002, 0.003, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0,
     2.5, 10.0,
 ];
@@ -195,9 +195,9 @@ impl Limit {
     }
 }
 
-type Labels = [(&'static str, &'static str); 1];
+pub(super) type Labels = [(&'static str, &'static str); 1];
 type MethodCode = [(&'static str, &'static str); 2];
-type GaugeU64 = Gauge<u64, AtomicU64>;
+pub(super) type GaugeU64 = Gauge<u64, AtomicU64>;
 
 /// Metric handles of one method. The counter of a status code is created at its first use.
 #[derive(Debug)]
@@ -296,35 +296,9 @@ impl LogSync {
     }
 }
 
-/// What the Redis port has served.
-#[derive(Debug, Clone, Default)]
-pub struct RedisTraffic {
-    /// `larder_redis_connections_open`: open connections.
-    pub open: GaugeU64,
-    /// `larder_redis_connections_total`
-    pub connections: Counter,
-    /// `larder_redis_commands_total`
-    pub commands: Counter,
-    /// `larder_redis_errors_total`: error replies.
-    pub errors: Counter,
-    /// `larder_redis_read_bytes_total`
-    pub read_bytes: Counter,
-    /// `larder_redis_written_bytes_total`
-    pub written_bytes: Counter,
-}
-
-impl RedisTraffic {
-    /// Counts an open connection, until the result is dropped.
-    pub fn connected(&self) -> OpenConnection {
-        self.connections.inc();
-        self.open.inc();
-        OpenConnection(self.open.clone())
-    }
-}
-
 /// A counted connection.
 #[derive(Debug)]
-pub struct OpenConnection(GaugeU64);
+pub struct OpenConnection(pub(super) GaugeU64);
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
@@ -372,6 +346,10 @@ pub struct Metrics {
     pub disk_hung_seconds: GaugeU64,
     /// `larder_memory_backpressure_seconds_total`: for how long writes have waited for memory.
     pub memory_backpressure: Counter<f64, AtomicU64>,
+    /// `larder_memory_resident_bytes`
+    pub memory_resident_bytes: GaugeU64,
+    /// `larder_memory_limit_bytes`: 0 without a limit.
+    pub memory_limit_bytes: GaugeU64,
     /// Hits and misses of this node, by keyspace.
     pub reads: Arc<Reads>,
     /// `larder_keyspace_...`: updated before each scrape.
@@ -505,6 +483,16 @@ impl Metrics {
             redis: redis_traffic(&mut registry),
             clock_ahead_ms: clock_ahead(&mut registry),
             memory_backpressure: memory_backpressure(&mut registry),
+            memory_resident_bytes: gauge(
+                &mut registry,
+                "memory_resident_bytes",
+                "The resident memory of the process in bytes",
+            ),
+            memory_limit_bytes: gauge(
+                &mut registry,
+                "memory_limit_bytes",
+                "The memory limit of the process in bytes; 0: no limit",
+            ),
             disk_bytes: gauge(&mut registry, "disk_bytes", "Bytes on disk of log and snapshots"),
             disk_hung_seconds: gauge(
                 &mut registry,
@@ -605,20 +593,7 @@ impl Metrics {
     }
 }
 
-fn redis_traffic(registry: &mut Registry) -> RedisTraffic {
-    let open = GaugeU64::default();
-    registry.register("redis_connections_open", "Open connections to the Redis port", open.clone());
-    RedisTraffic {
-        open,
-        connections: counter(registry, "redis_connections", "Connections to the Redis port"),
-        commands: counter(registry, "redis_commands", "Commands of Redis clients"),
-        errors: counter(registry, "redis_errors", "Error replies to Redis clients"),
-        read_bytes: counter(registry, "redis_read_bytes", "Bytes read from Redis clients"),
-        written_bytes: counter(registry, "redis_written_bytes", "Bytes sent to Redis clients"),
-    }
-}
-
-fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
+pub(super) fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
     let counter = Counter::default();
     registry.register(name, help, counter.clone());
     counter

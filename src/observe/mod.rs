@@ -23,6 +23,7 @@ mod lease_reads;
 mod metrics;
 mod output;
 mod reads;
+mod redis;
 mod shards;
 mod slow_log;
 mod spans;
@@ -38,10 +39,11 @@ pub use last_hour::{
 };
 pub use lease_reads::{LeaseRead, LeaseReads};
 pub use metrics::{
-    Denial, Limit, LogSync, Metrics, OpenConnection, RaftGauges, RedisTraffic, RequestKind,
-    RequestMethod, SnapshotKind, StateGauges,
+    Denial, Limit, LogSync, Metrics, OpenConnection, RaftGauges, RequestKind, RequestMethod,
+    SnapshotKind, StateGauges,
 };
 pub use reads::{ReadCount, Reads};
+pub use redis::RedisTraffic;
 pub use shards::{MoveSample, ShardSamples, ShardsSample};
 pub use slow_log::{SlowEntry, SlowLog, SlowRequest};
 pub use spans::{Parents, Step, step};

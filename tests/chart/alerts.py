@@ -30,6 +30,11 @@ ANSWERED = 'larder_requests_total{method="Set",code="OK",' + NODE
 FAILED = 'larder_requests_total{method="Set",code="UNAVAILABLE",' + NODE
 DISK_FULL = 'larder_requests_total{method="Set",code="RESOURCE_EXHAUSTED",' + NODE
 CAP_REACHED = 'larder_limit_refusals_total{limit="cap_bytes",' + NODE
+COMMANDS = "larder_redis_commands_total{" + NODE
+NO_QUORUM = 'larder_redis_failures_total{code="MASTERDOWN",' + NODE
+USED = 'larder_keyspace_bytes{keyspace="jobs",' + NODE
+MAX_MEMORY = 'larder_keyspace_cap_bytes{keyspace="jobs",' + NODE
+EVICTS = 'larder_keyspace_evicts{keyspace="jobs",' + NODE
 STRANGER = 'larder_peer_refused_total{reason="CLUSTER_MISMATCH",' + NODE
 DAYS_LEFT = "larder_certificate_days_left{" + NODE
 FAST_SYNCS = 'larder_log_sync_seconds_bucket{le="0.1",' + NODE
@@ -55,6 +60,10 @@ HEALTHY = {
     **each(ANSWERED, "0+600x60"),
     **each(FAILED, "0x60"),
     **each(CAP_REACHED, "0x60"),
+    **each(COMMANDS, "0+600x60"),
+    **each(USED, "90x60"),
+    **each(MAX_MEMORY, "100x60"),
+    **each(EVICTS, "1x60"),
     **each(DAYS_LEFT, "365x60"),
     **each(FAST_SYNCS, "0+600x60"),
     **each(SLOW_SYNCS, "0+600x60"),
@@ -116,6 +125,11 @@ CASES = {
     "one write was too much": (each(CAP_REACHED, "0x20 1x40", [0]), []),
     "many requests fail": (each(FAILED, "0x20 0+60x40"), ["LarderErrors"]),
     "few requests fail": (each(FAILED, "0x20 0+6x40"), []),
+    "many Redis commands fail": (each(NO_QUORUM, "0x20 0+60x40"), ["LarderRedisErrors"]),
+    "few Redis commands fail": (each(NO_QUORUM, "0x20 0+6x40"), []),
+    "a noeviction keyspace fills up": (each(EVICTS, "0x60"), ["LarderKeyspaceFillsUp"]),
+    "a noeviction keyspace has room": (each(EVICTS, "0x60") | each(USED, "80x60"), []),
+    "a noeviction keyspace has no limit": (each(EVICTS, "0x60") | each(MAX_MEMORY, "0x60"), []),
     "a copied volume": (each(STRANGER, "0+6x60", [1]), ["LarderPeersRefused"]),
     "backups succeed": (
         {CREATED: "1x300", SUSPENDED: "0x300", DUE: "_x5 300x295", BACKED_UP: "_x6 310x294"},

@@ -1444,7 +1444,7 @@ def domain(render):
 
 def metric_names():
     """Every metric name in src/observe: written out, or registered without prefix."""
-    files = [REPOSITORY / "src/observe" / name for name in ("metrics.rs", "shards.rs")]
+    files = (REPOSITORY / "src/observe").glob("*.rs")
     source = "".join(file.read_text() for file in files)
     registered = re.findall(r'(?:registry,|register\()\s*"([a-z_]+)"', source)
     return set(re.findall(r"\blarder_[a-z_]+", source)) | {f"larder_{n}_total" for n in registered}

@@ -160,6 +160,24 @@ spec:
             runbook_url: {{ print $runbook "#lardererrors" | quote }}
             summary: More than 5 % of the gRPC requests fail
             description: larder_requests_total shows the methods and codes.
+        - alert: LarderRedisErrors
+          expr: sum(rate(larder_redis_failures_total{{ printf "{%s}" $pods }}[{{ $window }}s])) / sum(rate(larder_redis_commands_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0.05
+          for: {{ $window }}s
+          labels:
+            severity: warning{{ $label }}
+          annotations:
+            runbook_url: {{ print $runbook "#larderrediserrors" | quote }}
+            summary: More than 5 % of the Redis commands fail
+            description: larder_redis_failures_total shows the codes.
+        - alert: LarderKeyspaceFillsUp
+          expr: max by (keyspace) (larder_keyspace_bytes{{ printf "{%s}" $pods }} / (larder_keyspace_cap_bytes{{ printf "{%s}" $pods }} > 0) and larder_keyspace_evicts{{ printf "{%s}" $pods }} == 0) > 0.85
+          for: {{ $long }}s
+          labels:
+            severity: warning{{ $label }}
+          annotations:
+            runbook_url: {{ print $runbook "#larderkeyspacefillsup" | quote }}
+            summary: '{{ `Keyspace {{ $labels.keyspace }} has less than 15 % of its max memory left` }}'
+            description: Its policy is noeviction, so it refuses writes once it is full.
         - alert: LarderPeersRefused
           expr: sum by (reason) (increase(larder_peer_refused_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
           for: {{ mul 3 $window }}s

@@ -1,4 +1,4 @@
-//! Counts and times the commands of a connection, for `INFO commandstats` and the slow log.
+//! Counts and times the commands of a connection, for metrics, `INFO` and the slow log.
 //!
 //! A command's time includes its wait for the quorum. Commands that run together, as those of a
 //! pipeline do, each get the time of all. So the clock is read twice for each group.
@@ -12,11 +12,11 @@ use crate::{
     api::redis::{
         commands::table::{self, FAMILIES},
         node::command_stats::{CommandStats, Name, Sums},
-        planning::command::{Command, Flag},
+        planning::command::{Command, Flag, Run},
         protocol::arguments::Arguments,
         session::{client::Client, monitoring::redacted},
     },
-    observe::SlowRequest,
+    observe::{RequestKind, SlowRequest},
 };
 
 /// The most commands of a group in the slow log. A long pipeline would push out all others, and
@@ -35,6 +35,16 @@ fn name_of(command: &Command, arguments: &Arguments) -> Name {
         arguments.get(1).is_some_and(|given| given.eq_ignore_ascii_case(name.as_bytes()))
     };
     (command.name, subcommands(command).find(is_given).unwrap_or_default())
+}
+
+/// A transaction usually writes.
+fn kind_of(command: &Command) -> RequestKind {
+    match command.run {
+        Run::Exec => RequestKind::Write,
+        _ if command.may_write() => RequestKind::Write,
+        Run::Data(_) | Run::Waiting(_) | Run::Script(_) => RequestKind::Read,
+        _ => RequestKind::Other,
+    }
 }
 
 /// The names of all commands and subcommands.
@@ -77,6 +87,8 @@ pub(crate) struct CommandTimer {
     took: Duration,
     slow_of_group: usize,
     sums: Sums,
+    /// The kind of the commands in `sums`, and the duration of each.
+    summed: Option<(RequestKind, Duration)>,
 }
 
 impl CommandTimer {
@@ -122,9 +134,11 @@ impl CommandTimer {
         // The names are those of the table, so their addresses tell. Comparing their bytes would
         // take 3 % of a pipelined GET.
         let is_same = |one: &str, other: &str| std::ptr::eq(one, other);
-        if !(is_same(name.0, self.sums.name.0) && is_same(name.1, self.sums.name.1)) {
+        if !(is_same(name.0, self.sums.name.0) && is_same(name.1, self.sums.name.1))
+            || self.summed.is_none_or(|(_, took)| took != self.took)
+        {
             self.flush(client);
-            self.sums.name = name;
+            (self.sums.name, self.summed) = (name, Some((kind_of(command), self.took)));
         }
         self.sums.calls += 1;
         self.sums.micros += self.took.as_micros() as u64;
@@ -147,7 +161,8 @@ impl CommandTimer {
 
     /// Adds the calls so far to the node's counters.
     pub(crate) fn flush(&mut self, client: &Client) {
-        if self.sums.calls > 0 {
+        if let Some((kind, took)) = self.summed.take() {
+            client.node.metrics.redis.observe(kind, took, self.sums.calls);
             client.node.command_stats.add(std::mem::take(&mut self.sums));
         }
     }

@@ -57,8 +57,10 @@ impl Handler<'_> {
 
     pub(super) fn reply(&mut self, reply: Reply) {
         let is_error = reply.is_error();
-        if is_error {
-            self.node.metrics.redis.errors.inc();
+        match &reply {
+            Reply::Error(text) => self.node.metrics.redis.error(text.as_bytes()),
+            Reply::Encoded(line) if is_error => self.node.metrics.redis.error(&line[1..]),
+            _ => {}
         }
         // Messages also come while replies are off.
         if !matches!(reply, Reply::Push(_)) {
