@@ -3,10 +3,10 @@
 
 mod clients;
 
-use std::{fs, net::SocketAddrV4, time::Duration};
+use std::{fs, net::SocketAddrV4, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::{task::JoinSet, time::interval};
+use tokio::{sync::Barrier, task::JoinSet, time::interval};
 
 use self::clients::{Kind, LARGE_KEYS, Manner, SMALL_KEYS};
 use super::{
@@ -38,6 +38,8 @@ impl Crowd {
                 }
             }
         }
+        // In a spread keyspace, the present keys of a watch must be in one hash slot.
+        all.retain(|crowd| crowd.kind != Kind::Watch || crowd.shards == 1);
         all
     }
 
@@ -52,6 +54,7 @@ impl Crowd {
         matches!(
             (self.kind, self.manner, self.count, self.shards),
             (RedisMset | GrpcPing | Pipeline | SharedPipelines | Watch, Prompt, 17.., 1)
+                | (SlotWatch, Prompt, 17.., 2)
                 | (RedisBulkLoad, Prompt, 2.., 1)
                 | (RedisHugeMget, Stalled, 1, 1)
                 | (RedisMget, Stalled, 17.., _)
@@ -70,8 +73,10 @@ impl Crowd {
         fill(&all).await;
 
         let (node, mut clients) = (all.node(0), JoinSet::new());
+        let together = Arc::new(Barrier::new(self.count));
         for number in 0..self.count {
-            clients.spawn(self.kind.run(self.manner, number, only(node), node.socket(3)));
+            let together = Arc::clone(&together);
+            clients.spawn(self.kind.run(self.manner, number, only(node), node.socket(3), together));
         }
         let (mut samples, mut most, mut idle, mut done) = (interval(SAMPLE), 0, 0, Vec::new());
         while idle < IDLE_SAMPLES && !all.shards[0].nodes[0].ended() {
@@ -100,7 +105,10 @@ async fn fill(all: &Installation) {
         client.batch(sets.collect(), PATIENCE).await.unwrap();
     }
     for n in 0..LARGE_KEYS {
-        client.batch(vec![set("", format!("large-{n}"), large.clone())], PATIENCE).await.unwrap();
+        client
+            .batch(vec![set("", format!("{{{n}}}large"), large.clone())], PATIENCE)
+            .await
+            .unwrap();
     }
 }
 

@@ -6,15 +6,15 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use futures::StreamExt;
 use tokio::time::{Instant, sleep};
-use tonic::{Request, Streaming};
+use tonic::Request;
 
 use super::{
     context::Api,
     elsewhere::{RETRY_PAUSE, failure},
     methods::Method,
     paced::{Caller, Paced},
+    remote_stream::RemoteStream,
     streams::{AnswerStream, Answers},
 };
 use crate::{
@@ -154,7 +154,7 @@ fn keep_moving() -> Error {
 /// The backup of one shard.
 enum OfShard {
     Own(RunningBackup),
-    Other(u32, Box<Streaming<pb::BackupResponse>>),
+    Other(u32, Box<RemoteStream<pb::BackupResponse>>),
 }
 
 impl OfShard {
@@ -175,8 +175,7 @@ impl OfShard {
         match self {
             Self::Own(backup) => backup.next().await,
             Self::Other(shard, stream) => {
-                let next =
-                    stream.next().await.transpose().map_err(|status| failure(*shard, &status))?;
+                let next = stream.message().await.map_err(|status| failure(*shard, &status))?;
                 Ok(next.map(|response| response.data))
             }
         }

@@ -233,6 +233,9 @@ impl Route {
         S: Stream<Item = Result<A, Status>> + Send + 'static,
     {
         let caller = &self.caller;
+        if caller.is_node() {
+            caller.connection.mark_as_link();
+        }
         let placed = caller
             .authorize(method)
             .and_then(|()| check_encoding(request.headers()))

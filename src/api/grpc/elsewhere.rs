@@ -7,19 +7,12 @@ use std::{str::FromStr, time::Duration};
 use futures::{StreamExt, stream::unfold};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{
-    Code, Request, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery,
-    metadata::MetadataMap,
-};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Status, metadata::MetadataMap};
 
-use super::{
-    context::Api,
-    paced::{Caller, Paced},
-    streams::AnswerStream,
-};
+use super::{context::Api, paced::Caller, remote_stream::RemoteStream, streams::AnswerStream};
 use crate::{
     error::{Error, Rejection, Result},
+    memory,
     proto::v1 as pb,
     service::{Ctx, KeyspaceName, Permit, RoleId},
     state::WatchedRange,
@@ -32,6 +25,8 @@ pub(super) const SHARD_HEADER: &str = "larder-for-shard";
 pub(super) const CLUSTER_HEADER: &str = "larder-for-cluster";
 /// The header that names the partitions which such a call is for.
 const PARTITIONS_HEADER: &str = "larder-partitions";
+/// With less free memory, streams get narrow windows. The wide ones of all scans take half of it.
+const WIDE_MARGIN: u64 = 128 << 20;
 /// The pause before another attempt.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -85,26 +80,25 @@ impl Api {
         request: &Q,
         partitions: Option<String>,
         ctx: Ctx,
-    ) -> Result<Streaming<Q::Answer>, Status> {
+    ) -> Result<RemoteStream<Q::Answer>, Status> {
         let shards =
             self.frontend.shards().ok_or_else(|| Status::unavailable("the shard is unknown"))?;
-        let channel =
-            shards.channel(shard).map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut request = Request::new(request.clone());
-        request.metadata_mut().insert(SHARD_HEADER, shard.into());
+        // Watches are many, and last. A scan is faster with a wide window.
+        let is_narrow = memory::watermarks().is_some()
+            && (Q::PATH == pb::WatchRequest::PATH || !memory::has_room_for(WIDE_MARGIN));
+        let channel = shards
+            .channel(shard, is_narrow)
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut headers = MetadataMap::new();
+        headers.insert(SHARD_HEADER, shard.into());
         if let Some(cluster) = shards.admitted(shard).and_then(|id| id.to_string().parse().ok()) {
-            request.metadata_mut().insert(CLUSTER_HEADER, cluster);
+            headers.insert(CLUSTER_HEADER, cluster);
         }
         if let Some(text) = partitions {
             let text = text.parse().map_err(|_| Status::unavailable("a header is not ASCII"))?;
-            request.metadata_mut().insert(PARTITIONS_HEADER, text);
+            headers.insert(PARTITIONS_HEADER, text);
         }
-        let open = async {
-            let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            let path = PathAndQuery::from_static(Q::PATH);
-            Ok(grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner())
-        };
+        let open = RemoteStream::open(channel, Q::PATH, headers.into_headers(), request);
         let late = |_| Status::unavailable("the shard is unreachable");
         timeout(ctx.timeout, open).await.map_err(late)?
     }
@@ -134,7 +128,7 @@ impl Caller {
         (keyspace, keys): (&KeyspaceName, &WatchedRange),
         permit: impl FnOnce() -> Result<Permit>,
         ctx: Ctx,
-    ) -> Result<Option<Paced<AnswerStream<Q::Answer>, Q::Answer>>> {
+    ) -> Result<Option<AnswerStream<Q::Answer>>> {
         if self.is_node() {
             return Err(Rejection::Elsewhere { shard }.into());
         }
@@ -151,16 +145,20 @@ impl Caller {
             }
             opened => opened,
         };
-        let (api, range) = (self.api.clone(), (keyspace.clone(), keys.clone()));
+        let (caller, range) = (self.clone(), (keyspace.clone(), keys.clone()));
         let answers =
-            unfold(Some((stream, self.ended(), api, range, permit)), move |state| async move {
-                let (stream, mut ended, api, range, permit) = state?;
+            unfold(Some((stream, self.ended(), caller, range, permit)), move |state| async move {
+                let (stream, mut ended, caller, range, permit) = state?;
                 let mut stream = match stream {
                     Ok(stream) => stream,
                     Err(status) => return Some((Err(status), None)),
                 };
+                let Self { api, connection, permits, .. } = &caller;
+                let admit = |bytes| async move {
+                    permits.keep(api.admission.relayed.reserve(bytes, Some(connection)).await);
+                };
                 let next = tokio::select! {
-                    next = stream.next() => next?,
+                    next = stream.message_after(admit) => next.transpose()?,
                     error = &mut ended => Err(api.status(&error)),
                 };
                 // The caller may have lost its rights since.
@@ -171,7 +169,10 @@ impl Caller {
                         *header = header
                             .take()
                             .and_then(|of| api.header(of.revision, UnixMillis(of.clock_ms)));
-                        return Some((Ok(answer), Some((Ok(stream), ended, api, range, permit))));
+                        return Some((
+                            Ok(answer),
+                            Some((Ok(stream), ended, caller, range, permit)),
+                        ));
                     }
                     (Err(status), _) if has_details(&status) => status,
                     (Err(status), _) => api.status(&failure(shard, &status)),
@@ -179,6 +180,6 @@ impl Caller {
                 };
                 Some((Err(status), None))
             });
-        Ok(Some(self.pace(answers.boxed())))
+        Ok(Some(answers.boxed()))
     }
 }

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Streaming;
 
 use super::{
     context::Api,
     convert::ScanRequest,
     elsewhere::{RETRY_PAUSE, failure},
     page_token::PageToken,
+    remote_stream::RemoteStream,
     scan::{Chunks, needs_elements},
     streams::Answers,
 };
@@ -69,7 +69,7 @@ struct Piece {
 
 enum Source {
     Own(Box<Chunks>),
-    Other(u32, Box<Streaming<pb::ScanResponse>>),
+    Other(u32, Box<RemoteStream<pb::ScanResponse>>),
 }
 
 impl MergedScan {
@@ -301,7 +301,7 @@ impl Piece {
 
 async fn receive(
     shard: u32,
-    stream: &mut Streaming<pb::ScanResponse>,
+    stream: &mut RemoteStream<pb::ScanResponse>,
     ctx: Ctx,
 ) -> Result<pb::ScanResponse> {
     let next = timeout(ctx.timeout, stream.message()).await;

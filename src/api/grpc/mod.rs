@@ -41,6 +41,7 @@ mod paced;
 mod page_token;
 mod parts;
 mod pipeline;
+mod remote_stream;
 mod requests;
 mod rights;
 mod scan;

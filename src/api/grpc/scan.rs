@@ -43,8 +43,7 @@ pub(super) async fn start(caller: Caller, request: Request<pb::ScanRequest>) -> 
             let (permit, left) = (|| api.admission.scan(ctx), ctx.remaining(begun));
             let keys = (&scan.keyspace, &scan.keys());
             let stream = caller.forward(shard, &request, keys, permit, left).await?;
-            let stream = stream.inspect(|_| api.count(Method::Scan, Code::Ok, begun));
-            Ok(stream.map(StreamExt::boxed))
+            Ok(stream.inspect(|_| api.count(Method::Scan, Code::Ok, begun)))
         }
     )
 }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Request;
@@ -43,8 +42,7 @@ pub(super) async fn start(
         shard if request.present && !request.ranges.is_empty() => {
             let WatchRange { keyspace, keys } = range(request.ranges[0].clone())?;
             let (permit, left) = (|| caller.api.admission.watch(1, ctx), ctx.remaining(begun));
-            let stream = caller.forward(shard, &request, (&keyspace, &keys), permit, left).await?;
-            Ok(stream.map(StreamExt::boxed))
+            caller.forward(shard, &request, (&keyspace, &keys), permit, left).await
         }
     )
 }

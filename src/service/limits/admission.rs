@@ -135,6 +135,9 @@ pub struct Admission {
     pub request_bytes: RequestBudget,
     /// For responses that clients have not read.
     pub responses: ResponseBudget,
+    /// The same for the streams of other shards. With one budget for both, two nodes that relay
+    /// each other's streams could deadlock.
+    pub relayed: ResponseBudget,
     /// For messages that subscribers have not read.
     pub messages: Arc<SoftLimit>,
     /// For keys that clients cache.
@@ -231,6 +234,7 @@ impl Admission {
             watches: Counter::new(limits.watches),
             work: WorkPool::new(responses.clone(), limits.work_bytes),
             responses,
+            relayed: ResponseBudget::new(limits.answer_bytes / 2),
             messages: Arc::new(SoftLimit::new(limits.answer_bytes / 2)),
             tracked_keys: Arc::new(SoftLimit::new(limits.answer_bytes / 2)),
             invalidations: Arc::new(SoftLimit::new(limits.answer_bytes / 8)),

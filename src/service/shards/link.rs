@@ -51,6 +51,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 /// What a stream may bring before it is read. The connection's window is never the limit, so a
 /// scan that nobody reads delays no other stream.
 const WINDOW_BYTES: (u32, u32) = (1024 * 1024, i32::MAX as u32);
+const NARROW_WINDOW_BYTES: u32 = 65_535;
 /// Calls are refused while so many bytes wait for the node.
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 /// The most time by which the node answers before its caller gives up.
@@ -81,6 +82,8 @@ pub(super) struct Link {
     /// Its client address.
     pub(super) address: String,
     pub(super) channel: Channel,
+    /// A second connection, whose streams buffer little.
+    pub(super) narrow: Channel,
     /// Where its shard has seen it last. Its name may lead to an earlier address.
     pub(super) seen: Arc<Mutex<Option<IpAddr>>>,
     open: Mutex<Option<Arc<OpenLink>>>,
@@ -151,16 +154,21 @@ impl Link {
     pub(super) fn new(address: &str, to: Connector) -> Option<Self> {
         let seen = Arc::<Mutex<Option<IpAddr>>>::default();
         let where_seen = Arc::clone(&seen);
-        let channel = Endpoint::from_shared(format!("http://{address}"))
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .ok()?
             .http2_keep_alive_interval(KEEPALIVE.0)
             .keep_alive_timeout(KEEPALIVE.1)
-            .initial_stream_window_size(WINDOW_BYTES.0)
-            .initial_connection_window_size(WINDOW_BYTES.1)
-            .connect_with_connector_lazy(to.or_where_seen(move || *where_seen.lock()));
+            .initial_connection_window_size(WINDOW_BYTES.1);
+        let to = to.or_where_seen(move || *where_seen.lock());
+        let [channel, narrow] = [WINDOW_BYTES.0, NARROW_WINDOW_BYTES].map(|bytes| {
+            endpoint
+                .clone()
+                .initial_stream_window_size(bytes)
+                .connect_with_connector_lazy(to.clone())
+        });
         let (open, opening, failed_at) = Default::default();
         let (address, made_at) = (address.to_owned(), Instant::now());
-        Some(Self { address, channel, seen, open, opening, failed_at, made_at })
+        Some(Self { address, channel, narrow, seen, open, opening, failed_at, made_at })
     }
 
     /// Lets callers prefer other nodes for a while.

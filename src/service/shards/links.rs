@@ -141,8 +141,9 @@ impl Shards {
     ///
     /// # Errors
     /// `Unavailable` if this node knows none.
-    pub fn channel(&self, shard: u32) -> Result<Channel> {
-        Ok(self.best_link(shard)?.0.channel.clone())
+    pub fn channel(&self, shard: u32, is_narrow: bool) -> Result<Channel> {
+        let link = self.best_link(shard)?.0;
+        Ok(if is_narrow { link.narrow.clone() } else { link.channel.clone() })
     }
 
     pub(super) fn addressed(&self, shard: u32, request: Request) -> Call {

@@ -1,6 +1,9 @@
 //! The clients of a crowd. Each has its own connection, which stays open after its requests.
 
-use std::{any::Any, sync::LazyLock};
+use std::{
+    any::Any,
+    sync::{Arc, LazyLock},
+};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -10,7 +13,8 @@ use pb::{pipeline_request::Operation, pipeline_response::Result as Outcome};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
-    sync::Semaphore,
+    sync::{Barrier, Semaphore},
+    time::timeout,
 };
 
 use crate::{
@@ -53,6 +57,12 @@ pub enum Kind {
     SharedPipelines,
     /// It begins with 4 MB of present keys.
     Watch,
+    /// It watches a value of 1 MB, which may be on another shard.
+    SlotWatch,
+    /// A scan of 4 MB.
+    Scan,
+    /// It gets two messages of 200 kB.
+    Subscriber,
 }
 
 /// Keeps a connection open.
@@ -60,7 +70,7 @@ type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 11] = [
+    pub const ALL: [(Self, usize); 14] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisMset, 128),
@@ -72,9 +82,19 @@ impl Kind {
         (Self::Pipeline, 256),
         (Self::SharedPipelines, 20),
         (Self::Watch, 100),
+        (Self::SlotWatch, 400),
+        (Self::Scan, 48),
+        (Self::Subscriber, 900),
     ];
 
-    pub async fn run(self, manner: Manner, number: usize, grpc: Rpc, port: String) -> Result<Open> {
+    pub async fn run(
+        self,
+        manner: Manner,
+        number: usize,
+        grpc: Rpc,
+        port: String,
+        together: Arc<Barrier>,
+    ) -> Result<Open> {
         let mset = |sizes: &[usize]| {
             let pairs = sizes.iter().enumerate();
             command(
@@ -110,7 +130,15 @@ impl Kind {
             Self::SharedPipelines => {
                 Ok(Box::new(try_join_all((0..8).map(|n| pipeline(&grpc, n, manner))).await?))
             }
-            Self::Watch => watch(&grpc, manner).await,
+            Self::Watch => watch(&grpc, "small-00".into(), manner).await,
+            Self::SlotWatch => watch(&grpc, set(number).key, manner).await,
+            Self::Scan => {
+                let request = pb::ScanRequest { prefix: "small-00".into(), ..Default::default() };
+                let mut chunks = grpc.cache().scan(within(PATIENCE, request)).await?.into_inner();
+                while manner == Manner::Prompt && chunks.message().await?.is_some() {}
+                Ok(Box::new(chunks))
+            }
+            Self::Subscriber => subscriber(&port, &together, manner).await,
         }
     }
 }
@@ -129,7 +157,37 @@ async fn redis(port: &str, mut request: Vec<u8>, commands: usize, manner: Manner
         request.pop();
     }
     stream.write_all(&request).await?;
-    let mut replies = if manner == Manner::Prompt { commands } else { 0 };
+    if manner == Manner::Prompt {
+        read_replies(&mut stream, commands, is_write).await?;
+    }
+    Ok(Box::new(stream))
+}
+
+async fn subscriber(port: &str, together: &Barrier, manner: Manner) -> Result<Open> {
+    let subscribed = async {
+        let _start = STARTS.acquire().await;
+        let mut stream = BufReader::new(TcpStream::connect(port).await?);
+        stream.write_all(&command("SUBSCRIBE", ["news".into()])).await?;
+        read_replies(&mut stream, 1, true).await.map(|()| stream)
+    };
+    let stream = subscribed.await;
+    if together.wait().await.is_leader() {
+        let publish = command("PUBLISH", ["news".into(), LARGE.slice(..200_000)]);
+        let port = port.to_owned();
+        tokio::spawn(async move { redis(&port, publish.repeat(2), 2, Manner::Prompt).await });
+    }
+    let mut stream = stream?;
+    if manner == Manner::Prompt {
+        timeout(PATIENCE, read_replies(&mut stream, 2, true)).await??;
+    }
+    Ok(Box::new(stream))
+}
+
+async fn read_replies(
+    stream: &mut BufReader<TcpStream>,
+    mut replies: usize,
+    must_succeed: bool,
+) -> Result<()> {
     while replies > 0 {
         let mut line = String::new();
         ensure!(stream.read_line(&mut line).await? > 0, "the node has closed the connection");
@@ -138,11 +196,11 @@ async fn redis(port: &str, mut request: Vec<u8>, commands: usize, manner: Manner
             ("*", Ok(count)) => replies += count,
             ("$", Ok(bytes)) => drop(stream.read_exact(&mut vec![0; bytes + 2]).await?),
             // A long read has a deadline.
-            _ => ensure!(mark != "-" || !is_write, "{line}"),
+            _ => ensure!(mark != "-" || !must_succeed, "{line}"),
         }
         replies -= 1;
     }
-    Ok(Box::new(stream))
+    Ok(())
 }
 
 fn get(key: Bytes) -> pb::GetRequest {
@@ -150,7 +208,7 @@ fn get(key: Bytes) -> pb::GetRequest {
 }
 
 fn set(number: usize) -> pb::SetRequest {
-    let key = format!("large-{}", number % LARGE_KEYS).into();
+    let key = format!("{{{}}}large", number % LARGE_KEYS).into();
     pb::SetRequest { key, value: LARGE.clone(), ..Default::default() }
 }
 
@@ -170,9 +228,9 @@ async fn pipeline(grpc: &Rpc, number: usize, manner: Manner) -> Result<Open> {
     Ok(Box::new(responses))
 }
 
-async fn watch(grpc: &Rpc, manner: Manner) -> Result<Open> {
+async fn watch(grpc: &Rpc, prefix: Bytes, manner: Manner) -> Result<Open> {
     let _start = STARTS.acquire().await;
-    let ranges = vec![pb::WatchRange { prefix: "small-00".into(), ..Default::default() }];
+    let ranges = vec![pb::WatchRange { prefix, ..Default::default() }];
     let request = pb::WatchRequest { ranges, present: true, ..Default::default() };
     let mut changes = grpc.cache().watch(request).await?.into_inner();
     while manner == Manner::Prompt
