@@ -102,7 +102,8 @@ pub async fn serve<P: Protocol>(
     while tasks.join_next().await.is_some() {}
 }
 
-/// Speaks the port's protocol on a connection, and closes it.
+/// Speaks the port's protocol on a connection, and closes it. What happens only once is boxed,
+/// because an idle connection keeps the size of this future.
 async fn serve_connection<P: Protocol>(
     stream: TcpStream,
     protocol: &P,
@@ -125,13 +126,13 @@ async fn serve_connection<P: Protocol>(
             let deadline = speak(open.stream, protocol, connection, options).await;
             open.is_done = true;
             drop(open);
-            linger::close(stream, deadline).await;
+            Box::pin(linger::close(stream, deadline)).await;
         }
         Err(Refused::NeedsTls(mut stream)) => {
             tracing::debug!(address = %connection.address(), "refused a connection without TLS");
             // A client that does not read this sees the end of the connection.
             let _ = stream.write_all(protocol.needs_tls()).await;
-            linger::close(stream, Instant::now() + GIVE_WAY_TIMEOUT).await;
+            Box::pin(linger::close(stream, Instant::now() + GIVE_WAY_TIMEOUT)).await;
         }
         Err(Refused::Failed(why)) => {
             tracing::debug!(address = %connection.address(), "refused a connection: {why}");
@@ -199,7 +200,7 @@ async fn begin(
     }
     match &options.tls {
         Some(tls) if PortTls::is_spoken(first[0]) => {
-            let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
+            let stream = Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await??;
             connection.uses_tls(tls::names(&stream), tls.is_of_node(&stream));
             Ok(stream)
         }

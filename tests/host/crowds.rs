@@ -53,8 +53,12 @@ impl Crowd {
         use {Kind::*, Manner::*};
         matches!(
             (self.kind, self.manner, self.count, self.shards),
-            (RedisMset | GrpcPing | Pipeline | SharedPipelines | Watch, Prompt, 17.., 1)
-                | (SlotWatch, Prompt, 17.., 2)
+            (
+                RedisMset | Subscriber | GrpcPing | Pipeline | SharedPipelines | Watch,
+                Prompt,
+                17..,
+                1
+            ) | (SlotWatch, Prompt, 17.., 2)
                 | (RedisBulkLoad, Prompt, 2.., 1)
                 | (RedisHugeMget, Stalled, 1, 1)
                 | (RedisMget, Stalled, 17.., _)

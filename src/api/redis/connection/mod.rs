@@ -37,7 +37,7 @@ use self::{
     command_timer::CommandTimer,
     ends::End,
     pipeline::Pipeline,
-    wire::{ARRIVAL_TIMEOUT, FEW_BYTES, IDLE_BYTES, Wire},
+    wire::{ARRIVAL_TIMEOUT, IDLE_BYTES, Wire},
 };
 use super::{
     execution::remote::queue::BatchQueue,
@@ -186,11 +186,13 @@ impl Handler<'_> {
                 Some(end) = ended.next() => return Err(end),
             };
             // A message that was published before a command comes before its reply.
-            let messages = inbox.map(|inbox| inbox.take(FEW_BYTES)).unwrap_or_default();
-            messages.into_iter().for_each(|message| self.reply(message.into()));
+            if let Some(inbox) = inbox {
+                Box::pin(self.write_messages(&inbox)).await?;
+            }
             self.invalidate();
             if has_sent {
-                self.run_traced().await?;
+                // Boxed, so that an idle connection does not keep its size.
+                Box::pin(self.run_traced()).await?;
                 due = self.is_in_request().then(|| Instant::now() + ARRIVAL_TIMEOUT);
                 // The client's own writes are among them.
                 self.invalidate();

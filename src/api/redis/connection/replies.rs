@@ -7,7 +7,10 @@ use super::{
     wire::{FEW_BYTES, IDLE_BYTES},
 };
 use crate::{
-    api::redis::protocol::reply::Reply,
+    api::redis::{
+        node::messages::inbox::{AwaitGuard, Inbox},
+        protocol::reply::Reply,
+    },
     memory,
     service::{WorkBudget, offload},
 };
@@ -52,6 +55,15 @@ impl Handler<'_> {
         }
         offload(bytes, || self.reply(reply));
         self.wire.keep_room(permit);
+        Ok(())
+    }
+
+    /// Writes messages, once the node has room for them. Otherwise, one large message would fill
+    /// the send queues of all subscribers at once.
+    pub(super) async fn write_messages(&mut self, inbox: &Inbox) -> Result<(), End> {
+        let (messages, _awaited) = (inbox.take(FEW_BYTES), AwaitGuard::new(inbox));
+        self.wire.make_room(messages.iter().map(|message| message.bytes()).sum()).await?;
+        messages.into_iter().for_each(|message| self.reply(message.into()));
         Ok(())
     }
 

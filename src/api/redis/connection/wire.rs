@@ -55,7 +55,7 @@ const MAX_READ_AHEAD: usize = 256 * 1024;
 /// A client that waits keeps no buffer with more room than this.
 pub(crate) const IDLE_BYTES: usize = 8 * 1024;
 
-/// What an idle connection keeps ready to read.
+/// What a quiet connection reads at once. An idle one has no buffer.
 const LEAST_READ_BYTES: usize = 4 * 1024;
 /// What a busy one reads at once.
 const MOST_READ_BYTES: usize = 64 * 1024;
@@ -193,7 +193,8 @@ impl<'a> Wire<'a> {
     /// more bytes.
     fn shrink(&mut self, rest: usize) {
         self.many = None;
-        if rest < IDLE_BYTES && self.input.try_reclaim(rest + IDLE_BYTES) {
+        if rest < IDLE_BYTES && (self.input.is_empty() || self.input.try_reclaim(rest + IDLE_BYTES))
+        {
             self.input = BytesMut::from(&self.input[..]);
         }
         self.output.shrink(IDLE_BYTES);

@@ -96,7 +96,7 @@ impl Delivery {
         Self { message: Arc::clone(message), pattern, _unread }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.message.unread.bytes
     }
 }
@@ -236,10 +236,10 @@ impl Inbox {
 }
 
 /// Marks an inbox as awaited until it is dropped.
-struct AwaitGuard<'a>(&'a Inbox);
+pub(crate) struct AwaitGuard<'a>(&'a Inbox);
 
 impl<'a> AwaitGuard<'a> {
-    fn new(inbox: &'a Inbox) -> Self {
+    pub(crate) fn new(inbox: &'a Inbox) -> Self {
         inbox.waiting.lock().is_awaited = true;
         Self(inbox)
     }
