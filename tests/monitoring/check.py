@@ -104,8 +104,9 @@ def judge(nodes, panels):
             assert values(nodes, target) or title in WITHOUT_DATA, f"{title} has no data"
     ratio = values(nodes, panels["Hit ratio"][0])["default"]
     assert 0.5 < ratio < 0.9, f"two of three reads are hits, not {ratio}"
+    # A spread keyspace has its max memory on each shard.
     limits = values(nodes, panels["Keyspaces and their max memory"][1])
-    assert (limits["1"], limits["2"]) == (1 << 20, MAX_MEMORY), limits
+    assert (limits["1"], limits["2"]) == (1 << 20, 2 * MAX_MEMORY), limits
     rules = [rule for group in ask(nodes, "rules")["groups"] for rule in group["rules"]]
     assert not (broken := [rule for rule in rules if rule["health"] != "ok"]), broken
     active = {rule["name"] for rule in rules if rule["alerts"]}
