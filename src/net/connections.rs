@@ -60,6 +60,8 @@ struct GroupState {
     activities: AtomicU64,
     looks: Mutex<Looks>,
     closings: LogRate,
+    /// The coarse clock of [`isolation`].
+    intervals: AtomicU64,
     files: OnceLock<FileShare>,
 }
 
@@ -201,12 +203,15 @@ impl Connections {
         let open = &mut *guard;
         let (count, at_once) = (open.connections.len(), 1 + self.limit / 64);
         let staying = count.saturating_sub(self.ending.load(Relaxed));
+        let lacks_files = count >= limit + limit / 8;
         let limit = if is_crowded { staying.min(limit) } else { limit };
         if staying >= limit {
             open.end_one(limit);
         }
         if count >= limit + limit / 8 {
-            let may_go = |one: &Connection| one.is_ending() && !one.cut.is_cancelled();
+            let may_go = |one: &Connection| {
+                one.is_ending() && !one.cut.is_cancelled() && (lacks_files || !one.is_sent_away())
+            };
             let all = || open.connections.values().filter(|one| may_go(one)).collect();
             if let Some(connection) = open.next_to_cut.next(at_once, may_go, all) {
                 connection

@@ -113,7 +113,7 @@ async fn a_small_read_overtakes_large_ones() {
             // On a busy machine, the last ones miss their deadline.
             let reply = other.reply().await;
             assert!(reply == "*10000" || reply.starts_with("-TRYAGAIN"), "{reply}");
-            done.fetch_add(1, Relaxed);
+            done.fetch_add(usize::from(reply == "*10000"), Relaxed);
         }
     };
     let small = async {
@@ -121,6 +121,7 @@ async fn a_small_read_overtakes_large_ones() {
         done.load(Relaxed)
     };
     let (before, _) = join(small, join_all(others.into_iter().map(read))).await;
+    assert!(done.load(Relaxed) > 0, "no large read has succeeded");
     assert!(before < LARGE / 2, "{before} large reads were answered first");
     server.stop().await;
 }

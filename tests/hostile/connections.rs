@@ -86,7 +86,7 @@ async fn connections_leave_files_for_the_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_sockets() {
-    let mut cluster = prepare(&[]);
+    let mut cluster = prepare(&["--max-connections", "4096"]);
     cluster.start_all();
     cluster.wait_ready().await;
     // The nodes are processes with the same limit, and each end of a socket is a file.

@@ -31,7 +31,7 @@ async fn only_admins_and_local_readers_stay_on_an_isolated_node() {
     let mut local = client(&[&["READONLY"], &["SET", "key", "1"], &["GET", "key"]]).await;
     let mut admin = client(&[&["CLIENT", "ID"]]).await;
     let writer = client(&[&["SET", "other", "1"]]).await;
-    let subscriber = client(&[&["SUBSCRIBE", "news"]]).await;
+    let subscriber = client(&[&["READONLY"], &["SUBSCRIBE", "news"]]).await;
 
     network.around(0, Way::Cut);
     let grpc = Rpc::new(vec![node.socket(0)], 0);

@@ -100,9 +100,10 @@ pub async fn of_node(node: &Node) -> Vec<String> {
         format!("{} keys of {} bytes", status.keys, status.bytes),
     ];
     let (_, metrics) = node.http("/metrics").await.unwrap();
-    let of_reads = ["larder_keyspace_hits", "larder_keyspace_misses"];
+    // Reads are not stored, and releases have no metric of the policy.
+    let ignored = ["larder_keyspace_hits", "larder_keyspace_misses", "larder_keyspace_evicts"];
     let counts = metrics.lines().filter(|line| {
-        line.starts_with("larder_keyspace_") && !of_reads.iter().any(|name| line.starts_with(name))
+        line.starts_with("larder_keyspace_") && !ignored.iter().any(|name| line.starts_with(name))
     });
     facts.extend(counts.map(str::to_owned));
     let names = metrics.lines().filter_map(|line| {

@@ -154,9 +154,7 @@ impl Caller {
                     Err(status) => return Some((Err(status), None)),
                 };
                 let Self { api, connection, permits, .. } = &caller;
-                let admit = |bytes| async move {
-                    permits.keep(api.admission.relayed.reserve(bytes, Some(connection)).await);
-                };
+                let admit = |bytes| api.admission.relayed.reserve(bytes, Some(connection));
                 let next = tokio::select! {
                     next = stream.message_after(admit) => next.transpose()?,
                     error = &mut ended => Err(api.status(&error)),
@@ -164,7 +162,8 @@ impl Caller {
                 // The caller may have lost its rights since.
                 let allowed = api.frontend.check_range(&range.0, range.1.extent(), ctx).await;
                 let status = match (next, allowed) {
-                    (Ok(mut answer), Ok(())) => {
+                    (Ok((mut answer, memory)), Ok(())) => {
+                        permits.keep(memory);
                         let header = Q::header(&mut answer);
                         *header = header
                             .take()

@@ -211,7 +211,7 @@ impl Method {
         let is_of_application = !self.needs_admin() && self.row().permit != Permit::None;
         if self == Self::Watch || has_failed && is_of_application {
             connection.needs_quorum(|| begun);
-        } else if code == Code::Ok && self.is_on_data() {
+        } else if code == Code::Ok && (self.is_on_data() || self == Self::Scan) {
             connection.mark_as_served();
         }
     }

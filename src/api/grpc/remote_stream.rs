@@ -51,14 +51,14 @@ impl<A: Message + Default> RemoteStream<A> {
 
     /// The next message; `None` at the end.
     pub(super) async fn message(&mut self) -> Result<Option<A>, Status> {
-        self.message_after(|_| async {}).await
+        Ok(self.message_after(|_| async {}).await?.map(|(message, ()): (A, ())| message))
     }
 
-    /// The same, but the message stays in the stream's window until `admit` has taken its size.
-    pub(super) async fn message_after<F: Future<Output = ()>>(
+    /// The same, but the message stays in the stream's window until `admit` returns a permit.
+    pub(super) async fn message_after<F: Future>(
         &mut self,
         admit: impl FnOnce(usize) -> F,
-    ) -> Result<Option<A>, Status> {
+    ) -> Result<Option<(A, F::Output)>, Status> {
         if !self.has_data().await? {
             return Ok(None);
         }
@@ -66,8 +66,8 @@ impl<A: Message + Default> RemoteStream<A> {
         let (0, length) = (prefix.get_u8(), prefix.get_u32() as usize) else {
             return Err(broken("a message is compressed"));
         };
-        admit(length).await;
-        A::decode(self.take(length).await?).map(Some).map_err(broken)
+        let permit = admit(length).await;
+        A::decode(self.take(length).await?).map(|message| Some((message, permit))).map_err(broken)
     }
 
     async fn take(&mut self, length: usize) -> Result<Bytes, Status> {

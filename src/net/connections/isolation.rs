@@ -8,7 +8,7 @@ use std::{
     future::pending,
     sync::{
         OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -21,6 +21,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// For so many intervals the node must be cut off. After a pause of its own process, it needs a
 /// moment to hear the leader.
 const CONFIRMATIONS: usize = 4;
+/// For so many intervals after a success, a client stays. Its reads must be `local`.
+const SERVED_INTERVALS: u64 = 20;
 /// A new client stays this long. If no node has a quorum, clients must not reconnect in a loop.
 const GRACE: Duration = Duration::from_secs(4);
 
@@ -29,16 +31,16 @@ const GRACE: Duration = Duration::from_secs(4);
 pub(super) struct Needs {
     quorum_since: OnceLock<Instant>,
     reads_locally: AtomicBool,
-    /// Whether a request on data has succeeded since the node was found to be cut off.
-    is_served: AtomicBool,
+    /// Until which interval it stays, because a request on data has succeeded.
+    stays_until: AtomicU64,
     is_sent_away: AtomicBool,
 }
 
 impl Needs {
-    fn are_unmet(&self) -> bool {
+    fn are_unmet(&self, interval: u64) -> bool {
         self.quorum_since.get().is_some_and(|since| since.elapsed() >= GRACE)
             && !self.reads_locally.load(Relaxed)
-            && !self.is_served.load(Relaxed)
+            && interval >= self.stays_until.load(Relaxed)
     }
 }
 
@@ -48,13 +50,12 @@ impl PortGroup {
         let mut intervals = 0;
         loop {
             sleep(INTERVAL).await;
+            let interval = self.0.intervals.fetch_add(1, Relaxed);
             intervals = if is_cut_off() { intervals + 1 } else { 0 };
-            for port in self.0.ports().iter().filter(|_| intervals > 0) {
+            for port in self.0.ports().iter().filter(|_| intervals > CONFIRMATIONS) {
                 for connection in port.lock().connections.values().filter(|one| !one.is_link()) {
                     let needs = &connection.needs;
-                    if intervals == 1 {
-                        needs.is_served.store(false, Relaxed);
-                    } else if intervals > CONFIRMATIONS && needs.are_unmet() {
+                    if needs.are_unmet(interval) {
                         needs.is_sent_away.store(true, Relaxed);
                         connection.end("this node has no leader, so its client should try another");
                     }
@@ -77,7 +78,8 @@ impl Connection {
 
     /// Notes that a request on data has succeeded.
     pub fn mark_as_served(&self) {
-        self.needs.is_served.store(true, Relaxed);
+        let interval = self.port.group.intervals.load(Relaxed);
+        self.needs.stays_until.store(interval + SERVED_INTERVALS, Relaxed);
     }
 
     /// Whether it ends because the node is cut off.

@@ -51,6 +51,7 @@ async fn a_new_replica_is_loading_until_it_has_caught_up() {
 
     wire.set(Way::Open);
     eventually("a PING", PATIENCE, async || ask(&mut reader.redis, "PING").await).await;
-    reader.assert_all(&probes, true).await;
+    // The node may just have sent the gRPC client away.
+    Reader::connect(replica, 0, Local).await.assert_all(&probes, true).await;
     assert!(!ask(topology, "CLUSTER SHARDS").await.unwrap().contains("loading"));
 }

@@ -271,7 +271,8 @@ impl Handler<'_> {
         self.settle().await?;
         self.timer.settled(&self.client);
         self.client.libraries = None;
-        self.connection.set_reads_locally(self.client.has_local_reads());
+        self.connection
+            .set_reads_locally(self.client.has_local_reads() && self.client.subscriber.is_none());
         if let Err(error) = self.client.settle_reservation() {
             self.dismiss(error.into());
         }

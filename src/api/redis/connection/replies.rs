@@ -15,6 +15,10 @@ use crate::{
     service::{WorkBudget, offload},
 };
 
+/// With this much free memory, messages do not wait for the response budget. Other clients may hold
+/// that for longer than an inbox takes to overflow.
+const MESSAGE_MARGIN: u64 = 64 << 20;
+
 impl Handler<'_> {
     /// Writes the replies to the commands of the pipeline that are done.
     pub(super) async fn write_replies(&mut self, work: &mut WorkBudget) -> Result<(), End> {
@@ -62,7 +66,9 @@ impl Handler<'_> {
     /// the send queues of all subscribers at once.
     pub(super) async fn write_messages(&mut self, inbox: &Inbox) -> Result<(), End> {
         let (messages, _awaited) = (inbox.take(FEW_BYTES), AwaitGuard::new(inbox));
-        self.wire.make_room(messages.iter().map(|message| message.bytes()).sum()).await?;
+        if !memory::has_room_for(MESSAGE_MARGIN) {
+            self.wire.make_room(messages.iter().map(|message| message.bytes()).sum()).await?;
+        }
         messages.into_iter().for_each(|message| self.reply(message.into()));
         Ok(())
     }
