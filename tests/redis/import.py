@@ -168,6 +168,22 @@ def same(source: Source, nodes: Nodes) -> int:
     return len(theirs)
 
 
+def policies(source: Source, nodes: Nodes) -> None:
+    """An import warns if the keyspace evicts keys that the source keeps."""
+    for theirs, ours, advice in [
+        ("noeviction", "volatile", "noeviction"),
+        ("noeviction", "noeviction", None),
+        ("allkeys-lru", "allkeys", None),
+        ("volatile-lru", "allkeys", "volatile"),
+        ("noeviction", "allkeys", "noeviction"),
+    ]:
+        source.client.config_set("maxmemory-policy", theirs)
+        larder(nodes, "keyspace", "set", "default", "--policy", ours)
+        for flags in ["--dry-run"], []:
+            said = larder(nodes, "import", *flags, source.url)
+            assert f"default --policy {advice}" in said if advice else "evict" not in said, said
+
+
 def look_first(source: Source, nodes: Nodes) -> None:
     """A dry run lists what does not fit, and writes nothing."""
     client = source.client
@@ -399,6 +415,15 @@ def cluster_import(nodes: Installation, source: RealCluster, certificate: Path) 
     same_as_cluster(source.nodes[:3], nodes)
 
 
+def cluster_bench(nodes: Installation, source: RealCluster) -> None:
+    """`larder bench` loads all primaries of a Redis Cluster, and leaves no key."""
+    url = f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}"
+    load = "--workload mixed --keys 100 --clients 2 --warm-up 0s --duration 2s --timeout 1m"
+    report = json.loads(larder(nodes, "--output", "json", "bench", url, *load.split()))
+    assert not report["errors"] and len(report["servers"]["nodes"]) >= 3, report
+    assert not any(node.keys("bench~*") for node in source.nodes)
+
+
 def cluster_refused(nodes: Installation, source: RealCluster) -> None:
     """An import that would miss keys writes none."""
     url, last = f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}", source.nodes[2]
@@ -448,8 +473,8 @@ def cluster_follow(nodes: Installation, source: RealCluster) -> None:
         assert f"cannot restore notify-keyspace-events of {source.address}:{source.ports[0]}" in moving.ends(0)
     finally:
         moving.process.kill()
-    # `b` stays, because an earlier import has written it.
-    assert ours.delete("b", *others) == 1 + len(others)
+    assert not ours.exists("b"), "a key of an earlier import has outlived its deletion"
+    assert ours.delete(*others) == len(others)
     same_as_cluster(source.nodes[1:], nodes)
     for node in source.nodes[1:]:
         assert node.config_get("notify-keyspace-events") == {"notify-keyspace-events": ""}
@@ -474,6 +499,7 @@ def cluster(home: Path) -> None:
                 source.form()
                 nodes.larder("keyspace", "spread", "default")
                 cluster_import(nodes, source, tls[0])
+                cluster_bench(nodes, source)
                 cluster_refused(nodes, source)
                 cluster_follow(nodes, source)
             except BaseException:
@@ -488,7 +514,7 @@ def main() -> None:
             nodes.start_all()
             source = Source(nodes.address, Path(home))
             try:
-                for step in (look_first, large, follow, compare, way_back, stopped, refused):
+                for step in (policies, look_first, large, follow, compare, way_back, stopped, refused):
                     step(source, nodes)
                 encrypted(source, nodes, Path(home))
             except BaseException:

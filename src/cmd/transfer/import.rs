@@ -6,10 +6,11 @@
 //! types that can be copied. `target` reads and writes keys in Larder. `transfer` compares both
 //! sides and decides what to write; `report` counts. `follow` repeats that for the changes that
 //! `changes` collects, after `notifications` has switched them on. `left_out` finds what the source
-//! has besides.
+//! has besides, and `eviction` compares the eviction policies.
 
 mod address;
 mod changes;
+mod eviction;
 mod follow;
 mod kinds;
 mod left_out;
@@ -48,7 +49,8 @@ use crate::{
 };
 
 pub use address::SourceAddress;
-pub(crate) use address::{VARIABLE, without_password};
+pub(crate) use address::{VARIABLE, percent_decoded, without_password};
+pub(crate) use slot_map::SlotMap;
 
 /// Copy keys from Redis, Valkey or Dragonfly.
 #[derive(Debug, Clone, Args)]
@@ -272,6 +274,8 @@ async fn copy(
         patience: args.patience,
         printer,
     };
+    let warning = if args.verify { None } else { eviction_warning(&job, left_out).await };
+    warning.iter().for_each(|warning| printer.warn(warning));
     let report = if args.follow {
         follow::follow(&job).await?
     } else {
@@ -290,12 +294,22 @@ async fn copy(
         result["database"] = source.seed.address.database.into();
         result["keyspace"] = keyspace.into();
         result["left_out"] = left_out.json();
+        if let Some(warning) = warning {
+            result["eviction_warning"] = warning.into();
+        }
         if let Some(room) = room {
             result["room_bytes"] = room.into();
         }
         printer.json(&result)?;
     }
     conclude(printer, job.rules, &report, room)
+}
+
+/// The copy itself reports a keyspace that is missing or unreachable.
+async fn eviction_warning(job: &Job<'_>, source: &LeftOut) -> Option<String> {
+    let keyspaces = job.client.keyspaces().await.ok()?.keyspaces;
+    let policy = keyspaces.iter().find(|keyspace| keyspace.name == job.keyspace)?.policy?;
+    source.policies.iter().find_map(|source| eviction::warning(source, job.keyspace, policy))
 }
 
 /// The bytes that the keyspace has left; `None` if it has no cap.

@@ -58,7 +58,20 @@ impl Address {
         self.connector_to(&self.server.host, authorities)
     }
 
-    /// The same for a server whose certificate has the name `certified`.
+    /// Reaches this server, or another node of its Redis Cluster. Nodes that announce only IP
+    /// addresses share a certificate with the name of the cluster.
+    pub(crate) fn connector_of_node(&self, server: HostPort) -> Result<Connector, Failure> {
+        let certified = self.certified_name(&server.host).to_owned();
+        Self { server, ..self.clone() }.connector_to(&certified, None)
+    }
+
+    /// The name in the certificate of a node of this server's Redis Cluster.
+    pub(super) fn certified_name<'a>(&'a self, host: &'a str) -> &'a str {
+        let is_ip = |host: &str| host.parse::<std::net::IpAddr>().is_ok();
+        if is_ip(host) && !is_ip(&self.server.host) { &self.server.host } else { host }
+    }
+
+    /// Reaches a server whose certificate has the name `certified`.
     pub(super) fn connector_to(
         &self,
         certified: &str,
@@ -133,10 +146,12 @@ fn parse(text: &str, default_password: Option<String>) -> Result<Address, String
     let server = server.parse().map_err(|why| format!("{why}; {FORMAT}"))?;
     let (user, password) = match user_info.map(|info| info.split_once(':').unwrap_or((info, ""))) {
         None => (None, default_password),
-        Some((user, "")) if default_password.is_some() => (Some(decoded(user)), default_password),
+        Some((user, "")) if default_password.is_some() => {
+            (Some(percent_decoded(user)), default_password)
+        }
         // As redis-cli reads it.
-        Some((password, "")) => (None, Some(decoded(password))),
-        Some((user, password)) => (Some(decoded(user)), Some(decoded(password))),
+        Some((password, "")) => (None, Some(percent_decoded(password))),
+        Some((user, password)) => (Some(percent_decoded(user)), Some(percent_decoded(password))),
     };
     let given = |text: &String| !text.is_empty();
     Ok(Address {
@@ -149,7 +164,7 @@ fn parse(text: &str, default_password: Option<String>) -> Result<Address, String
 }
 
 /// Replaces `%40` and the like. Anything else stays as it is.
-fn decoded(text: &str) -> String {
+pub(crate) fn percent_decoded(text: &str) -> String {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {

@@ -1,18 +1,20 @@
 //! What the source has besides the keys that an import copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use super::source::{Link, Reply, Trouble};
 use crate::cmd::output::count;
 
-/// Other databases, and function libraries. A source that does not tell has none.
+/// Other databases, function libraries, and settings. A source that does not tell has none.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeftOut {
     /// The number of keys in each database that has any.
     pub(super) databases: BTreeMap<u32, u64>,
     libraries: u64,
+    /// The eviction policies of the primaries.
+    pub(super) policies: BTreeSet<String>,
     /// Whether the source has refused to list its databases.
     pub(super) is_unknown: bool,
 }
@@ -36,6 +38,7 @@ impl LeftOut {
         for (database, keys) in other.databases {
             *self.databases.entry(database).or_default() += keys;
         }
+        self.policies.extend(other.policies);
         self.libraries = self.libraries.max(other.libraries);
     }
 
@@ -46,7 +49,9 @@ impl LeftOut {
             Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))
         };
         let libraries = fields().find(|(name, _)| *name == "number_of_libraries");
+        let policies = fields().filter(|(name, _)| *name == "maxmemory_policy");
         Self {
+            policies: policies.map(|(_, policy)| policy.to_owned()).collect(),
             databases: fields().filter_map(database).filter(|(_, keys)| *keys > 0).collect(),
             libraries: libraries.and_then(|(_, count)| count.parse().ok()).unwrap_or(0),
             is_unknown: false,
@@ -92,6 +97,9 @@ mod tests {
         let info = "# Memory\r\nnumber_of_libraries:2\r\ndbfilename:x\r\n# Keyspace\r\n\
                     db0:keys=7,expires=0,avg_ttl=0\r\ndb3:keys=1,expires=0\r\ndb4:keys=0\r\n";
         let databases = BTreeMap::from([(0, 7), (3, 1)]);
-        assert_eq!(LeftOut::of_info(info), LeftOut { databases, libraries: 2, is_unknown: false });
+        assert_eq!(
+            LeftOut::of_info(info),
+            LeftOut { databases, libraries: 2, ..LeftOut::default() }
+        );
     }
 }

@@ -5,7 +5,7 @@
 //! - A scan of each primary misses keys that migrate meanwhile. So all primaries must show the same
 //!   stable slots, before a comparison and after it.
 
-use std::{cell::RefCell, net::IpAddr, time::Duration};
+use std::{cell::RefCell, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -82,10 +82,7 @@ impl Discovery {
         let hostname = primary.hostname.as_ref().filter(|_| seed.tls);
         let host = hostname.unwrap_or(&primary.server.host);
         let host = if host.is_empty() { &asked.address.server.host } else { host };
-        // Nodes that announce only IP addresses share a certificate with the name of the cluster.
-        let is_ip = |host: &str| host.parse::<IpAddr>().is_ok();
-        let has_seed_name = is_ip(host) && !is_ip(&seed.server.host);
-        let certified = if has_seed_name { &seed.server.host } else { host };
+        let certified = seed.certified_name(host);
         let server = HostPort { host: host.clone(), port: primary.server.port };
         self.seed.at(server, certified)?.connect().await.map_err(|trouble| match trouble {
             Trouble::Source(why) => Trouble::Source(format!(

@@ -6,18 +6,22 @@ use crate::{net::HostPort, state::SLOTS};
 
 /// One node's view of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SlotMap {
+pub(crate) struct SlotMap {
     /// Those that have slots, by their first slot.
-    pub(super) primaries: Vec<Primary>,
+    pub(crate) primaries: Vec<Primary>,
+    /// All nodes, also the replicas.
+    pub(crate) nodes: Vec<HostPort>,
+    /// The node that has replied.
+    pub(crate) myself: Option<HostPort>,
     /// A slot that this node migrates or imports. Other nodes do not show that.
     migrating: Option<u16>,
 }
 
 /// A node that has slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Primary {
+pub(crate) struct Primary {
     /// Its host is empty if the node does not know it.
-    pub(super) server: HostPort,
+    pub(crate) server: HostPort,
     /// Its `cluster-announce-hostname`.
     pub(super) hostname: Option<String>,
     /// Whether it is the node that has replied.
@@ -28,16 +32,19 @@ pub(super) struct Primary {
 impl SlotMap {
     /// Each line has an id, `ip:port@port,hostname`, flags, and from the ninth word on the slots:
     /// `5`, `0-5460`, or `[5->-ID]` and `[5-<-ID]` during a migration.
-    pub(super) fn parse(nodes: &str) -> Self {
+    pub(crate) fn parse(nodes: &str) -> Self {
         let mut primaries: Vec<_> = nodes.lines().filter_map(Primary::parse).collect();
+        let all = primaries.iter().map(|node| node.server.clone()).collect();
+        let myself = primaries.iter().find(|node| node.is_myself).map(|node| node.server.clone());
+        primaries.retain(|node| !node.slots.is_empty());
         primaries.sort_by_key(|primary| *primary.slots[0].start());
         let marks = nodes.split_whitespace().filter_map(|word| word.strip_prefix('['));
         let migrating = marks.filter_map(|mark| mark.split('-').next()?.parse().ok()).next();
-        Self { primaries, migrating }
+        Self { primaries, nodes: all, myself, migrating }
     }
 
     /// The index of the primary with this slot.
-    pub(super) fn owner(&self, slot: u16) -> Option<usize> {
+    pub(crate) fn owner(&self, slot: u16) -> Option<usize> {
         self.primaries.iter().position(|one| one.slots.iter().any(|range| range.contains(&slot)))
     }
 
@@ -75,13 +82,12 @@ impl Primary {
         let slots: Vec<_> = words.get(8..)?.iter().filter_map(range).collect();
         let mut names = words[1].split(',');
         let (host, port) = names.next()?.split('@').next()?.rsplit_once(':')?;
-        let primary = Self {
+        Some(Self {
             server: HostPort { host: host.into(), port: port.parse().ok()? },
             hostname: names.next().filter(|name| !name.is_empty()).map(Into::into),
             is_myself: words[2].split(',').any(|flag| flag == "myself"),
             slots,
-        };
-        Some(primary).filter(|primary| !primary.slots.is_empty())
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::{collections::HashSet, mem, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::read::Found;
 use crate::{
@@ -41,6 +41,8 @@ pub(super) struct Target {
     again: Vec<Bytes>,
     /// See [`Target::remember_keys`].
     written: Option<HashSet<u64>>,
+    /// Hashes of the keys, with their versions, that were found equal to those of the source.
+    adopted: HashSet<u64>,
 }
 
 impl Target {
@@ -61,6 +63,7 @@ impl Target {
             deleted: 0,
             again: Vec::new(),
             written: None,
+            adopted: HashSet::new(),
         }
     }
 
@@ -77,8 +80,20 @@ impl Target {
         Ok(())
     }
 
+    /// Notes that this version of a key equals the source's, as after an earlier import.
+    pub(super) fn adopt(&mut self, key: &[u8], version: u64) {
+        if !self.has_written(key, version) {
+            self.adopted.insert(xxh3_64_with_seed(key, version));
+        }
+    }
+
+    /// Whether this version of a key is a copy of a value that the source has had.
+    pub(super) fn is_copy(&self, key: &[u8], version: u64) -> bool {
+        self.has_written(key, version) || self.adopted.contains(&xxh3_64_with_seed(key, version))
+    }
+
     /// Whether this process has written this version of a key.
-    pub(super) fn has_written(&self, key: &[u8], version: u64) -> bool {
+    fn has_written(&self, key: &[u8], version: u64) -> bool {
         self.bulk.has_written(version)
             && self.written.as_ref().is_none_or(|written| written.contains(&xxh3_64(key)))
     }

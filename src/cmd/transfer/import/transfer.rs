@@ -4,7 +4,7 @@
 //! - One task reads the source and sends the changes, so the last state that it read of a key is
 //!   also the last that it writes.
 //! - A key in Larder is deleted only if the source has changed it meanwhile, if this process has
-//!   written it, or if the user asks for it.
+//!   written it or found it equal, or if the user asks for it.
 
 use std::{mem, time::Duration};
 
@@ -49,7 +49,7 @@ pub(super) struct Rules {
     pub(super) replace: bool,
     /// Delete all keys that only Larder has.
     pub(super) delete: bool,
-    /// Delete those that this process has written.
+    /// Delete those that this process has written or found equal.
     pub(super) follow: bool,
 }
 
@@ -255,6 +255,9 @@ impl Transfer<'_> {
         match stored {
             Some(here) if is_same(&value, &here.value) && is_same_time(left, here.ttl) => {
                 self.report.same += u64::from(cause != Cause::Changed);
+                if self.rules.follow {
+                    self.target.adopt(key, here.version);
+                }
                 None
             }
             Some(_) if !replace || is_comparison => {
@@ -277,7 +280,7 @@ impl Transfer<'_> {
             && match cause {
                 Cause::Changed => true,
                 Cause::OnlyHere if delete => true,
-                _ => follow && self.target.has_written(key, version),
+                _ => follow && self.target.is_copy(key, version),
             }
     }
 }
