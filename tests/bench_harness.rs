@@ -104,6 +104,15 @@ fn the_mix_and_the_sizes_are_as_asked() {
 }
 
 #[test]
+fn the_most_keys_still_have_names_of_their_own() {
+    let most =
+        Workload { keys: 1 << 30, prefix: "bench~abcd".into(), ..workload(WorkloadKind::Set) };
+    most.validate().unwrap();
+    let names = [0, 1 << 24, most.keys - 1].map(|number| most.key(number));
+    assert_eq!(names, ["bench~abcd000000", "bench~abcd0g0000", "bench~abcdvvvvvv"]);
+}
+
+#[test]
 fn zipf_prefers_few_keys_and_uniform_none() {
     let share_of_the_first = |distribution| {
         let source = Source::new(Workload { distribution, ..workload(WorkloadKind::Get) }).unwrap();
@@ -688,10 +697,11 @@ async fn the_command_runs_and_writes_its_report() {
     line.extend([file.display().to_string(), "--timeline".into(), picture.display().to_string()]);
     let args = CommandLine::try_parse_from(line).unwrap().bench;
     let (endpoints, timeout) = (vec![cluster.endpoints()], Duration::from_secs(10));
-    larder::cmd::bench::run(&args, endpoints, None, timeout, Printer::new(Output::Json))
-        .await
-        .unwrap();
+    let done =
+        larder::cmd::bench::run(&args, endpoints, None, timeout, Printer::new(Output::Json)).await;
     let json: serde_json::Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    // A busy machine may miss the rate.
+    assert_eq!(json["rate_reached"], done.is_ok(), "{done:?}");
     assert_eq!(json["conditions"]["pacing"]["rate"], 100.0);
     assert_eq!(json["conditions"]["workload"]["distribution"], "zipf(0.99)");
     assert!(json["operations"].as_u64().unwrap() > 0);

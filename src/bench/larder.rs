@@ -5,9 +5,11 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::join_all;
 
 use super::{
-    ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Other, Pipe, Target,
+    ErrorKind, GrpcConnection, GrpcMethod, GrpcStream, Operation, Other, Pipe, Routed, Routes,
+    Target,
     leader::{self, Guide, Scout},
     workload::{CACHE_TTL_MS, WINDOW_MS},
 };
@@ -19,6 +21,7 @@ use crate::{
         PipelineRequest, PipelineResponse, ReadOptions, SetRequest,
         batch_operation::Operation as Wire, batch_result, pipeline_request, pipeline_response,
     },
+    state::{SLOTS, partition_of_slot},
 };
 
 /// How fresh reads must be.
@@ -51,7 +54,7 @@ pub struct LarderOptions {
     pub endpoints: Vec<String>,
     /// The keyspace; empty for "default".
     pub keyspace: String,
-    /// How many connections to open, at least 1.
+    /// How many connections to open to each leader, at least 1.
     pub connections: usize,
     /// Spread the connections over all endpoints instead of using the keyspace's leader.
     pub spread: bool,
@@ -70,13 +73,16 @@ pub struct Connected {
     pub connections: Vec<LarderTarget>,
     /// Their description for the report.
     pub target: String,
-    /// The nodes that take part: those of the keyspace's shard, and those with a connection.
+    /// The nodes that take part: those of the keyspace's shards, and those with a connection.
     pub nodes: Vec<Endpoint>,
 }
 
+/// One sender, with a connection to each shard of the keyspace.
+pub type LarderTarget = Routed<ShardTarget>;
+
 /// One sender on one connection.
 #[derive(Debug, Clone)]
-pub struct LarderTarget {
+pub struct ShardTarget {
     connection: GrpcConnection,
     messages: Messages,
     methods: Arc<Methods>,
@@ -125,6 +131,9 @@ impl Messages {
                 let edit = Some(pb::edit_request::Edit::Add(pb::ElementList { elements }));
                 Wire::Edit(pb::EditRequest { keyspace, key, r#type, edit, session: None })
             }
+            Operation::Other(Other::Delete, key, _) => {
+                Wire::Delete(pb::DeleteRequest { keyspace, key, ..Default::default() })
+            }
             Operation::Other(Other::Pop, key, _) => {
                 Wire::Take(pb::TakeRequest { keyspace, key, r#type, ..Default::default() })
             }
@@ -140,7 +149,7 @@ fn found(is_found: bool) -> Result<(), ErrorKind> {
     if is_found { Ok(()) } else { Err(ErrorKind::MISS) }
 }
 
-/// Opens the connections. Unless `spread` is set, they go to the leader and follow it.
+/// Opens the connections. Unless `spread` is set, they follow the leader of each shard.
 ///
 /// # Errors
 /// [`Error::Invalid`] for an invalid endpoint; [`Error::Unavailable`] if no node answers, or no
@@ -151,33 +160,29 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     }
     let parsed = options.endpoints.iter().map(|address| address.parse().map_err(leader::error));
     let endpoints: Vec<Endpoint> = parsed.collect::<Result<_>>()?;
-    let scout = Scout::new(endpoints.clone(), options.keys.clone(), &options.keyspace);
-    let (places, scout, nodes) = if options.spread {
+    let scouts =
+        Scout::of_keyspace(endpoints.clone(), options.keys.clone(), &options.keyspace).await;
+    let members: Vec<_> = scouts.iter().flatten().flat_map(Scout::members).cloned().collect();
+    let routes = Arc::new(Routes::default());
+    let (groups, nodes) = if options.spread {
         // The nodes need not know each other.
-        let members = match scout.await {
-            Err(error @ Error::Invalid(_)) => return Err(error),
-            scout => scout.map(|scout| scout.members().to_vec()).unwrap_or_default(),
-        };
+        if let Err(error @ Error::Invalid(_)) = scouts {
+            return Err(error);
+        }
         // A member may have another name than that in the endpoints.
         let others = endpoints
             .iter()
             .filter(|_| members.is_empty() || members.iter().any(|it| endpoints.contains(it)));
         let others = others.filter(|endpoint| !members.contains(endpoint));
         let nodes = members.iter().chain(others).cloned().collect();
-        (endpoints, None, nodes)
+        (vec![(endpoints, None)], nodes)
     } else {
-        let mut scout = scout.await?;
-        let nodes = scout.members().to_vec();
-        (vec![scout.first_leader().await?], Some(scout), nodes)
+        let leaders = reachable_leaders(scouts?).await?;
+        // The first leader forwards the requests for a shard that this client cannot reach.
+        let owner = |partition| leaders.iter().position(|(_, it)| it.partitions.has(partition));
+        routes.set((0..SLOTS).map(|slot| owner(partition_of_slot(slot)).unwrap_or(0)).collect());
+        (leaders.into_iter().map(|(leader, scout)| (vec![leader], Some(scout))).collect(), members)
     };
-    let mut connections = Vec::with_capacity(options.connections);
-    for place in places.iter().cycle().take(options.connections) {
-        connections.push(
-            GrpcConnection::open_with(&place.to_string(), options.keys.as_ref(), options.timeout)
-                .await?,
-        );
-    }
-    let guide = scout.map(|scout| Arc::new(scout.guide(connections.clone())));
     let (keyspace, read) = (options.keyspace.as_str().into(), options.consistency.options());
     let messages = Messages { keyspace, read };
     let methods = Arc::new(Methods {
@@ -189,14 +194,23 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
         batch: GrpcMethod::new("/larder.v1.Cache/Batch"),
         pipeline: GrpcMethod::new("/larder.v1.Cache/Pipeline"),
     });
-    let connections = connections.into_iter().map(|connection| LarderTarget {
-        connection,
-        messages: messages.clone(),
-        methods: Arc::clone(&methods),
-        guide: guide.clone(),
-    });
+    let places: Vec<_> =
+        groups.iter().flat_map(|group| &group.0).map(Endpoint::to_string).collect();
+    let mut senders = vec![Vec::new(); options.connections];
+    for (endpoints, scout) in groups {
+        let (mut connections, keys) = (Vec::new(), options.keys.as_ref());
+        for endpoint in endpoints.iter().cycle().take(options.connections) {
+            let address = endpoint.to_string();
+            connections.push(GrpcConnection::open_with(&address, keys, options.timeout).await?);
+        }
+        let guide = scout.map(|scout| Arc::new(scout.guide(connections.clone())));
+        for (targets, connection) in senders.iter_mut().zip(connections) {
+            let (messages, methods, guide) = (messages.clone(), methods.clone(), guide.clone());
+            targets.push(ShardTarget { connection, messages, methods, guide });
+        }
+    }
+    let connections = senders.into_iter().map(|targets| Routed::new(targets, routes.clone()));
     let which = if options.spread { "spread over" } else { "following the leader from" };
-    let places: Vec<_> = places.iter().map(ToString::to_string).collect();
     let reads = match options.consistency {
         ReadConsistency::Linearizable => "linearizable",
         ReadConsistency::Lease => "lease",
@@ -209,7 +223,20 @@ pub async fn connect(options: &LarderOptions) -> Result<Connected> {
     Ok(Connected { connections: connections.collect(), target, nodes })
 }
 
-impl LarderTarget {
+/// Waits for the leader of each shard. Fails only if none is reached.
+async fn reachable_leaders(mut scouts: Vec<Scout>) -> Result<Vec<(Endpoint, Scout)>> {
+    let searches: Vec<_> = scouts.iter_mut().map(Scout::first_leader).collect();
+    let (mut leaders, mut failure) = (Vec::new(), None);
+    for (leader, scout) in join_all(searches).await.into_iter().zip(scouts) {
+        match leader {
+            Ok(leader) => leaders.push((leader, scout)),
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.filter(|_| leaders.is_empty()).map_or(Ok(leaders), Err)
+}
+
+impl ShardTarget {
     /// Triggers a search for the leader if a call failed.
     fn noted<A>(&self, answer: Result<A, ErrorKind>) -> Result<A, ErrorKind> {
         if let (Err(_), Some(guide)) = (&answer, &self.guide) {
@@ -246,7 +273,7 @@ impl LarderTarget {
     }
 }
 
-impl Target for LarderTarget {
+impl Target for ShardTarget {
     async fn set(&mut self, key: Bytes, value: Bytes) -> Result<(), ErrorKind> {
         self.unary(Operation::Set { key, value }).await
     }

@@ -1,4 +1,4 @@
-//! Finds the leader of a keyspace's shard, and keeps connections on it.
+//! Finds the leader of each shard of a keyspace, and keeps connections on it.
 //!
 //! All nodes are asked at once, because a dead node may not answer for a long time. A term has at
 //! most one leader, so only the leader of a later term is a change.
@@ -16,6 +16,7 @@ use super::GrpcConnection;
 use crate::{
     client::{Client, ClientError, ClientKeys, Endpoint, Options, Role},
     error::{Error, Result},
+    state::{DEFAULT_KEYSPACE_NAME, PartitionSet},
 };
 
 /// Time limit for a node's status.
@@ -37,6 +38,8 @@ pub(super) struct Scout {
     client: Client,
     given: Vec<Endpoint>,
     shard: u32,
+    /// The shard's partitions, if the keyspace is spread.
+    pub(super) partitions: PartitionSet,
     /// The addresses that the shard's members advertise. A client may not reach them.
     members: Vec<Endpoint>,
     /// The term of the last known leader.
@@ -46,15 +49,15 @@ pub(super) struct Scout {
 }
 
 impl Scout {
-    /// Learns the members from the endpoints.
+    /// A scout for each shard that has a part of the keyspace. There is at least one.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a wrong endpoint or keyspace; [`Error::Unavailable`] if none answers.
-    pub(super) async fn new(
+    pub(super) async fn of_keyspace(
         given: Vec<Endpoint>,
         keys: Option<ClientKeys>,
         keyspace: &str,
-    ) -> Result<Self> {
+    ) -> Result<Vec<Self>> {
         // Report an unreachable cluster at once to the person at the terminal.
         let options =
             Options { keys, timeout: ANSWER_TIMEOUT, wait_for_ready: false, ..Options::default() };
@@ -70,10 +73,26 @@ impl Scout {
             };
             shard = all.iter().find(|one| one.name == keyspace).ok_or_else(missing)?.shard;
         }
-        let (members, trouble) = (Vec::new(), Arc::default());
-        let mut scout = Self { client, given, shard, members, term: None, trouble };
-        scout.learn().await.map_err(error)?;
-        Ok(scout)
+        let name = if keyspace.is_empty() { DEFAULT_KEYSPACE_NAME } else { keyspace };
+        let mut owners = Vec::new();
+        if client.with_timeout(FIRST_LEADER).has_several_shards().await.map_err(error)? {
+            for shard in client.with_timeout(FIRST_LEADER).shards().await.map_err(error)?.shards {
+                let placed = shard.keyspaces.into_iter().find(|placed| placed.name == name);
+                owners.extend(placed.map(|it| (shard.number, it.partitions.into_iter().collect())));
+            }
+        }
+        if owners.is_empty() {
+            owners.push((shard, PartitionSet::EMPTY));
+        }
+        let mut scouts = Vec::new();
+        for (shard, partitions) in owners {
+            let (client, given) = (client.clone(), given.clone());
+            let (members, trouble) = (Vec::new(), Arc::default());
+            let mut scout = Self { client, given, shard, partitions, members, term: None, trouble };
+            scout.learn().await.map_err(error)?;
+            scouts.push(scout);
+        }
+        Ok(scouts)
     }
 
     /// The members of the shard.

@@ -108,7 +108,7 @@ pub async fn drive_until<T: Target>(
         Pacing::Closed => Load::Closed(start_closed(senders, &shards, &stop.0)),
         Pacing::Open { rate, max_in_flight } => {
             let room = Arc::new(Semaphore::new(max_in_flight));
-            start_open(senders, &shards, &stop.0, rate, &room)?;
+            start_open(senders, &shards, &stop.0, rate, &room, options.timeout)?;
             Load::Open { room, max_in_flight }
         }
     };
@@ -400,6 +400,7 @@ fn start_open<T: Target>(
     stop: &StopSeen,
     rate: f64,
     room: &Arc<Semaphore>,
+    request_timeout: Duration,
 ) -> Result<()> {
     let (shards, stop, room, runtime) =
         (shards.clone(), stop.clone(), room.clone(), Handle::current());
@@ -420,9 +421,10 @@ fn start_open<T: Target>(
             let client = (number % senders.len() as u64) as usize;
             let request = senders[client].next();
             let Ok(permit) = room.clone().try_acquire_owned() else {
+                // An unsent request never gets a reply, so it ranks with the slowest ones.
                 shards[client].record(
                     request.class(),
-                    Duration::ZERO,
+                    request_timeout.max(due.elapsed()),
                     request.operations(),
                     Err(ErrorKind::OVERLOAD),
                 );

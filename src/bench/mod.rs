@@ -5,7 +5,8 @@
 //! comparison is fair.
 //!
 //! # Flow
-//! [`connect`] opens the connections ([`LarderTarget`]) and keeps them on the leader.
+//! [`connect`] opens the connections ([`LarderTarget`]) and keeps them on the leaders.
+//! [`Routed`] sends each operation to the owner of its key.
 //! [`RedisTarget`] sends the same operations in the Redis protocol. [`run`]
 //! preloads the keys to read, starts the clients, and discards the results of the warm-up. It
 //! reports [`Progress`] each second, waits for the operations in flight, and returns a [`Report`],
@@ -19,7 +20,7 @@
 //! * **open** ([`Pacing::Open`]): operations are due at a steady rate. Latency counts from the time
 //!   when an operation was *due*, so a stall counts for every operation that it delays (no
 //!   "coordinated omission"). Operations in flight are limited; beyond the limit, an operation is
-//!   not sent and counts as the error `overload`.
+//!   not sent and counts as the error `overload`, with the timeout as its latency.
 //!
 //! # Invariants
 //! * The operations of client *c* depend only on the workload, the seed and *c* ([`Stream`]).
@@ -37,6 +38,7 @@ mod leader;
 mod load;
 mod redis;
 mod report;
+mod routed;
 mod search;
 mod servers;
 mod stats;
@@ -47,11 +49,12 @@ mod workload;
 
 pub use self::{
     grpc::{GrpcConnection, GrpcMethod, GrpcStream},
-    info::Info,
-    larder::{Connected, LarderOptions, LarderTarget, ReadConsistency, connect},
+    info::{Info, MemoryUse},
+    larder::{Connected, LarderOptions, LarderTarget, ReadConsistency, ShardTarget, connect},
     load::{drive, drive_until, load, run},
     redis::{RedisLogin, RedisTarget},
     report::{Latency, Progress, Report},
+    routed::{Routed, Routes},
     search::{Search, Step},
     servers::{Bottleneck, NodeLoad, Probe, Reading, Servers},
     target::{ErrorKind, Pipe, Target},

@@ -311,6 +311,7 @@ impl Connection {
             }
             Operation::Other(Other::Push, key, value) => send(&[b"RPUSH", key, value]),
             Operation::Other(Other::Pop, key, _) => send(&[b"LPOP", key]),
+            Operation::Other(Other::Delete, key, _) => send(&[b"DEL", key]),
         }
         self.awaited.push_back(replies);
     }
@@ -383,6 +384,7 @@ fn kind(error: &[u8]) -> ErrorKind {
         b"OUTCOMEUNKNOWN" => Code::Unknown,
         b"MASTERDOWN" | b"CLUSTERDOWN" | b"LOADING" => Code::Unavailable,
         b"TRYAGAIN" | b"OOM" => Code::ResourceExhausted,
+        b"MOVED" | b"ASK" => return ErrorKind::MOVED,
         b"NOPERM" => Code::PermissionDenied,
         b"NOAUTH" | b"WRONGPASS" => Code::Unauthenticated,
         _ => Code::InvalidArgument,

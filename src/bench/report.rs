@@ -5,8 +5,14 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::{Mode, Options, Search, Servers, load::Collected, stats::Class, timeline::Point};
+use super::{
+    ErrorKind, Mode, Options, Pacing, Search, Servers, load::Collected, stats::Class,
+    timeline::Point,
+};
 use crate::table::{Style, Table};
+
+/// An open loop must complete this share of its requests within the measured time.
+const COMPLETED: f64 = 0.95;
 
 /// The results since the previous progress report.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -80,6 +86,9 @@ pub struct Report {
     pub throughput_ops_per_s: f64,
     /// Operations completed within the measured time.
     pub operations: u64,
+    /// In an open loop: whether all requests were sent, and 95 % succeeded in the measured time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_reached: Option<bool>,
     /// The measured time in seconds.
     pub measured_s: f64,
     /// The requests among them that found a key missing, or a list empty.
@@ -123,7 +132,17 @@ impl Report {
     ) -> Self {
         let Collected { counts, measured, longest_gap, timeline } = collected;
         let latencies = counts.all_latencies();
+        let rate_reached = match options.pacing {
+            Pacing::Closed => None,
+            Pacing::Open { rate, .. } => {
+                let requests = operations / u64::from(options.workload.mode.in_flight());
+                // At a low rate, a single request in flight must not decide.
+                let kept_up = (requests + 1) as f64 >= COMPLETED * rate * measured.as_secs_f64();
+                Some(kept_up && !counts.errors.contains_key(&ErrorKind::OVERLOAD))
+            }
+        };
         Self {
+            rate_reached,
             name: options.workload.name(),
             throughput_ops_per_s: operations as f64 / measured.as_secs_f64(),
             operations,
@@ -146,6 +165,20 @@ impl Report {
         }
     }
 
+    /// Says by how much an open loop has missed its rate, if it has.
+    pub fn shortfall(&self) -> Option<String> {
+        let Pacing::Open { rate, .. } = self.conditions.pacing else { return None };
+        let each = self.conditions.workload.mode.in_flight();
+        let served = self.throughput_ops_per_s / f64::from(each);
+        let unsent = self.errors.get(ErrorKind::OVERLOAD.0).unwrap_or(&0) / u64::from(each);
+        (self.rate_reached == Some(false)).then(|| {
+            format!(
+                "the rate was not reached: {served:.0} of {rate} requests per second succeeded, \
+                 and {unsent} requests were not sent"
+            )
+        })
+    }
+
     /// Number of errors.
     pub fn error_count(&self) -> u64 {
         self.errors.values().sum()
@@ -156,8 +189,8 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Options { target, workload, pacing, clients, warm_up, duration, .. } = &self.conditions;
         let pacing = match pacing {
-            super::Pacing::Closed => "closed loop".to_owned(),
-            super::Pacing::Open { rate, max_in_flight } => {
+            Pacing::Closed => "closed loop".to_owned(),
+            Pacing::Open { rate, max_in_flight } => {
                 format!("open loop at {rate} requests/s, at most {max_in_flight} in flight")
             }
         };
@@ -211,6 +244,7 @@ impl fmt::Display for Report {
         for (kind, count) in &self.errors {
             write!(f, " {kind} {count}")?;
         }
+        self.shortfall().iter().try_for_each(|shortfall| write!(f, "\n{shortfall}"))?;
         self.servers.iter().try_for_each(|servers| write!(f, "\n\n{servers}"))?;
         self.search.iter().try_for_each(|search| write!(f, "\n\n{search}"))
     }

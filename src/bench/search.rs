@@ -16,8 +16,6 @@ use super::{
 const PRECISION: f64 = 1.05;
 /// Below this rate, a step has too few requests for a percentile.
 const LEAST_RATE: f64 = 10.0;
-/// A step must complete this share of its requests within its time.
-const COMPLETED: f64 = 0.95;
 
 /// One rate that was tried.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
@@ -88,10 +86,7 @@ impl Search {
     pub fn add(&mut self, rate: f64, report: &Report) -> Step {
         let (ops_per_s, errors) = (report.throughput_ops_per_s, report.error_count());
         let (p50_ms, p99_ms) = (report.latency_ms.p50, report.latency_ms.p99);
-        let each = f64::from(report.conditions.workload.mode.in_flight());
-        // At a low rate, one request decides whether the server has kept up.
-        let least = COMPLETED * rate * each - each / report.measured_s;
-        let passed = p99_ms <= self.max_p99_ms && errors == 0 && ops_per_s >= least;
+        let passed = p99_ms <= self.max_p99_ms && errors == 0 && report.rate_reached == Some(true);
         self.note(Step { rate, ops_per_s, p50_ms, p99_ms, errors, passed })
     }
 

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{Pacing, RedisTarget, Report, search::Step};
+use super::{Info, RedisTarget, Report, search::Step};
 use crate::{
     client::{Client, Endpoint, Usage},
     observe::{cpu_time, cpus},
@@ -81,11 +81,13 @@ impl Probe {
             Self::Redis(servers) => {
                 let infos = join_all(servers.iter().map(|(_, server)| server.info())).await;
                 let sum = |name| infos.iter().flatten().filter_map(|it| it.count(name)).sum();
-                // All nodes of a cluster have the same keys, and each counts its own reads.
-                let data = infos.iter().flatten().next().map(|first| Data {
-                    keys: first.keys_of_database(),
-                    bytes: first.of_database("used_memory"),
-                    evictions: first.count("evicted_keys").unwrap_or(0),
+                // Each node of Larder reports the keys of all shards, but only its own reads.
+                let is_larder = infos.iter().flatten().any(Info::is_larder);
+                let owners = || infos.iter().flatten().take(if is_larder { 1 } else { usize::MAX });
+                let data = owners().next().map(|_| Data {
+                    keys: owners().map(Info::keys_of_database).sum(),
+                    bytes: owners().map(|info| info.of_database("used_memory")).sum(),
+                    evictions: owners().filter_map(|info| info.count("evicted_keys")).sum(),
                     hits: sum("keyspace_hits"),
                     misses: sum("keyspace_misses"),
                 });
@@ -108,6 +110,8 @@ pub struct NodeLoad {
     pub cpu: f64,
     /// The CPUs that it may use.
     pub cpus: u32,
+    /// Its CPU time for each successful operation of the whole run, in microseconds.
+    pub cpu_us_per_operation: Option<f64>,
     /// The mean time of a sync of its log.
     pub sync_ms: Option<f64>,
     /// The share of the time in which it synced.
@@ -130,7 +134,7 @@ pub enum Bottleneck {
     Disk,
     /// Nothing is saturated: each client waits for its round trip.
     Clients,
-    /// Nothing is saturated, and the load had a fixed rate.
+    /// Nothing is saturated, and the load has reached its fixed rate.
     None,
     /// No server has reported its counters.
     Unknown,
@@ -145,6 +149,8 @@ pub struct Servers {
     pub load_generator_cpu: f64,
     /// The CPUs that it may use.
     pub load_generator_cpus: u32,
+    /// Its CPU time for each successful operation, in microseconds.
+    pub load_generator_cpu_us_per_operation: Option<f64>,
     /// The memory that each key of the run has added, as the server counts it.
     pub bytes_per_key: Option<u64>,
     /// The keys that were evicted since the run began to write its own.
@@ -172,6 +178,7 @@ impl NodeLoad {
             node: node.to_owned(),
             cpu,
             cpus: after.cpus.max(1),
+            cpu_us_per_operation: None,
             sync_ms: (syncs > 0).then(|| synced * 1e3 / syncs as f64),
             sync_share: (syncs > 0).then(|| synced / seconds),
             commands_per_entry: ratio(commands, after.entries.checked_sub(before.entries)?),
@@ -187,8 +194,12 @@ impl Servers {
     /// Compares the readings before the first key, after the warm-up, and at the end.
     pub fn between([empty, before, after]: [&Reading; 3], report: &Report) -> Self {
         let seconds = (after.at - before.at).as_secs_f64().max(f64::EPSILON);
+        let per_operation = |cpu: f64| {
+            (report.operations > 0).then(|| cpu * seconds * 1e6 / report.operations as f64)
+        };
         let load = |(node, usage): (&String, &Usage)| {
-            NodeLoad::between(node, before.nodes.get(node)?, usage, seconds)
+            let load = NodeLoad::between(node, before.nodes.get(node)?, usage, seconds)?;
+            Some(NodeLoad { cpu_us_per_operation: per_operation(load.cpu), ..load })
         };
         let nodes: Vec<_> = after.nodes.iter().filter_map(load).collect();
         let since = |reading: &Reading, counter: fn(Data) -> u64| {
@@ -197,11 +208,12 @@ impl Servers {
         let added = since(empty, |data| data.bytes).zip(since(empty, |data| data.keys));
         let reads = since(before, |data| data.hits).zip(since(before, |data| data.misses));
         let own = (after.own_cpu.saturating_sub(before.own_cpu).as_secs_f64() / seconds, cpus());
-        let (bottleneck, verdict) = judge(&nodes, own, after.are_local, report.conditions.pacing);
+        let (bottleneck, verdict) = judge(&nodes, own, after.are_local, report.rate_reached);
         Self {
             nodes,
             load_generator_cpu: own.0,
             load_generator_cpus: own.1,
+            load_generator_cpu_us_per_operation: per_operation(own.0),
             bytes_per_key: added.and_then(|(bytes, keys)| bytes.checked_div(keys)),
             evictions: since(empty, |data| data.evictions),
             hit_ratio: reads.and_then(|(hits, misses)| ratio(hits, hits + misses)),
@@ -228,7 +240,7 @@ fn judge(
     nodes: &[NodeLoad],
     (own, cpus): (f64, u32),
     are_local: bool,
-    pacing: Pacing,
+    rate_reached: Option<bool>,
 ) -> (Bottleneck, String) {
     let percent = |share: f64| format!("{:.0} %", share * 100.0);
     let all = own + nodes.iter().map(|node| node.cpu).sum::<f64>();
@@ -263,9 +275,15 @@ fn judge(
                 percent(syncing)
             ),
         ),
-        Some(_) if pacing == Pacing::Closed => (
+        Some(_) if rate_reached.is_none() => (
             Bottleneck::Clients,
             "no CPU and no disk: the clients wait for their round trips; add --clients".into(),
+        ),
+        Some(_) if rate_reached == Some(false) => (
+            Bottleneck::Clients,
+            "no CPU and no disk, but the rate was not reached: requests fail, or wait for their \
+             round trips; see the errors, or raise --connections and --max-in-flight"
+                .into(),
         ),
         Some(_) => (Bottleneck::None, "none at this rate".into()),
     }
@@ -273,16 +291,24 @@ fn judge(
 
 impl fmt::Display for Servers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = ["process", "CPUs busy", "sync ms", "commands per entry"];
+        let columns = ["process", "CPUs busy", "CPU µs per op", "sync ms", "commands per entry"];
         let mut table = Table::new(Style::Markdown, &columns, &columns[1..]);
         let busy = |cpu: f64, cpus: u32| format!("{cpu:.2} of {cpus}");
-        for NodeLoad { node, cpu, cpus, sync_ms, commands_per_entry, .. } in &self.nodes {
+        let micros = |time: Option<f64>| time.map(|us| format!("{us:.1}")).unwrap_or_default();
+        for load @ NodeLoad { node, cpu, cpus, sync_ms, commands_per_entry, .. } in &self.nodes {
             let sync = sync_ms.map(|ms| format!("{ms:.2}")).unwrap_or_default();
             let commands = commands_per_entry.map(|each| format!("{each:.1}")).unwrap_or_default();
-            table.add_row([node.clone(), busy(*cpu, *cpus), sync, commands]);
+            table.add_row([
+                node.clone(),
+                busy(*cpu, *cpus),
+                micros(load.cpu_us_per_operation),
+                sync,
+                commands,
+            ]);
         }
         let own = busy(self.load_generator_cpu, self.load_generator_cpus);
-        table.add_row(["load generator", &own, "", ""]);
+        let time = micros(self.load_generator_cpu_us_per_operation);
+        table.add_row(["load generator", &own, &time, "", ""]);
         writeln!(f, "{table}")?;
         let facts = [
             self.bytes_per_key.map(|bytes| format!("{bytes} bytes per key")),
@@ -303,8 +329,8 @@ mod tests {
 
     #[test]
     fn the_saturated_resource_is_the_bottleneck() {
-        let open = Pacing::Open { rate: 1.0, max_in_flight: 1 };
-        let found = |cpu: [f64; 3], syncing: [f64; 3], own, are_local, pacing| {
+        let open = Some(true);
+        let found = |cpu: [f64; 3], syncing: [f64; 3], own, are_local, rate_reached| {
             let node = |(cpu, share)| NodeLoad {
                 cpu,
                 cpus: 2,
@@ -312,15 +338,16 @@ mod tests {
                 ..NodeLoad::default()
             };
             let nodes: Vec<_> = cpu.into_iter().zip(syncing).map(node).collect();
-            judge(&nodes, (own, 2), are_local, pacing).0
+            judge(&nodes, (own, 2), are_local, rate_reached).0
         };
-        let (idle, closed) = ([0.1; 3], Pacing::Closed);
+        let (idle, closed) = ([0.1; 3], None);
         assert_eq!(found(idle, idle, 1.9, false, closed), Bottleneck::LoadGenerator);
         assert_eq!(found([0.1, 1.8, 0.1], idle, 0.5, false, closed), Bottleneck::ServerCpu);
         assert_eq!(found([0.6, 0.3, 0.3], idle, 0.6, true, closed), Bottleneck::SharedMachine);
         assert_eq!(found([0.6, 0.3, 0.3], idle, 0.6, false, closed), Bottleneck::Clients);
         assert_eq!(found(idle, [0.9, 0.1, 0.8], 0.1, false, closed), Bottleneck::Disk);
         assert_eq!(found(idle, [0.9, 0.1, 0.1], 0.1, false, open), Bottleneck::None);
+        assert_eq!(found(idle, idle, 0.1, false, Some(false)), Bottleneck::Clients);
         assert_eq!(judge(&[], (0.1, 2), true, closed).0, Bottleneck::Unknown);
     }
 

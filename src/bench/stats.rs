@@ -47,7 +47,7 @@ impl Class {
 
     pub(super) fn of(operation: &Operation) -> Self {
         match operation {
-            Operation::Set { .. } => Self::Set,
+            Operation::Set { .. } | Operation::Other(Other::Delete, ..) => Self::Set,
             Operation::Get { .. } => Self::Get,
             Operation::Other(Other::Fill, ..) => Self::Fill,
             Operation::Other(Other::Increment | Other::Limit, ..) => Self::Increment,

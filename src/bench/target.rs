@@ -95,6 +95,8 @@ impl ErrorKind {
     pub const TIMEOUT: Self = Self("timeout");
     /// A read found no key, or a list was empty. The report counts that as a success.
     pub const MISS: Self = Self("miss");
+    /// Another node of a Redis Cluster has the key.
+    pub const MOVED: Self = Self("moved");
     /// An answer that does not match the request.
     pub const BAD_ANSWER: Self = Self("bad_answer");
 

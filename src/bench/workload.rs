@@ -9,8 +9,12 @@ use serde::{Serialize, Serializer};
 
 use crate::error::{Error, Result};
 
-/// The most keys. They are prepared in advance, with 16 bytes each.
-const MAX_KEYS: u64 = 16 << 20;
+/// The most keys: six digits of base 32.
+const MAX_KEYS: u64 = 1 << 30;
+
+/// The most keys that are prepared in advance, with 16 bytes each. Further keys cost an allocation
+/// for each operation.
+const PREPARED_KEYS: u64 = 16 << 20;
 
 /// The longest value: the API's limit.
 const MAX_VALUE_BYTES: usize = 1 << 20;
@@ -24,7 +28,7 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The length of every key.
 const KEY_BYTES: usize = 16;
 
-/// The longest prefix of keys. The rest of a key has room for the number of every key, in hex.
+/// The longest prefix of keys. The rest of a key has room for the number of every key.
 const MAX_PREFIX_BYTES: usize = 10;
 
 /// Extra bytes in the value buffer. Each value starts at a random offset, so values differ without
@@ -143,7 +147,7 @@ pub struct Workload {
     pub kind: WorkloadKind,
     /// The share of gets in [`WorkloadKind::Mixed`], 0 to 1. Ignored for other kinds.
     pub get_ratio: f64,
-    /// Number of keys, 1 to 16,777,216 (2^24).
+    /// Number of keys, 1 to 1,073,741,824 (2^30).
     pub keys: u64,
     /// How every key begins: up to 10 bytes.
     #[serde(skip)]
@@ -226,7 +230,13 @@ impl Workload {
 
     /// The key with this number, which is below [`Workload::keys`].
     pub fn key(&self, number: u64) -> String {
-        format!("{}{number:0width$x}", self.prefix, width = KEY_BYTES - self.prefix.len())
+        // Hexadecimal, if six such digits are enough.
+        let bits = if self.keys <= 1 << 24 { 4 } else { 5 };
+        let digit = |index: usize| {
+            let rest = number.checked_shr(bits * index as u32).unwrap_or(0);
+            char::from(b"0123456789abcdefghijklmnopqrstuv"[(rest % (1 << bits)) as usize])
+        };
+        self.prefix.chars().chain((0..KEY_BYTES - self.prefix.len()).rev().map(digit)).collect()
     }
 
     /// Whether the workload needs preloaded keys.
@@ -277,6 +287,13 @@ pub enum Operation {
     Other(Other, Bytes, Bytes),
 }
 
+impl Operation {
+    pub(super) fn key(&self) -> &[u8] {
+        let (Self::Set { key, .. } | Self::Get { key } | Self::Other(_, key, _)) = self;
+        key
+    }
+}
+
 /// See [`Operation::Other`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Other {
@@ -290,6 +307,8 @@ pub enum Other {
     Push,
     /// Takes the first element of a list.
     Pop,
+    /// Deletes a key after a run. Only in a batch.
+    Delete,
 }
 
 /// A workload with prepared keys and values. Creates the clients' streams.
@@ -301,14 +320,15 @@ pub struct Source {
 }
 
 impl Source {
-    /// Prepares keys and values. Needs 16 bytes per key, and one value's length plus 4 KiB.
+    /// Prepares keys and values. Needs up to 256 MiB for keys, and one value's length plus 4 KiB.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the workload is out of range.
     pub fn new(workload: Workload) -> Result<Self> {
         workload.validate()?;
-        let mut keys = BytesMut::with_capacity(workload.keys as usize * KEY_BYTES);
-        for number in 0..workload.keys {
+        let prepared = workload.keys.min(PREPARED_KEYS);
+        let mut keys = BytesMut::with_capacity(prepared as usize * KEY_BYTES);
+        for number in 0..prepared {
             keys.extend_from_slice(workload.key(number).as_bytes());
         }
         // Random bytes, so that no layer gains from compression.
@@ -350,6 +370,9 @@ impl Source {
     }
 
     fn key(&self, index: u64) -> Bytes {
+        if index >= PREPARED_KEYS {
+            return self.workload.key(index).into();
+        }
         let start = index as usize * KEY_BYTES;
         self.keys.slice(start..start + KEY_BYTES)
     }
@@ -373,7 +396,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The next operation. Allocates nothing.
+    /// The next operation. Allocates nothing for a prepared key.
     pub fn next_operation(&mut self) -> Operation {
         if let Some(list) = self.pushed_to.take() {
             return Operation::Other(Other::Pop, list, Bytes::new());

@@ -4,6 +4,7 @@
 //! code (`process`).
 
 mod capacity;
+mod redis_servers;
 mod reservation;
 mod run;
 
@@ -12,15 +13,16 @@ use std::{path::PathBuf, time::Duration};
 use clap::ValueEnum;
 use rand::{RngExt, distr::Alphanumeric};
 
+use self::redis_servers::RedisServers;
 pub use self::run::run;
 use super::{ConsistencyName, Failure, transfer::import::SourceAddress};
 use crate::{
     api::redis::database_of_keyspace,
     bench::{
         Distribution, LarderOptions, Mode, Options, Pacing, ReadConsistency, RedisLogin,
-        RedisTarget, Workload, WorkloadKind,
+        RedisTarget, Routed, Workload, WorkloadKind,
     },
-    client::{ClientKeys, Endpoint},
+    client::ClientKeys,
     error::{Error, Result},
     state::DEFAULT_KEYSPACE_NAME,
 };
@@ -39,13 +41,15 @@ const PREFIX: &str = "bench~";
 /// Each run has its own keys, and deletes them at its end. They begin with bench~. A run does
 /// not begin if they would evict other keys, unless --evict is given.
 ///
-/// The load follows the leader. To watch a failover, pass --timeline FILE and stop the leader
-/// during the run. With --protocol redis, the connections are spread over --endpoints instead.
+/// The load follows the leader of each shard. To watch a failover, pass --timeline FILE and stop a
+/// leader during the run. With --protocol redis, the connections are spread over --endpoints
+/// instead, or follow the primaries of a Redis Cluster.
 ///
 /// Without --rate, each client waits for an answer before it sends the next operation (closed
 /// loop). This measures throughput. With --rate, operations are due at a steady rate, and latency
 /// counts from the time when an operation was due (open loop). This measures latency at that load,
-/// including stalls. --max-p99 searches for the highest such rate.
+/// including stalls. The exit code is 3 if the rate is not reached. --max-p99 searches for the
+/// highest rate.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -76,7 +80,7 @@ pub struct Args {
     /// The share of gets in the mixed workload, 0 to 1.
     #[arg(long, default_value_t = 0.9, value_name = "SHARE")]
     pub get_ratio: f64,
-    /// Number of keys, 1 to 16777216 [default: 10000, and 1 for a queue].
+    /// Number of keys, 1 to 1073741824 [default: 10000 or as many as fit, and 1 for a queue].
     #[arg(long, value_name = "N")]
     pub keys: Option<u64>,
     /// Bytes per value, 0 to 1048576 [default: 256, and 1000 for YCSB].
@@ -322,7 +326,7 @@ impl Args {
         endpoints: &[String],
         keys: Option<&ClientKeys>,
         timeout: Duration,
-    ) -> Result<(Vec<RedisTarget>, Vec<(Endpoint, RedisTarget)>), Failure> {
+    ) -> Result<(Vec<Routed<RedisTarget>>, RedisServers), Failure> {
         let wrong = |why: &str| Failure::from(Error::Invalid(why.into()));
         let count = self.connections.unwrap_or(self.clients);
         if count < self.clients && self.mode == Some(ModeArg::Pipeline) {
@@ -350,27 +354,23 @@ impl Args {
             url.as_ref().map(|url| (url.user.clone(), url.password.clone())).unwrap_or_default();
         let login = RedisLogin { user, password, database };
         let addresses = url.as_ref().map_or(endpoints.to_vec(), |url| vec![url.server.to_string()]);
-        let mut servers = Vec::new();
-        for address in &addresses {
-            let server = match &url {
+        let open = async |address: &str| {
+            Ok(match &url {
                 // Only a node has a certificate of these keys. No other server may get the token.
                 Some(url) if !url.tls || keys.is_none_or(ClientKeys::stay_here) => {
-                    RedisTarget::open_by(url.connector(None)?, address, login.clone(), timeout)
-                        .await?
+                    let server = address.parse().map_err(|_| {
+                        wrong(&format!("{address} is not host:port; see CLUSTER NODES"))
+                    })?;
+                    let connector = url.connector_of_node(server)?;
+                    RedisTarget::open_by(connector, address, login.clone(), timeout).await?
                 }
                 _ => RedisTarget::open_as(address, keys, login.clone(), timeout).await?,
-            };
-            servers.push((address.parse()?, server));
-        }
+            })
+        };
+        let servers = RedisServers::discover(&addresses, open).await?;
         let mut connections = Vec::with_capacity(count);
-        for (endpoint, server) in servers.iter().cycle().take(count) {
-            let (connection, number) = (server.beside(), connections.len() + 1);
-            connection.ask(&[b"PING"]).await.map_err(|kind| {
-                Error::Unavailable(format!(
-                    "{endpoint} refuses connection {number} ({kind}); use fewer --connections"
-                ))
-            })?;
-            connections.push(connection);
+        for index in 0..count {
+            connections.push(servers.sender(index).await?);
         }
         Ok((connections, servers))
     }

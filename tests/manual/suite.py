@@ -64,6 +64,8 @@ larder() {
             until redis-cli -p 6390 ping; do sleep 0.05; done && "$binary" "$@"
             redis-cli -p 6390 shutdown
             ;;
+        # A busy host may miss the rate.
+        bench*--rate*) "$binary" "$@" 2> said || grep 'rate was not reached' said || ! cat said ;;
         # A backup is restored into an empty cluster.
         restore*) "$binary" keyspace flush default && "$binary" "$@" ;;
         *) "$binary" "$@" ;;

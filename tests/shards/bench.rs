@@ -1,7 +1,11 @@
 //! `larder bench` runs each workload by both protocols on another shard, and explains its result.
 
-use std::{fs, process::Stdio};
+use std::{
+    fs,
+    process::{Child, Stdio},
+};
 
+use larder::proto::v1 as pb;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
@@ -121,4 +125,139 @@ async fn a_signal_ends_a_run_with_its_report() {
     let report: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
     assert!(report["measured_s"].as_f64() < Some(100.0) && report["operations"] != 0, "{report}");
     assert_eq!(keyspace(&all.at(0), "default").await.keys, 0);
+}
+
+/// Shards that also have the port for Redis Cluster clients.
+async fn with_cluster_ports(sizes: &[usize]) -> Installation {
+    let mut all = Installation::prepare(sizes, &[]);
+    for node in all.nodes_mut() {
+        let address = node.socket(4);
+        node.args.extend(["--redis-cluster-addr".into(), address]);
+    }
+    all.started().await
+}
+
+/// Runs until the report passes a check: on a busy machine, a node may reply too late for one run.
+async fn bench_until(all: &Installation, arguments: &str, check: impl Fn(&Value) -> bool) {
+    eventually(arguments, PATIENCE, async || {
+        let (code, report, said) = bench(all, arguments).await;
+        ensure(code == Some(0) && !said.contains("keys are left") && check(&report), said)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spread_keyspace_is_loaded_and_measured_on_all_shards_without_an_eviction() {
+    let all = with_cluster_ports(&[1, 1]).await;
+    all.spread("default").await;
+    cli(all.node(0), &["limits", "set", "--max-memory", "4MiB"]).await;
+    cli(all.node(0), &["keyspace", "create", "other", "--max-memory", "3MiB", "--shard", "1"])
+        .await;
+    fill(&all.at(0), "default", 300).await;
+    eventually("the counts of both shards", PATIENCE, async || {
+        let sums = keyspace(&all.at(0), "default").await;
+        ensure((sums.keys, sums.effective_cap_bytes) == (300, 5 << 20), format!("{sums:?}"))
+    })
+    .await;
+    let [plain, cluster] = [3, 4].map(|port| format!("redis://{}", all.node(0).socket(port)));
+    let targets = ["--protocol grpc", &cluster, &plain];
+    for target in targets {
+        // These keys fit into the sum of both shards, but their half does not fit on shard 1.
+        let (code, _, said) = bench(&all, &format!("{target} --workload ycsb-c --keys 2000")).await;
+        assert!(code == Some(3) && said.contains("on one shard"), "{target}: {said}");
+    }
+    for target in targets {
+        let is_fitted =
+            |report: &Value| report["conditions"]["workload"]["keys"].as_u64() < Some(800);
+        bench_until(&all, &format!("{target} --workload ycsb-c"), is_fitted).await;
+    }
+    let has_both_shards = |report: &Value| {
+        let nodes = report["servers"]["nodes"].as_array().unwrap().iter();
+        let busy = nodes.filter(|node| {
+            node["commands_per_entry"].is_f64() && node["cpu_us_per_operation"].is_f64()
+        });
+        let target = report["conditions"]["target"].as_str().unwrap();
+        let is_direct = [0, 4].iter().any(|port| target.contains(&all.node(1).socket(*port)));
+        busy.count() == 2 && is_direct && report["errors"].as_object().unwrap().is_empty()
+    };
+    for target in &targets[..2] {
+        for workload in ["rate-limit", "mixed --batch 8", "mixed --mode pipeline --depth 8"] {
+            let arguments = format!("{target} --keys 50 --workload {workload}");
+            bench_until(&all, &arguments, has_both_shards).await;
+        }
+    }
+    let entries = dump(&all.at(0), "default").await;
+    assert_eq!(entries.iter().filter(|entry| entry.key.starts_with(b"key-")).count(), 300);
+}
+
+/// Kills a run when its test ends.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_on_the_cluster_port_follows_moved_and_a_failover() {
+    let (mut all, home) = (with_cluster_ports(&[3]).await, tempfile::tempdir().unwrap());
+    let logs = ["unary", "batch", "pipeline"].map(|mode| (mode, home.path().join(mode)));
+    let socket = all.node(0).socket(4);
+    let mut runs = Vec::new();
+    for (mode, log) in &logs {
+        let mut command = larder();
+        command.args(["bench", &format!("redis://{socket}"), "--mode", mode]);
+        command.args("--keys 20 --clients 1 --warm-up 0s --duration 10m".split(' '));
+        // A busy node may be missing from CLUSTER NODES.
+        let start = eventually("a run that knows all nodes", PATIENCE, async || {
+            command.stdout(Stdio::null()).stderr(fs::File::create(log).unwrap());
+            let mut run = Running(command.spawn().unwrap());
+            let said = eventually("its first second", PATIENCE, async || {
+                let said = fs::read_to_string(log).unwrap();
+                let has_ended = run.0.try_wait().unwrap().is_some();
+                ensure(has_ended || said.contains("ops/s"), &said).map(|()| said)
+            })
+            .await;
+            let knows_all = all.nodes().all(|node| said.contains(&node.socket(4)));
+            ensure(knows_all && said.contains("ops/s"), said).map(|()| run)
+        });
+        runs.push(start.await);
+    }
+    let all_work = async || {
+        let seen = logs.each_ref().map(|(_, log)| fs::read_to_string(log).unwrap().lines().count());
+        for ((mode, log), seen) in logs.iter().zip(seen) {
+            eventually(&format!("a second of {mode} without errors"), PATIENCE, async || {
+                let log = fs::read_to_string(log).unwrap();
+                let works = |line: &str| line.ends_with(" 0 errors") && !line.contains(" 0 ops/s");
+                ensure(log.lines().skip(seen + 1).any(works), &log)
+            })
+            .await;
+        }
+    };
+    all_work().await;
+    eventually("another leader", PATIENCE, async || {
+        all.at(0).call(pb::TransferLeaderRequest::default()).await?;
+        Ok(())
+    })
+    .await;
+    all_work().await;
+    let leader = all.shards[0].leader().await;
+    all.shards[0].nodes[leader].kill();
+    all_work().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missed_rate_is_no_success() {
+    let all = Installation::start(&[1]).await;
+    let (code, report, said) = eventually("a run with a reply", PATIENCE, async || {
+        let done = bench(&all, "--rate 50000 --max-in-flight 1 --timeout 20s").await;
+        let has_both =
+            done.1["operations"] != 0 && done.1["errors"]["overload"].as_u64() > Some(999);
+        ensure(has_both, &done.2).map(|()| done)
+    })
+    .await;
+    assert!(code == Some(3) && said.contains("the rate was not reached"), "{said}");
+    assert!(report["rate_reached"] == false && report["servers"]["bottleneck"] != "none", "{said}");
+    assert!(report["latency_ms"]["p90"].as_f64() >= Some(19_000.0), "unsent requests: {said}");
 }

@@ -1,11 +1,19 @@
 //! Whether the keys of `larder bench` fit beside the keys that are there.
+//!
+//! Each shard evicts by itself, so the keys must fit on each shard that gets some of them.
 
-use super::reservation::{RESERVATION_BYTES, Reservation, Store};
+use super::{
+    redis_servers::RedisServers,
+    reservation::{RESERVATION_BYTES, Reservation, Store},
+};
 use crate::{
-    bench::{Options, Pacing, RedisTarget, WorkloadKind},
+    bench::{MemoryUse, Options, Pacing, WorkloadKind},
     client::{Applied, Client, Policy},
-    cmd::{Failure, output::count},
-    state::ENTRY_OVERHEAD_BYTES,
+    cmd::{
+        Failure,
+        output::{complain, count},
+    },
+    state::{ENTRY_OVERHEAD_BYTES, PartitionSet, SLOTS, partition_of_slot, slot},
 };
 
 /// The longest counter, in bytes.
@@ -13,38 +21,92 @@ const COUNTER_BYTES: u64 = 20;
 /// More than a list takes besides its elements, in bytes.
 const LIST_BYTES: u64 = 1024;
 
-/// The keyspace or the database that a run writes to.
+/// The shards on which a run could evict keys of its keyspace or database.
 #[derive(Debug, Default)]
-pub(super) struct Capacity {
+pub(super) struct Capacity(Vec<Owner>);
+
+#[derive(Debug)]
+struct Owner {
+    /// Whether it has each hash slot.
+    slots: Vec<bool>,
     /// The keys that a run could evict.
     keys: u64,
-    bytes: u64,
-    /// 0 for none.
-    cap: u64,
+    free_bytes: u64,
 }
 
 impl Capacity {
     pub(super) async fn of_keyspace(client: &Client, name: &str) -> Result<Self, Failure> {
-        let mut all = client.keyspaces().await?.keyspaces.into_iter();
-        let found = all.find(|one| one.name == name);
-        let evicting = found.filter(|one| one.policy != Some(Policy::NoEviction));
-        Ok(evicting.map_or_else(Self::default, |one| Self {
-            keys: one.keys,
-            bytes: one.bytes,
-            cap: one.effective_cap_bytes,
-        }))
+        let (mut capacity, all) = (Self::default(), client.keyspaces().await?.keyspaces);
+        let found = all.into_iter().find(|keyspace| keyspace.name == name);
+        let Some(whole) = found.filter(|it| it.policy != Some(Policy::NoEviction)) else {
+            return Ok(capacity);
+        };
+        let memory = |keys, bytes, max_bytes| MemoryUse { keys, bytes, max_bytes };
+        if !whole.spread {
+            capacity.add(memory(whole.keys, whole.bytes, whole.effective_cap_bytes), |_| true);
+            return Ok(capacity);
+        }
+        let placed = client.shards().await?.shards.into_iter().flat_map(|shard| shard.keyspaces);
+        for part in placed.filter(|placed| placed.name == name) {
+            let used = memory(part.keys, part.bytes, part.effective_cap_bytes);
+            capacity.add_shard(part.partitions.into_iter().collect(), used);
+        }
+        Ok(capacity)
     }
 
-    pub(super) async fn of_redis(connections: &[RedisTarget]) -> Result<Self, Failure> {
-        let Some(connection) = connections.first() else { return Ok(Self::default()) };
-        let info = connection.info().await.map_err(|kind| {
-            refusal(format!("the server's free memory is unknown, because INFO failed ({kind})"))
-        })?;
-        if info.text("maxmemory_policy") == Some("noeviction") {
-            return Ok(Self::default());
+    pub(super) async fn of_redis(all: &RedisServers) -> Result<Self, Failure> {
+        let mut capacity = Self::default();
+        for (index, (endpoint, server)) in all.servers.iter().enumerate() {
+            let info = server.info().await.map_err(|kind| {
+                refusal(format!(
+                    "the free memory of {endpoint} is unknown, because INFO failed ({kind})"
+                ))
+            })?;
+            if info.text("maxmemory_policy") == Some("noeviction") {
+                continue;
+            }
+            let shards = info.memory_by_shard();
+            if shards.is_empty() {
+                let has_slot = |slot| !all.is_cluster() || all.routes.owner(slot) == index;
+                capacity.add(info.memory(), has_slot);
+            }
+            shards.into_iter().for_each(|(partitions, used)| capacity.add_shard(partitions, used));
         }
-        let (bytes, cap) = (info.of_database("used_memory"), info.of_database("maxmemory"));
-        Ok(Self { keys: info.keys_of_database(), bytes, cap })
+        Ok(capacity)
+    }
+
+    /// A shard without partitions has the whole keyspace.
+    fn add_shard(&mut self, partitions: PartitionSet, used: MemoryUse) {
+        self.add(used, |slot| partitions.is_empty() || partitions.has(partition_of_slot(slot)));
+    }
+
+    fn add(&mut self, used: MemoryUse, has_slot: impl Fn(u16) -> bool) {
+        let (MemoryUse { keys, bytes, max_bytes }, slots) = (used, (0..SLOTS).map(has_slot));
+        let slots: Vec<_> = slots.collect();
+        if keys > 0 && max_bytes > 0 && slots.contains(&true) {
+            self.0.push(Owner { slots, keys, free_bytes: max_bytes.saturating_sub(bytes) });
+        }
+    }
+
+    /// Lowers the number of keys to those that fit, if any do.
+    pub(super) fn fit(&self, options: &mut Options) {
+        let keys = self.fitting_keys(Cost::of(options));
+        if (1..options.workload.keys).contains(&keys) {
+            complain(&format!("using {}, because more could evict others", count(keys, "key")));
+            options.workload.keys = keys;
+        }
+    }
+
+    /// How many keys fit, whatever the random prefix of a run is.
+    fn fitting_keys(&self, cost: Cost) -> u64 {
+        let fitting = |owner: &Owner| {
+            let keys = owner.free_bytes.saturating_sub(cost.fixed) / cost.per_key;
+            let slots = owner.slots.iter().filter(|has| **has).count() as u64;
+            // A shard's share of the keys varies. Allow for four standard deviations.
+            let mean = keys.saturating_sub(4 * keys.isqrt());
+            keys.max(mean.saturating_mul(SLOTS.into()) / slots)
+        };
+        self.0.iter().map(fitting).min().unwrap_or(u64::MAX)
     }
 
     /// Reserves memory for the keys of a run. `None` if the run has nothing to evict.
@@ -55,22 +117,64 @@ impl Capacity {
         options: &Options,
         store: Store,
     ) -> Result<Option<Reservation>, Failure> {
-        let Some(needed) = self.needed(options)? else { return Ok(None) };
+        let needs = self.needs(options);
+        let spare = |(owner, needed): &&(&Owner, u64)| owner.free_bytes.checked_sub(*needed);
+        let Some(&(fullest, needed)) = needs.iter().min_by_key(spare) else { return Ok(None) };
+        let free = fullest.free_bytes;
+        let scope = if fullest.slots.contains(&false) { " on one shard" } else { "" };
+        let taken = format!("the keys of this run take {needed} bytes{scope}");
+        if needed > free {
+            let less = match self.fitting_keys(Cost::of(options)) {
+                0 => "a smaller --value-size, fewer --clients".to_owned(),
+                keys => format!("at most --keys {keys}"),
+            };
+            return Err(refusal(format!(
+                "{taken}, and {free} are free beside {} of others; use {less}, or an empty \
+                 --keyspace",
+                count(fullest.keys, "key"),
+            )));
+        }
+        // A reservation counts on each shard.
+        let most = needs.iter().map(|(_, needed)| *needed).fold(0, u64::max);
         let failed = |why| refusal(format!("the memory for this run cannot be reserved ({why})"));
-        let (reservation, others) = Reservation::new(store, needed).await.map_err(failed)?;
-        let free = self.cap.saturating_sub(self.bytes);
+        let (reservation, others) = Reservation::new(store, most).await.map_err(failed)?;
         if needed.saturating_add(others) <= free {
             return Ok(Some(reservation));
         }
         reservation.release().await;
         Err(refusal(format!(
-            "the keys of this run take {needed} bytes, {free} are free, and other runs of `larder \
-             bench` have reserved {others}; wait for those runs, or use an empty --keyspace"
+            "{taken}, {free} are free, and other runs of `larder bench` have reserved {others}; \
+             wait for those runs, or use an empty --keyspace"
         )))
     }
 
-    /// The bytes of the keys of a run; `None` if it has nothing to evict. Fails if they do not fit.
-    fn needed(&self, options: &Options) -> Result<Option<u64>, Failure> {
+    /// The bytes that a run takes on each owner.
+    fn needs(&self, options: &Options) -> Vec<(&Owner, u64)> {
+        let (workload, cost) = (&options.workload, Cost::of(options));
+        let mut by_slot = vec![0_u64; SLOTS.into()];
+        if self.0.iter().any(|owner| owner.slots.contains(&false)) {
+            for number in 0..workload.keys {
+                by_slot[usize::from(slot(workload.key(number).as_bytes()))] += 1;
+            }
+        }
+        let needed = |owner: &Owner| {
+            let elsewhere = by_slot.iter().zip(&owner.slots).filter(|(_, has)| !**has);
+            let keys = workload.keys - elsewhere.map(|(keys, _)| keys).sum::<u64>();
+            keys * cost.per_key + cost.fixed
+        };
+        self.0.iter().map(|owner| (owner, needed(owner))).collect()
+    }
+}
+
+/// The bytes that a run takes.
+#[derive(Clone, Copy)]
+struct Cost {
+    per_key: u64,
+    fixed: u64,
+}
+
+impl Cost {
+    fn of(options: &Options) -> Self {
         let (workload, value) = (&options.workload, options.workload.value_bytes as u64);
         let in_flight = match options.pacing {
             Pacing::Closed => options.clients,
@@ -82,24 +186,8 @@ impl Capacity {
             WorkloadKind::Queue => (LIST_BYTES, in_flight * (value + ENTRY_OVERHEAD_BYTES)),
             _ => (value, 0),
         };
-        let each = workload.key(0).len() as u64 + value + ENTRY_OVERHEAD_BYTES;
-        let fixed = jobs + RESERVATION_BYTES;
-        let (needed, free) = (workload.keys * each + fixed, self.cap.saturating_sub(self.bytes));
-        if self.keys == 0 || self.cap == 0 {
-            return Ok(None);
-        }
-        if needed <= free {
-            return Ok(Some(needed));
-        }
-        let less = match free.saturating_sub(fixed) / each {
-            0 => "a smaller --value-size, fewer --clients".to_owned(),
-            keys => format!("at most --keys {keys}"),
-        };
-        Err(refusal(format!(
-            "the keys of this run take {needed} bytes, and {free} are free beside {} of others; \
-             use {less}, or an empty --keyspace",
-            count(self.keys, "key"),
-        )))
+        let per_key = workload.key(0).len() as u64 + value + ENTRY_OVERHEAD_BYTES;
+        Self { per_key, fixed: jobs + RESERVATION_BYTES }
     }
 }
 

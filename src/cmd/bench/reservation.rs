@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::PREFIX;
 use crate::{
-    bench::{ErrorKind, RedisTarget},
+    bench::{ErrorKind, RedisTarget, Routed},
     client::{Client, Condition, SetOptions},
     state::ENTRY_OVERHEAD_BYTES,
 };
@@ -25,7 +25,7 @@ pub(super) const RESERVATION_BYTES: u64 = ENTRY_OVERHEAD_BYTES + 64;
 /// The keyspace or the database of a run.
 pub(super) enum Store {
     Grpc(Client),
-    Redis(RedisTarget),
+    Redis(Routed<RedisTarget>),
 }
 
 impl Store {
@@ -62,8 +62,9 @@ impl Store {
     }
 }
 
-async fn ask(server: &RedisTarget, words: &[&[u8]]) -> Result<Option<Bytes>, String> {
-    match server.ask(words).await {
+/// Sends a command whose first argument is its key.
+async fn ask(server: &Routed<RedisTarget>, words: &[&[u8]]) -> Result<Option<Bytes>, String> {
+    match server.target(words[1]).ask(words).await {
         Err(kind) if kind == ErrorKind::MISS => Ok(None),
         reply => reply.map(Some).map_err(|kind| kind.to_string()),
     }
@@ -116,7 +117,7 @@ impl Reservation {
         let delete = async {
             match &self.store {
                 Store::Grpc(client) => drop(client.delete(self.key.clone()).await),
-                Store::Redis(server) => drop(server.ask(&[b"DEL", self.key.as_bytes()]).await),
+                Store::Redis(server) => drop(ask(server, &[b"DEL", self.key.as_bytes()]).await),
             }
         };
         let _ = tokio::time::timeout(Duration::from_secs(2), delete).await;

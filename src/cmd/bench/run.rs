@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -17,8 +18,8 @@ use super::{
 };
 use crate::{
     bench::{
-        Options, Pacing, Probe, Progress, Reading, RedisTarget, Report, Search, Servers, Target,
-        Workload, connect, drive_until, load,
+        Operation, Options, Other, Pacing, Probe, Progress, Reading, RedisTarget, Report, Routed,
+        Search, Servers, Target, Workload, connect, drive_until, load,
     },
     client::{Applied, Client, ClientKeys, Endpoint, Options as ClientOptions},
     cmd::{
@@ -42,8 +43,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// has the report as JSON, and the table goes to standard error.
 ///
 /// # Errors
-/// If a flag is out of range, no node is reachable, no operation succeeded, or a file cannot be
-/// written. After a signal, it prints the report so far first.
+/// If a flag is out of range, no node is reachable, no operation succeeded, the rate was not
+/// reached, or a file cannot be written. After a signal, it prints the report so far first.
 pub async fn run(
     args: &Args,
     endpoints: Vec<String>,
@@ -66,6 +67,9 @@ pub async fn run(
             let mut reservation = None;
             if !args.evict {
                 let capacity = Capacity::of_keyspace(&client, &keyspace).await?;
+                if args.keys.is_none() {
+                    capacity.fit(&mut options);
+                }
                 reservation = capacity.reserve(&options, Store::Grpc(client.clone())).await?;
             }
             let deleting = delete(&client, &options.workload.prefix);
@@ -75,17 +79,28 @@ pub async fn run(
             Reservation::hold(reservation, run.until_deleted(deleting)).await?
         }
         ProtocolArg::Redis => {
-            let (connections, servers) = args.redis(&endpoints, keys.as_ref(), timeout).await?;
-            let names: Vec<_> = servers.iter().map(|(endpoint, _)| endpoint.to_string()).collect();
+            let (connections, all) = args.redis(&endpoints, keys.as_ref(), timeout).await?;
+            let names: Vec<_> =
+                all.servers.iter().map(|(endpoint, _)| endpoint.to_string()).collect();
             options.target = format!("redis at {}", names.join(" "));
-            let mut reservation = None;
-            if let Some(first) = connections.first().filter(|_| !args.evict) {
-                let capacity = Capacity::of_redis(&connections).await?;
-                reservation = capacity.reserve(&options, Store::Redis(first.beside())).await?;
+            if all.is_cluster() {
+                printer.note(&format!("the Redis Cluster has the nodes {}", names.join(" ")));
             }
-            let deleting = delete_by_redis(&connections, &options.workload);
-            let run = Run::new(args, &connections, &options, Probe::Redis(servers));
-            Reservation::hold(reservation, run.until_deleted(deleting)).await?
+            let mut reservation = None;
+            if !args.evict {
+                let capacity = Capacity::of_redis(&all).await?;
+                if args.keys.is_none() {
+                    capacity.fit(&mut options);
+                }
+                reservation =
+                    capacity.reserve(&options, Store::Redis(all.sender(0).await?)).await?;
+            }
+            let deleting = delete_by_redis(&connections, &options.workload, all.is_cluster());
+            let run = Run::new(args, &connections, &options, Probe::Redis(all.servers.clone()));
+            tokio::select! {
+                done = Reservation::hold(reservation, run.until_deleted(deleting)) => done?,
+                never = all.follow() => match never {},
+            }
         }
     };
     let json = serde_json::to_string(&report).map_err(|error| {
@@ -114,7 +129,10 @@ pub async fn run(
             let message = format!("{search}; allow more with --max-p99");
             Err(Failure::Unmet { message, applied: Applied::No })
         }
-        (None, _) => Ok(()),
+        (None, _) => report.shortfall().map_or(Ok(()), |shortfall| {
+            let message = format!("{shortfall}; see the bottleneck, or lower --rate");
+            Err(Failure::Unmet { message, applied: Applied::No })
+        }),
     }
 }
 
@@ -241,14 +259,25 @@ async fn delete(client: &Client, prefix: &str) -> Result<(), String> {
 }
 
 /// The same by the Redis protocol, which cannot delete a prefix.
-async fn delete_by_redis(connections: &[RedisTarget], workload: &Workload) -> Result<(), String> {
-    let Some(connection) = connections.first() else { return Ok(()) };
-    let numbers: Vec<_> = (0..workload.keys).collect();
-    for numbers in numbers.chunks(DELETED_TOGETHER) {
-        let keys: Vec<_> = numbers.iter().map(|number| workload.key(*number)).collect();
-        let words = std::iter::once(&b"DEL"[..]).chain(keys.iter().map(String::as_bytes));
-        let words: Vec<_> = words.collect();
-        connection.ask(&words).await.map_err(|kind| kind.to_string())?;
+async fn delete_by_redis(
+    connections: &[Routed<RedisTarget>],
+    workload: &Workload,
+    is_cluster: bool,
+) -> Result<(), String> {
+    let Some(mut connection) = connections.first().cloned() else { return Ok(()) };
+    for first in (0..workload.keys).step_by(DELETED_TOGETHER) {
+        let numbers = (first..workload.keys).take(DELETED_TOGETHER);
+        let keys: Vec<_> = numbers.map(|number| workload.key(number)).collect();
+        let deleted = if is_cluster {
+            // The keys of one command would need the same hash slot.
+            let delete = |key: String| Operation::Other(Other::Delete, key.into(), Bytes::new());
+            connection.batch(keys.into_iter().map(delete).collect()).await
+        } else {
+            let words = std::iter::once(&b"DEL"[..]).chain(keys.iter().map(String::as_bytes));
+            let words: Vec<_> = words.collect();
+            connection.target(words[1]).ask(&words).await.map(drop)
+        };
+        deleted.map_err(|kind| kind.to_string())?;
     }
     Ok(())
 }

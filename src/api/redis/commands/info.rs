@@ -113,7 +113,10 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
                 // Those of the client's database, on whichever shard it is.
                 ("keyspace_used_memory", &own_bytes),
                 ("keyspace_maxmemory", &own_cap),
-            ]),
+            ])
+            .into_iter()
+            .chain(memory_by_shard(client))
+            .collect(),
         ),
         (
             "Persistence",
@@ -150,6 +153,24 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
         ("Cluster", lines([("cluster_enabled", &u8::from(client.port != Port::Usual))])),
         ("Keyspace", databases.collect()),
     ]
+}
+
+/// A line for each shard of the client's database, if that is spread. Each shard evicts by itself,
+/// so the sums do not tell how much more fits.
+fn memory_by_shard(client: &Client) -> Lines {
+    let name = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
+    let shards = client.node.cluster.installation().filter(|shards| shards.has_spread_keyspaces());
+    let statuses = shards.into_iter().flat_map(|shards| shards.statuses());
+    let lines = statuses.filter_map(|shard| {
+        let placed = shard.keyspaces.into_iter().find(|placed| placed.info.name == name);
+        let placed = placed.filter(|placed| !placed.partitions.is_empty())?;
+        let KeyspaceInfo { keys, bytes, effective_cap, .. } = placed.info;
+        let partitions: Vec<_> = placed.partitions.iter().map(|it| it.to_string()).collect();
+        let memory = format!("keys={keys},used_memory={bytes},maxmemory={effective_cap}");
+        let value = format!("{memory},partitions={}", partitions.join(" "));
+        Some((format!("keyspace_shard{}", shard.number), value))
+    });
+    lines.collect()
 }
 
 /// The port to which the client has connected.
