@@ -1,9 +1,18 @@
 //! A backup has the keyspaces of all shards, each exactly once.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
 use larder::proto::v1 as pb;
+use tokio::{
+    io::{self, AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
 
 use super::{interrupted::half_copied, resp::Redis, support::*};
-use crate::harness::{Cluster, Installation, Options, Rpc, larder, only};
+use crate::harness::{Cluster, Installation, Options, PATIENCE, Rpc, converges, larder, only};
 
 /// The entries of a keyspace without their versions, which a restore does not keep.
 async fn contents(client: &Rpc, name: &str) -> Vec<pb::Entry> {
@@ -56,4 +65,89 @@ async fn a_backup_without_one_shard_fails() {
     command.args(["--endpoints", &all.node(0).endpoint(), "backup"]).arg(&file);
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
     assert!(!output.status.success() && !file.exists(), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_declared_keyspace_is_spread_again_with_its_settings() {
+    let install = async || {
+        let declared = ["--keyspaces", "jobs:1Mi:allkeys"];
+        let all = Installation::prepare(&[1, 1], &declared).started().await;
+        all.settled("jobs", 0).await;
+        all
+    };
+    let lost = install().await;
+    cli(lost.node(0), &["keyspace", "spread", "jobs", "--split-multi"]).await;
+    // More than one shard holds.
+    fill(&lost.at(0), "jobs", 300).await;
+    let file = lost.shards[0].home().join("drill.backup");
+    cli(lost.node(0), &["backup", file.to_str().unwrap()]).await;
+    let new = install().await;
+    cli(new.node(0), &["restore", file.to_str().unwrap()]).await;
+    assert_same(&contents(&new.at(0), "jobs").await, &contents(&lost.at(0), "jobs").await);
+    converges("--split-multi", PATIENCE, async || {
+        let spread = new.at(0).call(pb::ListShardsRequest {}).await?.spread;
+        ensure(spread.iter().any(|keyspace| keyspace.split_multi), format!("{spread:?}"))
+    })
+    .await;
+}
+
+/// Forwards connections to a node. Once armed, it closes the first one that carries `marker`.
+async fn break_once(
+    listener: TcpListener,
+    node: String,
+    marker: &'static str,
+    armed: Arc<AtomicBool>,
+) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let Ok(mut node) = TcpStream::connect(&node).await else { continue };
+        let _ = (client.set_nodelay(true), node.set_nodelay(true));
+        let armed = armed.clone();
+        tokio::spawn(async move {
+            let ((mut requests, mut to_client), (mut replies, mut to_node)) =
+                (client.split(), node.split());
+            let forward = async {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(length @ 1..) = requests.read(&mut buffer).await {
+                    let breaks =
+                        text(&buffer[..length]).contains(marker) && armed.swap(false, Relaxed);
+                    if breaks || to_node.write_all(&buffer[..length]).await.is_err() {
+                        break;
+                    }
+                }
+            };
+            tokio::select! {
+                () = forward => {}
+                _ = io::copy(&mut replies, &mut to_client) => {}
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_into_a_spread_keyspace_survives_a_broken_connection() {
+    // The slot rule also holds on one shard, and no partition has to move.
+    let mut all = Installation::prepare(&[1, 1], &["--active-shards", "1"]);
+    let armed = Arc::new(AtomicBool::new(false));
+    let mut proxies = Vec::new();
+    for node in all.nodes_mut() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(break_once(listener, node.endpoint(), "restored value", armed.clone()));
+        node.args.extend(["--advertise-client".into(), address.clone()]);
+        proxies.push(address);
+    }
+    let all = all.started().await;
+    cli(all.node(0), &["keyspace", "spread", "default"]).await;
+    for key in 0..10 {
+        all.at(0).call(set("", key, "restored value")).await.unwrap();
+    }
+    let file = all.shards[0].home().join("spread.backup");
+    cli(all.node(0), &["backup", file.to_str().unwrap()]).await;
+    cli(all.node(0), &["keyspace", "flush", "default"]).await;
+    armed.store(true, Relaxed);
+    let mut command = larder();
+    command.args(["--endpoints", &proxies[0], "restore"]).arg(&file);
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    assert!(output.status.success() && !armed.load(Relaxed), "{output:?}");
+    assert_eq!(dump(&all.at(0), "default").await.len(), 10);
 }

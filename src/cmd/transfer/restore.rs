@@ -60,7 +60,8 @@ cluster also takes the total max memory and the eviction policy of the keyspace 
 cluster's revision is raised above that of the backup's cluster. LARDER_KEYSPACE has no effect.
 
 A missing keyspace goes to the shard that it had. If that shard does not exist or has too little
-free memory, the keyspace goes to another one.
+free memory, the keyspace goes to another one. A keyspace that was spread is spread again, if it
+is missing or empty.
 
 The command is safe to interrupt and repeat. It keeps its progress in FILE.larder-progress and
 continues from there.

@@ -18,7 +18,7 @@ use crate::{
 
 /// Creates the missing keyspaces with their settings. An empty cluster also takes the total cap and
 /// the policy of "default", if `whole` is set. With several shards, these keyspaces are spread if
-/// they were before.
+/// they were before, and so are empty ones, such as those that the setting `keyspaces` declares.
 ///
 /// # Errors
 /// If the cluster refuses a setting. Each error says what to do before the next attempt.
@@ -69,13 +69,19 @@ pub(crate) async fn apply(
                 }
             }
         }
-        if spreads && (present.is_none() || takes_default) {
-            spread(client, printer, name).await?;
+        let is_new = present.is_none() || takes_default;
+        let is_unused = is_new || (**name == saved.name && present.is_some_and(|it| it.keys == 0));
+        let splits_multi = several && saved.spread_over > 1 && saved.split_multi;
+        if is_unused && (spreads || splits_multi) {
+            // The backup's clients have kept the slot rule. Those of an existing keyspace may not.
+            let split_multi = splits_multi.then_some(true);
+            spread(client, printer, name, SpreadOptions { force: is_new, split_multi }).await?;
         } else if spreads {
             printer.note(&format!(
                 "the keyspace {name} was spread over {} shards, and is on one here; if it does not \
-                 fit, run larder keyspace spread {name}",
-                saved.spread_over
+                 fit, run larder keyspace spread {name}{}",
+                saved.spread_over,
+                if splits_multi { " --split-multi" } else { "" }
             ));
         }
     }
@@ -83,9 +89,13 @@ pub(crate) async fn apply(
 }
 
 /// Spreads an empty keyspace. If the cluster refuses that, its keys may still fit on one shard.
-async fn spread(client: &Client, printer: Printer, name: &str) -> Result<(), Failure> {
-    // Its clients have kept the slot rule before.
-    match client.spread_keyspace(name, SpreadOptions { force: true, split_multi: None }).await {
+async fn spread(
+    client: &Client,
+    printer: Printer,
+    name: &str,
+    options: SpreadOptions,
+) -> Result<(), Failure> {
+    match client.spread_keyspace(name, options).await {
         Ok(_) => {
             let reached = keyspace_spread::follow(client, printer, name, None).await?;
             printer.note(&keyspace_spread::describe(&reached));

@@ -30,6 +30,7 @@ pub(super) struct Sender {
     /// Writes exactly once.
     pub(super) once: Client,
     plain: Client,
+    keyspace: Arc<str>,
     patience: Duration,
     is_spread: Arc<AtomicBool>,
 }
@@ -38,13 +39,20 @@ impl Sender {
     /// Retries for as long as `patience`. The client must have no session.
     pub(super) fn new(client: &Client, patience: Duration) -> Self {
         let plain = client.with_timeout(patience);
-        Self { once: plain.exactly_once(), plain, patience, is_spread: Arc::default() }
+        let (keyspace, is_spread) = Default::default();
+        Self { once: plain.exactly_once(), plain, keyspace, patience, is_spread }
     }
 
     /// The same session in another keyspace.
     pub(super) fn keyspace(&self, name: &str) -> Self {
         let (once, plain) = (self.once.keyspace(name), self.plain.keyspace(name));
-        Self { once, plain, patience: self.patience, is_spread: Arc::default() }
+        Self {
+            once,
+            plain,
+            keyspace: name.into(),
+            patience: self.patience,
+            is_spread: Arc::default(),
+        }
     }
 
     /// The result of each write. Their keys must differ. One invalid operation makes a node refuse
@@ -71,11 +79,23 @@ impl Sender {
     async fn send(&self, writes: &[Operation]) -> Result<Results, ClientError> {
         if !self.is_spread.load(Relaxed) {
             match self.once.batch(writes.to_vec()).await {
-                Err(error) if error.is_cross_slot() => self.is_spread.store(true, Relaxed),
+                Err(error) if self.is_due_to_spread(&error).await => {
+                    self.is_spread.store(true, Relaxed)
+                }
                 answer => return answer.map(|answer| answer.results),
             }
         }
         send_until_known(&self.plain, writes, self.patience).await
+    }
+
+    /// Whether a batch has failed because the keyspace is spread. After a broken connection, the
+    /// client reports the refusal of its second attempt as an unknown outcome.
+    async fn is_due_to_spread(&self, error: &ClientError) -> bool {
+        if !error.is_outcome_unknown() {
+            return error.is_cross_slot();
+        }
+        let shards = self.plain.shards().await;
+        shards.is_ok_and(|all| all.spread.iter().any(|spread| spread.name == *self.keyspace))
     }
 }
 

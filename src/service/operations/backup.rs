@@ -101,12 +101,14 @@ impl Frontend {
             all = needed.collect();
         }
         let date_ahead_ms = self.date_ahead_ms();
+        let partition_map = |id| self.shards()?.partition_map(id);
         let keyspaces = all.iter().map(|(info, view)| KeyspaceHead {
             name: info.name.clone(),
             cap_bytes: info.cap,
             policy: info.policy.to_string(),
             shard: self.shards().map_or(0, |shards| shards.number()),
             spread_over: 0,
+            split_multi: partition_map(info.id).is_some_and(|map| map.splits_multi()),
             partitions: lacking.and(view.partitions()).map(|partitions| partitions.to_string()),
         });
         let head = Head {

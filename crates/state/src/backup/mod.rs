@@ -114,6 +114,9 @@ pub struct KeyspaceHead {
     /// How many shards had its partitions, if it was spread over several. Its cap applied on each.
     #[serde(skip_serializing_if = "is_zero")]
     pub spread_over: u32,
+    /// Whether it was spread with `--split-multi`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub split_multi: bool,
     /// The partitions that follow, if it is spread. Only the backup of one shard for another node
     /// has them, and no file.
     #[serde(skip_serializing_if = "Option::is_none")]
