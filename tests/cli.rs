@@ -1389,3 +1389,19 @@ async fn a_load_says_that_the_keyspace_has_evicted_keys() {
     let output = bed.feed(&["load", "-", "--keyspace", "small"], input.as_bytes());
     assert!(exit(&output) == 0 && stderr(&output).contains("has evicted 2 keys"), "{output:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_load_takes_scores_as_numbers() {
+    let bed = Bed::new(1).await;
+    let members = [
+        r#"{"value":"score","score":12.5}"#,
+        r#"{"score" : -3e2 ,"value":"\"score\":1"}"#,
+        r#"{"value":"exact","score":0.21291890726713458}"#,
+        r#"{"value":"text","score":"inf"}"#,
+    ];
+    let line = format!(r#"{{"key":"k","sorted_set":[{}]}}"#, members.join(","));
+    let output = bed.feed(&["load", "-"], line.as_bytes());
+    assert_eq!(exit(&output), 0, "{output:?}");
+    let found = String::from_utf8(bed.feed(&["get", "k"], b"").stdout).unwrap();
+    assert_eq!(found, "\"score\":1: -300\nexact: 0.21291890726713458\nscore: 12.5\ntext: inf\n");
+}

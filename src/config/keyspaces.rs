@@ -38,6 +38,12 @@ fn parse(item: &str) -> Result<DeclaredKeyspace, String> {
         return Err("Larder manages this keyspace itself; remove it".into());
     }
     let ByteSize(cap) = cap.parse::<ByteSize>().map_err(|error| error.to_string())?;
+    // The names of Redis, as on the command line.
+    let policy = match policy {
+        "allkeys-lru" | "allkeys-lfu" => "allkeys",
+        "volatile-lru" | "volatile-lfu" => "volatile",
+        other => other,
+    };
     let policy = POLICIES.into_iter().find(|one| one.as_str() == policy).ok_or_else(|| {
         format!("give one of the policies {}", POLICIES.map(Policy::as_str).join(", "))
     })?;
@@ -64,6 +70,14 @@ mod tests {
         let jobs = ("jobs", 16 << 20, Policy::NoEviction, 0);
         let others = [("1", 1000, Policy::VolatileTtl, 2), ("default", 0, Policy::Volatile, 0)];
         assert_eq!(all, [jobs, others[0], others[1]]);
+    }
+
+    #[test]
+    fn the_policies_also_have_the_names_of_redis() {
+        for name in ["allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-lfu"] {
+            let policy = read(&format!("jobs:1Mi:{name}")).unwrap()[0].policy;
+            assert_eq!(Some(policy.as_str()), name.split('-').next());
+        }
     }
 
     #[test]

@@ -58,6 +58,8 @@ async fn a_read_replica_never_votes_and_recovers_a_lost_region() {
     let listed =
         String::from_utf8(cli(&cluster.nodes[0], &["member", "list"]).await.stdout).unwrap();
     assert_eq!(listed.matches("replica").count(), 1, "{listed}");
+    let status = String::from_utf8(cli(&cluster.nodes[0], &["status"]).await.stdout).unwrap();
+    assert!(!status.contains("learner"), "{status}");
     assert_refused(&cluster.nodes[0], &["member", "promote", "3"], "never votes").await;
 
     // It does not stop a rolling update.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{shard_choice, shards, upgrade};
 use crate::{
-    client::{Client, EndpointStatus, NodeStatus},
+    client::{Client, EndpointStatus, NodeStatus, Role},
     cmd::{Failure, Printer, failure::code_name, output::table, progress::size_cell},
 };
 
@@ -82,14 +82,33 @@ async fn shard_problems(client: &Client) -> Vec<String> {
     }
 }
 
+/// The shards and ids of the read replicas. To Raft, they are learners.
+async fn read_replicas(client: &Client, all: &[EndpointStatus]) -> Vec<(u32, u64)> {
+    if all.iter().flat_map(|one| &one.result).all(|status| status.raft.role != Role::Learner) {
+        return Vec::new();
+    }
+    let shards = client.shards().await.into_iter().flat_map(|answer| answer.shards);
+    let replicas = shards.flat_map(|shard| {
+        let replicas = shard.members.into_iter().filter(|member| member.read_replica);
+        replicas.map(move |member| (shard.number, member.node.id))
+    });
+    replicas.collect()
+}
+
 /// Runs `status`.
 pub(crate) async fn status(client: &Client, printer: Printer) -> Result<(), Failure> {
     let all = every_node(client).await?;
     let several = has_several_shards(&all);
     let problems = if several { shard_problems(client).await } else { Vec::new() };
+    let replicas = read_replicas(client, &all).await;
+    let is_replica =
+        |status: &NodeStatus| replicas.contains(&(status.shard, status.header.node.id));
     if printer.is_json() {
         let nodes = all.iter().map(|one| {
             let mut node = node_json(one, end_of_log(&all, one.shard));
+            if let Ok(status) = &one.result {
+                node["read_replica"] = is_replica(status).into();
+            }
             if several {
                 node["shard"] = one.shard.into();
                 let status = one.result.as_ref().ok();
@@ -109,7 +128,7 @@ pub(crate) async fn status(client: &Client, printer: Printer) -> Result<(), Fail
     let columns: Vec<_> = several.then_some("SHARD").into_iter().chain(columns).collect();
     let mut table = table(&columns, &["TERM", "APPLIED", "LAG", "KEYS", "BYTES"]);
     for one in &all {
-        let row = row(one, end_of_log(&all, one.shard));
+        let row = row(one, end_of_log(&all, one.shard), one.result.as_ref().is_ok_and(is_replica));
         table.add_row(shard_cell(one, several).into_iter().chain(row));
     }
     printer.bytes(table.to_string().as_bytes())?;
@@ -157,7 +176,7 @@ fn cluster_id(all: &[EndpointStatus]) -> String {
         .unwrap_or_default()
 }
 
-fn row(one: &EndpointStatus, end: u64) -> Vec<String> {
+fn row(one: &EndpointStatus, end: u64, is_replica: bool) -> Vec<String> {
     let (name, id) = one
         .node
         .as_ref()
@@ -165,7 +184,7 @@ fn row(one: &EndpointStatus, end: u64) -> Vec<String> {
     let blank = || "-".to_owned();
     let rest = match &one.result {
         Ok(status) => [
-            status.raft.role.to_string(),
+            if is_replica { "replica".to_owned() } else { status.raft.role.to_string() },
             status.raft.term.to_string(),
             status.raft.applied_index.to_string(),
             end.saturating_sub(status.raft.applied_index).to_string(),

@@ -90,7 +90,11 @@ struct ElementFields {
 /// # Errors
 /// What is wrong with the line.
 pub(crate) fn parse(line: &[u8]) -> Result<Line, String> {
-    let fields: Fields = serde_json::from_slice(line).map_err(|error| {
+    let fields = serde_json::from_slice(line).or_else(|error| match quote_scores(line) {
+        Some(quoted) => serde_json::from_str(&quoted),
+        None => Err(error),
+    });
+    let fields: Fields = fields.map_err(|error| {
         // The line is one of many, so serde's "line 1" would mislead.
         let text = error.to_string();
         let text = match line.trim_ascii_start().first() {
@@ -143,6 +147,24 @@ pub(crate) fn parse(line: &[u8]) -> Result<Line, String> {
     }
     let BulkKey { key, value, .. } = checked;
     Ok(Line { key, value, ttl: fields.ttl_ms.map(Duration::from_millis) })
+}
+
+/// Turns `"score":12.5` into `"score":"12.5"`. The JSON parser may round the last digit of a number
+/// wrongly, so scores are parsed from their text. `None` if the line is not UTF-8.
+fn quote_scores(line: &[u8]) -> Option<String> {
+    const NAME: &str = "\"score\"";
+    // Within a string, the name's last quote would be escaped.
+    let mut parts = str::from_utf8(line).ok()?.split(NAME);
+    let mut quoted = parts.next()?.to_owned();
+    for part in parts {
+        let value = part.trim_start().strip_prefix(':').unwrap_or_default().trim_start();
+        let rest = value.trim_start_matches(|c: char| c.is_ascii_digit() || "+-.eE".contains(c));
+        match &value[..value.len() - rest.len()] {
+            "" => quoted.extend([NAME, part]),
+            number => quoted.extend([NAME, ":\"", number, "\"", rest]),
+        }
+    }
+    Some(quoted)
 }
 
 /// What to do about a line that is not a valid object.
