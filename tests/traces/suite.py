@@ -207,6 +207,37 @@ def the_last_spans_arrive_over_tls(nodes: Nodes) -> None:
             assert got.trace(is_root, WRITE)["root"]["resource"]["service.name"] == "cache"
 
 
+def no_span_is_lost_after_the_collector_has_closed_its_connections(nodes: Nodes) -> None:
+    endpoint = f"http://{nodes.address}:{GRPC}"
+    start_alone(nodes, EXPORTER_OTLP_ENDPOINT=endpoint, EXPORTER_OTLP_PROTOCOL="grpc")
+    for _ in range(3):
+        with collector(nodes) as got:
+            got.trace(call(nodes, 0, "Set", write()), WRITE)
+
+
+def variables_are_read_as_specified(nodes: Nodes) -> None:
+    ignored = {
+        "TRACES_SAMPLER_ARG": "1%",
+        "EXPORTER_OTLP_TRACES_TIMEOUT": "10s",
+        "EXPORTER_OTLP_COMPRESSION": "snappy",
+        "EXPORTER_OTLP_HEADERS": "authorization: s3cret",
+        "SDK_DISABLED": "1",
+    }
+    with collector(nodes) as got:
+        start_alone(
+            nodes,
+            EXPORTER_OTLP_ENDPOINT=f"http://{nodes.address}:{HTTP}",
+            EXPORTER_OTLP_TIMEOUT="0",
+            TRACES_SAMPLER="TraceIdRatio",
+            RESOURCE_ATTRIBUTES="team=a%2Cb",
+            **ignored,
+        )
+        said = (nodes.home / "node-0.log").read_text()
+        assert all(f"OTEL_{name} " in said for name in ignored) and "s3cret" not in said, said
+        spans = got.trace(call(nodes, 0, "Set", write(), sampled="00"), WRITE)
+        assert spans["root"]["resource"]["team"] == "a,b"
+
+
 def a_collector_that_hangs_costs_only_spans(nodes: Nodes) -> None:
     for protocol in ("grpc", "http/protobuf"):
         (log := nodes.home / "node-0.log").write_text("")
@@ -257,6 +288,8 @@ TESTS = [
     a_trace_shows_each_wait,
     a_trace_goes_on_in_another_shard,
     the_last_spans_arrive_over_tls,
+    no_span_is_lost_after_the_collector_has_closed_its_connections,
+    variables_are_read_as_specified,
     a_collector_that_hangs_costs_only_spans,
     nothing_is_exported_unless_the_variables_say_so,
 ]

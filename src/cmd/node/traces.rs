@@ -3,8 +3,9 @@
 //! The SDK queues finished spans, and drops them while its queue is full. Its own thread sends
 //! them, on a runtime of its own. So a collector that hangs costs only spans.
 
+mod variables;
+
 use std::{
-    env,
     path::Path,
     sync::{
         Arc, OnceLock,
@@ -24,12 +25,13 @@ use opentelemetry_otlp::{Protocol, WithExportConfig, WithHttpConfig, WithTonicCo
 use opentelemetry_sdk::{
     Resource,
     error::{OTelSdkError, OTelSdkResult},
-    resource::{EnvResourceDetector, TelemetryResourceDetector},
+    resource::TelemetryResourceDetector,
     trace::{SdkTracerProvider, SpanData, SpanExporter},
 };
 use tokio::{runtime::Runtime, time::timeout};
 use tonic::transport::Endpoint;
 
+use self::variables::{is_true, is_wanted, otlp, variable};
 use crate::{
     credentials::to_foreign,
     error::Result,
@@ -37,15 +39,10 @@ use crate::{
     observe::tracing::{self as log, LogFormat},
 };
 
-/// The time limit of an export, unless a variable has one.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the end of the process waits for the collector.
 const LAST_SPANS: Duration = Duration::from_secs(1);
 /// The most bytes that are read of the collector's response.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
-
-/// The most spans in the queue or in a batch. The SDK allocates their room at once.
-const MAX_SPANS: u64 = 65_536;
 
 /// It is never dropped, because an export may still run when the process ends.
 static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -66,6 +63,7 @@ pub(crate) fn start_with_log(level: &str, format: LogFormat) -> Result<()> {
         Ok(Some(provider)) => {
             PROVIDER.get_or_init(|| provider);
             tracing::info!("traces are exported over OTLP");
+            variables::warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         }
         Err(why) => tracing::warn!("no traces are exported: {why}"),
     }
@@ -80,67 +78,20 @@ pub(crate) fn finish() {
     }
 }
 
-/// An empty variable counts as an unset one.
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-}
-
-/// A setting of the exporter: the one for traces, or else the one for all signals.
-fn otlp(name: &str) -> Option<String> {
-    variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
-        .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
-}
-
-fn is_true(value: Option<String>) -> bool {
-    value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
-}
-
-fn is_wanted() -> Result<bool, String> {
-    if is_true(variable("OTEL_SDK_DISABLED")) {
-        return Ok(false);
-    }
-    match variable("OTEL_TRACES_EXPORTER").map(|names| names.to_ascii_lowercase()) {
-        None => Ok(otlp("ENDPOINT").is_some()),
-        Some(names) if names.split(',').any(|name| name.trim() == "otlp") => Ok(true),
-        Some(names) if names == "none" => Ok(false),
-        Some(names) => Err(format!("OTEL_TRACES_EXPORTER is {names:?}; give otlp or none")),
-    }
-}
-
-/// Checks the variables for which the SDK would silently take its default, or abort the process.
-fn check_variables() -> Result<(), String> {
-    for (name, most) in [
-        ("OTEL_BSP_MAX_QUEUE_SIZE", MAX_SPANS),
-        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", MAX_SPANS),
-        ("OTEL_BSP_SCHEDULE_DELAY", u32::MAX.into()),
-    ] {
-        let is_valid =
-            |text: &String| text.parse().is_ok_and(|number| (1..=most).contains(&number));
-        if let Some(text) = variable(name).filter(|text| !is_valid(text)) {
-            return Err(format!("{name} is {text:?}; give a number from 1 to {most}"));
-        }
-    }
-    let samplers = ["always_on", "always_off", "traceidratio"];
-    let is_known =
-        |name: &String| samplers.contains(&name.strip_prefix("parentbased_").unwrap_or(name));
-    match variable("OTEL_TRACES_SAMPLER").filter(|name| !is_known(name)) {
-        Some(name) => Err(format!(
-            "OTEL_TRACES_SAMPLER is {name:?}; give one such as parentbased_traceidratio"
-        )),
-        None => Ok(()),
-    }
-}
-
 fn provider() -> Result<SdkTracerProvider, String> {
-    check_variables()?;
+    variables::check_queue()?;
+    let sampler = variables::sampler()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
     let runtime = RUNTIME.get_or_init(|| runtime);
     let _entered = runtime.enter();
-    let limit = otlp("TIMEOUT").and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
-    let limit = limit.map_or(EXPORT_TIMEOUT, Duration::from_millis);
-    let exporter = Exporter { otlp: otlp_exporter()?, runtime, limit, is_failing: false.into() };
-    let builder = SdkTracerProvider::builder().with_resource(resource());
+    let (collector, limit) = (Collector::from_variables()?, variables::export_timeout());
+    // Report the library's objections at the start.
+    collector.exporter(limit)?;
+    let exporter =
+        Exporter { collector, resource: resource(), runtime, limit, is_failing: false.into() };
+    let builder = SdkTracerProvider::builder().with_resource(resource()).with_sampler(sampler);
+    let builder = builder.with_max_attributes_per_span(variables::attribute_limit());
     Ok(builder.with_batch_exporter(exporter).build())
 }
 
@@ -157,40 +108,58 @@ fn resource() -> Resource {
     Resource::builder_empty()
         .with_attributes(defaults)
         .with_detector(Box::new(TelemetryResourceDetector))
-        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(variables::resource_attributes())
         .with_attributes(name)
         .build()
 }
 
-/// The library's exporter, on Larder's own connections: its TLS would be a second implementation.
-fn otlp_exporter() -> Result<opentelemetry_otlp::SpanExporter, String> {
-    let builder = opentelemetry_otlp::SpanExporter::builder();
-    let built = match otlp("PROTOCOL").map(|name| name.to_ascii_lowercase()).as_deref() {
-        None | Some("http/protobuf") => {
-            let endpoint = otlp("ENDPOINT").unwrap_or_else(|| "http://localhost:4318".into());
-            let client = Http(connector(&endpoint, b"http/1.1")?.0);
-            builder.with_http().with_protocol(Protocol::HttpBinary).with_http_client(client).build()
+/// Where the spans go.
+#[derive(Debug)]
+enum Collector {
+    Http(Connector),
+    Grpc(Connector, Uri),
+}
+
+impl Collector {
+    fn from_variables() -> Result<Self, String> {
+        match otlp("PROTOCOL").map(|name| name.to_ascii_lowercase()).as_deref() {
+            None | Some("http/protobuf") => {
+                let endpoint = otlp("ENDPOINT").unwrap_or_else(|| "http://localhost:4318".into());
+                Ok(Self::Http(connector(&endpoint, b"http/1.1")?.0))
+            }
+            Some("grpc") => {
+                let endpoint = match otlp("ENDPOINT") {
+                    None => "http://localhost:4317".into(),
+                    Some(endpoint) if endpoint.contains("://") => endpoint,
+                    Some(address) if is_true(otlp("INSECURE")) => format!("http://{address}"),
+                    Some(address) => format!("https://{address}"),
+                };
+                let (connector, uri) = connector(&endpoint, b"h2")?;
+                Ok(Self::Grpc(connector, uri))
+            }
+            Some(other) => {
+                Err(format!("OTEL_EXPORTER_OTLP_PROTOCOL is {other:?}; give http/protobuf or grpc"))
+            }
         }
-        Some("grpc") => {
-            let endpoint = match otlp("ENDPOINT") {
-                None => "http://localhost:4317".into(),
-                Some(endpoint) if endpoint.contains("://") => endpoint,
-                Some(address) if is_true(otlp("INSECURE")) => format!("http://{address}"),
-                Some(address) => format!("https://{address}"),
-            };
-            let (connector, uri) = connector(&endpoint, b"h2")?;
-            builder
-                .with_tonic()
-                .with_channel(Endpoint::from(uri).connect_with_connector_lazy(connector))
-                .build()
-        }
-        Some(other) => {
-            return Err(format!(
-                "OTEL_EXPORTER_OTLP_PROTOCOL is {other:?}; give http/protobuf or grpc"
-            ));
-        }
-    };
-    built.map_err(|error| error.to_string())
+    }
+
+    /// The library's exporter, on Larder's own connections: its TLS would be a second
+    /// implementation.
+    fn exporter(&self, limit: Duration) -> Result<opentelemetry_otlp::SpanExporter, String> {
+        let builder = opentelemetry_otlp::SpanExporter::builder();
+        let built = match self {
+            Self::Http(connector) => {
+                let builder = builder.with_http().with_protocol(Protocol::HttpBinary);
+                builder.with_http_client(Http(connector.clone())).with_timeout(limit).build()
+            }
+            Self::Grpc(connector, uri) => {
+                let channel =
+                    Endpoint::from(uri.clone()).connect_with_connector_lazy(connector.clone());
+                builder.with_tonic().with_channel(channel).with_timeout(limit).build()
+            }
+        };
+        built.map_err(|error| error.to_string())
+    }
 }
 
 /// Connects to an endpoint. With TLS, it asks for the protocol `alpn`.
@@ -237,7 +206,8 @@ impl HttpClient for Http {
 /// Limits the time of each export, and logs when exports begin and cease to fail.
 #[derive(Debug)]
 struct Exporter {
-    otlp: opentelemetry_otlp::SpanExporter,
+    collector: Collector,
+    resource: Resource,
     runtime: &'static Runtime,
     limit: Duration,
     is_failing: AtomicBool,
@@ -245,8 +215,16 @@ struct Exporter {
 
 impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let export = async { timeout(self.limit, self.otlp.export(batch)).await };
-        let done = self.runtime.block_on(export).unwrap_or(Err(OTelSdkError::Timeout(self.limit)));
+        let export = async {
+            // Each batch gets a new connection: the collector may have closed an idle one.
+            let mut otlp =
+                self.collector.exporter(self.limit).map_err(OTelSdkError::InternalFailure)?;
+            otlp.set_resource(&self.resource);
+            timeout(self.limit, otlp.export(batch))
+                .await
+                .unwrap_or(Err(OTelSdkError::Timeout(self.limit)))
+        };
+        let done = self.runtime.block_on(export);
         match (self.is_failing.swap(done.is_err(), Relaxed), &done) {
             (false, Err(error)) => {
                 tracing::warn!(%error, "spans are dropped; check the OpenTelemetry collector");
@@ -255,9 +233,5 @@ impl SpanExporter for Exporter {
             _ => {}
         }
         done
-    }
-
-    fn set_resource(&mut self, resource: &Resource) {
-        self.otlp.set_resource(resource);
     }
 }
