@@ -17,6 +17,7 @@ use crate::{
     net::{DialTls, HostPort, PortTls},
     observe::Metrics,
     service::Access,
+    state::MAX_SHARDS,
     time::{Clock, SystemClock},
 };
 
@@ -50,7 +51,10 @@ impl Security {
                 config.shards.values().flatten().filter_map(|address| address.parse().ok());
             let of_shards =
                 of_shards.map(|address: HostPort| address.host.trim_end_matches('.').to_owned());
-            let domains: BTreeSet<String> = of_shards.chain(config.domain()).collect();
+            let future =
+                config.domain().map(|own| domains_of_all_shards(&own, config.settings.shard));
+            let domains: BTreeSet<String> =
+                of_shards.chain(config.domain()).chain(future.unwrap_or_default()).collect();
             let hosts = domains.iter().map(|domain| format!("*.{domain}")).collect();
             let keys = CopiedKeys { secret, dir, tls_name: config.tls_name.clone(), hosts };
             keys.wait().await;
@@ -112,6 +116,21 @@ impl Security {
     }
 }
 
+/// The headless Services that the Helm chart gives to all possible shards, from that of one shard.
+/// The certificate is created once, and must also cover the shards that are added later.
+fn domains_of_all_shards(domain: &str, shard: u32) -> Vec<String> {
+    const MAX_LABEL_BYTES: usize = 63;
+    let suffix = |shard| match shard {
+        0 => "-headless".to_owned(),
+        _ => format!("-shard{shard}-headless"),
+    };
+    let Some((service, rest)) = domain.split_once('.') else { return Vec::new() };
+    let Some(release) = service.strip_suffix(&suffix(shard)) else { return Vec::new() };
+    let services = (0..MAX_SHARDS).map(|shard| format!("{release}{}", suffix(shard)));
+    let valid = services.filter(|service| service.len() <= MAX_LABEL_BYTES);
+    valid.map(|service| format!("{service}.{rest}")).collect()
+}
+
 /// Reads the keys of Kubernetes' service accounts again and again, if a role has such an account.
 /// The last ones stay in use while the API server does not answer.
 async fn follow_accounts(access: Arc<Access>, tls_name: String) {
@@ -154,5 +173,26 @@ fn log_refusal(logged_at: &Mutex<Option<Instant>>, why: &str) {
     if logged_at.is_none_or(|at| at.elapsed() >= REFUSALS_INTERVAL) {
         tracing::warn!("the token of a service account is refused: {why}");
         *logged_at = Some(Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::credentials::KeyFiles;
+
+    #[tokio::test]
+    async fn the_certificate_of_any_shard_covers_those_that_are_added_later() {
+        let domains = domains_of_all_shards("larder-headless.cache.svc", 0);
+        assert_eq!(domains, domains_of_all_shards("larder-shard2-headless.cache.svc", 2));
+        assert!(domains_of_all_shards("nodes.example.org", 0).is_empty());
+        let hosts: Vec<_> = domains.iter().map(|domain| format!("*.{domain}")).collect();
+        let dir = tempfile::tempdir().unwrap();
+        KeyFiles::make_for("larder.cache.svc", &hosts).unwrap().write(dir.path()).unwrap();
+        let keys = NodeKeys::open(dir.path()).unwrap();
+        for name in ["larder", "larder-shard1", "larder-shard31"] {
+            assert!(keys.are_for(&format!("{name}-0.{name}-headless.cache.svc")), "{name}");
+        }
+        assert!(!keys.are_for("other-0.other-headless.cache.svc"));
     }
 }

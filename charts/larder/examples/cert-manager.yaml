@@ -31,6 +31,10 @@ extraObjects:
         - larder.larder.svc.cluster.local
         # For clients of Redis Cluster, which connect to each node by its name.
         - "*.larder-headless.larder.svc.cluster.local"
+        # Each further shard has its own name. Add more before you raise `shards` above 4.
+        - "*.larder-shard1-headless.larder.svc.cluster.local"
+        - "*.larder-shard2-headless.larder.svc.cluster.local"
+        - "*.larder-shard3-headless.larder.svc.cluster.local"
       # The nodes also present the certificate when they call each other (mTLS).
       usages: [digital signature, server auth, client auth]
       privateKey:
