@@ -640,6 +640,58 @@ def a_drain_restarts_no_pod():
     report(rules.unlike("what changes", sorted(found), ["ConfigMap larder-scale.data.scale.toml"]))
 
 
+@test
+def gitops_tools_prune_nothing_of_a_shard():
+    argo, flux = "argocd.argoproj.io/sync-options", "kustomize.toolkit.fluxcd.io/prune"
+    kept = by_name(template({}))
+    for more, options in (
+        ({}, "Prune=false"),
+        ({"activeShards": 1}, "Prune=false"),
+        ({"commonAnnotations": {argo: "ServerSideApply=true"}}, "ServerSideApply=true,Prune=false"),
+    ):
+        for name, made in by_name(template({"shards": 3} | more)).items():
+            annotations, labels = (made["metadata"].get(k, {}) for k in ("annotations", "labels"))
+            if name in kept or name == "ConfigMap larder-shards":
+                report(rules.unlike(name, annotations.get(flux), None))
+                continue
+            found = [annotations.get(argo), annotations.get(flux), labels.get("larder/shard")]
+            shard = re.findall(r"-shard(\d)", name)
+            report(rules.unlike(name, found, [options, "disabled", *shard]))
+
+
+@test
+def sizes_that_do_not_fit_the_memory_limit_get_a_warning():
+    def memory(limit, request=None):
+        return {"resources": {"limits": {"memory": limit}, "requests": {"memory": request}}}
+
+    half, volume = {"maxMemory": "200MiB"}, {"persistence": {"size": "40Gi"}}
+    large, daily = memory("8Gi", "8Gi"), {"backup": {"schedule": "@daily"}}
+    for values, wanted in (
+        (daily, []),
+        (read(EXAMPLES / "production.yaml"), []),
+        ({"keyspaces": {"jobs": {"maxMemory": "400Mi"}}}, ["shard 0 (jobs) need 400Mi"]),
+        ({"keyspaces": {"a": half, "b": half}}, ["(a, b) need 400Mi"]),
+        ({"keyspaces": {"a": half, "b": half | {"shard": 1}}, "shards": 2}, []),
+        ({"keyspaces": {"a": half | {"policy": "allkeys-lru"}}}, []),
+        (memory("8Gi"), ["requests.memory is 512Mi", "persistence.size is 4Gi"]),
+        (large | volume, []),
+        (large | volume | daily, ["backup.size is 10Gi"]),
+        (large | {"persistence": {"enabled": False}, "ephemeral": {"sizeLimit": "2Gi"}}, ["Dir"]),
+    ):
+        metadata = by_name(template(values))["ConfigMap larder-config"]["metadata"]
+        found = metadata.get("annotations", {}).get("larder/warnings", "").splitlines()
+        said = notes(values)
+        if len(found) != len(wanted) or not all(w in f in said for w, f in zip(wanted, found)):
+            raise Failed(f"the warnings for {values} are {found}, and the notes:\n{said}")
+    # The chart computes the usable memory as the nodes do.
+    table = r"^\| memory limit (.*)\n.*\n\| usable memory (.*)"
+    rows = re.findall(table, manual()["docs/sizing.md"].replace(",", ""), re.M)[0]
+    for limit, usable in zip(*(re.findall(r"(\d+[MG]i)B", row.replace(" ", "")) for row in rows)):
+        said = notes(memory(limit) | {"persistence": {"size": "1Mi"}})
+        if f"{usable} of data" not in said:
+            raise Failed(f"a node of {limit} holds {usable}:\n{said}")
+
+
 def frozen(workload):
     return {
         key: workload["spec"][key]
@@ -1577,6 +1629,10 @@ def certificates_and_tokens_come_from_separate_secrets():
     tls, spec = values["tls"], made.get("Certificate", "larder-tls")["spec"]
     report(rules.unlike("the certificate's Secret", spec["secretName"], tls["existingSecret"]))
     report(rules.unlike("the certificate's first name", spec["dnsNames"][0], tls["name"]))
+    for name in by_name(template({"shards": 4})):
+        host = f"*.{name.removeprefix('Service ')}.larder.svc.cluster.local"
+        if name.endswith("-headless") and host not in spec["dnsNames"]:
+            raise Failed(f"the certificate lacks {host}")
     if not {"server auth", "client auth"} <= set(spec["usages"]):
         raise Failed("the nodes need their certificate for both ends of a connection")
 

@@ -145,7 +145,9 @@
 {{- $items := list -}}
 {{- range $name, $it := ternary dict .Values.keyspaces (gt (int .Shard) 0) -}}
 {{- if not (kindIs "invalid" $it) -}}
-{{- $items = append $items (printf "%s:%s:%s:%d" $name ($it.maxMemory | default "0") ($it.policy | default "noeviction") (int $it.shard)) -}}
+{{- /* Nodes of earlier releases refuse the names of Redis. */ -}}
+{{- $policy := $it.policy | default "noeviction" | trimSuffix "-lru" | trimSuffix "-lfu" -}}
+{{- $items = append $items (printf "%s:%s:%s:%d" $name ($it.maxMemory | default "0") $policy (int $it.shard)) -}}
 {{- end -}}
 {{- end -}}
 {{- join "," $items -}}
@@ -192,14 +194,25 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
 {{/* An object's namespace, labels and annotations. Arguments by name: `of`, the context, and
-     optionally the object's own `labels` and `annotations`, which take precedence. */}}
+     optionally the object's own `labels` and `annotations`, which take precedence.
+
+     GitOps tools render without `lookup`, so they cannot know whether a shard has data. They must
+     not prune the objects of a shard, and a label lets the operator delete these. */}}
 {{- define "larder.metadata" -}}
 {{- $values := .of.Values -}}
 {{- $labels := include "larder.labels" .of | fromYaml -}}
+{{- $annotations := mergeOverwrite (dict) $values.commonAnnotations (.annotations | default dict) -}}
+{{- with .of.Shard -}}
+{{- $argo := "argocd.argoproj.io/sync-options" -}}
+{{- $options := list (get $annotations $argo) "Prune=false" | compact | join "," -}}
+{{- $_ := set $annotations $argo $options -}}
+{{- $_ := set $annotations "kustomize.toolkit.fluxcd.io/prune" "disabled" -}}
+{{- $_ := set $labels "larder/shard" (toString .) -}}
+{{- end -}}
 namespace: {{ .of.Namespace | quote }}
 labels:
   {{- mergeOverwrite $labels $values.commonLabels (.labels | default dict) | toYaml | nindent 2 }}
-{{- with mergeOverwrite (dict) $values.commonAnnotations (.annotations | default dict) }}
+{{- with $annotations }}
 annotations:
   {{- toYaml . | nindent 2 }}
 {{- end }}

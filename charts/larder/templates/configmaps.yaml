@@ -8,7 +8,12 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "larder.fullname" . }}-config
-  {{- include "larder.metadata" (dict "of" .) | nindent 2 }}
+  {{- /* `helm template` and GitOps tools do not show the notes. */}}
+  {{- $annotations := dict }}
+  {{- with include "larder.sizingWarnings" . }}
+  {{- $annotations = dict "larder/warnings" . }}
+  {{- end }}
+  {{- include "larder.metadata" (dict "of" . "annotations" $annotations) | nindent 2 }}
 data:
   larder.toml: |
     {{- include "larder.config" . | nindent 4 }}
