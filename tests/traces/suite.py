@@ -213,6 +213,7 @@ def no_span_is_lost_after_the_collector_has_closed_its_connections(nodes: Nodes)
     for _ in range(3):
         with collector(nodes) as got:
             got.trace(call(nodes, 0, "Set", write()), WRITE)
+        got.file.unlink()
 
 
 def variables_are_read_as_specified(nodes: Nodes) -> None:
