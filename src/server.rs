@@ -424,6 +424,8 @@ impl Server {
         let configured = config.clone();
         let options = ShardOptions {
             active: Arc::new(move || configured.active_shards()),
+            drain_evicts: config.settings.drain_evicts,
+            declared: config.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect(),
             number: config.settings.shard,
             addresses: config.shards.clone(),
             resolver,

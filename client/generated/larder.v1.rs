@@ -4532,6 +4532,10 @@ pub struct Shard {
     /// setting. Usually empty.
     #[prost(string, tag = "12")]
     pub waiting: ::prost::alloc::string::String,
+    /// On shard 0: the keyspaces of the setting `keyspaces` that do not exist, if the caller may use
+    /// them.
+    #[prost(message, repeated, tag = "13")]
+    pub missing_keyspaces: ::prost::alloc::vec::Vec<MissingKeyspace>,
 }
 impl ::prost::Name for Shard {
     const NAME: &'static str = "Shard";
@@ -4541,6 +4545,25 @@ impl ::prost::Name for Shard {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.v1.Shard".into()
+    }
+}
+/// A keyspace that the settings declare, and that does not exist.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingKeyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Why its creation was refused; empty if that is unknown.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MissingKeyspace {
+    const NAME: &'static str = "MissingKeyspace";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.MissingKeyspace".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.MissingKeyspace".into()
     }
 }
 /// A keyspace on its shard. Each shard with a partition lists a spread keyspace, and counts only its
@@ -4631,6 +4654,9 @@ pub struct KeyspaceMove {
     /// Why the move does not go on; empty while it does.
     #[prost(string, tag = "4")]
     pub waiting: ::prost::alloc::string::String,
+    /// Whether `waiting` names a failure or a lack of capacity, and not only the wait for its turn.
+    #[prost(bool, tag = "5")]
+    pub stalled: bool,
 }
 impl ::prost::Name for KeyspaceMove {
     const NAME: &'static str = "KeyspaceMove";

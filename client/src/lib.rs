@@ -104,7 +104,9 @@ pub use near::{NearCache, NearOptions, NearStats};
 pub use pipeline::{Pipeline, PipelineBroken, PipelineOptions, Sent};
 pub use scan::{Page, PageToken, Scan};
 pub use sessions::{OpenSession, Sessions};
-pub use shards::{KeyspaceMove, PlacedKeyspace, Shard, Shards, SpreadOptions, SpreadProgress};
+pub use shards::{
+    KeyspaceMove, MissingKeyspace, PlacedKeyspace, Shard, Shards, SpreadOptions, SpreadProgress,
+};
 pub use txn::{Compare, Txn, TxnResult};
 pub use types::{
     BatchOutcome, BatchResult, DeleteOptions, DeleteResult, DeletedMany, Entry, GetResult, Hash,

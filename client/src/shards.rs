@@ -50,6 +50,17 @@ pub struct Shard {
     /// Why its drain does not go on; on shard 0, why the number of active shards does not follow
     /// the setting. Usually empty.
     pub waiting: String,
+    /// On shard 0, the keyspaces of the setting `keyspaces` that do not exist.
+    pub missing_keyspaces: Vec<MissingKeyspace>,
+}
+
+/// A keyspace that the settings declare, and that does not exist.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MissingKeyspace {
+    /// Its name.
+    pub name: String,
+    /// Why its creation was refused; empty if that is unknown.
+    pub reason: String,
 }
 
 /// A keyspace on its shard, or the partitions that a shard has of a spread one.
@@ -115,6 +126,8 @@ pub struct KeyspaceMove {
     pub frozen: bool,
     /// Why the move does not go on; empty while it does.
     pub waiting: String,
+    /// Whether `waiting` names a failure or a lack of capacity, and not only the wait for its turn.
+    pub stalled: bool,
 }
 
 impl Client {
@@ -259,6 +272,7 @@ impl From<pb::Shard> for Shard {
                 copied_bytes: moving.copied_bytes,
                 frozen: moving.frozen,
                 waiting: moving.waiting,
+                stalled: moving.stalled,
             }),
             partitions: keyspace.partitions.into(),
             moves_left: keyspace.moves_left,
@@ -276,6 +290,11 @@ impl From<pb::Shard> for Shard {
             keyspaces: keyspaces.collect(),
             draining: shard.draining,
             waiting: shard.waiting,
+            missing_keyspaces: shard
+                .missing_keyspaces
+                .into_iter()
+                .map(|pb::MissingKeyspace { name, reason }| MissingKeyspace { name, reason })
+                .collect(),
         }
     }
 }

@@ -442,6 +442,18 @@ pub struct Report {
     /// Unset before release 0.5.
     #[prost(uint64, optional, tag = "19")]
     pub disk_capacity_bytes: ::core::option::Option<u64>,
+    /// When clusters of other shards last served the node or its shard. A cluster may come twice.
+    #[prost(message, repeated, tag = "20")]
+    pub contacts: ::prost::alloc::vec::Vec<Contact>,
+    /// The time since the cluster's recovery, until all other shards have admitted it.
+    #[prost(uint64, optional, tag = "21")]
+    pub recovery_age_ms: ::core::option::Option<u64>,
+    /// The node's setting `drain_evicts`.
+    #[prost(bool, tag = "22")]
+    pub drain_evicts: bool,
+    /// From shard 0: the keyspaces of the node's setting `keyspaces` that do not exist.
+    #[prost(message, repeated, tag = "23")]
+    pub missing_keyspaces: ::prost::alloc::vec::Vec<MissingKeyspace>,
 }
 impl ::prost::Name for Report {
     const NAME: &'static str = "Report";
@@ -453,7 +465,44 @@ impl ::prost::Name for Report {
         "/larder.link.v1.Report".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Contact {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cluster: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
+}
+impl ::prost::Name for Contact {
+    const NAME: &'static str = "Contact";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.Contact".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.Contact".into()
+    }
+}
+/// As in larder.v1.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingKeyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MissingKeyspace {
+    const NAME: &'static str = "MissingKeyspace";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.MissingKeyspace".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.MissingKeyspace".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Spread {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -463,6 +512,9 @@ pub struct Spread {
     /// The keys that are in no partition yet.
     #[prost(uint64, tag = "3")]
     pub undivided_keys: u64,
+    /// From a shard that drains: the counted bytes that must still move, indexed by their target.
+    #[prost(uint64, repeated, tag = "4")]
+    pub draining_bytes: ::prost::alloc::vec::Vec<u64>,
 }
 impl ::prost::Name for Spread {
     const NAME: &'static str = "Spread";
@@ -550,6 +602,9 @@ pub struct Keyspace {
     pub cap: u64,
     #[prost(string, tag = "13")]
     pub policy: ::prost::alloc::string::String,
+    /// Whether `waiting` is more than the wait for its turn. Unset before release 0.5.
+    #[prost(bool, tag = "14")]
+    pub is_stalled: bool,
 }
 impl ::prost::Name for Keyspace {
     const NAME: &'static str = "Keyspace";

@@ -76,6 +76,12 @@ pub struct Settings {
     /// voters of shard 0 have the same value [default: that of --scale-file; else all of --shards].
     #[arg(long, value_name = "N")]
     pub active_shards: Option<u32>,
+    /// Let a drain evict keys of a spread keyspace that does not fit into the active shards.
+    /// Otherwise the drain waits. Set it on all voters of shard 0.
+    #[arg(long, value_name = "true|false", action = ArgAction::Set,
+          num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          default_value = "false", hide_default_value = true)]
+    pub drain_evicts: bool,
     /// Keyspaces to create, and to keep at their max memory and eviction policy:
     /// `name:size:policy[:shard]`, separated by commas, such as jobs:16Mi:noeviction. Removing one
     /// deletes nothing.

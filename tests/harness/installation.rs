@@ -8,6 +8,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::{
     Cluster, Failure, Node, Options, PATIENCE, Rpc, converges, eventually, only,
     proxy::{Proxy, Way, Wire},
+    within,
 };
 
 /// The shards of one installation. Dropping it kills their processes.
@@ -139,7 +140,7 @@ impl Installation {
     pub async fn create(&self, name: &str, shard: u32) {
         let policy = pb::Policy::NoEviction.into();
         let request = pb::CreateKeyspaceRequest { name: name.into(), shard, policy, cap_bytes: 0 };
-        self.at(0).call(request).await.unwrap();
+        self.at(0).send(within(PATIENCE, request)).await.unwrap();
         self.settled(name, shard).await;
     }
 

@@ -26,7 +26,7 @@ pub mod machine;
 pub mod network;
 mod node;
 mod paths;
-mod proxy;
+pub mod proxy;
 mod redis;
 mod rpc;
 pub mod wait;

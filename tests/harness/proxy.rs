@@ -208,9 +208,9 @@ async fn delay(
 
 /// A proxy in front of one upstream. Dropping it closes all its connections.
 #[derive(Debug)]
-pub(crate) struct Proxy {
+pub struct Proxy {
     /// The `host:port` to connect to.
-    pub(crate) address: String,
+    pub address: String,
     /// The `host:port` to which new connections lead.
     pub(crate) upstream: watch::Sender<String>,
     _connections: JoinSet<()>,
@@ -219,7 +219,7 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// Starts a proxy on a free port of `host`. What callers send passes `there`, and what the
     /// upstream sends passes `back`.
-    pub(crate) fn start(host: &str, upstream: String, there: Arc<Wire>, back: Arc<Wire>) -> Self {
+    pub fn start(host: &str, upstream: String, there: Arc<Wire>, back: Arc<Wire>) -> Self {
         let listener = std::net::TcpListener::bind((host, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();

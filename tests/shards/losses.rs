@@ -157,6 +157,21 @@ async fn a_shard_that_has_lost_all_volumes_serves_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_has_lost_all_volumes_keeps_the_max_memory() {
+    let (mut all, cap_bytes) = (Installation::start(&[1, 1]).await, 64 << 20);
+    all.at(0)
+        .send(within(PATIENCE, pb::SetLimitsRequest { cap_bytes, evict: false }))
+        .await
+        .unwrap();
+    for lost in [1, 0] {
+        all.shards[lost].kill_all();
+        all.shards[lost].nodes[0].wipe();
+        all.start_all().await;
+        assert_eq!(all.list(lost as u32).await.unwrap()[lost].cap_bytes, cap_bytes, "shard {lost}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_other_shards_keep_their_data_if_shard_0_loses_all_volumes() {
     loses_all_volumes(0).await;
 }

@@ -10,7 +10,9 @@ use tokio::{
     time::{Instant, Interval, MissedTickBehavior, interval, timeout},
 };
 
-use crate::harness::{Failure, Installation, Node, PATIENCE, Rpc, converges, larder, said};
+use crate::harness::{
+    Failure, Installation, Node, PATIENCE, Rpc, converges, eventually, larder, said,
+};
 
 /// An hour in milliseconds: a time to live that outlasts every test.
 pub const HOUR_MS: i64 = 3_600_000;
@@ -250,6 +252,18 @@ pub async fn endure(length: Duration) {
 pub async fn assert_waits<T: std::fmt::Debug>(request: impl Future<Output = T>) {
     let early = timeout(Duration::from_millis(300), request).await;
     assert!(early.is_err(), "the request does not wait: {early:?}");
+}
+
+/// Waits until `larder check` fails with this text.
+pub async fn check_fails(node: &Node, why: &str) {
+    eventually(&format!("larder check to say: {why}"), PATIENCE, async || {
+        let mut command = larder();
+        command.args(["--endpoints", &node.endpoint(), "check", "--timeout", "2s"]);
+        let output = spawn_blocking(move || command.output().unwrap()).await.unwrap();
+        let findings = text(&output.stdout);
+        ensure(output.status.code() == Some(1) && findings.contains(why), findings)
+    })
+    .await;
 }
 
 /// Runs `larder` with the endpoint of one node. The command must succeed.

@@ -91,6 +91,8 @@ impl Plan {
             args.push("--election-timeout-max-ms=600".into());
         }
         if !released() {
+            // The full keyspace fits into no fewer shards.
+            args.push("--drain-evicts".into());
             let bug = std::env::var("SIM_PLANT").ok().filter(|bug| !bug.is_empty());
             args.extend(bug.map(|bug| format!("--plant={bug}")));
             args.extend(self.threshold_seed.map(|seed| format!("--threshold-seed={seed}")));

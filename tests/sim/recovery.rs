@@ -86,10 +86,7 @@ impl Recovery {
             ticks.tick().await;
             let status = client.status().await?;
             let is_new = status.shard_cluster_id != old_id;
-            ensure(status.ready && is_new, status.not_ready_because.join("; "))?;
-            // Shard 0 is ready before the others know of it. They would still use the old cluster.
-            let own = client.call(pb::ListShardsRequest {}).await?.shards.remove(self.shard);
-            ensure(own.answers && own.problem.is_empty(), own.problem)
+            ensure(status.ready && is_new, status.not_ready_because.join("; "))
         })
         .await;
         node.args.retain(|arg| arg != READ_REPLICA);

@@ -116,7 +116,7 @@ async fn head_of_all(api: &Api, shards: &Shards, ctx: Ctx) -> Result<Head> {
     let everything = Lacking::default();
     for _ in 0..MOST_LOOKS {
         let (before, mut heads) = (api.cluster.all_keyspaces(), Vec::new());
-        for shard in shards.numbers() {
+        for shard in shards.undrained(ctx).await? {
             heads.push(match shard == shards.number() {
                 true => {
                     api.frontend.freeze(api.cluster_id(), 0, Some(&everything), ctx).await?.head
@@ -197,8 +197,12 @@ impl AllShards {
     async fn begin(api: &Api, shards: &Shards, permit: Permit, ctx: Ctx) -> Result<Self> {
         let joining = Joining::begin(head_of_all(api, shards, ctx).await?).map_err(broken)?;
         let present = Some(OfShard::Own(begin(api, permit, Some(&joining.lacking()), ctx).await?));
-        let later =
-            shards.numbers().into_iter().filter(|shard| *shard != shards.number()).collect();
+        let later = shards
+            .undrained(ctx)
+            .await?
+            .into_iter()
+            .filter(|shard| *shard != shards.number())
+            .collect();
         Ok(Self { joining, present, later, stalled: None, ctx })
     }
 

@@ -36,10 +36,15 @@ pub(super) trait Forwarded: Message + Clone + 'static {
     const PATH: &'static str;
 
     fn header(answer: &mut Self::Answer) -> &mut Option<pb::ResponseHeader>;
+
+    /// Whether any member may make the stream from its own state.
+    fn is_local_read(&self) -> bool {
+        false
+    }
 }
 
 macro_rules! forwarded {
-    ($($request:ident => $answer:ident, $path:literal;)+) => {$(
+    ($($request:ident => $answer:ident, $path:literal $(, $read:ident)?;)+) => {$(
         impl Forwarded for pb::$request {
             type Answer = pb::$answer;
             const PATH: &'static str = $path;
@@ -47,12 +52,16 @@ macro_rules! forwarded {
             fn header(answer: &mut pb::$answer) -> &mut Option<pb::ResponseHeader> {
                 &mut answer.header
             }
+
+            $(fn is_local_read(&self) -> bool {
+                self.$read.as_ref().is_some_and(|read| read.consistency() == pb::Consistency::Local)
+            })?
         }
     )+};
 }
 
 forwarded! {
-    ScanRequest => ScanResponse, "/larder.v1.Cache/Scan";
+    ScanRequest => ScanResponse, "/larder.v1.Cache/Scan", read;
     WatchRequest => WatchResponse, "/larder.v1.Cache/Watch";
     BackupRequest => BackupResponse, "/larder.v1.Cluster/Backup";
 }
@@ -86,8 +95,11 @@ impl Api {
         // Watches are many, and last. A scan is faster with a wide window.
         let is_narrow = memory::watermarks().is_some()
             && (Q::PATH == pb::WatchRequest::PATH || !memory::has_room_for(WIDE_MARGIN));
-        let channel = shards
-            .channel(shard, is_narrow)
+        let nearest =
+            request.is_local_read().then(|| shards.nearest_channel(shard, is_narrow)).flatten();
+        let is_nearest = nearest.is_some();
+        let channel = nearest
+            .map_or_else(|| shards.channel(shard, is_narrow), Ok)
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let mut headers = MetadataMap::new();
         headers.insert(SHARD_HEADER, shard.into());
@@ -100,7 +112,12 @@ impl Api {
         }
         let open = RemoteStream::open(channel, Q::PATH, headers.into_headers(), request);
         let late = |_| Status::unavailable("the shard is unreachable");
-        timeout(ctx.timeout, open).await.map_err(late)?
+        let opened = timeout(ctx.timeout, open).await.map_err(late).and_then(|opened| opened);
+        opened.inspect_err(|status| {
+            if is_nearest && (status.code() == Code::Unavailable || !has_details(status)) {
+                shards.avoid_nearest(shard);
+            }
+        })
     }
 }
 

@@ -93,12 +93,14 @@ fn progress(progress: SpreadProgress) -> pb::SpreadProgress {
 }
 
 fn shard(status: ShardStatus) -> pb::Shard {
-    let moving = |KeyspaceMove { target, copied_bytes, frozen, waiting }| pb::KeyspaceMove {
-        target,
-        copied_bytes,
-        frozen,
-        waiting: waiting.unwrap_or_default(),
-    };
+    let moving =
+        |KeyspaceMove { target, copied_bytes, frozen, waiting, stalled }| pb::KeyspaceMove {
+            target,
+            copied_bytes,
+            frozen,
+            stalled,
+            waiting: waiting.unwrap_or_default(),
+        };
     let keyspace = |placed: PlacedKeyspace| pb::PlacedKeyspace {
         name: placed.info.name,
         keys: placed.info.keys,
@@ -122,5 +124,10 @@ fn shard(status: ShardStatus) -> pb::Shard {
         keyspaces: status.keyspaces.into_iter().map(keyspace).collect(),
         draining: status.draining,
         waiting: status.waiting.unwrap_or_default(),
+        missing_keyspaces: status
+            .missing_keyspaces
+            .into_iter()
+            .map(|missing| pb::MissingKeyspace { name: missing.name, reason: missing.reason })
+            .collect(),
     }
 }

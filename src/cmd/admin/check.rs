@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
-    shards::problem,
+    shards::{missing_keyspaces, problem},
     status::{has_several_shards, hung_disk, name_of},
     upgrade,
 };
@@ -32,6 +32,7 @@ Checks that every member is reachable and ready, and that all agree on the clust
 leader. Then writes a random key below larder-check/, reads it from every member, and deletes it.
 Repeats failed checks until --timeout; the exit code is 1 if a check still fails. `helm test`
 runs this command. With several shards, each shard must be reachable and have its own leader.
+A declared keyspace that does not exist fails the check, and so does a stalled drain.
 Read replicas are listed, but fail no check.
 
 Examples:
@@ -152,6 +153,8 @@ async fn look(client: &Client, options: &Options, args: &CheckArgs) -> Vec<Findi
         _ => Err("skipped because another check failed".into()),
     };
     findings.push(Finding::of("data", data));
+    findings.extend(declared(client, &shards).await.map(|why| Finding::of("keyspaces", Err(why))));
+    findings.extend(drains(client, &shards).await.map(|found| Finding::of("drain", found)));
     findings.extend(replicas.map(|states| Finding::of("replicas", Ok(states))));
     // Nothing is wrong, but a forgotten upgrade keeps features from being used.
     findings.extend(upgrade::way_back(&all).map(|way_back| Finding::of("upgrade", Ok(way_back))));
@@ -221,6 +224,43 @@ fn serving(shards: &[Shard], expected: Option<u32>) -> Result<String, String> {
     let other = other.map(|expected| format!("found {found}; expected {expected}"));
     let wrong: Vec<_> = other.into_iter().chain(shards.iter().filter_map(problem)).collect();
     if wrong.is_empty() { Ok(format!("{found} without a problem")) } else { Err(wrong.join("; ")) }
+}
+
+/// Describes the declared keyspaces that do not exist, if there are any.
+async fn declared(client: &Client, shards: &[Shard]) -> Option<String> {
+    let missing: Vec<_> = match shards {
+        // A single shard is only known by its members so far.
+        [_] => match client.shards().await {
+            Ok(listed) => listed.shards.iter().flat_map(missing_keyspaces).collect(),
+            Err(error) => vec![format!("cannot list the declared keyspaces: {error}")],
+        },
+        _ => shards.iter().flat_map(missing_keyspaces).collect(),
+    };
+    (!missing.is_empty()).then(|| missing.join("; "))
+}
+
+/// No drain is stalled. `None` if no shard drains.
+async fn drains(client: &Client, shards: &[Shard]) -> Option<Result<String, String>> {
+    shards.iter().find(|shard| shard.draining)?;
+    // Only a shard's leader knows why a move waits. Shard 0 asks it, but its followers do not.
+    let listed = members(&client.on_shard(shards.first()?), true).await;
+    let draining = listed.as_deref().unwrap_or(shards).iter().filter(|shard| shard.draining);
+    let stalled: Vec<_> = draining.filter_map(stall).collect();
+    Some(if stalled.is_empty() {
+        Ok("no drain is stalled".into())
+    } else {
+        Err(stalled.join("; "))
+    })
+}
+
+/// Why the drain of a shard is stalled. A move that waits for its turn is not.
+fn stall(shard: &Shard) -> Option<String> {
+    let of_move = shard.keyspaces.iter().find_map(|keyspace| {
+        let moving = keyspace.moving.as_ref().filter(|moving| moving.stalled)?;
+        Some(format!("keyspace {}: {}", keyspace.name, moving.waiting))
+    });
+    let why = of_move.or_else(|| Some(shard.waiting.clone()).filter(|why| !why.is_empty()))?;
+    Some(format!("the drain of shard {} is stalled: {why}", shard.number))
 }
 
 /// The endpoints that do not answer, although their nodes answer their leaders.
@@ -392,6 +432,19 @@ async fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::{KeyspaceMove, PlacedKeyspace};
+
+    #[test]
+    fn a_drain_that_waits_for_its_turn_is_not_stalled() {
+        let stall_of = |stalled| {
+            let moving =
+                Some(KeyspaceMove { waiting: "why".into(), stalled, ..Default::default() });
+            let keyspaces = vec![PlacedKeyspace { name: "a".into(), moving, ..Default::default() }];
+            stall(&Shard { number: 1, keyspaces, ..Shard::default() })
+        };
+        assert_eq!(stall_of(false), None);
+        assert_eq!(stall_of(true).unwrap(), "the drain of shard 1 is stalled: keyspace a: why");
+    }
 
     #[test]
     fn shards_are_counted_and_judged_one_by_one() {

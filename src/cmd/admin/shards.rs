@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{keyspace::cap, keyspace_spread::describe, member::member_json};
 use crate::{
-    client::{Client, PlacedKeyspace, Shard, Shards, SpreadProgress},
+    client::{Client, MissingKeyspace, PlacedKeyspace, Shard, Shards, SpreadProgress},
     cmd::{
         Failure, Printer,
         output::table,
@@ -33,6 +33,7 @@ pub(crate) async fn run(client: &Client, printer: Printer) -> Result<(), Failure
             printer.note(&format!("shard {}: {what} waits: {}", shard.number, shard.waiting));
         }
     }
+    shards.iter().flat_map(missing_keyspaces).for_each(|missing| printer.note(&missing));
     spread.iter().for_each(|progress| printer.note(&describe(progress)));
     Ok(())
 }
@@ -44,6 +45,14 @@ pub(crate) fn problem(shard: &Shard) -> Option<String> {
         ("", false) => Some(format!("shard {} is unreachable", shard.number)),
         (problem, _) => Some(format!("shard {}: {problem}", shard.number)),
     }
+}
+
+/// Describes the declared keyspaces that do not exist.
+pub(super) fn missing_keyspaces(shard: &Shard) -> impl Iterator<Item = String> {
+    shard.missing_keyspaces.iter().map(|MissingKeyspace { name, reason }| {
+        let reason = if reason.is_empty() { "see the leader's log" } else { reason };
+        format!("the keyspace {name} of the setting `keyspaces` does not exist: {reason}")
+    })
 }
 
 /// A table of the shards, and one of their keyspaces.
@@ -147,6 +156,7 @@ fn shard_json(shard: &Shard) -> Value {
                 "copied_bytes": moving.copied_bytes,
                 "frozen": moving.frozen,
                 "waiting": moving.waiting,
+                "stalled": moving.stalled,
             })),
         });
         if !keyspace.partitions.is_empty() {
@@ -179,7 +189,8 @@ mod tests {
     #[test]
     fn a_move_shows_its_progress_and_why_it_waits() {
         let waiting = "shard 1 has no leader".into();
-        let moving = Some(KeyspaceMove { target: 1, copied_bytes: 10, frozen: false, waiting });
+        let moving =
+            Some(KeyspaceMove { target: 1, copied_bytes: 10, waiting, ..Default::default() });
         let keyspace = PlacedKeyspace { name: "a".into(), bytes: 40, moving, ..Default::default() };
         let shards = [
             Shard { answers: true, keyspaces: vec![keyspace], ..Shard::default() },

@@ -69,9 +69,11 @@ impl Node {
         self.stop_raft().await?;
         let (machine, log) = (self.state().read().clone(), self.log().clone());
         let name = self.peers().local_node().name.clone();
+        let date = self.peers().clock().wall();
         let write = move || -> io::Result<Recovered> {
             let machine = apply_log(machine, &log, u64::MAX)?;
-            let machine = machine.recovered(&name, store::raft_id(fresh), *fresh.as_bytes());
+            let mut machine = machine.recovered(&name, store::raft_id(fresh), *fresh.as_bytes());
+            machine.date_recovery(date);
             let recovered = write(&machine, fresh, cluster, &into)?;
             log.close()?;
             Ok(recovered)

@@ -68,7 +68,11 @@ pub async fn keep_declared(node: Arc<Node>, frontend: Frontend, declared: Vec<De
                 continue;
             }
             let found = existing.iter().find(|one| one.name == wanted.name);
-            match align(&frontend, wanted, found).await {
+            let aligned = align(&frontend, wanted, found).await;
+            if let Some(shards) = frontend.cache.installation() {
+                shards.note_refusal(&wanted.name, aligned.as_ref().err());
+            }
+            match aligned {
                 Ok(()) | Err(Error::Rejected(Rejection::KeyspaceExists)) => {}
                 Err(error) if error.is_retryable() => {}
                 Err(error) => {

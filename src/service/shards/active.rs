@@ -20,6 +20,7 @@ use super::{
 use crate::{
     error::{Error, Rejection, Result},
     raft::{Node, hello},
+    service::Ctx,
     state::{Command, Operation, ShardStep, ShardTable},
 };
 
@@ -66,6 +67,25 @@ impl Shards {
             }
         };
         tokio::join!(act, self.read_setting());
+    }
+
+    /// Whether a shard is inactive and has no data, as far as this node knows.
+    pub(super) fn is_drained(&self, shard: u32) -> bool {
+        self.with_table(|table| !table.is_active(shard) && !table.used_shards().contains(&shard))
+            == Some(true)
+    }
+
+    /// The numbers of this shard, and of all others that are not drained. Those may be stopped.
+    ///
+    /// # Errors
+    /// `Unavailable` if shard 0 cannot confirm that a shard is still drained.
+    pub async fn undrained(&self, ctx: Ctx) -> Result<Vec<u32>> {
+        let mut all = self.numbers();
+        if all.iter().any(|shard| self.is_drained(*shard)) {
+            self.learn_from(0, ctx).await?;
+            all.retain(|shard| !self.is_drained(*shard));
+        }
+        Ok(all)
     }
 
     /// Only the setting of shard 0 counts.

@@ -79,6 +79,7 @@ impl Shards {
         }
         let heard = self.heard.lock();
         let table = heard.get(&shard)?.table.as_ref()?;
+        self.note_seen(shard, table.revision());
         position(table, table.revision())
     }
 

@@ -51,7 +51,12 @@ impl Shards {
 
     /// Writes on one shard after the other. Returns the result with the highest revision.
     pub(super) async fn write_everywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
-        let (begun, others) = (Instant::now(), self.others());
+        let (begun, mut others) = (Instant::now(), self.others());
+        if matches!(command.operation, Operation::RaiseRevision(_)) {
+            // A restore writes nothing to a drained shard, which may be stopped.
+            others = self.undrained(ctx).await?;
+            others.retain(|shard| *shard != self.number);
+        }
         // What would fail on the way is refused before anything changes.
         for shard in &others {
             let limits = limits_of(&self.fresh_report(*shard, ctx.remaining(begun)).await?);

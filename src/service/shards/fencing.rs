@@ -14,6 +14,7 @@ use super::{
     Shards,
     link::Link,
     reports::{REPORT_TIMEOUT, table_of},
+    takeover::ABANDONED,
     wire::decode,
 };
 use crate::{
@@ -25,7 +26,7 @@ use crate::{
 };
 
 /// Why a replaced cluster does not serve.
-pub(super) const REPLACED: &str = "another cluster has replaced this one, so its data are \
+const REPLACED: &str = "another cluster has replaced this one, so its data are \
     outdated; stop its nodes, and let them join that cluster with empty data directories";
 
 /// Why a node of another shard gets no call.
@@ -60,17 +61,24 @@ impl Shards {
         self.is_replaced.load(Relaxed) || self.with_table(ShardTable::is_fenced) == Some(true)
     }
 
+    /// Why a fenced node does not serve.
+    pub(super) fn why_fenced(&self) -> &'static str {
+        if self.is_abandoned() { ABANDONED } else { REPLACED }
+    }
+
     /// Makes this node refuse requests. If it leads, it also commits that with its settings.
     pub(super) fn fence(&self) {
         if !self.is_replaced.swap(true, Relaxed) {
-            tracing::warn!("{REPLACED}");
+            tracing::warn!("{}", self.why_fenced());
         }
     }
 
-    /// Refuses a request after [`Self::fence`]. Needs no quorum, and takes no lock.
+    /// Refuses a request after [`Self::fence`]. Needs no quorum, and passes without a lock.
     pub(super) fn check_fence(&self) -> Result<()> {
         match self.is_replaced.load(Relaxed) {
-            true => Err(Error::Unavailable(format!("shard {}: {REPLACED}", self.number))),
+            true => {
+                Err(Error::Unavailable(format!("shard {}: {}", self.number, self.why_fenced())))
+            }
             false => Ok(()),
         }
     }
@@ -139,14 +147,25 @@ impl Shards {
         all.iter().any(|candidate| candidate.table.cluster() == cluster)
     }
 
-    /// Asks all known addresses of a shard.
+    /// The confirmed reports from all known addresses of a shard.
     async fn candidates(&self, shard: u32, ctx: Ctx) -> Vec<Candidate> {
+        let asked_at = Instant::now();
+        let candidate = |(report, link)| {
+            let table = table_of(&report).ok()??;
+            self.note_confirmed(&table, asked_at);
+            Some(Candidate { table, report, link })
+        };
+        self.reports_of_nodes(shard, ctx).await.into_iter().filter_map(candidate).collect()
+    }
+
+    /// Asks all known addresses of a shard.
+    pub(super) async fn reports_of_nodes(&self, shard: u32, ctx: Ctx) -> Vec<(Report, Arc<Link>)> {
         let deadline = Instant::now() + ctx.timeout;
         let ask = |link: Arc<Link>| async move {
             let call = self.addressed(shard, Request::Report(AskReport::default()));
             let answer = link.call(self, call, deadline).await.ok()?;
             let report = decode(Bytes::copy_from_slice(&answer)).ok()?;
-            Some(Candidate { table: table_of(&report).ok()??, report, link })
+            Some((report, link))
         };
         join_all(self.links.all(shard).into_iter().map(ask)).await.into_iter().flatten().collect()
     }

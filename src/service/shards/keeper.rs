@@ -64,6 +64,7 @@ impl Shards {
             self.move_partitions(&turn),
             self.keep_active(),
             self.record_spreads(),
+            self.measure_distances(),
         );
     }
 
@@ -95,7 +96,11 @@ impl Shards {
     pub async fn propose_settings(&self, node: &Node) -> Result<()> {
         let (shard, addresses) = (self.number, self.configured.clone());
         let Some(cluster) = node.peers().cluster().map(|cluster| cluster.0) else { return Ok(()) };
-        let cluster = if self.is_replaced() { ShardTable::FENCED } else { cluster };
+        let cluster = match self.is_replaced() {
+            true if self.is_abandoned() => ShardTable::ABANDONED,
+            true => ShardTable::FENCED,
+            false => cluster,
+        };
         let differs = |table: &ShardTable| {
             table.cluster() != cluster || table.addresses_with(&addresses) != *table.addresses()
         };
@@ -144,7 +149,7 @@ impl Shards {
             if let Err(error) = self.hear(shard).await {
                 tracing::debug!(shard, %error, "another shard is unreachable");
             }
-            sleep(ROUND).await;
+            tokio::join!(sleep(ROUND), self.save_contacts(shard, STEP.timeout));
         }
         self.heard.lock().remove(&shard);
         self.links.set(shard, &[], &[]);
@@ -155,7 +160,10 @@ impl Shards {
     async fn hear(&self, shard: u32) -> Result<()> {
         // Before the question, so that the answer is the later one.
         let own = self.host.node().and_then(|node| node.state().read().told());
-        let told = self.ask(shard, false, Ctx::within(REPORT_TIMEOUT)).await?;
+        let recovery_age_ms = self.recovery_age_ms();
+        let (told, report) = self.ask_for_report(shard, false, Ctx::within(REPORT_TIMEOUT)).await?;
+        let got_at = Instant::now();
+        self.check_takeover(&report, recovery_age_ms)?;
         let Some(own) = own else { return Ok(()) };
         let is_current = self.host.peers().cluster().is_some_and(|id| id.0 == own.cluster());
         if !is_current || !own.addresses().contains_key(&shard) {
@@ -170,9 +178,12 @@ impl Shards {
         }
         for step in steps_after(&own, told, self.local.feature_level()) {
             match &step {
-                ShardStep::Admit { replaces: Some(known), .. } => {
+                ShardStep::Admit { cluster, replaces: Some(known), .. } => {
                     // Wiped nodes can bootstrap an empty cluster beside the one that serves.
                     if !own.is_replaced(*known) && self.has_quorum(shard, *known, STEP).await {
+                        return Ok(());
+                    }
+                    if self.is_outdated((shard, *cluster), &report, got_at) {
                         return Ok(());
                     }
                     tracing::warn!(shard, "a new cluster replaces that of another shard");
@@ -189,6 +200,12 @@ impl Shards {
 
     /// Takes a step on this shard.
     pub(super) async fn step(&self, step: ShardStep, ctx: Ctx) -> Result<()> {
+        let begun = Instant::now();
+        if let ShardStep::Learn(told) = &step {
+            Box::pin(self.confirm_takeover(told.shard(), ctx)).await?;
+            Box::pin(self.restore_max_memory(told, ctx.remaining(begun))).await?;
+        }
+        let ctx = ctx.remaining(begun);
         let (lost, spread) = match &step {
             ShardStep::Learn(told) => (self.lost_by(told), told.spread_keyspaces().collect()),
             _ => (None, Vec::new()),
@@ -226,15 +243,13 @@ impl Shards {
         Ok(())
     }
 
-    /// The same for all other shards.
+    /// The same for all other shards that are not drained.
     ///
     /// # Errors
     /// `Unavailable` if one of them does not serve.
     pub async fn learn_from_all(&self, ctx: Ctx) -> Result<()> {
-        join_all(self.others().into_iter().map(|shard| self.learn_from(shard, ctx)))
-            .await
-            .into_iter()
-            .collect()
+        let others = self.others().into_iter().filter(|shard| !self.is_drained(*shard));
+        join_all(others.map(|shard| self.learn_from(shard, ctx))).await.into_iter().collect()
     }
 
     /// Takes over what another shard has told, if it is news.

@@ -23,9 +23,11 @@ use tonic::{
 
 use super::{
     Shards,
+    contacts::acknowledges_write,
     fencing::not_admitted,
     frames::{Inbox, Outbox},
     inbound::{ID_BYTES, MAX_CALL_BYTES},
+    nearest::RoundTrips,
     wire,
 };
 use crate::{
@@ -83,7 +85,7 @@ pub(super) struct Link {
     pub(super) address: String,
     pub(super) channel: Channel,
     /// A second connection, whose streams buffer little.
-    pub(super) narrow: Channel,
+    narrow: Channel,
     /// Where its shard has seen it last. Its name may lead to an earlier address.
     pub(super) seen: Arc<Mutex<Option<IpAddr>>>,
     open: Mutex<Option<Arc<OpenLink>>>,
@@ -92,6 +94,7 @@ pub(super) struct Link {
     /// When the node was last of no use.
     pub(super) failed_at: Mutex<Option<Instant>>,
     pub(super) made_at: Instant,
+    pub(super) round_trips: Mutex<RoundTrips>,
 }
 
 /// A stream, with the calls that wait for their replies.
@@ -166,9 +169,24 @@ impl Link {
                 .initial_stream_window_size(bytes)
                 .connect_with_connector_lazy(to.clone())
         });
-        let (open, opening, failed_at) = Default::default();
+        let (open, opening, failed_at, round_trips) = Default::default();
         let (address, made_at) = (address.to_owned(), Instant::now());
-        Some(Self { address, channel, narrow, seen, open, opening, failed_at, made_at })
+        Some(Self {
+            address,
+            channel,
+            narrow,
+            seen,
+            open,
+            opening,
+            failed_at,
+            made_at,
+            round_trips,
+        })
+    }
+
+    /// A connection for the streams of the client API.
+    pub(super) fn stream_channel(&self, is_narrow: bool) -> Channel {
+        if is_narrow { self.narrow.clone() } else { self.channel.clone() }
     }
 
     /// Lets callers prefer other nodes for a while.
@@ -207,6 +225,7 @@ impl Link {
             let why = "the request is too large to forward to another shard; split it";
             return Err(Failed::Refused(Error::Invalid(why.into())));
         }
+        let sent_at = Instant::now();
         let (caller, reply) = oneshot::channel();
         {
             // Under this lock, so that the stream does not end before the call is in it.
@@ -220,15 +239,20 @@ impl Link {
             open.outbox.push(&call, None);
         }
         let _awaited = Awaited(&open, call.id);
+        let (shard, acknowledges) = (call.shard, acknowledges_write(call.request.as_ref()));
         drop(call);
-        match timeout_at(deadline, reply).await {
+        let answer = match timeout_at(deadline, reply).await {
             Ok(Ok(Reply { failure: Some(failure), .. })) if wire::is_misdirected(&failure) => {
                 Err(Failed::Misdirected(failure.text))
             }
             Ok(Ok(reply)) => wire::result_of(reply).map_err(Failed::Refused),
             Ok(Err(_)) => Err(Failed::Lost(format!("the connection to {} broke", self.address))),
             Err(_) => Err(Failed::Lost(late())),
+        }?;
+        if let Some(&cluster) = open.cluster.get().filter(|_| acknowledges(&answer)) {
+            from.note_write((shard, cluster), sent_at, deadline).await.map_err(Failed::Refused)?;
         }
+        Ok(answer)
     }
 
     fn present(&self) -> Option<Arc<OpenLink>> {

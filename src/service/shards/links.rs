@@ -13,13 +13,15 @@ use tonic::transport::Channel;
 use super::{
     Shards,
     link::{Failed, Link, Repeat},
+    nearest::is_local_read,
     outages::needs_quorum,
+    wire::decode,
 };
 use crate::{
     error::{Error, Result},
     net::{Connector, DialTls, Resolver},
     observe::step,
-    proto::link::{Call, Member, call::Request},
+    proto::link::{Call, ChangesAnswer, Member, call::Request},
     service::{Ctx, ResponseBudget},
 };
 
@@ -125,7 +127,7 @@ impl Links {
 
 impl Shards {
     /// The best node of another shard, and whether all have failed lately.
-    fn best_link(&self, shard: u32) -> Result<(Arc<Link>, bool)> {
+    pub(super) fn best_link(&self, shard: u32) -> Result<(Arc<Link>, bool)> {
         let set = || {
             self.links.set(shard, &[], self.addresses().get(&shard)?);
             self.links.best(shard)
@@ -142,8 +144,7 @@ impl Shards {
     /// # Errors
     /// `Unavailable` if this node knows none.
     pub fn channel(&self, shard: u32, is_narrow: bool) -> Result<Channel> {
-        let link = self.best_link(shard)?.0;
-        Ok(if is_narrow { link.narrow.clone() } else { link.channel.clone() })
+        Ok(self.best_link(shard)?.0.stream_channel(is_narrow))
     }
 
     pub(super) fn addressed(&self, shard: u32, request: Request) -> Call {
@@ -168,7 +169,17 @@ impl Shards {
         let needs_quorum = needs_quorum(request);
         self.check_up(shard, needs_quorum).await?;
         loop {
-            let (answer, _) = self.call_any(shard, request, repeat, ctx.remaining(begun)).await?;
+            let nearby = match repeat == Repeat::Safe && is_local_read(request) {
+                true => Box::pin(self.read_nearby(shard, request, ctx.remaining(begun))).await?,
+                false => None,
+            };
+            let answer = match nearby {
+                Some(answer) => answer,
+                None => self.call_any(shard, request, repeat, ctx.remaining(begun)).await?.0,
+            };
+            if matches!(request, Request::Changes(_)) {
+                self.note_seen(shard, decode::<ChangesAnswer>(answer.clone())?.revision);
+            }
             if needs_quorum {
                 // A busy shard may serve requests, and be late with each report.
                 self.end_outage(shard);

@@ -1,12 +1,13 @@
-//! Tells operators of keyspaces that begin empty, because their shard has lost its data.
+//! A shard that has lost its data: which keyspaces begin empty, and its max memory.
 
 use futures::future::join_all;
 
-use super::{Shards, keeper::STEP};
+use super::{Shards, keeper::STEP, reports::limits_of};
 use crate::{
-    error::Result,
+    error::{Error, Result},
     history::Kind,
-    state::{Outlook, ShardTable},
+    service::{Cache, Ctx},
+    state::{Command, Operation, Outlook, ShardTable},
 };
 
 /// What a recovery of this node would keep.
@@ -38,6 +39,24 @@ impl Shards {
         let machine = self.host.node()?.state().read();
         let is_replacement = machine.shard_table()?.is_replacement(told);
         is_replacement.then(|| machine.outlook(std::slice::from_ref(told)))
+    }
+
+    /// Gives a cluster that replaces a lost one the max memory of another shard, before it serves.
+    pub(super) async fn restore_max_memory(&self, told: &ShardTable, ctx: Ctx) -> Result<()> {
+        if self.with_table(|own| own.is_replacement(told)) != Some(true) {
+            return Ok(());
+        }
+        let own = self.node()?.state().read().limits();
+        let cap = self.heard.lock().get(&told.shard()).map_or(0, |it| limits_of(&it.report).cap);
+        if cap == 0 || own.cap > 0 || own.bytes > 0 {
+            return Ok(());
+        }
+        // A rejection must not keep the shard from serving.
+        match self.local.write(Command::new(Operation::SetLimits { cap, evict: false }), ctx).await
+        {
+            Ok(_) | Err(Error::Rejected(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) fn record_losses(&self, Outlook { empty, empty_partitions, .. }: Outlook) {

@@ -10,14 +10,18 @@
 //! | `reads`, `changes` | reads and watches of keyspaces that are elsewhere |
 //! | `split`, `slot_rule` | requests with keys of several shards; those that are refused |
 //! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
+//! | `nearest` | which of them gets `local` reads |
 //! | `frames`, `wire` | the bytes of calls |
 //! | `inbound`, `answers` | which calls a node has room for; what it does with one |
 //! | `reports`, `status` | what shards say about themselves, and how operators see it |
 //! | `keeper` | lets the table of this shard follow its settings and the other shards |
 //! | `fencing` | keeps requests away from a cluster that was replaced |
+//! | `takeover`, `contacts` | whether a recovered cluster may serve; the evidence against that |
 //! | `losses` | keyspaces that begin empty after a loss of data |
 //! | `mover` | takes a keyspace or a partition to another shard |
 //! | `rebalance`, `active` | which partition moves next; how many shards have data, and drains |
+//! | `drain_capacity` | whether a drain would evict keys |
+//! | `missing` | declared keyspaces that do not exist |
 //! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
 //! | `sessions` | sessions of shard 0 on the other shards |
 //! | `commands` | what administrators ask of several shards |
@@ -34,6 +38,8 @@ mod active;
 mod answers;
 mod changes;
 mod commands;
+mod contacts;
+mod drain_capacity;
 mod fencing;
 mod frames;
 #[cfg(any(test, fuzzing))]
@@ -44,7 +50,9 @@ mod link;
 mod links;
 mod losses;
 mod messages;
+mod missing;
 mod mover;
+mod nearest;
 mod outages;
 mod owners;
 mod progress;
@@ -59,6 +67,7 @@ mod slot_rule;
 mod split;
 mod spreading;
 mod status;
+mod takeover;
 mod target_disk;
 mod wire;
 
@@ -106,6 +115,10 @@ pub struct ShardOptions {
     pub addresses: BTreeMap<u32, Vec<String>>,
     /// Reads how many of them should have data.
     pub active: ActiveSetting,
+    /// Whether a drain may evict keys.
+    pub drain_evicts: bool,
+    /// The names in the setting `keyspaces`.
+    pub declared: Vec<String>,
     /// Resolves their names.
     pub resolver: Arc<dyn Resolver>,
     /// TLS for connections to other nodes.
@@ -127,7 +140,11 @@ pub struct Shards {
     are_several: AtomicBool,
     /// Whether this node has heard that its cluster was replaced.
     is_replaced: AtomicBool,
+    /// Whether this node has given up the takeover of its recovered cluster.
+    is_abandoned: AtomicBool,
+    contacts: contacts::Contacts,
     links: Links,
+    local_reads: nearest::LocalReads,
     /// For the calls of other nodes.
     calls: Capacity,
     /// What the other shards have said last.
@@ -137,7 +154,10 @@ pub struct Shards {
     /// For each shard that is down, when a request last asked whether it is back.
     probed: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
     /// Why moves do not go on, by keyspace.
-    obstacles: Mutex<BTreeMap<u32, String>>,
+    obstacles: Mutex<BTreeMap<u32, mover::Obstacle>>,
+    drain_evicts: bool,
+    /// The declared keyspaces by name, each with the reason of its last refusal.
+    declared: Mutex<BTreeMap<String, String>>,
     cross_slots: CrossSlots,
     active: active::ActiveShards,
     /// Published messages for the nodes of other shards.
@@ -149,21 +169,35 @@ pub struct Shards {
 impl Shards {
     /// The shards beside `local`, the cache of the node behind `host`.
     pub fn new(options: ShardOptions, host: Arc<PeerHost>, local: Arc<DeferredCache>) -> Arc<Self> {
-        let ShardOptions { number, addresses, active, resolver, tls, message_bytes, history } =
-            options;
+        let ShardOptions {
+            number,
+            addresses,
+            active,
+            drain_evicts,
+            declared,
+            resolver,
+            tls,
+            message_bytes,
+            history,
+        } = options;
         Arc::new(Self {
             number,
             are_several: AtomicBool::new(addresses.len() > 1),
             is_replaced: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
+            contacts: contacts::Contacts::default(),
             configured: addresses,
             host,
             local,
             links: Links::new(resolver, tls, ResponseBudget::new(message_bytes)),
+            local_reads: nearest::LocalReads::default(),
             calls: Capacity::new(message_bytes),
             heard: Mutex::default(),
             learned: Default::default(),
             probed: Default::default(),
             obstacles: Mutex::default(),
+            drain_evicts,
+            declared: Mutex::new(declared.into_iter().map(|name| (name, String::new())).collect()),
             cross_slots: CrossSlots::default(),
             active: active::ActiveShards::new(active),
             relay: Relay::default(),

@@ -71,6 +71,24 @@ impl Moved {
     }
 }
 
+/// Why a move does not go on, for operators.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Obstacle {
+    pub(super) why: String,
+    /// False if the move only waits for its turn.
+    pub(super) is_stalled: bool,
+}
+
+impl Obstacle {
+    pub(super) fn stalled(why: String) -> Self {
+        Self { why, is_stalled: true }
+    }
+
+    pub(super) fn queued(why: String) -> Self {
+        Self { why, is_stalled: false }
+    }
+}
+
 /// How fast a copy goes. It gets faster while the keyspace changes too fast for it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Throttle {
@@ -141,7 +159,7 @@ impl Shards {
 
     /// Tries until a keyspace has moved, the move is given up, or this node leads no more.
     async fn move_keyspace(&self, node: &Node, id: u32, turn: &Semaphore) -> u32 {
-        let note = |why: String| self.obstacles.lock().insert(id, why);
+        let note = |obstacle| self.obstacles.lock().insert(id, obstacle).map(|last| last.why);
         let name = self.with_table(|table| Some(table.placement(id)?.name.to_owned()));
         let (keyspace, mut throttle) = (name.flatten().unwrap_or_default(), Throttle::first());
         let whole = Moved::whole(id);
@@ -152,7 +170,7 @@ impl Shards {
                 // Waiting in the queue gives it the turn between two partitions of a rebalance.
                 self.copy(node, whole, target, &mut throttle).await
             } else {
-                note("another keyspace of its shard moves first".into());
+                note(Obstacle::queued("another keyspace of its shard moves first".into()));
                 continue;
             };
             let Err(error) = moved else { continue };
@@ -160,7 +178,7 @@ impl Shards {
                 break;
             }
             let why = obstacle(target, error);
-            if note(why.clone()).as_ref() != Some(&why) {
+            if note(Obstacle::stalled(why.clone())).as_ref() != Some(&why) {
                 tracing::warn!(keyspace, target, why, "the move of a keyspace is stalled");
             }
             let is_frozen = self.destination(whole).is_some_and(|(_, frozen)| frozen.is_some());

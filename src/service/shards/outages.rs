@@ -65,7 +65,9 @@ impl Shards {
     /// # Errors
     /// `Unavailable`, with the shard and the cause.
     pub async fn check_up(&self, shard: u32, needs_quorum: bool) -> Result<()> {
-        if self.long_outage(shard, needs_quorum).is_none() {
+        if self.long_outage(shard, needs_quorum).is_none()
+            || !needs_quorum && self.nearest(shard).is_some()
+        {
             return Ok(());
         }
         Box::pin(self.probe(shard)).await;

@@ -18,7 +18,7 @@ use tokio::{
 use super::{
     Shards,
     keeper::ROUND,
-    mover::{FAILURE_PAUSE, Moved, Throttle, obstacle},
+    mover::{FAILURE_PAUSE, Moved, Obstacle, Throttle, obstacle},
     reports::Heard,
 };
 use crate::{
@@ -76,7 +76,9 @@ impl Shards {
         let decide = |(moved, (number, target)): (Moved, (u64, u32))| async move {
             match self.decide(moved, number, target).await {
                 Ok(()) => self.spread(target).await,
-                Err(error) => self.note_obstacle(moved.keyspace, obstacle(target, error)),
+                Err(error) => {
+                    self.note_obstacle(moved.keyspace, Obstacle::stalled(obstacle(target, error)))
+                }
             }
         };
         loop {
@@ -104,25 +106,37 @@ impl Shards {
             (!busy.is_empty() && table.unheard().is_empty()).then(|| table.clone())
         })??;
         for id in table.spread_keyspaces() {
-            let mut first_obstacle = None;
+            let (mut obstacles, mut drains) = (Vec::new(), BTreeMap::new());
             for one in table.partitions(id).filter(|one| is_misplaced(one) && one.frozen.is_none())
             {
                 let (target, partition) = one.wanted.zip(one.partition)?;
                 let bytes = node.state().read().bytes_of_partition(id, partition);
-                let failed = failures.get(&(id, target)).map(|(_, why)| why.clone());
+                let failed =
+                    failures.get(&(id, target)).map(|(_, why)| Obstacle::stalled(why.clone()));
                 let checked = check_move(&table, &self.heard.lock(), &one, target, bytes);
+                let check_drain = || self.check_drain((node, &table), id, target);
+                let checked =
+                    checked.and_then(|()| drains.entry(target).or_insert_with(check_drain).clone());
                 match checked.err().or(failed) {
-                    Some(why) => _ = first_obstacle.get_or_insert(why),
+                    Some(obstacle) => obstacles.push(obstacle),
                     None => return Some((moved(&one), target)),
                 }
             }
-            first_obstacle.into_iter().for_each(|why| self.note_obstacle(id, why));
+            if let Some(worst) = obstacles.into_iter().min_by_key(|it| !it.is_stalled) {
+                self.note_obstacle(id, worst);
+            }
         }
         None
     }
 
-    fn note_obstacle(&self, id: u32, why: String) {
-        if self.obstacles.lock().insert(id, why.clone()).is_none() {
+    fn note_obstacle(&self, id: u32, obstacle: Obstacle) {
+        let (why, is_stalled) = (obstacle.why.clone(), obstacle.is_stalled);
+        if self
+            .obstacles
+            .lock()
+            .insert(id, obstacle)
+            .is_none_or(|last| is_stalled && !last.is_stalled)
+        {
             let keyspace = self.with_table(|table| table.name(id).map(str::to_owned)).flatten();
             tracing::info!(keyspace, why, "the partitions of a keyspace wait for their moves");
         }
@@ -145,23 +159,31 @@ fn check_move(
     one: &Placement<'_>,
     target: u32,
     bytes: u64,
-) -> Result<(), String> {
-    let there = heard.get(&target).ok_or_else(|| format!("shard {target} has not responded"))?;
-    let told = there.serving().map_err(|why| format!("shard {target}: {why}"))?;
+) -> Result<(), Obstacle> {
+    let there = heard
+        .get(&target)
+        .ok_or_else(|| Obstacle::stalled(format!("shard {target} has not responded")))?;
+    let told =
+        there.serving().map_err(|why| Obstacle::stalled(format!("shard {target}: {why}")))?;
     let differs = |other: &ShardTable| {
         !other.is_spread(one.id) || other.active_shards() != own.active_shards()
     };
     let mut serving = heard.values().filter_map(|heard| heard.serving().ok());
     let behind = serving.find(|other| differs(other));
     if let Some(other) = behind.or(Some(told).filter(|told| !own.agrees_with(told, one.id))) {
-        return Err(format!("shard {} and this one do not have the same plan yet", other.shard()));
+        return Err(Obstacle::queued(format!(
+            "shard {} and this one do not have the same plan yet",
+            other.shard()
+        )));
     }
     // A source whose copy is there goes on, so that sources never wait for each other.
     let copies = told.copies().filter_map(|(id, partition, _)| told.placement_at(id, partition));
     let sources: BTreeSet<u32> = copies.map(|copy| copy.shard).collect();
     let serves = |shard: &&u32| heard.get(shard).is_some_and(|heard| heard.serving().is_ok());
     if !sources.contains(&own.shard()) && sources.iter().filter(serves).count() >= MAX_SOURCES {
-        return Err(format!("shard {target} receives data from {MAX_SOURCES} other shards first"));
+        return Err(Obstacle::queued(format!(
+            "shard {target} receives data from {MAX_SOURCES} other shards first"
+        )));
     }
     // A new run replaces what is left of an earlier one.
     let replaces = told.copy_run(one.id, one.partition).is_some();
@@ -169,23 +191,23 @@ fn check_move(
     let used: u64 = counts.filter(|it| !(it.is_copy && replaces)).map(|it| it.bytes).sum();
     let cap = there.spread(one.id).map_or(0, |spread| spread.cap);
     if one.policy == Policy::NoEviction && bytes > 0 && used + bytes > usable(cap) {
-        return Err(format!(
+        return Err(Obstacle::stalled(format!(
             "the keyspace cannot evict, and a partition of {} would leave less than a tenth of \
              its max memory of {} free on shard {target}; delete keys, raise the max memory, or \
              use more shards",
             size(bytes),
             size(cap)
-        ));
+        )));
     }
     // Its copy would evict all other keys there, and then fail.
     if bytes > usable(cap) {
-        return Err(format!(
+        return Err(Obstacle::stalled(format!(
             "partition {} has {}, too much for the keyspace's max memory of {} on shard {target}; \
              give that shard more memory, or delete the partition's large keys",
             one.partition.unwrap_or(0),
             size(bytes),
             size(cap)
-        ));
+        )));
     }
     Ok(())
 }

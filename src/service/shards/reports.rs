@@ -6,7 +6,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{Repeat, Shards, fencing::REPLACED, outages::Outage, unreadable, wire::decode};
+use super::{
+    Repeat, Shards, drain_capacity::draining_bytes, outages::Outage, unreadable, wire::decode,
+};
 use crate::{
     error::{Error, Result},
     observe::ReadCount,
@@ -89,6 +91,8 @@ impl Shards {
         let (date_ahead_ms, feature_level) =
             (self.local.date_ahead_ms(), self.local.feature_level());
         let waiting = self.active.waiting.lock().clone().unwrap_or_default();
+        let missing_keyspaces = self.missing_keyspaces();
+        let (contacts, recovery_age_ms) = (self.contacts(), self.recovery_age_ms());
         let machine = node.state().read();
         let own = machine.keyspaces().into_iter().map(|info| pb::Keyspace {
             id: info.id,
@@ -100,7 +104,8 @@ impl Shards {
             bytes: info.bytes,
             evictions: info.evictions,
             expirations: info.expirations,
-            waiting: obstacles.get(&info.id).cloned().unwrap_or_default(),
+            waiting: obstacles.get(&info.id).map(|it| it.why.clone()).unwrap_or_default(),
+            is_stalled: obstacles.get(&info.id).is_some_and(|it| it.is_stalled),
             ..pb::Keyspace::default()
         });
         let copy = |(id, bytes)| pb::Keyspace { id, bytes, is_copy: true, ..Default::default() };
@@ -109,6 +114,7 @@ impl Shards {
             id,
             cap: machine.cap_of_spread(id),
             undivided_keys: machine.undivided_keys(id).unwrap_or(0),
+            draining_bytes: draining_bytes(&machine, id),
         });
         // A recovered cluster has the table of the lost one at first.
         let is_own = |table: &ShardTable| Some(ClusterId(table.cluster())) == cluster;
@@ -133,17 +139,24 @@ impl Shards {
             waiting,
             spread: spread.collect(),
             cross_slot: Vec::new(),
+            contacts,
+            recovery_age_ms,
+            drain_evicts: self.drain_evicts,
+            missing_keyspaces,
         })
     }
 
     /// Why clients should ask other nodes: this shard is new or was recovered, and has nothing to
-    /// serve yet. Shard 0 is ready once it knows its installation.
+    /// serve yet, or it was replaced or removed.
     pub fn why_not_ready(&self) -> Option<String> {
         if self.is_replaced() {
-            return Some(format!("shard {}: {REPLACED}", self.number));
+            return Some(format!("shard {}: {}", self.number, self.why_fenced()));
+        }
+        if let Some(why) = self.why_removed() {
+            return Some(format!("shard {}: {why}", self.number));
         }
         let waits =
-            self.number != 0 && self.with_table(|table| table.unheard().is_empty()) != Some(true);
+            self.with_table(|table| !table.unheard().is_empty()).unwrap_or(self.number != 0);
         (waits || self.installation().is_none()).then(|| {
             let why =
                 self.problem().unwrap_or_else(|| "it has not heard from the other shards".into());
@@ -151,11 +164,23 @@ impl Shards {
         })
     }
 
+    /// Set if shard 0 has removed this shard. The other shards then send it no messages.
+    fn why_removed(&self) -> Option<String> {
+        self.with_table(|table| table.unheard().is_empty()).filter(|has_served| *has_served)?;
+        let heard = self.heard.lock();
+        let first = heard.get(&0)?.table.as_ref()?;
+        (first.unheard().is_empty() && !first.addresses().contains_key(&self.number)).then(|| {
+            "it was removed from the installation; stop its nodes, or add it to the setting \
+             `shards` of the other shards again"
+                .into()
+        })
+    }
+
     /// Why this shard does not serve its keyspaces.
     pub(super) fn problem(&self) -> Option<String> {
         let node = self.host.node()?;
         if self.is_replaced() {
-            return Some(REPLACED.into());
+            return Some(self.why_fenced().into());
         }
         if node.live_leader().is_none() {
             return Some("it has no leader; make sure that a majority of its nodes runs".into());
@@ -168,7 +193,8 @@ impl Shards {
                     .into()
             });
         };
-        let (other, me) = (*table.unheard().first()?, self.number);
+        let Some(&other) = table.unheard().first() else { return self.why_removed() };
+        let me = self.number;
         let heard = self.heard.lock();
         let heard = heard.get(&other);
         let told = heard.filter(|heard| heard.silence.is_none()).and_then(|one| one.table.as_ref());
@@ -197,7 +223,7 @@ impl Shards {
     }
 
     /// The same with the whole report. Another question may have replaced the noted one by now.
-    async fn ask_for_report(
+    pub(super) async fn ask_for_report(
         &self,
         shard: u32,
         with_reads: bool,
@@ -207,6 +233,7 @@ impl Shards {
         let asked = self.note_report(shard, with_reads, ctx).await;
         if let Ok((table, _)) = &asked {
             self.look_for_own_tombstone(table);
+            self.note_confirmed(table, asked_at);
         }
         self.heard.lock().entry(shard).and_modify(|heard| {
             let since = heard.outage.as_ref().map_or(asked_at, |outage| outage.since);

@@ -238,7 +238,7 @@ impl Frontend {
     }
 }
 
-fn own_bytes(report: &Report, id: u32) -> u64 {
+pub(super) fn own_bytes(report: &Report, id: u32) -> u64 {
     counts(report, id).filter(|counts| !counts.is_copy).map_or(0, |counts| counts.bytes)
 }
 

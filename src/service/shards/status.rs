@@ -43,6 +43,8 @@ pub struct ShardStatus {
     pub draining: bool,
     /// Why its drain does not go on; on shard 0, why the number of active shards stays.
     pub waiting: Option<String>,
+    /// On shard 0, the declared keyspaces that do not exist.
+    pub missing_keyspaces: Vec<pb::MissingKeyspace>,
 }
 
 impl ShardStatus {
@@ -51,6 +53,7 @@ impl ShardStatus {
     pub fn seen_by(mut self, sees: impl Fn(&str) -> bool) -> Self {
         let all = self.keyspaces.len();
         self.keyspaces.retain(|one| sees(&one.info.name));
+        self.missing_keyspaces.retain(|missing| sees(&missing.name));
         // The reason may name any of them.
         if self.draining && self.keyspaces.len() < all && self.waiting.is_some() {
             self.waiting = Some("a keyspace cannot move; an administrator sees why".into());
@@ -83,6 +86,8 @@ pub struct KeyspaceMove {
     pub frozen: bool,
     /// Why the move does not go on.
     pub waiting: Option<String>,
+    /// Whether that is more than the wait for its turn.
+    pub stalled: bool,
 }
 
 /// What all shards have said last, this one included.
@@ -151,6 +156,8 @@ impl Reports<'_> {
             target,
             copied_bytes: there.report.keyspaces.iter().find(is_copy).map_or(0, |copy| copy.bytes),
             frozen: one.frozen.is_some(),
+            stalled: there.silence.is_some()
+                || counts(of_owner, one.id).is_some_and(|counts| counts.is_stalled),
             waiting: counts(of_owner, one.id)
                 .map(|counts| counts.waiting.clone())
                 .filter(|why| !why.is_empty())
@@ -240,6 +247,7 @@ impl Shards {
             keyspaces,
             draining: reports.own_table().is_some_and(|table| !table.is_active(number)),
             waiting: stated(&report.waiting),
+            missing_keyspaces: report.missing_keyspaces.clone(),
         }
     }
 }

@@ -56,6 +56,7 @@ impl<'a> Alone<'a> for row::Step<'a> {
     fn level_of_parts(&self) -> u32 {
         match self.step {
             ShardStep::Learn(told) if told.has_tombstones() => TOMBSTONE_LEVEL,
+            ShardStep::Served { .. } => TOMBSTONE_LEVEL,
             step if step.concerns_partitions() => SPREAD_LEVEL,
             _ => 1,
         }

@@ -8,8 +8,9 @@
 //! | table | version (1), shard, cluster, \[installation\], next keyspace, revision, addresses, clusters (count; shard, id), unheard (count; shard), keyspaces (count; id, name, cap, policy, owner, number, stayed, \[wanted\], \[freeze, target\], \[run, batches, \[complete\]\]) |
 //! | table with partitions | version (2), the same, and after a keyspace's policy: \[revision, splits multi, \[gathers at\]\]. With that, the rest of the keyspace comes 256 times. In the end: \[revision, active shards\], dividing (count; id, splits multi) |
 //! | table with tombstones | version (3), as version 2, then replaced clusters (count; id), pending drops (count; id, name, count, shards) |
+//! | table with takeover times | version (4), as version 3, then \[date of the recovery (signed)\], clusters that have served (count; shard, id, time (signed)) |
 //! | addresses | count; shard, count of texts, texts |
-//! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions, 12 divide, 13 set spread, 14 set active; then the fields of [`ShardStep`] in their order. For a partition, 15 and its number come first |
+//! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions, 12 divide, 13 set spread, 14 set active, 16 begin table, 17 served; then the fields of [`ShardStep`] in their order. For a partition, 15 and its number come first |
 //! | batch | the fields of [`CopyBatch`] in their order, but the partition first |
 //! | piece | 1 value, 2 elements, 3 gone, 4 claim, 5 session, 6 outcome; then its fields |
 //! | head of a key | key, type, version, \[deadline (signed)\], order, mark |
@@ -27,6 +28,7 @@ use super::{
     rules::{Freeze, Number, Owner, Partition, Progress, Row, Sender, Table},
     steps::ShardStep,
     table::{Listed, ShardTable, SpreadSettings, part},
+    takeover::TakeoverTimes,
     tombstones::PendingDrop,
 };
 use crate::{
@@ -51,8 +53,9 @@ type Read<T> = Result<T, DecodeError>;
 const VERSION: u8 = 1;
 /// Only a table that needs it has this version, so earlier releases read all others.
 const WITH_PARTITIONS: u8 = 2;
-/// The same holds for this version.
+/// The same holds for the later versions.
 const WITH_TOMBSTONES: u8 = 3;
+const WITH_TAKEOVER: u8 = 4;
 /// The next byte is the partition of the step that follows.
 const OF_PARTITION: u8 = 15;
 /// The longest DNS name with a port.
@@ -145,6 +148,7 @@ pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32,
 
 fn version_of(table: &ShardTable) -> u8 {
     match (table.has_tombstones(), table.concerns_partitions()) {
+        _ if !table.takeover.is_empty() => WITH_TAKEOVER,
         (true, _) => WITH_TOMBSTONES,
         (false, true) => WITH_PARTITIONS,
         (false, false) => VERSION,
@@ -205,6 +209,14 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
             put_all(out, &pending.awaited, |out, shard| out.varint((*shard).into()));
         });
     }
+    if version >= WITH_TAKEOVER {
+        put_maybe(&mut out, table.takeover.recovered_at, |out, at| out.signed(at.0));
+        put_all(&mut out, &table.takeover.served_at, |out, ((shard, cluster), at)| {
+            out.varint((*shard).into());
+            out.raw(cluster);
+            out.signed(at.0);
+        });
+    }
     out.finish()
 }
 
@@ -213,7 +225,7 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
 /// # Errors
 /// If the bytes are not exactly one table of a known version.
 pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
-    let version = bytes.first().copied().unwrap_or(VERSION).clamp(VERSION, WITH_TOMBSTONES);
+    let version = bytes.first().copied().unwrap_or(VERSION).clamp(VERSION, WITH_TAKEOVER);
     let has_partitions = version >= WITH_PARTITIONS;
     let reader = &mut Reader::new("table of shards", bytes);
     reader.version(version)?;
@@ -227,6 +239,7 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
         listed: BTreeMap::new(),
         dividing: BTreeMap::new(),
         drops: BTreeMap::new(),
+        takeover: TakeoverTimes::default(),
         active: None,
     };
     table.rules.clusters = get_by_shard(reader, Reader::array)?;
@@ -263,6 +276,9 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
     if version >= WITH_TOMBSTONES {
         get_tombstones(reader, &mut table)?;
     }
+    if version >= WITH_TAKEOVER {
+        table.takeover = get_takeover(reader)?;
+    }
     require(reader, version == version_of(&table), "it does not need its version")?;
     require(reader, reader.left() == 0, "bytes follow its end").map(|()| table)
 }
@@ -279,6 +295,15 @@ fn get_tombstones(reader: &mut Reader, table: &mut ShardTable) -> Read<()> {
         table.drops.insert(id, PendingDrop { name, awaited });
     }
     Ok(())
+}
+
+fn get_takeover(reader: &mut Reader) -> Read<TakeoverTimes> {
+    let recovered_at = get_maybe(reader, Reader::signed)?.map(UnixMillis);
+    let served: Vec<((u32, [u8; 16]), _)> = get_all(reader, |reader| {
+        Ok(((get_shard(reader)?, reader.array()?), UnixMillis(reader.signed()?)))
+    })?;
+    require(reader, served.is_sorted_by(|one, next| one.0 < next.0), "a cluster is out of order")?;
+    Ok(TakeoverTimes { recovered_at, served_at: served.into_iter().collect() })
 }
 
 fn get_spread(reader: &mut Reader) -> Read<SpreadSettings> {
@@ -322,6 +347,11 @@ pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
         ShardStep::BeginTable(cluster) => {
             put_numbers(out, &[16]);
             out.raw(cluster);
+        }
+        ShardStep::Served { shard, cluster, at } => {
+            put_numbers(out, &[17, (*shard).into()]);
+            out.raw(cluster);
+            out.signed(at.0);
         }
         ShardStep::Admit { shard, cluster, replaces } => {
             put_numbers(out, &[1, (*shard).into()]);
@@ -415,6 +445,11 @@ pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
         },
         14 => ShardStep::SetActive(get_count(reader)?),
         16 => ShardStep::BeginTable(reader.array()?),
+        17 => ShardStep::Served {
+            shard: get_shard(reader)?,
+            cluster: reader.array()?,
+            at: UnixMillis(reader.signed()?),
+        },
         tag => return Err(reader.unknown("step", tag.into())),
     })
 }

@@ -8,6 +8,7 @@
 //! | `rules` | who has a keyspace, and how that changes. `tests/models/shard` explores this file |
 //! | `table` | what a shard knows, and tells the others |
 //! | `tombstones` | what must not come back |
+//! | `takeover` | the times that decide whether a recovered cluster may serve |
 //! | `placement` | whether this shard serves a request |
 //! | `spread`, `layout` | how a keyspace gets partitions; where each should be |
 //! | `steps` | the commands that change the table, and what they do to the keyspaces |
@@ -34,6 +35,7 @@ mod rules;
 mod spread;
 mod steps;
 mod table;
+mod takeover;
 mod tombstones;
 
 pub use copy::CopyBatch;

@@ -16,6 +16,7 @@ use super::{
         self, Answer, Freeze, News, Number, Owner, Partition, Proposal, Records, Row, Sender, Table,
     },
     table::{Listed, ShardTable, part},
+    takeover::TakeoverTimes,
 };
 use crate::{
     error::{Bounded, Rejection},
@@ -25,6 +26,7 @@ use crate::{
         history::History,
         keyspace::{Arrival, Keyspace},
     },
+    time::UnixMillis,
 };
 
 /// A step of a shard's leader, or of another shard. Each may be repeated at any time.
@@ -126,6 +128,15 @@ pub enum ShardStep {
     SetActive(u32),
     /// Give a cluster without other shards a table, for the rows of partitions. This is its id.
     BeginTable([u8; 16]),
+    /// Note that the cluster of another shard has served this one.
+    Served {
+        /// The number of the shard.
+        shard: u32,
+        /// Its cluster.
+        cluster: [u8; 16],
+        /// When, by this shard's replicated clock.
+        at: UnixMillis,
+    },
 }
 
 impl ShardStep {
@@ -257,6 +268,9 @@ impl Machine {
     pub(super) fn keep_table(&mut self, table: ShardTable, hash: &mut EntryHash) {
         let mut table = table.at_level(self.feature_level);
         table.forget_complete_drops();
+        if table.unheard().is_empty() {
+            table.takeover.recovered_at = None;
+        }
         if table.shard() == 0 && table.unheard().is_empty() {
             table.installation.get_or_insert(table.cluster());
         }
@@ -301,6 +315,7 @@ impl Machine {
             listed: BTreeMap::new(),
             dividing: BTreeMap::new(),
             drops: BTreeMap::new(),
+            takeover: TakeoverTimes::default(),
             active: None,
             next_keyspace: self.next_keyspace,
             revision: 0,
@@ -315,7 +330,7 @@ impl Machine {
     pub(in crate::state) fn recover_shard(&mut self) {
         let Some(table) = &mut self.shards else { return };
         let (lost, table) = (table.cluster(), Arc::make_mut(table));
-        let has_id = ![ShardTable::RECOVERED, ShardTable::FENCED].contains(&lost);
+        let has_id = lost != ShardTable::RECOVERED && !table.is_fenced();
         if has_id && self.feature_level >= TOMBSTONE_LEVEL {
             table.rules.replaced.insert(lost);
         }
@@ -489,6 +504,10 @@ impl Machine {
                 }
                 revision = table.active.map_or(0, |(last, _)| last).max(revision) + 1;
                 table.active = Some((revision, shards));
+            }
+            &ShardStep::Served { shard, cluster, at } => {
+                let known = table.takeover.served_at.entry((shard, cluster)).or_insert(at);
+                *known = at.max(*known);
             }
             ShardStep::Withdraw => table.begin_again(table.cluster()),
             ShardStep::Create { name, cap, policy, shard } => {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     layout,
     rules::{Access, ClusterId, Number, Owner, Partition, Row, Table},
+    takeover::TakeoverTimes,
     tombstones::PendingDrop,
 };
 use crate::{
@@ -27,6 +28,7 @@ pub struct ShardTable {
     pub(super) dividing: BTreeMap<u32, bool>,
     /// The dropped keyspaces that other shards may still serve, by id.
     pub(super) drops: BTreeMap<u32, PendingDrop>,
+    pub(super) takeover: TakeoverTimes,
     /// The revision at which shard 0 has last said how many shards are active, and that number.
     pub(super) active: Option<(u64, u32)>,
     /// This shard has seen all lower ids.

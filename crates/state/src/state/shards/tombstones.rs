@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{rules::LOST_REVISIONS, table::ShardTable};
+use super::{rules::LOST_REVISIONS, table::ShardTable, takeover::TakeoverTimes};
 
 /// The feature level from which a table has tombstones.
 pub const TOMBSTONE_LEVEL: u32 = 5;
@@ -27,9 +27,9 @@ impl ShardTable {
     /// The id in the table of a recovered cluster, until its leader proposes the new one.
     pub(super) const RECOVERED: [u8; 16] = [0; 16];
 
-    /// Whether this cluster has committed that it was replaced.
+    /// Whether this cluster has committed that it was replaced, or has given up its takeover.
     pub fn is_fenced(&self) -> bool {
-        self.cluster() == Self::FENCED
+        [Self::FENCED, Self::ABANDONED].contains(&self.cluster())
     }
 
     /// Whether this shard knows that a cluster was replaced.
@@ -70,13 +70,14 @@ impl ShardTable {
         if level < TOMBSTONE_LEVEL {
             self.rules.replaced.clear();
             self.drops.clear();
+            self.takeover = TakeoverTimes::default();
         }
         self
     }
 
     /// Whether it has anything that needs [`TOMBSTONE_LEVEL`].
     pub(in crate::state) fn has_tombstones(&self) -> bool {
-        !self.rules.replaced.is_empty() || !self.drops.is_empty()
+        !self.rules.replaced.is_empty() || !self.drops.is_empty() || !self.takeover.is_empty()
     }
 
     /// Whether [`Self::learn_tombstones`] would change anything.

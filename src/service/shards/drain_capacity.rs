@@ -1,0 +1,99 @@
+//! Keeps a drain from evicting keys of a spread keyspace.
+//!
+//! A partition leaves a draining shard only if its target has free memory for all that the
+//! draining shards must still send there. All sources judge the same sum, so they cannot each take
+//! the same free memory.
+
+use super::{
+    Shards,
+    mover::Obstacle,
+    rebalance::usable,
+    reports::{Heard, counts},
+    spreading::own_bytes,
+};
+use crate::{
+    history::size,
+    raft::Node,
+    state::{Machine, Policy, ShardTable},
+};
+
+/// The target and the counted bytes of each partition that a drain must still move from here.
+fn draining_partitions(machine: &Machine, id: u32) -> impl Iterator<Item = (u32, u64)> {
+    let table = machine.shard_table().filter(|table| !table.is_active(table.shard()));
+    let own = table.into_iter().flat_map(move |table| {
+        table.partitions(id).filter(move |part| part.shard == table.shard())
+    });
+    own.filter_map(move |part| {
+        Some((part.target()?, machine.bytes_of_partition(id, part.partition?)))
+    })
+}
+
+/// The sums of these bytes, indexed by their target.
+pub(super) fn draining_bytes(machine: &Machine, id: u32) -> Vec<u64> {
+    let mut sums = Vec::new();
+    for (target, bytes) in draining_partitions(machine, id) {
+        sums.resize(sums.len().max(target as usize + 1), 0);
+        sums[target as usize] += bytes;
+    }
+    sums
+}
+
+impl Shards {
+    /// Checks that the drain of a spread keyspace into a shard evicts nothing, or may evict.
+    pub(super) fn check_drain(
+        &self,
+        (node, table): (&Node, &ShardTable),
+        id: u32,
+        target: u32,
+    ) -> Result<(), Obstacle> {
+        if table.is_active(self.number) || self.drain_evicts {
+            return Ok(());
+        }
+        let (info, own): (_, Vec<_>) = {
+            let machine = node.state().read();
+            let info = machine.keyspaces().into_iter().find(|info| info.id == id);
+            (info, draining_partitions(&machine, id).collect())
+        };
+        let heard = self.heard.lock();
+        let Some((info, there)) = info.zip(heard.get(&target)) else { return Ok(()) };
+        let has_ttls = |heard: &Heard| counts(&heard.report, id).is_some_and(|it| it.expiring > 0);
+        let can_evict = match info.policy {
+            Policy::NoEviction => false,
+            Policy::AllKeys => true,
+            Policy::Volatile | Policy::VolatileTtl => {
+                info.expiring > 0 || heard.values().any(has_ttls)
+            }
+        };
+        let cap = there.spread(id).map_or(0, |spread| spread.cap);
+        if !can_evict || cap == 0 || heard.get(&0).is_some_and(|first| first.report.drain_evicts) {
+            return Ok(());
+        }
+        // A partition that can never fit has its own obstacle.
+        let own = own.iter().filter(|(to, bytes)| *to == target && *bytes <= usable(cap));
+        let mut needed = own_bytes(&there.report, id) + own.map(|(_, bytes)| bytes).sum::<u64>();
+        let is_source = |shard: u32| {
+            !table.is_active(shard)
+                && table.partitions(id).any(|it| it.shard == shard && it.target() == Some(target))
+        };
+        for shard in table.addresses().keys().filter(|it| **it != self.number && is_source(**it)) {
+            let knows_plan = |heard: &&Heard| {
+                heard.table.as_ref().is_some_and(|told| table.agrees_with(told, id))
+            };
+            let source = heard.get(shard).filter(knows_plan).ok_or_else(|| {
+                Obstacle::queued(format!("shard {shard} has not reported how much it drains"))
+            })?;
+            let bytes = source.spread(id).and_then(|it| it.draining_bytes.get(target as usize));
+            needed += bytes.copied().unwrap_or(0);
+        }
+        if needed <= cap {
+            return Ok(());
+        }
+        Err(Obstacle::stalled(format!(
+            "the drain would evict keys: the keyspace needs {} on shard {target}, and has a max \
+             memory of {} there; delete keys, raise the max memory, or start the nodes of shard 0 \
+             with --drain-evicts",
+            size(needed),
+            size(cap)
+        )))
+    }
+}

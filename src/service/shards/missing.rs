@@ -1,0 +1,23 @@
+//! The keyspaces of the setting `keyspaces` that do not exist, for `larder check`.
+
+use super::Shards;
+use crate::{error::Error, proto::link::MissingKeyspace};
+
+impl Shards {
+    /// Notes why a declared keyspace was not created, or that nothing prevents it.
+    pub(crate) fn note_refusal(&self, name: &str, error: Option<&Error>) {
+        if let Some(reason) = self.declared.lock().get_mut(name) {
+            *reason = error.map(ToString::to_string).unwrap_or_default();
+        }
+    }
+
+    /// Only the setting of shard 0 counts, and only its leader knows the reasons.
+    pub(super) fn missing_keyspaces(&self) -> Vec<MissingKeyspace> {
+        let Some(node) = self.host.node().filter(|_| self.number == 0) else { return Vec::new() };
+        let (declared, machine) = (self.declared.lock(), node.state().read());
+        let missing = declared.iter().filter(|(name, _)| machine.keyspace_id(name).is_none());
+        missing
+            .map(|(name, reason)| MissingKeyspace { name: name.clone(), reason: reason.clone() })
+            .collect()
+    }
+}
