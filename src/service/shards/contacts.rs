@@ -40,6 +40,8 @@ pub(super) struct Contacts {
 #[derive(Clone, Copy)]
 struct Contact {
     at: Instant,
+    /// The end of the last gap.
+    since: Instant,
     durability: Durability,
 }
 
@@ -60,7 +62,7 @@ impl Shards {
         if self.admitted(shard).is_some_and(|admitted| admitted.0 != cluster) {
             return None;
         }
-        let first = Contact { at, durability: Durability::Due };
+        let first = Contact { at, since: at, durability: Durability::Due };
         let contact = all.entry((shard, cluster)).or_insert(first);
         if at >= contact.at + GAP {
             *contact = first;
@@ -113,8 +115,12 @@ impl Shards {
             let _turn = self.contacts.saving.lock().await;
             while let Some((cluster, at)) = next() {
                 self.commit_contact(shard, cluster, at).await?;
-                self.contacts.last.lock().get_mut(&(shard, cluster))?.durability =
-                    Durability::Saved;
+                let mut all = self.contacts.last.lock();
+                let contact = all.get_mut(&(shard, cluster))?;
+                // Another gap may have ended during the commit.
+                if contact.since <= at {
+                    contact.durability = Durability::Saved;
+                }
             }
             Some(())
         };
