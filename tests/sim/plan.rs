@@ -90,9 +90,11 @@ impl Plan {
             args.push("--election-timeout-min-ms=300".into());
             args.push("--election-timeout-max-ms=600".into());
         }
-        if !released() {
+        if std::env::var_os("SIM_EARLIER_RELEASE").is_none() {
             // The full keyspace fits into no fewer shards.
             args.push("--drain-evicts".into());
+        }
+        if !released() {
             let bug = std::env::var("SIM_PLANT").ok().filter(|bug| !bug.is_empty());
             args.extend(bug.map(|bug| format!("--plant={bug}")));
             args.extend(self.threshold_seed.map(|seed| format!("--threshold-seed={seed}")));

@@ -81,6 +81,9 @@ class Simulator:
         }
         if binary:
             self.variables["LARDER_BIN"] = str(binary.resolve())
+            usage = subprocess.check_output([binary.resolve(), "serve", "--help"], text=True)
+            if "--drain-evicts" not in usage:
+                self.variables["SIM_EARLIER_RELEASE"] = "1"
         self.cpus: queue.Queue[int] = queue.Queue()
         for cpu in os.sched_getaffinity(0):
             self.cpus.put(cpu)
