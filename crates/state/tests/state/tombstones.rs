@@ -1,5 +1,6 @@
 //! What a table of shards keeps from coming back.
 
+use larder_base::time::UnixMillis;
 use larder_state::state::{
     Command, Machine, Operation, Outcome, Policy, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL, codec,
 };
@@ -81,4 +82,17 @@ fn a_table_with_tombstones_is_written_and_read() {
     let bytes = codec::encode_table(&first.told().unwrap());
     assert_eq!(codec::decode_table(bytes.clone()).ok(), first.told());
     assert_golden(vec![("table".into(), bytes)], include_str!("golden/table-v3.txt"));
+}
+
+#[test]
+fn a_contact_and_its_table_are_written_and_read() {
+    let [mut first, _] = upgraded();
+    let step = Operation::Step(ShardStep::Served { shard: 1, cluster: [7; 16], at: UnixMillis(9) });
+    let command = codec::encode_command(&Command::new(step.clone()));
+    done(&mut first, step);
+    assert_survives_a_snapshot(&first);
+    let table = codec::encode_table(&first.told().unwrap());
+    assert_eq!(codec::decode_table(table.clone()).ok(), first.told());
+    let written = vec![("served".into(), command), ("table".into(), table)];
+    assert_golden(written, include_str!("golden/table-v4.txt"));
 }
