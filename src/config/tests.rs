@@ -223,7 +223,7 @@ fn an_invalid_file_error_names_the_line() {
 
 #[test]
 fn an_invalid_value_error_names_the_key_the_value_and_the_range() {
-    let cases: [(String, &[&str]); 17] = [
+    let cases: [(String, &[&str]); 19] = [
         (refused(|r| r.name = None), &["name is missing", "--name", "LARDER_NAME"]),
         (refused(|r| r.data_dir = None), &["data_dir is missing", "--data-dir", "LARDER_DATA_DIR"]),
         (refused(|r| r.name = Some("7".into())), &["peers", "node 7", "0, 1, 2"]),
