@@ -1447,7 +1447,9 @@ def metric_names():
     files = (REPOSITORY / "src/observe").glob("*.rs")
     source = "".join(file.read_text() for file in files)
     registered = re.findall(r'(?:registry,|register\()\s*"([a-z_]+)"', source)
-    return set(re.findall(r"\blarder_[a-z_]+", source)) | {f"larder_{n}_total" for n in registered}
+    gauges = re.findall(r'gauge\(\s*(?:&mut )?registry,\s*"([a-z_]+)"', source)
+    names = [*gauges, *(f"{name}_total" for name in registered)]
+    return set(re.findall(r"\blarder_[a-z_]+", source)) | {f"larder_{name}" for name in names}
 
 
 def expression(text, selector):
