@@ -3,5 +3,6 @@
 #[cfg(debug_assertions)]
 mod generated;
 mod judge;
+mod lagging_pops;
 mod large;
 mod pops;

@@ -17,7 +17,7 @@ use crate::{
         protocol::reply::Reply,
         session::client::TIMEOUT,
     },
-    error::Error,
+    error::{Error, Rejection},
     service::{Consistency, run_with_restarts},
 };
 
@@ -130,6 +130,13 @@ impl Handler<'_> {
             match self.take_in_turn(&wait, Some(&ticket), consistency).await? {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => needs_level = false,
+                // The type may be stale, and no log entry has checked it.
+                Err(Error::Rejected(Rejection::WrongType))
+                    if consistency != self.client.own_consistency() =>
+                {
+                    needs_level = true;
+                    continue;
+                }
                 // Nothing was taken, and the next leader will be there soon.
                 Err(Error::Unavailable(_) | Error::NotLeader { .. }) if !is_last_look => {}
                 // A pop is a write, which a new member takes while it catches up.

@@ -18,7 +18,10 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
-    state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned, partition},
+    state::{
+        self, Answer, Compare, EntryId, Query, Relation, Summary, Take, Test, ValueType, Versioned,
+        partition,
+    },
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.
@@ -43,8 +46,15 @@ impl From<Error> for PollResult {
 enum Pop {
     Taken(Box<Taken>),
     Nothing,
-    /// An earlier key was created after the read, so nothing was taken.
+    /// The read is outdated, so nothing was taken.
     Conflict,
+}
+
+/// Holds while a skipped key is missing, or has not changed since it was read.
+fn guard(key: &Bytes, read: Option<&Versioned>) -> Compare {
+    let unchanged =
+        |read: &Versioned| Test::Version(Relation::Less, read.version.saturating_add(1));
+    Compare { key: key.clone(), test: read.map_or(Test::Exists(false), unchanged) }
 }
 
 /// The values in an answer, and their elements if they have some.
@@ -146,8 +156,8 @@ impl Client {
         Ok(None)
     }
 
-    /// Reads the keys, and pops from the first suitable one. The log checks that the missing keys
-    /// before it are still missing.
+    /// Reads the keys, and pops from the first suitable one. The log checks that the keys before
+    /// it have gained no elements.
     async fn pop_first(
         &mut self,
         wait: &Wait,
@@ -155,14 +165,10 @@ impl Client {
         ticket: Option<&Ticket>,
         consistency: Consistency,
     ) -> Result<Pop> {
-        let found =
+        let heads =
             self.node.frontend.heads(&self.keyspace, &wait.keys, consistency, self.ctx()).await?;
-        let mut missing = Vec::new();
-        for (key, found) in wait.keys.iter().zip(found) {
-            let Some(found) = found else {
-                missing.push(key.clone());
-                continue;
-            };
+        for (index, (key, head)) in wait.keys.iter().zip(&heads).enumerate() {
+            let Some(found) = head else { continue };
             if found.value_type != wait.value_type {
                 // It may have become another type while the client waits.
                 if ticket.is_none_or(Ticket::is_new) {
@@ -175,8 +181,9 @@ impl Client {
             if count <= older {
                 continue;
             }
-            let taking =
-                self.writer().take(key.clone(), wait.value_type, take.clone(), missing.clone());
+            let skipped = wait.keys[..index].iter().zip(&heads);
+            let guards = skipped.map(|(key, head)| guard(key, head.as_ref())).collect();
+            let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);
             let mut taking = Taking(Some(taking.boxed()));
             // The write is in the leader's queue now, so those of younger clients come later. On
             // the way from another node, they could overtake it.
@@ -199,10 +206,11 @@ impl Client {
                     if !taken.picked.elements.is_empty() {
                         return Ok(Pop::Taken(Box::new(taken)));
                     }
-                    missing.push(key.clone());
                 }
                 // The key has another type by now, unless it is that of the target.
-                Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => {}
+                Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => {
+                    return Ok(Pop::Conflict);
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -17,11 +17,11 @@ use crate::{
     service::{Ctx, KeyspaceName, Write, is_disk_full, wrong_outcome},
     state::{
         CollectionResult, Compare, Edit, End, MAX_TXN_ANSWER_BYTES, Operation, Outcome, ScoreRule,
-        Take, Test, Txn, TxnOperation, ValueType,
+        Take, Txn, TxnOperation, ValueType,
     },
 };
 
-/// A pop checks that so many earlier keys are still missing. The longest keys then fit a log entry.
+/// A pop checks at most this many skipped keys. The longest keys then fit a log entry.
 const MAX_GUARDED_KEYS: usize = 1000;
 /// The pause between two attempts to put elements back while disks are full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
@@ -74,19 +74,18 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Writes unless one of the `missing` keys exists.
+    /// Writes if all `guards` hold.
     async fn write(
         &self,
         mut operation: Operation,
-        missing: &[Bytes],
+        guards: &[Compare],
         ctx: Ctx,
     ) -> Result<Option<(u64, Outcome)>> {
         let written = operation.keys().map(|key| WrittenKey { key: key.clone(), version: None });
         let (written, frontend) = (written.collect(), &self.node.frontend);
         frontend.check_slots(&self.keyspace, &operation, ctx)?;
-        if !missing.is_empty() {
-            let compare = |key: &Bytes| Compare { key: key.clone(), test: Test::Exists(false) };
-            let compares = missing.iter().take(MAX_GUARDED_KEYS).map(compare).collect();
+        if !guards.is_empty() {
+            let compares = guards.iter().take(MAX_GUARDED_KEYS).cloned().collect();
             let then = vec![TxnOperation::Write(operation)];
             operation = Operation::Txn(Txn { compares, then, independent: true, ..Txn::default() });
         }
@@ -105,19 +104,19 @@ impl Writer {
         }
     }
 
-    /// Takes elements of a key. `None` if one of the `missing` keys exists by then.
+    /// Takes elements of a key. `None` if one of the `guards` fails.
     pub(super) async fn take(
         self,
         key: Bytes,
         value_type: ValueType,
         take: Take,
-        missing: Vec<Bytes>,
+        guards: Vec<Compare>,
     ) -> Result<Option<Taken>> {
         let end = take.from.unwrap_or(End::Last);
         let is_moved = take.to.is_some();
         let mut operation = Operation::Take { key: key.clone(), value_type, take };
         let (revision, picked) = loop {
-            match self.write(operation.clone(), &missing, self.ctx).await {
+            match self.write(operation.clone(), &guards, self.ctx).await {
                 Ok(Some((revision, Outcome::Collection(picked)))) => break (revision, picked),
                 Ok(Some(_)) => return Err(wrong_outcome(None)),
                 Ok(None) => return Ok(None),
