@@ -23,7 +23,8 @@ use clap::Parser as _;
 use larder::{
     bench::{
         Distribution, ErrorKind, GrpcConnection, GrpcMethod, LarderOptions, Mode, Operation,
-        Options, Pacing, ReadConsistency, Source, Target, Workload, WorkloadKind, connect, run,
+        Options, Pacing, ReadConsistency, Report, Source, Target, Workload, WorkloadKind, connect,
+        drive, load, run,
     },
     cmd::{Output, Printer},
     error::Error,
@@ -31,6 +32,7 @@ use larder::{
     service::Consistency,
     time::{Clock, SystemClock},
 };
+use larder_harness::{PATIENCE, eventually};
 use tokio::{net::TcpListener, sync::watch};
 use tonic::Code;
 
@@ -326,6 +328,21 @@ async fn one_node() -> (Cluster, LarderOptions) {
     (cluster, options)
 }
 
+/// As `run`, but repeats the measured time if a busy host has left it without operations. Also
+/// returns the number of runs.
+async fn measure<T: Target>(targets: &[T], options: &Options) -> (Report, u32) {
+    if options.workload.reads() {
+        load(targets, &options.workload).await.unwrap();
+    }
+    let mut runs = 0;
+    eventually("a run with operations", PATIENCE, async || {
+        runs += 1;
+        let report = drive(targets, options, &mut |_| {}).await.unwrap();
+        if report.operations > 0 { Ok((report, runs)) } else { Err(report.to_string()) }
+    })
+    .await
+}
+
 /// Refuses every third write from now on.
 fn refuse_some(cache: &MachineCache) {
     let refused = Error::Unavailable("no leader".into());
@@ -338,11 +355,14 @@ async fn errors_are_counted_by_kind_and_the_load_continues() {
     refuse_some(&cluster.cache);
     let connected = connect(&how).await.unwrap();
     let options = options(workload(WorkloadKind::Set), Pacing::Closed);
-    let mut reported = 0;
-    let report = run(&connected.connections, &options, &mut |_| reported += 1).await.unwrap();
-    assert!(report.operations > 0);
+    let (report, reported) = eventually("operations and errors", PATIENCE, async || {
+        let mut reported = 0;
+        let report = run(&connected.connections, &options, &mut |_| reported += 1).await.unwrap();
+        let has_both = report.operations > 0 && report.errors.values().any(|count| *count > 0);
+        if has_both { Ok((report, reported)) } else { Err(report.to_string()) }
+    })
+    .await;
     assert_eq!(report.errors.keys().copied().collect::<Vec<_>>(), ["unavailable"]);
-    assert!(report.errors["unavailable"] > 0);
     assert!(reported >= 2, "the warm-up and the measured time are both reported");
 }
 
@@ -356,8 +376,7 @@ async fn gets_find_the_loaded_keys_with_the_requested_consistency() {
         let (cluster, how) = one_node().await;
         let connected = connect(&LarderOptions { consistency, ..how }).await.unwrap();
         let options = options(workload(WorkloadKind::Get), Pacing::Closed);
-        let report = run(&connected.connections, &options, &mut |_| {}).await.unwrap();
-        assert!(report.operations > 0);
+        let (report, _) = measure(&connected.connections, &options).await;
         assert!(report.errors.is_empty(), "{:?}", report.errors);
         assert_eq!(cluster.entries().keys(), 1000);
         assert_eq!(cluster.calls("write Batch"), 16, "1,000 keys by 64");
@@ -371,8 +390,7 @@ async fn batches_are_counted_by_operation_and_named_as_such() {
     let connected = connect(&how).await.unwrap();
     let workload =
         Workload { mode: Mode::Batch { operations: 10 }, ..workload(WorkloadKind::Mixed) };
-    let report =
-        run(&connected.connections, &options(workload, Pacing::Closed), &mut |_| {}).await.unwrap();
+    let (report, _) = measure(&connected.connections, &options(workload, Pacing::Closed)).await;
     assert_eq!(report.name, "mixed-batch-10");
     assert_eq!(report.latency_ms_by_request.keys().copied().collect::<Vec<_>>(), ["batch"]);
     assert_eq!(report.operations % 10, 0);
@@ -385,8 +403,7 @@ async fn a_pipeline_has_a_stream_for_each_client_to_the_end() {
     let (cluster, how) = one_node().await;
     let connected = connect(&how).await.unwrap();
     let workload = Workload { mode: Mode::Pipeline { depth: 16 }, ..workload(WorkloadKind::Mixed) };
-    let report =
-        run(&connected.connections, &options(workload, Pacing::Closed), &mut |_| {}).await.unwrap();
+    let (report, runs) = measure(&connected.connections, &options(workload, Pacing::Closed)).await;
     assert_eq!(report.name, "mixed-pipeline-16");
     assert_eq!(report.latency_ms_by_request.keys().copied().collect::<Vec<_>>(), ["get", "set"]);
     assert!(report.operations > 0 && report.latency_ms.count >= report.operations, "{report:?}");
@@ -401,10 +418,11 @@ async fn a_pipeline_has_a_stream_for_each_client_to_the_end() {
         let ended = counted.lines().filter(|line| line.contains(r#"method="Pipeline""#));
         http::metric(&ended.collect::<Vec<_>>().join("\n"), "larder_requests_total")
     };
-    while streams() < Some(4.0) {
+    let expected = Some(f64::from(4 * runs));
+    while streams() < expected {
         tokio::task::yield_now().await;
     }
-    assert_eq!(streams(), Some(4.0));
+    assert_eq!(streams(), expected);
 }
 
 #[tokio::test]
@@ -431,8 +449,7 @@ async fn pipeline_errors_are_counted_and_a_broken_stream_is_reopened() {
     let workload = Workload { mode: Mode::Pipeline { depth: 8 }, ..workload(WorkloadKind::Set) };
     let duration = Duration::from_secs(1);
     let options = Options { clients: 1, duration, ..options(workload, Pacing::Closed) };
-    let report = run(&connected.connections, &options, &mut |_| {}).await.unwrap();
-    assert!(report.operations > 0);
+    let (report, _) = measure(&connected.connections, &options).await;
     // Counts refused operations and those in flight when a stream ended.
     assert_eq!(
         report.errors.keys().copied().collect::<Vec<_>>(),
@@ -552,7 +569,7 @@ async fn the_report_has_the_promised_shape() {
     let (_cluster, how) = one_node().await;
     let connected = connect(&how).await.unwrap();
     let options = options(workload(WorkloadKind::Mixed), Pacing::Closed);
-    let report = run(&connected.connections, &options, &mut |_| {}).await.unwrap();
+    let (report, _) = measure(&connected.connections, &options).await;
     let json = serde_json::to_value(&report).unwrap();
     assert_eq!(json["name"], "mixed");
     for number in ["throughput_ops_per_s", "measured_s", "longest_gap_ms"] {

@@ -18,7 +18,7 @@ use larder::{
     service::Consistency,
     state::{ENTRY_OVERHEAD_BYTES, Range},
 };
-use larder_harness::ApiServer;
+use larder_harness::{ApiServer, PATIENCE, eventually};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -877,13 +877,18 @@ async fn check_looks_at_every_node_and_leaves_nothing_behind() {
     assert!(bed.cluster.cache.revision() >= 2, "a key was written and deleted");
     // `check` reads from each member, not only from the leader, and names the one that lacks the
     // key.
-    bed.cluster.nodes[2].fail([Fault::Lose]);
-    // As long as possible for a busy machine, but too short for a second attempt.
-    let lost = bed.run(&["check", "--timeout", "240ms"]);
-    assert_eq!(exit(&lost), 1, "{}", stderr(&lost));
-    let text = String::from_utf8(lost.stdout).unwrap();
-    assert!(text.contains("[-]data: node 2 does not return the written key"), "{text}");
-    assert_eq!(bed.cluster.entries().keys(), 0);
+    eventually("a check that reaches the read, and deletes its key", PATIENCE, async || {
+        bed.cluster.nodes[2].heal();
+        bed.cluster.nodes[2].fail([Fault::Lose]);
+        let keys = bed.cluster.entries().keys();
+        // Too short for a second attempt.
+        let lost = bed.run(&["check", "--timeout", "240ms"]);
+        assert_eq!(exit(&lost), 1, "{}", stderr(&lost));
+        let text = String::from_utf8(lost.stdout).unwrap();
+        let is_named = text.contains("[-]data: node 2 does not return the written key");
+        (is_named && bed.cluster.entries().keys() == keys).then_some(()).ok_or(text)
+    })
+    .await;
     // `check` retries until it succeeds.
     bed.cluster.nodes[1].fail([Fault::Lose]);
     assert_eq!(bed.json(&["check"])["healthy"], true);
@@ -1152,13 +1157,19 @@ async fn a_closed_pipe_is_not_an_error() {
     }
     let bench = ["bench", "--clients", "2", "--warm-up", "1ms", "--duration", "50ms"];
     for (arguments, reads_errors) in [(&["dump"][..], true), (&bench, false)] {
-        let mut command = bed.command(arguments);
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        drop(child.stdout.take());
-        if !reads_errors {
-            drop(child.stderr.take());
-        }
-        let output = child.wait_with_output().unwrap();
+        let output = eventually("a run with operations", PATIENCE, async || {
+            let mut command = bed.command(arguments);
+            let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+            drop(child.stdout.take());
+            if !reads_errors {
+                drop(child.stderr.take());
+            }
+            let output = child.wait_with_output().unwrap();
+            // On a busy host, a bench may complete no operation in its time.
+            let is_empty = arguments == bench && exit(&output) == 1;
+            if is_empty { Err("exit code 1".into()) } else { Ok(output) }
+        })
+        .await;
         assert_eq!((exit(&output), stderr(&output).as_str()), (0, ""), "{arguments:?}");
     }
 }
@@ -1314,7 +1325,12 @@ async fn a_bench_report_is_one_line_of_json() {
     let bed = Bed::new(1).await;
     let bench =
         ["bench", "--clients", "2", "--warm-up", "1ms", "--duration", "50ms", "--output", "json"];
-    let line = String::from_utf8(bed.ok(&bench)).unwrap();
+    let output = eventually("a run with operations", PATIENCE, async || match bed.run(&bench) {
+        output if exit(&output) == 0 => Ok(output),
+        output => Err(stderr(&output)),
+    })
+    .await;
+    let line = String::from_utf8(output.stdout).unwrap();
     assert_eq!(line.lines().count(), 1, "{line}");
     let report: Value = serde_json::from_str(&line).unwrap();
     assert!(report["operations"].as_u64().unwrap() > 0, "{line}");

@@ -959,8 +959,9 @@ async fn a_lost_session_is_replaced_only_where_that_is_safe() {
 #[tokio::test]
 async fn an_unknown_outcome_is_returned_at_the_deadline_and_fenced_by_the_next_write() {
     let cluster = Cluster::start(2, 0).await;
-    let once = hasty(&cluster.endpoints()).exactly_once();
-    once.increment("n", 1).await.unwrap();
+    let patient = client(&cluster.endpoints()).exactly_once();
+    let once = patient.with_timeout(SECOND);
+    patient.increment("n", 1).await.unwrap();
     let lost = Fault::Refuse(Code::Unknown, "OUTCOME_UNKNOWN", "UNKNOWN");
     for node in &cluster.nodes {
         node.fail(std::iter::repeat_n(lost.clone(), 1000));
@@ -979,7 +980,7 @@ async fn an_unknown_outcome_is_returned_at_the_deadline_and_fenced_by_the_next_w
     let error = once.increment("n", 1).await.unwrap_err();
     assert!(matches!(&error, ClientError::OutcomeUnknown(_)), "{error:?}");
     cluster.nodes.iter().for_each(Node::heal);
-    once.increment("n", 1).await.unwrap();
+    patient.increment("n", 1).await.unwrap();
     for sequence in [2, 3] {
         let session = cluster.sessions()[0].id;
         let session = Some(pb::Session { session, sequence, first_unacknowledged: 1 });

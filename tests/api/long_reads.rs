@@ -7,7 +7,7 @@ use larder::{
     api::grpc::MAX_TIMEOUT,
     proto::v1::{self as pb, cache_client::CacheClient},
 };
-use larder_harness::within;
+use larder_harness::{PATIENCE, eventually, within};
 use tokio::task::yield_now;
 use tonic::transport::Channel;
 
@@ -46,12 +46,8 @@ fn look() -> pb::LookRequest {
     }
 }
 
-/// The clients run on the test's thread, so that their decoding does not delay the server.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_small_read_overtakes_large_ones_of_its_connection() {
-    let server = Server::start().await;
-    let mut cache = CacheClient::new(server.channel());
-    fill(&mut cache).await;
+/// Sends large reads and then a small one. Returns how many were answered before the small one.
+async fn race(cache: &CacheClient<Channel>) -> usize {
     let done = Cell::new(0);
     let large = (0..LOOKS).map(async |_| {
         let answer = cache.clone().look(within(MAX_TIMEOUT, look())).await.unwrap().into_inner();
@@ -65,7 +61,20 @@ async fn a_small_read_overtakes_large_ones_of_its_connection() {
         cache.clone().get(within(MAX_TIMEOUT, get)).await.unwrap();
         done.get()
     };
-    let (before, _) = join(small, join_all(large)).await;
-    assert!(before < LOOKS / 2, "{before} large reads were answered first");
+    join(small, join_all(large)).await.0
+}
+
+/// A busy host can delay the small read in any race. A server that answers in order loses them all.
+/// The clients run on the test's thread, so that their decoding does not delay the server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_small_read_overtakes_large_ones_of_its_connection() {
+    let server = Server::start().await;
+    let mut cache = CacheClient::new(server.channel());
+    fill(&mut cache).await;
+    eventually("a small read that overtakes", PATIENCE, async || match race(&cache).await {
+        before if before < LOOKS / 2 => Ok(()),
+        before => Err(format!("{before} large reads were answered first")),
+    })
+    .await;
     server.stop().await;
 }

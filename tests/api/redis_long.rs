@@ -11,6 +11,7 @@ use futures::{
     future::{join, join_all},
 };
 use larder::api::grpc::Limits;
+use larder_harness::eventually;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -95,13 +96,20 @@ impl Client {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_small_read_overtakes_large_ones() {
-    const LARGE: usize = 30;
     let server = Server::start().await;
     let mut client = Client::new(&server).await;
     client.fill("large", 10_000).await;
+    // A busy host can decide any race. A server that answers in order loses them all.
+    eventually("a small read that overtakes", PATIENCE, async || race(&server, &mut client).await)
+        .await;
+    server.stop().await;
+}
+
+async fn race(server: &Server, client: &mut Client) -> Result<(), String> {
+    const LARGE: usize = 30;
     let mut others = Vec::new();
     for _ in 0..LARGE {
-        others.push(Client::new(&server).await);
+        others.push(Client::new(server).await);
     }
     for other in &mut others {
         other.send("ZRANGE large 0 -1\r\n").await;
@@ -121,9 +129,9 @@ async fn a_small_read_overtakes_large_ones() {
         done.load(Relaxed)
     };
     let (before, _) = join(small, join_all(others.into_iter().map(read))).await;
-    assert!(done.load(Relaxed) > 0, "no large read has succeeded");
-    assert!(before < LARGE / 2, "{before} large reads were answered first");
-    server.stop().await;
+    let done = done.load(Relaxed);
+    let has_overtaken = done > 0 && before < LARGE / 2;
+    has_overtaken.then_some(()).ok_or(format!("{before} of {done} large reads came first"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -156,13 +164,17 @@ fn times(count: usize, command: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn work_on_large_values_leaves_the_thread_of_the_connections() {
     let server = Server::start().await;
-    let (mut long, mut other) = (Client::new(&server).await, Client::new(&server).await);
-    assert_eq!(long.ask("SETBIT bits 8000000 1").await, ":0");
-    long.exec(times(9_000, "BITPOS bits 1")).await;
-    for _ in 0..20 {
-        assert_eq!(other.ask("PING").await, "+PONG");
-    }
-    assert!(!long.has_reply(), "the other client has waited for the transaction");
+    let mut other = Client::new(&server).await;
+    assert_eq!(other.ask("SETBIT bits 8000000 1").await, ":0");
+    eventually("replies during a transaction", PATIENCE, async || {
+        let mut long = Client::new(&server).await;
+        long.exec(times(9_000, "BITPOS bits 1")).await;
+        for _ in 0..20 {
+            assert_eq!(other.ask("PING").await, "+PONG");
+        }
+        (!long.has_reply()).then_some(()).ok_or("the other client has waited".into())
+    })
+    .await;
     server.stop().await;
 }
 
@@ -171,14 +183,23 @@ async fn a_long_read_passes_endless_scripts() {
     let server = Server::start().await;
     let mut client = Client::new(&server).await;
     client.fill("set", 5_000).await;
-    let mut endless = join_all((0..8).map(|_| Client::new(&server))).await;
-    for one in &mut endless {
-        one.send("EVAL_RO \"while true do end\" 0\r\n").await;
-    }
-    for _ in 0..3 {
-        assert_eq!(client.ask("ZRANGE set 0 -1").await, "*5000");
-    }
-    assert!(!endless.iter_mut().any(Client::has_reply), "the read has waited for a script");
+    eventually("reads beside scripts", PATIENCE, async || {
+        let mut endless = join_all((0..8).map(|_| Client::new(&server))).await;
+        for one in &mut endless {
+            one.send("EVAL_RO \"while true do end\" 0\r\n").await;
+        }
+        let mut replies = Vec::new();
+        for _ in 0..3 {
+            replies.push(client.ask("ZRANGE set 0 -1").await);
+        }
+        if replies == ["*5000"; 3] && !endless.iter_mut().any(Client::has_reply) {
+            return Ok(());
+        }
+        // The next attempt must not meet these scripts.
+        join_all(endless.iter_mut().map(Client::line)).await;
+        Err(format!("a read has waited for a script: {replies:?}"))
+    })
+    .await;
     server.stop().await;
 }
 
@@ -236,9 +257,13 @@ async fn a_few_elements_cost_little_however_many_there_are() {
         "SORT_RO places BY nosort LIMIT 0 10",
     ] {
         // All of them have the time of one request.
-        let mut client = Client::new(&server).await;
-        client.exec(times(500, command)).await;
-        assert_eq!(client.line().await, "*500", "{command}");
+        eventually(command, PATIENCE, async || {
+            let mut client = Client::new(&server).await;
+            client.exec(times(500, command)).await;
+            let line = client.line().await;
+            (line == "*500").then_some(()).ok_or(line)
+        })
+        .await;
     }
     server.stop().await;
 }

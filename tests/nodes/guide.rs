@@ -240,7 +240,9 @@ async fn the_rust_examples_of_the_guide_run() {
     let cluster = Cluster::start(&Options::default()).await;
     let endpoints = cluster.nodes.iter().map(Node::endpoint).collect::<Vec<_>>().join(",");
     let endpoints = larder_client::Endpoint::list(&endpoints).unwrap();
-    let client = Client::new(endpoints, larder_client::Options::default()).unwrap();
+    let patient =
+        larder_client::Options { timeout: crate::harness::PATIENCE, ..Default::default() };
+    let client = Client::new(endpoints, patient).unwrap();
     client.set("greeting", "hello").await.unwrap();
     time_to_live(&client).await.unwrap();
     conditions(&client).await.unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use larder::proto::v1 as pb;
 
-use crate::harness::{Cluster, Options, eventually};
+use crate::harness::{Cluster, Options, PATIENCE, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hits_and_misses_are_summed_and_silent_members_are_named() {
@@ -17,15 +17,19 @@ async fn hits_and_misses_are_summed_and_silent_members_are_named() {
         cluster.client(ordinal).get("missing").await.unwrap();
     }
     for ordinal in 0..3 {
-        assert_eq!(list(&cluster, ordinal).await, Ok((6, 3, vec![])), "as node {ordinal} says");
+        assert_eq!(counts(&cluster, ordinal, &[]).await, (6, 3), "as node {ordinal} says");
     }
     cluster.nodes[2].kill();
-    // The killed node may have been the leader.
-    let answer = eventually("an answer without node 2", Duration::from_secs(20), async || {
-        list(&cluster, 0).await
+    assert_eq!(counts(&cluster, 0, &["2"]).await, (3, 2));
+}
+
+/// Hits and misses, once only these members are silent. On a busy host, others may be late.
+async fn counts(cluster: &Cluster, ordinal: usize, silent: &[&str]) -> (u64, u64) {
+    eventually("the counts of all running members", PATIENCE, async || {
+        let (hits, misses, unanswered) = list(cluster, ordinal).await?;
+        (unanswered == silent).then_some((hits, misses)).ok_or(format!("{unanswered:?} are silent"))
     })
-    .await;
-    assert_eq!(answer, (3, 2, vec!["2".to_owned()]));
+    .await
 }
 
 /// Hits and misses of the keyspace "default", and the members that did not answer.
