@@ -83,3 +83,22 @@ async fn a_key_that_seems_to_be_for_an_older_client_is_not_skipped() {
     replies.sort();
     assert_eq!(replies, ["[high, first]", "[high, second]"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_key_of_another_type_is_skipped() {
+    let mut rig = Rig::start().await;
+    let reply = rig.block("BLPOP counter queue 0", 1).await;
+    // By the end of this wait, the first client has read its keys.
+    rig.block("BLPOP other 0.01", 2).await.await.unwrap();
+    rig.network.set_incoming(rig.follower, Way::Slow);
+    rig.writer.ask("INCR counter;RPUSH queue job").await;
+    let increments = async {
+        loop {
+            rig.writer.ask("INCR counter").await;
+        }
+    };
+    tokio::select! {
+        reply = reply => assert_eq!(reply.unwrap(), "[queue, job]"),
+        () = increments => {}
+    }
+}

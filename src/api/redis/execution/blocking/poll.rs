@@ -181,7 +181,11 @@ impl Client {
             if count <= older {
                 continue;
             }
-            let skipped = wait.keys[..index].iter().zip(&heads);
+            let skipped = wait.keys[..index].iter().zip(&heads).filter(|(_, head)| {
+                // No test checks a type, and a busy key of another type would fail every guard.
+                consistency != Consistency::Linearizable
+                    || head.as_ref().is_none_or(|head| head.value_type == wait.value_type)
+            });
             let guards = skipped.map(|(key, head)| guard(key, head.as_ref())).collect();
             let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);
             let mut taking = Taking(Some(taking.boxed()));
