@@ -44,14 +44,14 @@ class Skipped(Exception):
     """This machine lacks something that the test needs."""
 
 
-def run(*command, code: int = 0, **more) -> str:
+def run(*command, code: int = 0, timeout: float = 2 * PATIENCE, **more) -> str:
     """Runs a command that must end with this exit code, and returns what it said."""
     done = subprocess.run(
         [str(part) for part in command],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=2 * PATIENCE,
+        timeout=timeout,
         **more,
     )
     assert done.returncode == code, f"{command}: exit code {done.returncode}\n{done.stdout}"
@@ -435,7 +435,8 @@ def one_name_for_all_nodes_finds_one_that_runs(cluster: Cluster) -> None:
 
 
 def the_load_for_which_releases_are_compiled_runs(_: Cluster) -> None:
-    run(ROOT / "packages/load", BINARY)
+    # A fixed amount of work, which shares the CPU with other tests.
+    run(ROOT / "packages/load", BINARY, timeout=6 * PATIENCE)
 
 
 ALONE = [
