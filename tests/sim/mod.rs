@@ -19,7 +19,10 @@ use std::{fmt::Display, sync::LazyLock, time::Duration};
 use rand::{random_range, random_ratio, seq::IndexedRandom};
 use tokio::time::Instant;
 
-use self::{judges::Judges, plan::Plan, recovery::Recovery, rig::Rig, spread_drop::SpreadDrop};
+use self::{
+    faults::Fault, judges::Judges, operations::Operation, plan::Plan, recovery::Recovery, rig::Rig,
+    spread_drop::SpreadDrop,
+};
 use crate::shards::{clients::Clients, promises::Promises, support::*, witnesses::Witnesses};
 
 const ROUNDS: usize = 5;
@@ -34,6 +37,14 @@ fn pick<T: Copy>(choices: &[T]) -> T {
 fn report(event: impl Display) {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     println!("{:8.3} s: {event}", START.elapsed().as_secs_f64());
+}
+
+/// The words with which [`report`] can begin a line. `run.py --hours` requires each.
+fn known_events() -> String {
+    let faults = Fault::ALL.iter().map(|fault| format!("{fault:?}"));
+    let operations = Operation::OF_CLUSTERS.iter().chain(&Operation::OF_SHARDS);
+    let names: Vec<_> = faults.chain(operations.map(|one| format!("{one:?}"))).collect();
+    format!("{} Recover DropSpread", names.join(" "))
 }
 
 async fn round(rig: &mut Rig, plan: &Plan) {
@@ -69,6 +80,7 @@ async fn a_random_run() {
     let seed = std::env::var("SIM_SEED").expect("tests/sim/run sets it").parse().unwrap();
     let plan = Plan::random();
     report(format!("the plan is {plan:?}"));
+    report(format!("the known events are {}", known_events()));
     let mut rig = Rig::start(&plan, seed).await;
     fill(&rig.all.at(0), "", BALLAST).await;
     let ballast = dump(&rig.all.at(0), "").await;

@@ -1,6 +1,7 @@
 """Runs whole clusters in a deterministic simulation. docs/simulation.md explains it."""
 
 import argparse
+import itertools
 import platform
 import random
 import re
@@ -16,6 +17,9 @@ from simulator import RANDOM_TEST, Case, Outcome, Simulator, cargo
 
 # A line of tests/sim/mod.rs that names a fault or an operation.
 EVENT = re.compile(r"^ *[\d.]+ s: ([A-Z]\w+)", re.MULTILINE)
+# The line that names all of them.
+KNOWN_EVENTS = re.compile(r"s: the known events are (.*)")
+THREE_NODES = "shards: [Shard { voters: 3, replicas: 0 }]"
 SKIPPED = 77
 
 
@@ -23,7 +27,14 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/sim/run", description=__doc__)
     add = parser.add_argument
     add("--seed", type=int, nargs="+", default=[random.randrange(10**9)], help="default: random")
-    add("--count", type=int, default=1, help="the number of consecutive seeds from each --seed")
+    length = parser.add_mutually_exclusive_group().add_argument
+    length("--count", type=int, default=1, help="the number of consecutive seeds from each --seed")
+    length(
+        "--hours",
+        type=float,
+        help="run consecutive seeds for this simulated time, or until one fails; "
+        "fail if a fault or an operation never occurred",
+    )
     add("--twice", action="store_true", help="run each seed twice, and compare the traces")
     add("--test", metavar="REGEX", nargs="+", help="run the tests of tests/system.rs that begin so")
     nodes = parser.add_mutually_exclusive_group().add_argument
@@ -33,6 +44,10 @@ def parse() -> argparse.Namespace:
     options = parser.parse_args()
     if not all(0 <= seed < 2**32 for seed in options.seed) or options.count < 1:
         parser.error("--seed must be from 0 to 4294967295, and --count at least 1")
+    if options.hours is not None and not (
+        options.hours > 0 and len(options.seed) == 1 and not options.test
+    ):
+        parser.error("--hours must be above 0, and takes one --seed and no --test")
     return options
 
 
@@ -74,6 +89,49 @@ def find_tests(simulator: Simulator, patterns: list[str]) -> list[str]:
     return [name for name in names if re.match("|".join(patterns), name)]
 
 
+def run_for_hours(simulator: Simulator, options: argparse.Namespace) -> list[Outcome]:
+    runs: list[Outcome] = []
+    seeds = itertools.count(options.seed[0])
+
+    def hours() -> float:
+        return sum(run.simulated_seconds for run in runs) / 3600
+
+    def work(_: int) -> None:
+        while hours() < options.hours and all(run.passed for run in runs):
+            case = Case(next(seeds) % 2**32, plant=options.plant)
+            runs.append(run_case(simulator, case, options, show=False))
+            print(f"{hours():.2f} of {options.hours:g} simulated hours", flush=True)
+
+    workers = simulator.cpus.qsize()
+    with ThreadPoolExecutor(workers) as pool:
+        list(pool.map(work, range(workers)))
+    return runs
+
+
+def speed(runs: list[Outcome]) -> str:
+    simulated = sum(run.simulated_seconds for run in runs)
+    real = sum(run.real_seconds for run in runs)
+    return f"{simulated:.0f} simulated seconds, at {simulated / real:.1f} times real time"
+
+
+def report(runs: list[Outcome], *, needs_all_events: bool) -> bool:
+    """Prints the summary, and returns whether the runs have passed."""
+    events = Counter(event for run in runs for event in EVENT.findall(run.output))
+    if events:
+        print("events:", ", ".join(f"{name} {count}" for name, count in sorted(events.items())))
+    if three_nodes := [run for run in runs if THREE_NODES in run.output]:
+        print(f"with three nodes: {speed(three_nodes)}")
+    failed = sum(not run.passed for run in runs)
+    if needs_all_events and not failed:
+        known = KNOWN_EVENTS.findall(runs[0].output)[0].split()
+        if absent := sorted(set(known) - set(events)):
+            print(f"FAILED: these events never occurred: {', '.join(absent)}; raise --hours")
+            failed = 1
+    passed = sum(run.passed for run in runs)
+    print(f"test result: {passed} passed; {failed} failed; {speed(runs)}")
+    return not failed
+
+
 def main() -> int:
     options = parse()
     if need := missing():
@@ -81,21 +139,14 @@ def main() -> int:
         return SKIPPED
     release = ["build", "--release", "--package", "larder", "--bin", "larder"]
     simulator = Simulator(cargo("larder", *release) if options.release else options.binary)
+    if options.hours:
+        return int(not report(run_for_hours(simulator, options), needs_all_events=True))
     tests = find_tests(simulator, options.test) if options.test else [RANDOM_TEST]
     seeds = [first + offset for first in options.seed for offset in range(options.count)]
     cases = [Case(seed, test, options.plant) for seed in seeds for test in tests]
     with ThreadPoolExecutor(simulator.cpus.qsize()) as pool:
         runs = list(pool.map(lambda one: run_case(simulator, one, options, len(cases) == 1), cases))
-    if events := Counter(event for run in runs for event in EVENT.findall(run.output)):
-        print("events:", ", ".join(f"{name} {count}" for name, count in sorted(events.items())))
-    simulated = sum(run.simulated_seconds for run in runs)
-    speed = simulated / sum(run.real_seconds for run in runs)
-    failed = sum(not run.passed for run in runs)
-    print(
-        f"test result: {len(runs) - failed} passed; {failed} failed; "
-        f"{simulated:.0f} simulated seconds, at {speed:.1f} times real time"
-    )
-    return int(failed > 0)
+    return int(not report(runs, needs_all_events=False))
 
 
 if __name__ == "__main__":
