@@ -1,6 +1,8 @@
 //! A blocked client first reads the state of its own node. On a follower that lags, no stale key
 //! may decide its reply.
 
+use tokio::{task::JoinHandle, time::timeout};
+
 use super::judge::Client;
 use crate::harness::{
     Cluster, Options, PATIENCE, Redis, content, eventually,
@@ -27,13 +29,18 @@ impl Rig {
     }
 
     /// Returns a client of the follower that is blocked, or has its reply.
-    async fn block(&self, command: &str, blocked: usize) -> tokio::task::JoinHandle<String> {
+    async fn block(&self, command: &str, blocked: usize) -> JoinHandle<String> {
         let node = &self.cluster.nodes[self.follower];
         let mut client = Redis::connect(&node.socket(3)).await.unwrap();
         let command = command.to_owned();
         let reply = tokio::spawn(async move {
             let words: Vec<_> = command.split(' ').collect();
-            client.ask(&words).await.unwrap_or_else(|error| error)
+            let reply = match client.ask_all(&[&words]).await {
+                Ok(mut replies) => replies.remove(0),
+                // On a busy host, a blocked client waits longer than `ask_all` does.
+                Err(late) => timeout(PATIENCE, client.reply()).await.unwrap_or(Err(late)),
+            };
+            reply.unwrap_or_else(|error| error)
         });
         let mut observer = Redis::open(&node.socket(3)).await.unwrap();
         eventually("a blocked client", PATIENCE, async || {
