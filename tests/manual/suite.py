@@ -64,8 +64,11 @@ larder() {
             until redis-cli -p 6390 ping; do sleep 0.05; done && "$binary" "$@"
             redis-cli -p 6390 shutdown
             ;;
-        # A busy host may miss the rate.
-        bench*--rate*) "$binary" "$@" 2> said || grep 'rate was not reached' said || ! cat said ;;
+        # A busy host or a slow disk may miss the rate or the latency.
+        bench*--rate* | bench*--max-p99*)
+            "$binary" "$@" 2> said || grep -E 'rate was not reached|no rate keeps' said ||
+                { cat said && return 1; }
+            ;;
         # A backup is restored into an empty cluster.
         restore*) "$binary" keyspace flush default && "$binary" "$@" ;;
         *) "$binary" "$@" ;;
