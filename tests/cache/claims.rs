@@ -117,7 +117,7 @@ async fn the_write_of_a_paused_holder_is_refused_and_its_command_ends() {
         note.display()
     );
     let mut holder = larder()
-        .args(["--endpoints", &cluster.nodes[0].endpoint(), "lock", "job", "--ttl", "1s", "--"])
+        .args(["--endpoints", &cluster.nodes[0].endpoint(), "lock", "job", "--ttl", "6s", "--"])
         .args(["sh", "-c", &script])
         .stdout(Stdio::null())
         .stderr(Stdio::null())

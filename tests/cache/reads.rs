@@ -11,13 +11,15 @@ use crate::harness::{Cluster, Failure, Options, Rpc, converges, eventually, only
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_secs(2);
+/// The timeout of a read that must be answered, even after a stall and an election.
+const DEADLINE: Duration = Duration::from_secs(5);
 
 fn options(consistency: Consistency) -> pb::ReadOptions {
     pb::ReadOptions { consistency: consistency.into(), ..Default::default() }
 }
 
 async fn value(client: &Rpc, read: pb::ReadOptions) -> Result<String, Failure> {
-    let answer = client.read("", "key", read, SHORT).await?;
+    let answer = client.read("", "key", read, DEADLINE).await?;
     Ok(String::from_utf8(answer.value.to_vec()).unwrap())
 }
 

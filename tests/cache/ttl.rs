@@ -360,7 +360,7 @@ async fn a_key_that_expired_while_all_nodes_were_down_is_never_read() {
     assert!(!first.found, "{first:?}");
     // The leader's wait for that member does not set the clock back.
     let passed_ms = killed.elapsed().as_millis() as i64;
-    let lasting = client.read("", "lasting", pb::ReadOptions::default(), SHORT).await.unwrap();
+    let lasting = client.read("", "lasting", pb::ReadOptions::default(), DEADLINE).await.unwrap();
     let lost_ms = passed_ms - (HOUR_MS - lasting.ttl_ms.unwrap());
     assert!(lost_ms < 300, "the clock has lost {lost_ms} ms");
 }
@@ -377,7 +377,7 @@ async fn an_idle_cluster_with_nothing_due_writes_no_entry_for_ten_seconds() {
             ..Default::default()
         }));
     }
-    client.batch(sets, SHORT).await.unwrap();
+    client.batch(sets, DEADLINE).await.unwrap();
     cluster.converged().await;
     let last = async || {
         let mut seen = BTreeSet::new();

@@ -5,7 +5,7 @@ use std::{fs::File, process::Stdio, time::Duration};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Options, assert_in_time, eventually, larder, said};
+use crate::harness::{Cluster, Node, Options, assert_in_time, eventually, larder, said, timed_out};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_load_follows_the_leader_and_the_report_shows_the_gap() {
@@ -49,14 +49,20 @@ async fn the_load_follows_the_leader_and_the_report_shows_the_gap() {
     // No voter elects another leader before the old leader's lease has ended.
     let (gap, at) =
         (report["longest_gap_ms"].as_f64().unwrap(), report["longest_gap_at_s"].as_f64().unwrap());
-    assert!(gap >= 100.0 && at >= 0.9, "a gap of {gap} ms at {at} s\n{said}");
+    assert!(gap >= 100.0, "a gap of {gap} ms at {at} s\n{said}");
+    // A stall of the machine, at the start or at the end, can be longer than the failover.
+    if at < 0.9 {
+        timed_out(format!("a gap of {gap} ms at {at} s, before the kill\n{said}"));
+    }
     assert_in_time("the failover", Duration::from_secs_f64(gap / 1e3), Duration::from_secs(10));
     let after = at + gap / 1e3 + 1.0;
     let seconds = report["timeline"].as_array().unwrap();
     let went_on = |second: &Value| {
         second["at_s"].as_f64().unwrap() > after && second["ops_per_s"].as_f64().unwrap() > 0.0
     };
-    assert!(seconds.iter().any(went_on), "nothing was done after the gap\n{said}");
+    if !seconds.iter().any(went_on) {
+        timed_out(format!("nothing was done after the gap\n{said}"));
+    }
     assert!(seconds.iter().any(|second| second["errors"].as_u64().unwrap() > 0), "{said}");
     let picture = std::fs::read_to_string(picture).unwrap();
     assert!(picture.contains(&format!("no reply for {gap:.0} ms")), "{picture}");

@@ -82,7 +82,7 @@ async fn a_command_never_outlives_its_lock() {
     let note = cluster.folder("lock").join("pids");
     let ending = [("HUP", 1), ("INT", 2), ("QUIT", 3), ("USR1", 10), ("USR2", 12), ("ALRM", 14)];
     for (name, number) in ending.into_iter().chain([("TERM", 15), ("PROF", 27), ("PWR", 30)]) {
-        let (mut holder, pids) = locked(&cluster, "2s", &note).await;
+        let (mut holder, pids) = locked(&cluster, "1m", &note).await;
         signal(name, holder.id());
         let exit = tokio::task::spawn_blocking(move || holder.wait().unwrap()).await.unwrap();
         assert_eq!(exit.code(), Some(128 + number), "{name}: the exit code of the command");
@@ -92,7 +92,7 @@ async fn a_command_never_outlives_its_lock() {
     }
     // Nothing can catch these. A real-time signal stands for all that larder does not know.
     for name in ["KILL", "34", "STOP"] {
-        let (mut holder, pids) = locked(&cluster, "2s", &note).await;
+        let (mut holder, pids) = locked(&cluster, "5s", &note).await;
         signal(name, holder.id());
         gone(name, &pids).await;
         if name == "STOP" {

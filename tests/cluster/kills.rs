@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::harness::{Cluster, Load, Options, Workload, assert_in_time};
 
 /// Successful operations before, during and after each fault (A8).
@@ -54,11 +56,14 @@ async fn a_killed_leader_is_replaced_once_its_lease_ends() {
     let options = Options { args: timeouts.map(str::to_owned).to_vec(), ..Options::default() };
     let mut cluster = Cluster::start(&options).await;
     let leader = cluster.leader().await;
+    // This write renews the lease, however late the kill comes.
+    let renewed = Instant::now();
+    cluster.accepts_write(leader).await;
     cluster.nodes[leader].kill();
     let took = cluster.accepts_write((leader + 1) % 3).await;
     println!("leader {leader} killed, a write succeeded {took:?} later");
-    // The last heartbeat came a moment before the kill.
-    assert!(took > Duration::from_millis(3500), "the lease was not over: {took:?}");
+    let passed = renewed.elapsed();
+    assert!(passed > Duration::from_millis(3500), "the lease was not over: {passed:?}");
     // An election timeout of 4 s would have begun when the lease ended.
     assert_in_time("the election at the end of the lease", took, Duration::from_millis(7500));
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use larder::proto::v1 as pb;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::{Code, Streaming};
 
 use super::support::*;
-use crate::harness::{Failure, Installation, PATIENCE, Rpc, converges, only};
+use crate::harness::{Failure, Installation, PATIENCE, Rpc, assert_in_time, converges, only};
 
 type Changes = Streaming<pb::WatchResponse>;
 
@@ -185,12 +185,18 @@ async fn a_watch_has_no_gap_across_a_move() {
 async fn a_quiet_watch_on_another_shard_reports_in_time() {
     let all = two_shards().await;
     let rare = pb::WatchRequest { report_ms: 1500, ..request(&["1"]) };
+    let begun = Instant::now();
     let (mut changes, first) = watch(&all.at(0), rare).await.unwrap();
     all.create("other", 1).await;
     all.at(1).call(set("other", "key", "value")).await.unwrap();
+    let took = begun.elapsed();
     let report = timeout(PATIENCE, next(&mut changes)).await.unwrap().unwrap();
     let revision = |response: &pb::WatchResponse| response.position.unwrap().revision;
-    assert!(report.changes.is_empty() && revision(&report) > revision(&first), "{report:?}");
+    assert!(report.changes.is_empty(), "{report:?}");
+    if revision(&report) == revision(&first) {
+        assert_in_time("the write before the report", took, Duration::from_millis(1500));
+    }
+    assert!(revision(&report) > revision(&first), "{report:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
