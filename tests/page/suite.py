@@ -19,6 +19,8 @@ from nodes import Nodes, converges, eventually, run_test  # noqa: E402
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
 # No page may show these.
 SECRETS = ("the-key-of-somebody", "the-value-of-somebody")
+# The nodes must keep their first leader while browsers start on a busy machine.
+SETTINGS = {"ELECTION_TIMEOUT_MIN_MS": 1500, "ELECTION_TIMEOUT_MAX_MS": 2000}
 
 
 def fetch(address: str, token: str = "") -> tuple[int, str]:
@@ -167,7 +169,7 @@ def run(nodes: Nodes, home: Path, pictures: Path) -> None:
     quiet = {"env": ENV, "stdout": subprocess.DEVNULL}
     subprocess.run([nodes.binary, "init-keys", keys], check=True, **quiet)
     tokens = {name: (keys / name).read_text().split()[0] for name in ("token", "admin-token")}
-    nodes.extra = {ordinal: {"KEYS_DIR": keys} for ordinal in range(3)}
+    nodes.extra = {ordinal: SETTINGS | {"KEYS_DIR": keys} for ordinal in range(3)}
     nodes.start_all()
     endpoints = ",".join(nodes.endpoint(ordinal) for ordinal in range(3))
     subprocess.run([*larder, endpoints, "set", *SECRETS], check=True, **quiet)

@@ -82,7 +82,7 @@ def whatever_changes_a_key(nodes: Nodes, readers: list[redis.Redis]) -> None:
             converges(why, lambda: client.get("other") == value)
 
     plain = redis.Redis(host=nodes.address, port=nodes.port(0, 3))
-    plain.set("other", 1, px=1500)
+    plain.set("other", 1, px=6000)
     expect(b"1", "a value")
     expect(None, "its end")
     plain.set("other", 2)

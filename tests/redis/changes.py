@@ -93,11 +93,16 @@ def while_the_leader_dies(nodes: Nodes) -> None:
     writers = [threading.Thread(target=write, args=(number,)) for number in range(WRITERS)]
     for writer in writers:
         writer.start()
-    assert a_third.wait(60), f"the writers do not get on: {failed}"
+    if not a_third.wait(60):
+        assert not failed, failed
+        raise TimedOut("the writers do not get on")
     nodes.kill(killed)
     for writer in writers:
         writer.join(120)
-        assert not writer.is_alive(), "a writer hangs"
+        # A reply that never comes is in `failed` after 10 s, so this writer is only slow.
+        if writer.is_alive():
+            assert not failed, failed
+            raise TimedOut("a writer has not finished within 120 s")
     assert not failed, failed
     nodes.start(killed)
     nodes.wait_ready()

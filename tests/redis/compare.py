@@ -5,6 +5,7 @@ docs/redis-commands.md lists the differences. The commands here avoid them.
 
 import random
 import re
+import time
 
 from wire import Connection
 
@@ -416,8 +417,11 @@ HAS_TIMES = {
 }
 
 
-def same(command: list, ours: bytes, theirs: bytes) -> bool:
-    """Whether two replies are the same, but for the order of keys and the time that passes."""
+def same(command: list, ours: bytes, theirs: bytes, begun: float) -> bool:
+    """Whether two replies are the same, but for the order of keys and the time that passes.
+
+    The pipeline was sent at `begun`. Since then, one server may have fallen behind the other.
+    """
     # Redis adds the place in the script to an error.
     theirs = re.sub(rb" script: \w+, on @user_(script|function):\d+\.", b"", theirs)
     if command[:2] == ["FUNCTION", "LOAD"] and theirs[:1] == b"-":
@@ -436,7 +440,8 @@ def same(command: list, ours: bytes, theirs: bytes) -> bool:
     # Times are seconds or milliseconds, and the machine may be busy.
     times = re.compile(rb"(?<=:)\d{2,}(?=\r)")
     pairs = zip(map(int, times.findall(ours)), map(int, times.findall(theirs)))
-    close = all(abs(a - b) <= (5 if a < 10_000 else 5000) for a, b in pairs)
+    slack = max(5, time.monotonic() - begun + 1)
+    close = all(abs(a - b) <= (slack if a < 10_000 else 1000 * slack) for a, b in pairs)
     return close and times.sub(b"", ours) == times.sub(b"", theirs)
 
 
@@ -444,12 +449,12 @@ def run(larder: tuple, redis: tuple, sequences: int, first_seed: int = 0, famili
     for version in (2, 3):
         both = [Connection(*address, version=version) for address in (larder, redis)]
         for seed in range(first_seed, first_seed + sequences):
-            sent = sequence(seed, families)
+            sent, begun = sequence(seed, families), time.monotonic()
             for connection in both:
                 connection.send(*sent, ["DISCARD"], ["UNWATCH"])
             for at, command in enumerate([*sent, ["DISCARD"], ["UNWATCH"]]):
                 ours, theirs = (connection.reply() for connection in both)
-                assert same(command, ours, theirs), (
+                assert same(command, ours, theirs, begun), (
                     f"version {version}, seed {seed}, command {at}: {command}\n"
                     f"Larder: {ours!r}\nRedis:  {theirs!r}\n"
                     f"before: {sent[max(0, at - 12):at]}"

@@ -1,6 +1,7 @@
 """The random commands of compare.py in a spread keyspace, beside Redis and Redis Cluster."""
 
 import re
+import time
 from collections import Counter
 
 import compare
@@ -29,8 +30,10 @@ def tagged(command: list, tag: str, redis: Connection) -> list:
     return [command[0], *(f"{word}{{{tag}}}" if word in keys else word for word in command[1:])]
 
 
-def assert_same(command: list, sent: list, ours: bytes, theirs: bytes, seed: int) -> None:
-    assert compare.same(command, ours, theirs), (
+def assert_same(
+    command: list, sent: list, ours: bytes, theirs: bytes, seed: int, begun: float
+) -> None:
+    assert compare.same(command, ours, theirs, begun), (
         f"seed {seed}: {sent}\nLarder: {ours!r}\nRedis:  {theirs!r}"
     )
 
@@ -40,10 +43,11 @@ def one_slot(larder: Connection, redis: Connection, seed: int) -> int:
     commands = [*filter(is_comparable, compare.sequence(seed, compare.FAMILIES)), ["DISCARD"]]
     commands.append(["UNWATCH"])
     sent = [tagged(command, str(seed), redis) for command in commands]
+    begun = time.monotonic()
     larder.send(*sent)
     redis.send(*sent)
     for command, words in zip(commands, sent, strict=True):
-        assert_same(command, words, larder.reply(), redis.reply(), seed)
+        assert_same(command, words, larder.reply(), redis.reply(), seed, begun)
     return len(sent)
 
 
@@ -51,6 +55,7 @@ def any_slot(larder: Connection, redis: Connection, cluster: Connection, seed: i
     """Larder refuses what Redis Cluster refuses, without any effect. The rest works as in Redis."""
     commands = filter(is_comparable, compare.sequence(seed, compare.FAMILIES))
     commands = [command for command in commands if command[0] not in TRANSACTIONS]
+    begun = time.monotonic()
     cluster.send(*commands)
     larder.send(*commands)
     counts: Counter = Counter()
@@ -61,7 +66,7 @@ def any_slot(larder: Connection, redis: Connection, cluster: Connection, seed: i
             assert ours.startswith((b"-CROSSSLOT", b"-ERR")), f"seed {seed}: {command}: {ours!r}"
             counts["refused"] += ours.startswith(b"-CROSSSLOT")
         else:
-            assert_same(command, command, ours, redis.ask(*command), seed)
+            assert_same(command, command, ours, redis.ask(*command), seed, begun)
             counts["split" if is_across else "same"] += 1
     return counts
 

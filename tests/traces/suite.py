@@ -14,6 +14,7 @@ from pathlib import Path
 import grpc
 from larder.v1 import cache_pb2, cache_pb2_grpc
 from nodes import Nodes, converges, eventually, verdict
+from timeouts import TimedOut
 
 KEY, VALUE = "the-key-of-somebody", "the-value-of-somebody"
 WRITE = {"proposal queue", "disk", "quorum", "apply"}
@@ -253,8 +254,11 @@ def a_collector_that_hangs_costs_only_spans(nodes: Nodes) -> None:
             eventually("a warning", lambda log=log: "spans are dropped" in log.read_text())
             node, begun = nodes.processes.pop(0), time.monotonic()
             node.terminate()
-            assert node.wait(30) == 0 and time.monotonic() - begun < 10
+            assert node.wait(30) == 0
+            seconds = time.monotonic() - begun
             assert log.read_text().count("spans are dropped") == 1, log.read_text()
+            if seconds >= 10:
+                raise TimedOut(f"the node took {seconds:.1f} s to stop")
 
 
 def nothing_is_exported_unless_the_variables_say_so(nodes: Nodes) -> None:

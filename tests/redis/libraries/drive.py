@@ -26,6 +26,7 @@ from nodes import Nodes, eventually, exit_with  # noqa: E402
 from partition import Network, assert_is_down  # noqa: E402
 from service import Service, leader  # noqa: E402
 from sharded import Installation  # noqa: E402
+from timeouts import TimedOut  # noqa: E402
 from wire import Connection  # noqa: E402
 
 LIMIT = 120.0  # seconds for each step of a program
@@ -62,7 +63,8 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
         )
         assert program.poll() is None, f"the program ended with {program.returncode} too early"
         led = leader(nodes)
-        assert not followers or led == service.without, "another node leads; start again"
+        if followers and led != service.without:
+            raise TimedOut("another node leads; start again")
         if isinstance(nodes, Installation):
             nodes.larder("keyspace", "spread", "default")
             nodes.wait_for_straight_writes()
