@@ -431,7 +431,7 @@ fn long_lines(source: &Source) -> Vec<String> {
             _ => trimmed.strip_prefix('#'),
         };
         if kind == "py" {
-            let ends = trimmed.ends_with("\"\"\"") && (!quoted || trimmed.len() > 3);
+            let ends = trimmed.ends_with("\"\"\"") && (docstring || trimmed.len() > 3);
             docstring = (docstring || quoted) && !ends;
         }
         let Some(content) = content.map(str::trim) else {
@@ -783,4 +783,11 @@ fn planted_violations_in_the_redis_api_are_found() {
         let found = redis_violations(&Source::new(format!("src/api/redis/{path}"), text));
         assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
     }
+}
+
+#[test]
+fn a_docstring_ends_at_its_closing_quotes() {
+    let long = "word ".repeat(WIDTH);
+    let text = format!("\"\"\"A summary.\n\n{long}\n\"\"\"\ncode({long})\n");
+    assert_eq!(long_lines(&Source::new("tests/a.py", &text)).len(), 1);
 }
