@@ -20,7 +20,7 @@ use tokio::{
 use super::events::events;
 use crate::harness::{
     Cluster, Load, Node, Options, Rpc, Workload, converges, copy_dir, eventually, history::Action,
-    larder, only, said, signal, timed_out,
+    larder, only, said, signal,
 };
 
 /// The most time that any expected event may take.
@@ -704,13 +704,9 @@ async fn a_rolling_restart_with_the_stop_hook_fails_no_write() {
     let events = events(&cluster).await;
     let won: Vec<_> = events.iter().filter(|event| event["kind"] == "leadership_won").collect();
     let transferred = won.iter().filter(|event| event["details"]["reason"] == "transfer").count();
-    assert!(won.len() > 1 && transferred > 0, "{won:?}");
+    assert!(won.len() > 1 && transferred == won.len() - 1, "{won:?}");
     assert_eq!(members(&cluster, 0).await.unwrap(), before, "a restart removes no member");
     cluster.converged().await;
-    // A leader that stalls on a busy machine causes an election too.
-    if transferred != won.len() - 1 {
-        timed_out(format!("a leader took over without a transfer: {won:?}"));
-    }
 }
 
 /// A running preStop hook, and the file with its messages.

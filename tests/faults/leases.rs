@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::{Verdict, rig::Rig};
 use crate::harness::{
     Node, PATIENCE, assert_in_time, eventually, machine::Syncs, network::Way, only, signal,
-    timed_out,
 };
 
 /// The timeout of a read that may fail.
@@ -73,10 +72,8 @@ async fn holder(rig: &Rig) -> (usize, usize) {
 async fn prove(bug: &str, scenario: impl AsyncFn(&Rig) -> Verdict) {
     scenario(&start(&[]).await).await.unwrap();
     if cfg!(debug_assertions) {
-        let verdict = scenario(&start(&["--plant", bug]).await).await;
-        // The bug shows only in a read that comes within a lease, or within a round trip.
-        let Err(found) = verdict else { timed_out(format!("the scenario misses {bug}")) };
-        println!("found {bug}: {found}");
+        let found = scenario(&start(&["--plant", bug]).await).await;
+        println!("found {bug}: {}", found.expect_err("the scenario misses the bug"));
     }
 }
 

@@ -115,14 +115,13 @@ pub async fn under_attack(name: &str, cluster: &mut Cluster, attack: impl AsyncF
 
     let mut wrong = Vec::new();
     let resident = cluster.nodes.iter_mut().map(|node| health(node, &mut wrong)).max().unwrap();
-    let status = cluster.status(leader).await;
-    // A busy machine can cause latency and an election, but none of the other violations.
-    let is_only_slow = wrong.is_empty() && status.is_ok() && !during.iter().any(Step::has_failed);
-    match status {
+    match cluster.status(leader).await {
         Ok(status) if status.term == term => {}
         Ok(status) => wrong.push(format!("the term rose from {term} to {}", status.term)),
         Err(why) => wrong.push(why),
     }
+    // A busy machine can cause latency, but none of the other violations.
+    let is_only_slow = wrong.is_empty() && !during.iter().any(Step::has_failed);
     let usual = p99(before.iter());
     let attacked = p99(during.iter().filter(|step| step.begun >= complete.get()));
     if attacked > GOOD_P99.max(2 * usual) {

@@ -13,7 +13,6 @@ use larder::{
 };
 
 use super::fleet::{Fleet, Options, SOON, converges, stays};
-use crate::harness::timed_out;
 
 const MIB: u64 = 1 << 20;
 const SOON_ENOUGH: Ctx = Ctx::within(SOON);
@@ -75,8 +74,6 @@ async fn a_new_cluster_has_the_level_and_the_smallest_budget_of_its_members() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_expire_without_client_writes_and_an_idle_cluster_writes_nothing() {
     let fleet = Fleet::formed(Options::replicas(3)).await;
-    let terms = || [0, 1, 2].map(|ordinal| fleet.status(ordinal).raft.term);
-    let first_terms = terms();
     for ordinal in 0..3 {
         set(&fleet, ordinal, &format!("short-{ordinal}"), 10, Ttl::After(300)).await.unwrap();
     }
@@ -97,8 +94,6 @@ async fn keys_expire_without_client_writes_and_an_idle_cluster_writes_nothing() 
     stays("an idle cluster writes nothing", || {
         match [0, 1, 2].map(|ordinal| fleet.status(ordinal).raft.last_log_index) {
             at if at == before => Ok(()),
-            // A stall of the machine causes an election, and a new leader writes.
-            _ if terms() != first_terms => timed_out("an election in the idle cluster"),
             at => Err(format!("{at:?} after {before:?}")),
         }
     })

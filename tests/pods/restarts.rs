@@ -12,7 +12,7 @@ use super::{
     fleet::{ELECTION_MAX, Fleet, Options, SOON, assert_written, converges, write},
     reads::{counter, increment},
 };
-use crate::harness::wait::{assert_in_time, timed_out};
+use crate::harness::wait::assert_in_time;
 
 /// How long it may take until nodes that start one after another in this process look for a leader.
 const START_UP: Duration = Duration::from_secs(5);
@@ -46,11 +46,8 @@ async fn a_restart_of_all_pods_with_new_addresses_changes_only_the_term() {
 
     let term = fleet.status(fleet.leader().await).raft.term;
     for (before, after) in terms.iter().zip(terms[1..].iter().chain([&term])) {
-        assert!(*after > *before, "the terms {terms:?}, then {term}");
-        // Every failed election raises the term. A busy machine can make any of them fail.
-        if *after > before + 3 {
-            timed_out(format!("too many elections: the terms {terms:?}, then {term}"));
-        }
+        // Every failed election would raise the term.
+        assert!(*after > *before && *after <= before + 3, "the terms {terms:?}, then {term}");
     }
     assert_eq!(fleet.settled(&[0, 1, 2]).await, members, "the same ids");
     assert_eq!(

@@ -27,21 +27,6 @@ async fn bench(all: &Installation, arguments: &str) -> (Option<i32>, Value, Stri
     )
 }
 
-/// Like [`bench`], but repeats a run whose report is incomplete: a stall can outlast the run.
-async fn bench_in_full(
-    all: &Installation,
-    arguments: &str,
-    is_complete: impl Fn(&Value) -> bool,
-) -> (Option<i32>, Value, String) {
-    eventually(&format!("a complete report of {arguments}"), PATIENCE, async || {
-        let (code, report, said) = bench(all, arguments).await;
-        assert!(report.is_object(), "{arguments}: {said}");
-        ensure(report["operations"] != 0 && is_complete(&report), &said)?;
-        Ok((code, report, said))
-    })
-    .await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn each_workload_runs_in_a_keyspace_of_another_shard_and_leaves_no_key() {
     let all = two_shards().await;
@@ -60,16 +45,7 @@ async fn each_workload_runs_in_a_keyspace_of_another_shard_and_leaves_no_key() {
         for place in ["--keyspace 1", &redis] {
             let keys = if workload == "cache" { 5000 } else { 20 };
             let arguments = format!("{place} --keys {keys} --workload {workload}");
-            let is_complete = |report: &Value| {
-                let (servers, node) = (&report["servers"], &report["servers"]["nodes"][0]);
-                let has_counts = match workload {
-                    "ycsb-c" => servers["hit_ratio"].is_f64() && servers["bytes_per_key"].is_u64(),
-                    _ => node["commands_per_entry"].is_f64(),
-                };
-                let has_kind = |kind: &&str| report["latency_ms_by_request"].get(*kind).is_some();
-                has_counts && node["cpu"].as_f64() > Some(0.0) && requests.iter().all(has_kind)
-            };
-            let (code, report, said) = bench_in_full(&all, &arguments, is_complete).await;
+            let (code, report, said) = bench(&all, &arguments).await;
             let kinds = report["latency_ms_by_request"].as_object().into_iter().flatten();
             assert!(
                 code == Some(0) && kinds.map(|kind| kind.0).eq(requests),
@@ -79,9 +55,9 @@ async fn each_workload_runs_in_a_keyspace_of_another_shard_and_leaves_no_key() {
             let [node] = &report["servers"]["nodes"].as_array().unwrap()[..] else {
                 panic!("{said}")
             };
-            assert!(said.contains("bottleneck: "), "{said}");
+            assert!(node["cpu"].as_f64() > Some(0.0) && said.contains("bottleneck: "), "{said}");
+            assert_eq!(node["commands_per_entry"].is_f64(), workload != "ycsb-c", "{said}");
             if workload == "ycsb-c" {
-                assert!(!node["commands_per_entry"].is_f64(), "{said}");
                 // The key, the value, and what each key costs besides.
                 assert_eq!(report["servers"]["bytes_per_key"], 16 + 1000 + 96, "{said}");
                 assert_eq!(report["servers"]["hit_ratio"], 1.0, "{said}");
@@ -115,14 +91,14 @@ async fn a_search_reports_its_best_step_and_draws_all() {
     let (all, home) = (two_shards().await, tempfile::tempdir().unwrap());
     let chart = home.path().join("search.svg");
     let arguments = format!("--max-p99 400ms --max-in-flight 64 --chart {}", chart.display());
-    let (code, report, said) = bench_in_full(&all, &arguments, |_| true).await;
+    let (code, report, said) = bench(&all, &arguments).await;
     let (search, steps) = (&report["search"], report["search"]["steps"].as_array().unwrap());
     assert!(steps.iter().any(|step| step["passed"] == false), "{said}");
     assert_eq!(fs::read_to_string(chart).unwrap().matches("<circle").count(), 2 * steps.len());
     // On a very busy machine, no rate is fast enough.
     assert_eq!(code, Some(if search["rate"].is_null() { 3 } else { 0 }), "{said}");
     assert_eq!(report["conditions"]["pacing"]["rate"], search["rate"], "{said}");
-    let (code, report, said) = bench_in_full(&all, "--max-p99 1ns", |_| true).await;
+    let (code, report, said) = bench(&all, "--max-p99 1ns").await;
     let verdict = report["servers"]["verdict"].as_str().unwrap();
     assert!(code == Some(3) && verdict.contains("at 10 requests per second"), "{said}");
 }
@@ -137,8 +113,7 @@ async fn a_signal_ends_a_run_with_its_report() {
     let run =
         command.stdout(Stdio::piped()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
     eventually("a measured second", PATIENCE, async || {
-        let log = fs::read_to_string(&log).unwrap();
-        ensure(log.lines().any(|line| line.contains("ops/s") && !line.contains(" 0 ops/s")), &log)
+        ensure(fs::read_to_string(&log).unwrap().contains("ops/s"), "none")
     })
     .await;
     signal("INT", run.id());

@@ -73,8 +73,6 @@ struct Record {
     steps: Vec<u64>,
     /// The attempts that failed. They are allowed while there are faults.
     failures: Vec<String>,
-    /// How many of the failures came near the deadline, or after it.
-    slow_failures: usize,
     /// The promises that were broken.
     wrong: Vec<String>,
 }
@@ -174,10 +172,9 @@ impl Clients {
         self.shared.record().violations()
     }
 
-    /// The attempts that have failed, and how many of them had used up most of their time.
-    pub fn failures(&self) -> (Vec<String>, usize) {
-        let record = self.shared.record();
-        (record.failures.clone(), record.slow_failures)
+    /// The attempts that have failed.
+    pub fn failures(&self) -> Vec<String> {
+        self.shared.record().failures.clone()
     }
 
     /// Stops the clients, reads what is left, and judges everything. Returns a summary, or what is
@@ -267,7 +264,6 @@ impl Client {
         message: M,
     ) -> Result<Result<M::Answer, Failure>, String> {
         use Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
-        let begun = Instant::now();
         let answer = self.rpc.send(within(ATTEMPT, message)).await;
         if let Err(failure) = &answer {
             let seen = format!("{} at node {}: {failure}", M::PATH, self.rpc.at());
@@ -275,9 +271,7 @@ impl Client {
             let passes =
                 matches!(failure.code, Unavailable | Unknown | DeadlineExceeded | Cancelled);
             ensure(passes || of_transport, &seen)?;
-            let mut record = self.shared.record();
-            record.failures.push(seen);
-            record.slow_failures += usize::from(begun.elapsed() > ATTEMPT * 3 / 4);
+            self.shared.record().failures.push(seen);
             self.rpc.rotate();
         }
         Ok(answer)

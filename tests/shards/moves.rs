@@ -10,9 +10,7 @@ use super::{
     resp::Redis,
     support::*,
 };
-use crate::harness::{
-    Installation, PATIENCE, assert_in_time, converges, network::Way, released, timed_out, within,
-};
+use crate::harness::{Installation, PATIENCE, converges, network::Way, released, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_of_all_types_keep_their_versions_and_settings() {
@@ -97,10 +95,7 @@ async fn times_to_live_go_on_at_the_target() {
     let least = written.elapsed().as_millis() as i64;
     let passed = HOUR_MS - client.call(get("1", "long")).await.unwrap().ttl_ms.unwrap();
     let most = begin.elapsed().as_millis() as i64;
-    assert!((0..most + 1000).contains(&passed), "{passed} ms of {least} to {most} ms");
-    // Each move may add the time of a call between the shards.
-    let added = Duration::from_millis((least - passed).max(0) as u64);
-    assert_in_time("the calls that prolong the TTL", added, Duration::from_secs(1));
+    assert!((least - 1000..most + 1000).contains(&passed), "{passed} ms of {least} to {most} ms");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,12 +148,8 @@ async fn a_busy_queue_moves_without_a_failed_request() {
         all.move_to("1", shard).await;
     }
     clients.more("after the moves").await;
-    let (failures, slow) = clients.failures();
+    assert_eq!(clients.failures(), [""; 0]);
     clients.finish().await.unwrap();
-    assert_eq!(failures.len(), slow, "requests fail long before their deadline: {failures:?}");
-    if slow > 0 {
-        timed_out(format!("requests have missed their deadline: {failures:?}"));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

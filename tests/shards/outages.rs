@@ -79,11 +79,8 @@ async fn a_dead_node_of_another_shard_is_visible() {
     })
     .await;
     // It is down, and not merely at another address.
-    converges("the cause", PATIENCE, async || {
-        let why = refusal(all.node(0), &["check", "--timeout", "1s"]).await;
-        ensure(why.contains("is unreachable") && !why.contains("DNS"), why)
-    })
-    .await;
+    let why = refusal(all.node(0), &["check", "--timeout", "1s"]).await;
+    assert!(why.contains("is unreachable") && !why.contains("DNS"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,6 @@ use tonic::Streaming;
 use super::{resp::Redis, support::*};
 use crate::harness::{
     Failure, Installation, PATIENCE, Rpc, assert_in_time, converges, larder, released, said,
-    timed_out,
 };
 
 /// How many keys [`fill`] writes. Each shard has more than one chunk of them.
@@ -194,9 +193,7 @@ async fn nothing_is_missed_or_repeated_while_partitions_move() {
         while !has_moved.get() {
             ticks.tick().await;
             let spread = all.at(0).call(pb::ListShardsRequest {}).await.unwrap().spread;
-            if begun.elapsed() >= 5 * PATIENCE {
-                timed_out(format!("the moves do not end: {spread:?}"));
-            }
+            assert!(begun.elapsed() < 5 * PATIENCE, "the moves do not end: {spread:?}");
             let is_far = |one: &pb::SpreadProgress| (1..=most_left).contains(&one.moves_left);
             has_moved.set(spread.iter().any(|one| one.done || is_far(one)));
         }
