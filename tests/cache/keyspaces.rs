@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures::future::try_join_all;
 use larder::proto::v1::{self as pb, Policy, batch_operation::Operation as Op};
 use tonic::Code;
 
@@ -152,9 +153,13 @@ async fn a_keyspace_at_its_cap_evicts_nothing_of_another_and_the_counters_are_ex
     let value = vec![7; 1000];
     let each = OVERHEAD + 1000 + 8;
     let name = |n: u64| format!("key-{n:04}");
-    for n in 0..500 {
-        set_in(&client, "calm", name(n), value.clone()).await.unwrap();
-    }
+    let fill = async |keyspace: &str, count: u64| {
+        for first in (0..count).step_by(20) {
+            let set = |n| set_in(&client, keyspace, name(n), value.clone());
+            try_join_all((first..count.min(first + 20)).map(set)).await.unwrap();
+        }
+    };
+    fill("calm", 500).await;
 
     // Writes five times its cap into the busy keyspace through all nodes, while the leader changes.
     let (mut written, mut unknown) = (0_u64, 0_u64);
@@ -191,7 +196,8 @@ async fn a_keyspace_at_its_cap_evicts_nothing_of_another_and_the_counters_are_ex
     }
     // The strict keyspace takes what fits and refuses the rest. Its contents stay.
     let fits = (1 << 20) / each;
-    for n in 0..fits + 3 {
+    fill("strict", fits - 50).await;
+    for n in fits - 50..fits + 3 {
         let set = set_in(&client, "strict", name(n), value.clone()).await;
         if n < fits {
             set.unwrap();

@@ -1,4 +1,4 @@
-//! The memory cap holds on every node at every moment, while ten times as much is written and
+//! The memory cap holds on every node at every moment, while several times as much is written and
 //! leaders are killed.
 //!
 //! Every node evicts the same keys, keys that are read often stay, and the process never exceeds
@@ -48,12 +48,12 @@ async fn limits(client: &Rpc) -> pb::GetLimitsResponse {
 }
 
 /// Writes new keys as fast as they are answered, until told to stop.
-async fn write(mut client: Rpc, seed: u64, written: Arc<AtomicU64>, goal: u64) {
+async fn write(mut client: Rpc, seed: u64, written: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut patience = interval(Duration::from_millis(20));
     let content = Bytes::from(vec![7; 16 * 1024]);
     let mut round = 0_u64;
-    while written.load(Ordering::Relaxed) < goal {
+    while !stop.load(Ordering::Relaxed) {
         round += 1;
         let sets: Vec<_> = (0..200)
             .map(|n| {
@@ -117,7 +117,18 @@ struct Most {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn four_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
+    the_cap_holds(3, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
 async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
+    the_cap_holds(4, 2).await;
+}
+
+/// Kills so many leaders, and writes so many times the cap before each kill and after the last.
+async fn the_cap_holds(leaders: u64, caps_between: u64) {
     let limit = memory_limit();
     let cap = larder::cluster::memory_budget::MemoryBudget::of(limit).entries;
     let args =
@@ -136,9 +147,16 @@ async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
 
     let began = Instant::now();
     let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (enough, step) = (Arc::new(AtomicBool::new(false)), caps_between * cap);
+    let goal = (leaders + 1) * step;
     let (mut writers, mut readers) = (JoinSet::new(), JoinSet::new());
     for number in 0..4 {
-        writers.spawn(write(cluster.client(number), number as u64, written.clone(), 10 * cap));
+        writers.spawn(write(
+            cluster.client(number),
+            number as u64,
+            written.clone(),
+            enough.clone(),
+        ));
     }
     for node in &cluster.nodes {
         readers.spawn(read(only(node), stop.clone()));
@@ -151,7 +169,7 @@ async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
         while let Some(ended) = writers.try_join_next() {
             ended.unwrap();
         }
-        let progress = format!("writing {} of {}", written.load(Ordering::Relaxed), 10 * cap);
+        let progress = format!("writing {} of {goal}", written.load(Ordering::Relaxed));
         assert_in_time(&progress, began.elapsed(), PATIENCE);
         looks.tick().await;
         for (node, most) in cluster.nodes.iter().zip(&mut most) {
@@ -174,8 +192,10 @@ async fn ten_times_the_cap_is_written_and_the_cap_holds_on_every_node() {
                 most.resident_while_snapshot = most.resident_while_snapshot.max(resident);
             }
         }
-        // Kills the leader each time another two caps were written.
-        if written.load(Ordering::Relaxed) > (2 + 2 * kills) * cap && kills < 4 {
+        let is_due = written.load(Ordering::Relaxed) > (kills + 1) * step;
+        if is_due && kills == leaders {
+            enough.store(true, Ordering::Relaxed);
+        } else if is_due {
             let leader = cluster.leader().await;
             cluster.nodes[leader].kill();
             cluster.nodes[leader].start();

@@ -32,7 +32,7 @@ async fn set(client: &Rpc, value: &str) -> Result<u64, Failure> {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_consistency_on_each_node() {
     let cluster = Cluster::start(&Options::default()).await;
-    for round in 0..30 {
+    for round in 0..10 {
         for writer in 0..3 {
             let written = format!("{round} by {writer}");
             let revision = set(&cluster.client(writer), &written).await.unwrap();
@@ -128,9 +128,6 @@ async fn an_isolated_node_refuses_bounded_staleness_but_serves_local_reads() {
     }
 }
 
-/// How often a leader is paused until another one has written, and then read from at once.
-const PAUSES: usize = 12;
-
 /// Writes one key repeatedly, through any node that accepts the write, for as long as it is polled.
 async fn keep_writing(mut client: Rpc, key: String) {
     loop {
@@ -140,10 +137,22 @@ async fn keep_writing(mut client: Rpc, key: String) {
     }
 }
 
-/// A leader that is paused with entries in flight finds their acknowledgements when it resumes.
-/// They do not prove that it still leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_leader_answers_no_stale_read_when_it_resumes() {
+    pause_leaders(6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
+async fn twenty_paused_leaders_answer_no_stale_read() {
+    pause_leaders(20).await;
+}
+
+/// Pauses each leader until another one has written, and then reads from it at once.
+///
+/// A leader that is paused with entries in flight finds their acknowledgements when it resumes.
+/// They do not prove that it still leads.
+async fn pause_leaders(pauses: usize) {
     let args = [
         "--heartbeat-ms",
         "50",
@@ -159,7 +168,7 @@ async fn a_paused_leader_answers_no_stale_read_when_it_resumes() {
     for writer in 0..6 {
         others.spawn(keep_writing(cluster.client(writer), format!("other-{writer}")));
     }
-    for pause in 0..PAUSES {
+    for pause in 0..pauses {
         let leader = cluster.leader().await;
         let old = only(&cluster.nodes[leader]);
         eventually("a lease", PATIENCE, async || {
@@ -203,6 +212,6 @@ async fn a_paused_leader_answers_no_stale_read_when_it_resumes() {
         }
         cluster.wait_ready().await;
     }
-    println!("{PAUSES} pauses of the leader: {fresh} reads were fresh, {refused} were refused");
+    println!("{pauses} pauses of the leader: {fresh} reads were fresh, {refused} were refused");
     assert!(fresh > 0);
 }

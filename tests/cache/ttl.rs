@@ -39,7 +39,8 @@ const SHORT: Duration = Duration::from_secs(1);
 /// The timeout of a write.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-const KEYS: usize = 100_000;
+/// The least number of leaders that are killed.
+const KILLS: usize = 5;
 const BATCH: usize = 250;
 /// Keys are read in this many groups, to keep each read short.
 const GROUPS: usize = 16;
@@ -63,7 +64,17 @@ fn random_ttl(rng: &mut StdRng) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keys_expire_in_time_while_leaders_are_killed() {
+    expire_in_time(25_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
 async fn a_hundred_thousand_keys_expire_in_time_while_leaders_are_killed() {
+    expire_in_time(100_000).await;
+}
+
+async fn expire_in_time(count: usize) {
     let mut cluster = Cluster::start(&quick()).await;
     let judge = Judge::new();
     let pulse = Pulse::start(
@@ -89,7 +100,8 @@ async fn a_hundred_thousand_keys_expire_in_time_while_leaders_are_killed() {
     let next = Arc::new(AtomicUsize::new(0));
     let mut writers = JoinSet::new();
     for number in 0..4 {
-        writers.spawn(write(cluster.client(number), judge.clone(), next.clone(), number as u64));
+        let client = cluster.client(number);
+        writers.spawn(write(client, judge.clone(), next.clone(), count, number as u64));
     }
     let mut readers = JoinSet::new();
     for number in 0..2 {
@@ -99,7 +111,7 @@ async fn a_hundred_thousand_keys_expire_in_time_while_leaders_are_killed() {
     let mut kills = 0;
     let mut seconds = interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !writers.is_empty() || judge.now() < judge.last_deadline() {
+    while !writers.is_empty() || judge.now() < judge.last_deadline() || kills < KILLS {
         while let Some(ended) = writers.try_join_next() {
             ended.unwrap();
         }
@@ -124,8 +136,7 @@ async fn a_hundred_thousand_keys_expire_in_time_while_leaders_are_killed() {
     readers.shutdown().await;
     drop(pulse);
     println!("{kills} kills in {:?}: {:?}", judge.now(), judge.verdict());
-    assert!(judge.known() >= KEYS);
-    assert!(kills >= 5, "{kills} kills only");
+    assert!(judge.known() >= count);
     cluster.converged().await;
 }
 
@@ -144,11 +155,17 @@ fn quick() -> Options {
     Options { args: args.map(str::to_owned).to_vec(), ..Options::default() }
 }
 
-/// Writes one batch after another until enough writes are acknowledged.
-async fn write(mut client: Rpc, judge: Arc<Judge>, next: Arc<AtomicUsize>, seed: u64) {
+/// Writes one batch after another until `count` writes are acknowledged.
+async fn write(
+    mut client: Rpc,
+    judge: Arc<Judge>,
+    next: Arc<AtomicUsize>,
+    count: usize,
+    seed: u64,
+) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut patience = interval(Duration::from_millis(20));
-    while judge.known() < KEYS {
+    while judge.known() < count {
         let first = next.fetch_add(BATCH, Ordering::Relaxed);
         let keys: Vec<_> = (first..first + BATCH).map(|key| (key, random_ttl(&mut rng))).collect();
         loop {
@@ -207,8 +224,8 @@ async fn read(mut client: Rpc, judge: Arc<Judge>, next: Arc<AtomicUsize>, mut gr
     }
 }
 
-const BENT_KEYS: usize = 6_000;
-const BENT_BATCH: usize = 100;
+const BENT_KEYS: usize = 1_200;
+const BENT_BATCH: usize = 20;
 const PLENTY: Ctx = Ctx::within(DEADLINE);
 
 #[tokio::test(flavor = "multi_thread")]

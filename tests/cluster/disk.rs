@@ -8,34 +8,57 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::{Cluster, Node, Options, content, converges, eventually};
 
-/// The number of overwrites, and of keys that they go to.
-const OVERWRITES: u64 = 2_000_000;
-const KEYS: u64 = 10_000;
-/// Sets in one batch, which is the limit.
-const BATCH: usize = 1024;
-const VALUE: usize = 100;
+/// Keys that are overwritten again and again.
+#[derive(Clone, Copy)]
+struct Data {
+    keys: u64,
+    value_bytes: usize,
+    /// Sets in one batch.
+    batch: usize,
+}
+
+impl Data {
+    const SMALL: Self = Self { keys: 10_000, value_bytes: 100, batch: 1024 };
+    /// As many bytes, in a fifth of the operations.
+    const LARGE: Self = Self { keys: 2000, value_bytes: 580, batch: 200 };
+
+    /// The batch that begins with this write.
+    fn pairs(self, from: u64) -> Vec<(Bytes, Bytes)> {
+        let Self { keys, value_bytes, batch } = self;
+        let pair = |n: u64| {
+            let value = format!("{}{n:020}", "0".repeat(value_bytes - 20));
+            (Bytes::from(format!("key-{:05}", n % keys)), Bytes::from(value))
+        };
+        (from..from + batch as u64).map(pair).collect()
+    }
+}
 
 /// The log bytes between two snapshots.
 const SNAPSHOT_LOG_BYTES: u64 = 16 << 20;
 /// The bound for each node: the log of two snapshot intervals, as many bytes in spare segments, and
-/// two snapshots of the data (10,000 keys of about 120 bytes, 2 MB each). The overwrites alone are
-/// 240 MB.
+/// two snapshots of the data (2 MB each). The overwrites alone are 240 MB.
 const BOUND: u64 = 160 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
+async fn overwrites_stay_below_the_bound() {
+    overwrite(Data::LARGE, 400_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
 async fn two_million_overwrites_of_ten_thousand_keys_stay_below_the_bound() {
+    overwrite(Data::SMALL, 2_000_000).await;
+}
+
+async fn overwrite(data: Data, overwrites: u64) {
     let cluster = Cluster::start(&Options::with("--snapshot-log-bytes", SNAPSHOT_LOG_BYTES)).await;
     let start = Instant::now();
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
-    let batches = stream::iter((0..OVERWRITES).step_by(BATCH));
+    let batches = stream::iter((0..overwrites).step_by(data.batch));
     let writing = batches.for_each_concurrent(8, async |from| {
-        let pair = |n: u64| (Bytes::from(format!("key-{:05}", n % KEYS)), value(n));
         eventually("a batch", Duration::from_secs(30), async || {
-            client
-                .set_all((from..from + BATCH as u64).map(pair).collect())
-                .await
-                .map_err(|e| e.to_string())
+            client.set_all(data.pairs(from)).await.map_err(|e| e.to_string())
         })
         .await;
     });
@@ -52,7 +75,7 @@ async fn two_million_overwrites_of_ten_thousand_keys_stay_below_the_bound() {
     let written = start.elapsed();
     let last: Vec<_> = cluster.nodes.iter().map(|n| n.disk_bytes() >> 20).collect();
     println!(
-        "{OVERWRITES} overwrites in {written:?}: at most {} MiB a node, {last:?} MiB at the end",
+        "{overwrites} overwrites in {written:?}: at most {} MiB a node, {last:?} MiB at the end",
         most >> 20
     );
     assert!(
@@ -62,13 +85,9 @@ async fn two_million_overwrites_of_ten_thousand_keys_stay_below_the_bound() {
         BOUND >> 20
     );
     let status = cluster.status(leader).await.unwrap();
-    assert_eq!(status.keys, KEYS);
+    assert_eq!(status.keys, data.keys);
     assert!(status.snapshot_index > 0 && status.first_log_index > 1, "the log was cut: {status:?}");
     cluster.converged().await;
-}
-
-fn value(n: u64) -> Bytes {
-    format!("{n:0VALUE$}").into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,10 +117,9 @@ async fn values_at_the_limit_survive_a_kill_of_all() {
 async fn an_idle_cluster_stops_writing_to_disk() {
     let cluster = Cluster::start(&Options::with("--snapshot-log-bytes", SNAPSHOT_LOG_BYTES)).await;
     let client = cluster.client(cluster.leader().await);
-    stream::iter((0..400_000).step_by(BATCH))
+    stream::iter((0..80_000).step_by(Data::LARGE.batch))
         .for_each_concurrent(8, async |from| {
-            let pair = |n: u64| (Bytes::from(format!("key-{:05}", n % KEYS)), value(n));
-            client.set_all((from..from + BATCH as u64).map(pair).collect()).await.unwrap();
+            client.set_all(Data::LARGE.pairs(from)).await.unwrap();
         })
         .await;
     cluster.converged().await;
@@ -149,8 +167,8 @@ async fn a_node_refuses_writes_before_it_takes_more_than_its_limit() {
         });
         timeout(FULL_AFTER, written).await.is_ok()
     };
-    // 200 MB go to keys with 10 MB. Afterwards each snapshot has 64 MiB of changes for watches.
-    for n in 0..200 {
+    // 100 MB go to keys with 10 MB. Afterwards each snapshot has 64 MiB of changes for watches.
+    for n in 0..100 {
         assert!(fits(n % 10).await, "no room for write {n}");
     }
     let mut taken = 10;

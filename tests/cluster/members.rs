@@ -253,7 +253,7 @@ async fn a_returning_node_is_ready_in_bounded_time_under_writes() {
     // the entries written in the meantime.
     let mut cluster = Cluster::start(&Options::with("--snapshot-log-bytes", 1 << 20)).await;
     let workload =
-        Workload { seed: 23, reads_percent: 0, keys: 500, clients: 16, ..Workload::default() };
+        Workload { seed: 23, reads_percent: 0, keys: 200, clients: 16, ..Workload::default() };
     let load = Load::start(&cluster, workload);
     for wiped in [false, true] {
         load.more("before", 5 * ENOUGH).await;

@@ -185,33 +185,58 @@ async fn a_cluster_serves_while_its_leader_has_a_bad_network_or_disk() {
     println!("{}", mix.finish());
 }
 
-/// Several entries and rounds of reads are in flight when each fault strikes.
+/// A fault, and the distance of its node from the leader.
+type Strike = (Fault, usize);
+
+fn of_leader_and_follower(faults: &[Fault]) -> Vec<Strike> {
+    faults.iter().flat_map(|&fault| [(fault, 0), (fault, 1)]).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_in_three_zones_stays_linearizable() {
+    in_three_zones(&[(Fault::Isolated, 0), (Fault::Paused, 0), (Fault::Killed, 1)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
+async fn a_cluster_in_three_zones_stays_linearizable_whichever_node_fails() {
+    in_three_zones(&of_leader_and_follower(&[Fault::Isolated, Fault::Paused, Fault::Killed])).await;
+}
+
+/// Several entries and rounds of reads are in flight when each fault strikes.
+async fn in_three_zones(strikes: &[Strike]) {
     let rig = Rig::prepare(&[], 2);
     rig.network.set_round_trip(BETWEEN_ZONES);
     let mut mix = Mix::start(rig, 2).await;
-    for fault in [Fault::Isolated, Fault::Paused, Fault::Killed] {
-        for offset in [0, 1] {
-            let node = (mix.rig.cluster.leader().await + offset) % 3;
-            mix.round(&[(fault, node)], Duration::ZERO).await;
-        }
+    for &(fault, offset) in strikes {
+        let node = (mix.rig.cluster.leader().await + offset) % 3;
+        mix.round(&[(fault, node)], Duration::ZERO).await;
     }
     println!("{}", mix.finish());
 }
 
-/// Followers answer reads from their own state when each fault strikes. A wiped node changes the
-/// membership.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_with_read_leases_stays_linearizable() {
+    let strikes = [(Fault::Isolated, 0), (Fault::Paused, 1), (Fault::Killed, 0), (Fault::Wiped, 1)];
+    with_read_leases(&strikes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
+async fn a_cluster_with_read_leases_stays_linearizable_whichever_node_fails() {
+    let faults = [Fault::Isolated, Fault::Paused, Fault::Killed, Fault::Wiped];
+    with_read_leases(&of_leader_and_follower(&faults)).await;
+}
+
+/// Followers answer reads from their own state when each fault strikes. A wiped node changes the
+/// membership.
+async fn with_read_leases(strikes: &[Strike]) {
     let rig = Rig::prepare(&[READ_LEASES], 3);
     rig.network.set_round_trip(BETWEEN_ZONES);
     let mut mix = Mix::start(rig, 3).await;
-    for fault in [Fault::Isolated, Fault::Paused, Fault::Killed, Fault::Wiped] {
-        for offset in [0, 1] {
-            let leader = mix.transfer_beside_holders().await;
-            mix.round(&[(fault, (leader + offset) % 3)], Duration::ZERO).await;
-        }
+    for &(fault, offset) in strikes {
+        let leader = mix.transfer_beside_holders().await;
+        mix.round(&[(fault, (leader + offset) % 3)], Duration::ZERO).await;
     }
     println!("{}", mix.finish());
 }

@@ -174,7 +174,7 @@ async fn no_request_waits_for_the_round_trips_of_others() {
     let workload = Workload { clients: 12, sizes: vec![8], ..Workload::default() };
     let load = Load::start(&cluster, workload);
     load.more("before the measurement", 50).await;
-    let (leader, mut unique) = (cluster.leader().await, 0..);
+    let leader = cluster.leader().await;
     // A batch of transactions is always in flight.
     let (mut other, mut transactions) = (connect(&cluster.nodes[leader]).await, JoinSet::new());
     transactions.spawn(async move {
@@ -182,8 +182,10 @@ async fn no_request_waits_for_the_round_trips_of_others() {
             exchange(&mut other, XADD, unique).await;
         }
     });
-    for (exchanges, limits) in LIMITS {
-        for (node, limit) in [leader, (leader + 1) % 3].into_iter().zip(limits) {
+    // The leader's client and the follower's take their samples at the same time.
+    let measure = async |offset: usize| {
+        let (node, mut unique) = ((leader + offset) % 3, offset * 100_000..);
+        for (exchanges, limits) in LIMITS {
             let mut client = connect(&cluster.nodes[node]).await;
             let mut times = Vec::new();
             for unique in unique.by_ref().take(SAMPLES) {
@@ -198,9 +200,10 @@ async fn no_request_waits_for_the_round_trips_of_others() {
             let (what, median) = (format!("{} on the {role}", exchanges[0].0), times[SAMPLES / 2]);
             println!("{what}: {:.2} round trips", median.div_duration_f64(ROUND_TRIP));
             assert!(times[0] >= ROUND_TRIP, "{what} did not wait for a quorum");
-            assert_in_time(&what, median, ROUND_TRIP.mul_f64(*limit));
+            assert_in_time(&what, median, ROUND_TRIP.mul_f64(limits[offset]));
         }
-    }
+    };
+    tokio::join!(measure(0), measure(1));
     assert!(transactions.try_join_next().is_none(), "the other transactions have failed");
     drop(transactions);
     load.finish(&cluster).await;

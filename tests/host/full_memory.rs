@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use larder::{cluster::memory_budget::MemoryBudget, memory::Watermarks, proto::v1 as pb};
 use pb::batch_operation::Operation;
+use rand::RngExt;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufStream},
     net::TcpStream,
@@ -53,7 +54,9 @@ pub fn assert_below_limit<'a>(when: &str, nodes: impl Iterator<Item = &'a mut No
 
 /// Values that do not compress, so that snapshots take their time.
 pub fn noise(bytes: usize) -> Bytes {
-    (0..bytes).map(|_| rand::random::<u8>()).collect()
+    let mut noise = vec![0_u8; bytes];
+    rand::rng().fill(&mut noise[..]);
+    noise.into()
 }
 
 pub fn set(keyspace: &str, key: String, value: Bytes) -> Operation {
@@ -105,14 +108,15 @@ impl Writers {
     }
 }
 
-pub async fn snapshots_scans_a_backup_and_an_install() {
+/// The smallest values take most of the time, because so many of them fill a node.
+pub async fn snapshots_scans_a_backup_and_an_install(smallest_bytes: usize) {
     let mut cluster = Cluster::prepare(&Options::with("--snapshot-log-bytes", "16Mi"));
     let _groups = limit(cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
     let leader = cluster.leader().await;
     let (client, late) = (cluster.client(leader), (leader + 1) % 3);
-    for value_bytes in [100, 2100, MIB as usize] {
+    for value_bytes in [smallest_bytes, 2100, MIB as usize] {
         let writers = Writers::start(&client, "", value_bytes, usable());
         writers.write(usable()).await;
         // Nobody reads these scans.

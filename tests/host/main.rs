@@ -41,8 +41,8 @@ fn main() -> ExitCode {
     let (memory_one, memory_two) = (cgroup::missing(Version::One), cgroup::missing(Version::Two));
     let mut trials = vec![
         trial("power_cut::a_cut_loses_unsynced_data", &power, power_cut::a_cut_loses_unsynced_data),
-        trial("power_cut::one_node", &power, || block_on(power_cut::one_node())),
-        trial("power_cut::all_nodes_at_once", &power, || block_on(power_cut::all_nodes_at_once())),
+        trial("power_cut::one_node", &power, || block_on(power_cut::one_node(3))),
+        trial("power_cut::all_nodes_at_once", &power, || block_on(power_cut::all_nodes_at_once(3))),
         trial(
             "full_disk::writes_are_refused_while_reads_continue_and_writes_resume",
             &power,
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
             || block_on(memory_limit::it_fills_evicts_and_survives_snapshots(Version::Two)),
         ),
         trial("full_memory::snapshots_scans_a_backup_and_an_install", &None, || {
-            block_on(full_memory::snapshots_scans_a_backup_and_an_install())
+            block_on(full_memory::snapshots_scans_a_backup_and_an_install(500))
         }),
         trial("full_memory::a_move", &None, || block_on(full_memory::a_move())),
         trial("full_memory::large_values_follow_scattered_small_ones", &None, || {
@@ -85,6 +85,18 @@ fn main() -> ExitCode {
         }),
     ];
     let wants_all = arguments.include_ignored;
+    if wants_all {
+        trials.push(trial("long::full_memory_of_small_values", &None, || {
+            block_on(full_memory::snapshots_scans_a_backup_and_an_install(100))
+        }));
+    }
+    // `--include-ignored` would run them although something is missing.
+    if wants_all && power.is_none() {
+        trials.push(trial("long::power_cuts", &None, || {
+            block_on(power_cut::one_node(5));
+            block_on(power_cut::all_nodes_at_once(5));
+        }));
+    }
     for crowd in crowds::Crowd::all().into_iter().filter(|crowd| wants_all || crowd.is_sampled()) {
         trials.push(trial(&crowd.name(), &None, move || block_on(crowd.run())));
     }

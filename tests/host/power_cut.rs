@@ -10,8 +10,7 @@ use super::harness::{
     disk::{self, Disk},
 };
 
-/// Power cuts in each test, and successful operations before, during and after each (A8).
-const ROUNDS: u64 = 5;
+/// Successful operations before, during and after each power cut (A8).
 const ENOUGH: u64 = 100;
 
 /// Shows that a cut loses unsynced data. Otherwise the tests below could pass without any cut.
@@ -35,12 +34,12 @@ pub fn a_cut_loses_unsynced_data() {
 }
 
 /// Cuts the power of one node, always the leader.
-pub async fn one_node() {
+pub async fn one_node(cuts: usize) {
     let (mut cluster, disks) = cluster_on_disks();
     cluster.start_all();
     cluster.wait_ready().await;
     let load = Load::start(&cluster, workload(13));
-    for _ in 0..ROUNDS {
+    for _ in 0..cuts {
         load.more("before the cut", ENOUGH).await;
         let leader = cluster.leader().await;
         disks[leader].cut().unwrap();
@@ -56,12 +55,12 @@ pub async fn one_node() {
 }
 
 /// Cuts the power of all nodes as close to one moment as possible.
-pub async fn all_nodes_at_once() {
+pub async fn all_nodes_at_once(cuts: usize) {
     let (mut cluster, disks) = cluster_on_disks();
     cluster.start_all();
     cluster.wait_ready().await;
     let load = Load::start(&cluster, workload(14));
-    for _ in 0..ROUNDS {
+    for _ in 0..cuts {
         load.more("before the cut", ENOUGH).await;
         // Starts all cuts before it waits for any, and cuts disks before it kills processes, so
         // that nothing is written after a kill.
@@ -96,10 +95,6 @@ fn cluster_on_disks() -> (Cluster, Vec<Disk>) {
 
 async fn judge(load: Load, cluster: &Cluster) {
     let seen = load.finish(cluster).await;
-    println!(
-        "{ROUNDS} cuts; {} operations judged, {} failures",
-        seen.ops.len(),
-        seen.failures.len()
-    );
+    println!("{} operations judged, {} failures", seen.ops.len(), seen.failures.len());
     cluster.converged().await;
 }

@@ -20,8 +20,11 @@ use super::{
 const AGAIN: Duration = Duration::from_secs(1);
 
 fn framed(request: call::Request) -> Vec<u8> {
-    let call = Call { id: 1, request: Some(request), ..Call::default() }.encode_to_vec();
-    [&u32::try_from(call.len()).unwrap().to_be_bytes()[..], &call].concat()
+    with_length(&Call { id: 1, request: Some(request), ..Call::default() }.encode_to_vec())
+}
+
+fn with_length(call: &[u8]) -> Vec<u8> {
+    [&u32::try_from(call.len()).unwrap().to_be_bytes()[..], call].concat()
 }
 
 /// Sends these bytes on a new stream, and reads nothing until the node ends it.
@@ -51,7 +54,13 @@ async fn calls_that_are_never_finished() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_with_millions_of_empty_parts() {
-    let words = Words { from: 0, words: vec![Bytes::new(); 15_000_000] };
-    let bytes = Bytes::from(framed(call::Request::Publish(words)));
+    // An unoptimized encoder takes seconds for so many parts, so this repeats the bytes of one.
+    let words = Words { from: 0, words: vec![Bytes::new()] }.encode_to_vec().repeat(15_000_000);
+    let request = Some(call::Request::Publish(Words::default()));
+    let mut publish = Call { request, ..Call::default() }.encode_to_vec();
+    assert_eq!(publish.pop(), Some(0), "the length of the empty request");
+    prost::encode_length_delimiter(words.len(), &mut publish).unwrap();
+    let call = [Call { id: 1, ..Call::default() }.encode_to_vec(), publish, words].concat();
+    let bytes = Bytes::from(with_length(&call));
     each_sends("a_call_with_millions_of_empty_parts", 2, bytes).await;
 }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use larder::proto::v1::{
     self as pb, Policy, batch_operation::Operation, cache_client::CacheClient,
     condition::Condition, keyspaces_client::KeyspacesClient, locks_client::LocksClient,
@@ -293,9 +294,14 @@ impl Clients {
 
     /// Writes more to a keyspace than it holds.
     async fn evictions(&mut self) -> Result<(), String> {
-        for n in 0..200 {
-            let request = set(format!("{n:03}"), vec![b'a' + (n % 26) as u8; 1000]);
-            self.set(pb::SetRequest { keyspace: "full".into(), ..request }).await?;
+        for first in (0..200_usize).step_by(20) {
+            let writes = (first..first + 20).map(|n| {
+                let request = set(format!("{n:03}"), vec![b'a' + (n % 26) as u8; 1000]);
+                let request = pb::SetRequest { keyspace: "full".into(), ..request };
+                let mut cache = self.cache.clone();
+                async move { cache.set(timed(request)).await.map_err(text) }
+            });
+            try_join_all(writes).await?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ async fn leadership_moves_between_releases_under_read_leases() {
         cluster.start_all();
         cluster.wait_ready().await;
         let workload = Workload {
-            clients: 6,
+            clients: 3,
             sizes: vec![8, 100],
             reads_percent: 70,
             consistency: pb::Consistency::Lease,

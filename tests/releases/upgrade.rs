@@ -57,19 +57,36 @@ impl Release {
     }
 }
 
+/// How much happens during an upgrade.
+#[derive(Clone, Copy)]
+struct Effort {
+    /// The clients of the load, and the patient ones.
+    clients: usize,
+    patient_clients: usize,
+    /// The nodes that lead after each step, while clients write everything that there is.
+    leaders: [&'static [usize]; 3],
+}
+
+impl Effort {
+    /// Unoptimized nodes are busy with one client each. More only delay all other requests.
+    const LIGHT: Self = Self { clients: 3, patient_clients: 2, leaders: [&[]; 3] };
+    /// In both mixed clusters, each release leads and gets its writes through the other one.
+    const SAMPLED: Self = Self { leaders: [&[0, 2], &[1, 2], &[0]], ..Self::LIGHT };
+    const THOROUGH: Self = Self { clients: 8, patient_clients: 4, leaders: [&[0, 1, 2]; 3] };
+}
+
 /// A cluster whose nodes get other releases, with clients.
 struct Upgraded {
     cluster: Cluster,
     /// The number of arguments that every release has.
     common: usize,
-    /// Whether each node leads after each step, while clients write everything that there is.
-    is_thorough: bool,
+    effort: Effort,
     load: Load,
     patient: Patient,
 }
 
 impl Upgraded {
-    async fn start(release: &Release, is_thorough: bool) -> Self {
+    async fn start(release: &Release, effort: Effort) -> Self {
         let mut cluster = Cluster::prepare(&options());
         let common = cluster.nodes[0].args.len();
         for node in &mut cluster.nodes {
@@ -78,9 +95,10 @@ impl Upgraded {
         }
         cluster.start_all();
         cluster.wait_ready().await;
-        let load = Load::start(&cluster, Workload::default());
-        let patient = Patient::start(&cluster);
-        Self { cluster, common, is_thorough, load, patient }
+        let load =
+            Load::start(&cluster, Workload { clients: effort.clients, ..Workload::default() });
+        let patient = Patient::start(&cluster, effort.patient_clients);
+        Self { cluster, common, effort, load, patient }
     }
 
     /// Gives every node this release, one after the other.
@@ -91,14 +109,12 @@ impl Upgraded {
             self.replace(ordinal, release).await;
             self.cluster.nodes[ordinal].wait_ready(PATIENCE).await;
             self.load.more(&step, 100).await;
-            if self.is_thorough {
-                every_node_leads(&self.cluster).await;
-            }
+            write_under(&self.cluster, self.effort.leaders[ordinal]).await;
             let seen = self.load.judge(&self.cluster).await;
             self.patient.pause().await;
             self.cluster.converged().await;
             self.load.resume(&seen.ops);
-            self.patient = Patient::start(&self.cluster);
+            self.patient = Patient::start(&self.cluster, self.effort.patient_clients);
         }
     }
 
@@ -168,9 +184,9 @@ impl Patient {
         Client::new(endpoints, options).unwrap()
     }
 
-    fn start(cluster: &Cluster) -> Self {
+    fn start(cluster: &Cluster, count: usize) -> Self {
         let (stop, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-        for number in 0..4 {
+        for number in 0..count {
             let client = Self::client(cluster).exactly_once();
             let stop = Arc::clone(&stop);
             clients.spawn(async move {
@@ -197,9 +213,9 @@ impl Patient {
     }
 }
 
-/// Writes everything under each leader, through another node.
-async fn every_node_leads(cluster: &Cluster) {
-    for leader in 0..3 {
+/// Writes everything under each of these leaders, through the next node.
+async fn write_under(cluster: &Cluster, leaders: &[usize]) {
+    for &leader in leaders {
         eventually(&format!("node {leader} to lead"), PATIENCE, async || {
             let request = pb::TransferLeaderRequest { name: leader.to_string() };
             let mut client = cluster.client(leader).cluster();
@@ -237,35 +253,35 @@ async fn watch_holds(address: &str) -> Result<(), String> {
 async fn releases_form_one_cluster_during_an_upgrade_and_back() {
     for folder in releases() {
         let (earlier, present) = (Release::earlier(&folder), Release::present());
-        let mut upgraded = Upgraded::start(&earlier, true).await;
+        let mut upgraded = Upgraded::start(&earlier, Effort::THOROUGH).await;
         for release in [&present, &earlier, &present] {
             upgraded.install(release).await;
         }
         upgraded.finish().await;
-        upgrade_to_a_new_level(&earlier, true).await;
+        upgrade_to_a_new_level(&earlier, Effort::THOROUGH).await;
     }
 }
 
-/// With one and with two upgraded nodes, each node leads while clients use every operation.
+/// With one and with two upgraded nodes, each release leads while clients use every operation.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_release_is_upgraded_and_rolled_back() {
     let earlier = Release::earlier(&last_release());
-    let mut upgraded = Upgraded::start(&earlier, true).await;
+    let mut upgraded = Upgraded::start(&earlier, Effort::SAMPLED).await;
     upgraded.install(&Release::present()).await;
-    upgraded.is_thorough = false;
+    upgraded.effort = Effort::LIGHT;
     upgraded.install(&earlier).await;
     upgraded.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_can_go_back_until_it_is_finished() {
-    upgrade_to_a_new_level(&Release::present(), false).await;
+    upgrade_to_a_new_level(&Release::present(), Effort::LIGHT).await;
 }
 
 /// Upgrades to a release with a new feature level, goes back, upgrades again, and finishes that.
-async fn upgrade_to_a_new_level(from: &Release, is_thorough: bool) {
+async fn upgrade_to_a_new_level(from: &Release, effort: Effort) {
     let next = Release::next();
-    let mut upgraded = Upgraded::start(from, is_thorough).await;
+    let mut upgraded = Upgraded::start(from, effort).await;
     let level = upgraded.level().await;
     upgraded.at_level(level).await;
 
@@ -315,7 +331,7 @@ async fn upgrade_to_a_new_level(from: &Release, is_thorough: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_finishes_itself_when_the_hold_is_over() {
-    let mut upgraded = Upgraded::start(&Release::present(), false).await;
+    let mut upgraded = Upgraded::start(&Release::present(), Effort::LIGHT).await;
     let next =
         Release { flags: &["--plant", "next-level", "--upgrade-hold", "0"], ..Release::next() };
     for ordinal in 0..3 {

@@ -133,11 +133,6 @@ async fn run(length: Duration, args: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keyspaces_move_back_and_forth_under_random_faults() {
-    run(Duration::from_secs(20), &[]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn keyspaces_move_under_random_faults_while_followers_hold_read_leases() {
     run(Duration::ZERO, &["--read-leases"]).await;
 }

@@ -154,8 +154,18 @@ async fn a_busy_queue_moves_without_a_failed_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_set_and_a_long_list_move_while_they_change() {
+    move_while_they_change(75_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes long; the long run has it"]
+async fn a_huge_set_and_a_huge_list_move_while_they_change() {
+    move_while_they_change(if released() { 300_000 } else { 100_000 }).await;
+}
+
+async fn move_while_they_change(count: u64) {
     let all = two_shards().await;
-    let (client, count) = (all.at(0), if released() { 300_000 } else { 50_000 });
+    let client = all.at(0);
     for (key, kind) in [("list", pb::ElementsType::List), ("set", pb::ElementsType::Set)] {
         for first in (0..count).step_by(25_000) {
             let request = within(PATIENCE, add("2", key, kind, first..first + 25_000));
