@@ -88,6 +88,11 @@ def options() -> argparse.Namespace:
         metavar="SECONDS",
         help="between two requests of each writer and reader; default: %(default)s",
     )
+    parser.add_argument(
+        "--keep",
+        action="store_true",
+        help="leaves its namespaces and the last installation on the cluster",
+    )
     parser.add_argument("--out", metavar="FILE", help="writes the table there too")
     parser.add_argument(
         "--chart",

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Callable
 
 from .fleet import Fleet
-from .kube import Failed, Helm, Kube, Skipped, TimedOut, command
+from .kube import Failed, Helm, Kube, Skipped, TimedOut, command, eventually
 
 STEPS: list["Step"] = []
 
@@ -178,7 +178,10 @@ class Run:
             for each in steps:
                 self.one(each)
         finally:
-            self.clean_up()
+            if not self.options.keep:
+                self.clean_up()
+            elif self.fleet:
+                self.fleet.end_load()
         failed = sum(row.verdict == "FAILED" for row in self.rows)
         ignored = sum(row.verdict == "ignored" for row in self.rows)
         table = self.table()
@@ -289,6 +292,10 @@ class Run:
             fleet.end_load()
         while self.namespaces:
             name = self.namespaces.pop()
+            # If a namespace has running pods when it is deleted, Kubernetes looks at it again only
+            # after half of their grace period, which is minutes. So the pods go first.
+            with contextlib.suppress(Failed):
+                remove_pods(Kube(name))
             done = self.kube.run(
                 "delete", "namespace", name, "--wait", "--timeout", "150s", check=False, timeout=180
             )
@@ -361,6 +368,15 @@ class Run:
                 function(*arguments)
 
         self.undo.callback(quietly)
+
+
+def remove_pods(kube: Kube) -> None:
+    """Removes the pods of a namespace and what would replace them, and waits for their end."""
+    # As orphans, because their owners would give them the whole grace period.
+    owners = "statefulsets,daemonsets,cronjobs,jobs"
+    kube("delete", owners, "--all", "--cascade=orphan", "--wait=false")
+    kube("delete", "pods", "--all", "--grace-period=1", "--wait=false")
+    eventually("the pods to go", lambda: not kube.exists("pods"), 120, every=1)
 
 
 def text(seconds: float | None) -> str:
