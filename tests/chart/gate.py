@@ -76,8 +76,10 @@ LOCK = Lock()
 TESTS = []
 # These run only with --long.
 LONG = []
-# Without --long, only these cases get `helm lint`, and a render for each version of Kubernetes.
-# No template may depend on the version: see `two_renders_are_equal`.
+# Without --long, only these cases get `helm lint`, yamllint, a search for gaps in their notes, and
+# the schemas of every version of Kubernetes; the others get those of the oldest and the newest.
+# Only `full` is rendered for each version. No template may depend on the version: see
+# `two_renders_are_equal`.
 SAMPLE = ("default", "full", "full-daemonset", "init", "limited", "ipv6")
 IS_LONG = sys.argv[2:] == ["--long"]
 
@@ -189,8 +191,10 @@ def value_examples():
 
 def helm(*arguments, ok=True):
     """Runs helm and returns its output, or with `ok=False` the errors of the expected failure."""
+    # helm runs hundreds of times, and too briefly to need its garbage collected.
+    env = os.environ | {"GOGC": "off", "GOMEMLIMIT": "512MiB"}
     done = subprocess.run(
-        ["helm", *map(str, arguments)], capture_output=True, text=True, check=False
+        ["helm", *map(str, arguments)], capture_output=True, text=True, check=False, env=env
     )
     if ok and done.returncode != 0:
         raise Failed(f"helm {' '.join(map(str, arguments))}\n{done.stderr}")
@@ -212,9 +216,13 @@ def values_file(values):
         return values_path(json.dumps(values))
 
 
-def template(values, *arguments, chart=CHART, ok=True, release=RELEASE):
+helm_once = cache(helm)
+
+
+def template(values, *arguments, chart=CHART, ok=True, release=RELEASE, fresh=False):
+    """Renders a chart. Unless it must be `fresh`, the result of an equal call is used again."""
     # helm's flags come first, and `--` keeps a release's name from being read as a flag.
-    return helm(
+    return (helm if fresh else helm_once)(
         "template",
         "--namespace",
         NAMESPACE,
@@ -246,7 +254,7 @@ def rendered():
     jobs = [
         (name, version, values)
         for name, values in matrix().items()
-        for version in (KUBERNETES if is_sampled(name) else KUBERNETES[-1:])
+        for version in (KUBERNETES if IS_LONG or name == "full" else KUBERNETES[-1:])
     ]
     with ThreadPoolExecutor(max(2, os.cpu_count() or 2)) as pool:
         texts = pool.map(lambda job: template(job[2], "--kube-version", job[1]), jobs)
@@ -263,15 +271,12 @@ def once():
 
 def of(name):
     """A fresh render of a base, which the test may change."""
-    values = matrix()[name]
-    return render(
-        values,
-        next(
-            text
-            for case, version, _, text in rendered()
-            if (case, version) == (name, KUBERNETES[-1])
-        ),
+    values, text = next(
+        (values, text)
+        for case, version, values, text in rendered()
+        if (case, version) == (name, KUBERNETES[-1])
     )
+    return render(copy.deepcopy(values), text)
 
 
 def workload(values, *arguments, **more):
@@ -352,7 +357,8 @@ def another_release_name():
     report(f"both releases have {name}" for name in names[0] & names[1])
 
 
-# The library would parse all schemas again for each object.
+# The library would list and parse all schemas again for each object.
+kubernetes_validate.utils.all_versions = cache(kubernetes_validate.utils.all_versions)
 kubernetes_validate.utils.schema_contents = cache(kubernetes_validate.utils.schema_contents)
 
 
@@ -371,6 +377,8 @@ def invalid(objects, version):
 def kubernetes_validate_strict():
     seen = set()
     for (name, _, text), version in product(once(), KUBERNETES):
+        if version in KUBERNETES[1:-1] and not is_sampled(name):
+            continue
         for o in parsed(text):
             key = (version, json.dumps(o, sort_keys=True))
             if key not in seen:
@@ -407,7 +415,7 @@ def lint(text):
 def yamllint_of_what_is_rendered_and_written():
     written = [*CHART.glob("*.yaml"), *EXAMPLES.glob("*.yaml"), *HERE.glob("*.yaml")]
     texts = {str(path.relative_to(REPOSITORY)): path.read_text() for path in written}
-    texts |= {f"{name} rendered": text for name, _, text in once()}
+    texts |= {f"{name} rendered": text for name, _, text in once() if is_sampled(name)}
     report(f"{name}:{problem}" for name, text in texts.items() for problem in lint(text))
     for broken in ("a: 1\na: 2\n", "a: 1 \n", "a:\n   b: 1\n", "a: yes\n"):
         if not lint(broken):
@@ -501,7 +509,7 @@ def checkov_finds_only_what_is_allowed():
 
 def unequal(values, chart=CHART):
     """Whether two renders of the same values differ."""
-    return template(values, chart=chart) != template(values, chart=chart)
+    return template(values, chart=chart) != template(values, chart=chart, fresh=True)
 
 
 @test
@@ -1421,6 +1429,8 @@ def the_notes_say_what_to_type_and_what_it_means():
         )
         report(f"the notes for {values} say `{word}`:\n{said}" for word in lacks if word in said)
     for name, values in matrix().items():
+        if not is_sampled(name):
+            continue
         said = notes(values)
         if "<no value>" in said or "%!" in said or "\n\n\n" in said:
             raise Failed(f"the notes for {name}:\n{said}")
@@ -1684,7 +1694,7 @@ def roles_become_the_access_file():
 def with_secrets(values, secrets, namespace=NAMESPACE, ok=True):
     """Renders as `helm install` and `helm upgrade` do, on a cluster with these Secrets."""
     with api_server.serving(WORK, namespace, secrets) as flags:
-        return template(values, *flags, ok=ok)
+        return template(values, *flags, ok=ok, fresh=True)
 
 
 def roles_in(text):
