@@ -20,6 +20,7 @@ import tempfile
 import time
 import tomllib
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
@@ -33,6 +34,7 @@ for variable in [name for name in os.environ if name.startswith("LARDER_")]:
     del os.environ[variable]
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 UNIT = ROOT / "packages/larder.service"
+IS_LONG = sys.argv[1:] == ["--long"]
 # How long anything may take.
 PATIENCE = 60
 # The client's machine, which also runs HAProxy, and the nodes.
@@ -204,9 +206,10 @@ class Cluster:
 
 
 def the_same_binary_gives_the_same_packages(folder: Path) -> None:
-    archive, package = first = built()
-    second = build(folder / "2")
-    for one, other in zip(first, second, strict=True):
+    with ThreadPoolExecutor() as pool:
+        second = pool.submit(build, folder / "2")
+        archive, package = first = built()
+    for one, other in zip(first, second.result(), strict=True):
         assert one.read_bytes() == other.read_bytes(), one
     assert archive.name == f"larder-{VERSION}-linux-amd64.tar.gz", archive
     assert package.name == f"larder_{VERSION}_amd64.deb", package
@@ -434,9 +437,18 @@ def one_name_for_all_nodes_finds_one_that_runs(cluster: Cluster) -> None:
         node.wait_for_status("STATUS=ready")
 
 
-def the_load_for_which_releases_are_compiled_runs(_: Cluster) -> None:
+def the_load_for_which_releases_are_compiled_runs(cluster: Cluster) -> None:
+    load = ROOT / "packages/load"
+    if not IS_LONG:
+        # Every command, but few rounds of each loop.
+        text, loops = re.subn(r"in \{1\.\.\d+\}", "in {1..20}", load.read_text())
+        text, copies = re.subn("for _ in 1 2 3;", "for _ in 1;", text)
+        assert loops and copies, "packages/load has other loops now; shorten them here"
+        load = cluster.folder / "load"
+        load.write_text(text)
+        load.chmod(0o755)
     # A fixed amount of work, which shares the CPU with other tests.
-    run(ROOT / "packages/load", BINARY, timeout=6 * PATIENCE)
+    run(load, BINARY, timeout=6 * PATIENCE)
 
 
 ALONE = [
@@ -475,8 +487,10 @@ def main() -> int:
     verdicts, start = [], time.monotonic()
 
     def report(test, place) -> None:
+        began = time.monotonic()
         verdicts.append(verdict(test, place))
-        print(f"test packages::{test.__name__} ... {verdicts[-1]}", flush=True)
+        took = f" ({time.monotonic() - began:.1f}s)" if verdicts[-1] == "ok" else ""
+        print(f"test packages::{test.__name__} ... {verdicts[-1]}{took}", flush=True)
 
     for test in ALONE:
         with tempfile.TemporaryDirectory(prefix="larder-packages-") as folder:
