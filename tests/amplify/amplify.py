@@ -8,7 +8,6 @@ repeats cases in a spread keyspace.
 
 import argparse
 import os
-import shutil
 import signal
 import sys
 import tempfile
@@ -19,7 +18,7 @@ import spread_cases
 from case import Case
 from exceptions import ONLY_SPREAD
 from fixtures import KINDS
-from installation import Installation
+from installation import Installation, fast_directory
 from plan import Plan, sampled
 from report import Report
 from sweep import Sweep
@@ -36,12 +35,6 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--verbose", action="store_true", help="print each request")
     parser.add_argument("rows", nargs="*", type=str.lower, help="only these rows")
     return parser.parse_args()
-
-
-def fast_directory() -> str | None:
-    """A tmpfs with enough space, if there is one: the repairs of fixtures wait for fsync."""
-    has_space = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 4 << 30
-    return "/dev/shm" if has_space else None
 
 
 def run(options: argparse.Namespace, home: Path, report: Report) -> None:

@@ -21,6 +21,12 @@ CPUS = 2
 SPREAD = ("keyspace", "spread", "default", "--force", "--split-multi")
 
 
+def fast_directory() -> str | None:
+    """A tmpfs with enough space, if there is one: each write of a client waits for fsync."""
+    has_space = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 4 << 30
+    return "/dev/shm" if has_space else None
+
+
 class Node:
     """One `larder serve` process."""
 

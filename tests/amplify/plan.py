@@ -18,22 +18,28 @@ from sweep import Sweep
 from traffic import channel
 
 KIND_NAMED = {kind.name: kind for kind in KINDS}
-#: The default run has one of so many selected cases of each row and way, and at least one.
-CORE_SAMPLE = 4
+#: The ways that repeat a request, whose budget all rows share. The default run has one of so many.
+REPEATING, REPEATING_SAMPLE = ("MULTI", "pipeline", "script", "Lua, loop"), 4
 #: Rows that interpret payloads, code or patterns. None of their core cases stands for another.
 UNSAMPLED = ("restore", "eval", "fcall", "function.", "script.", "sort", "lua.string.")
+#: Rows that come closest to the bars. They keep all their selected cases, too.
+HEAVIEST = ("lrem", "smembers", "zunion")
 
 
 def sampled(selection: dict[str, list[Case]]) -> dict[str, list[Case]]:
-    """A fixed sample of the cases. Each row keeps each of its ways to amplify."""
+    """A fixed sample of the cases. Each row keeps one for each way with a single request."""
     groups: dict[tuple[str, str], list[Case]] = defaultdict(list)
     for cases in selection.values():
         for case in cases:
             groups[case.row, case.way].append(case)
     chosen: set[Case] = set()
-    for (row, _), group in groups.items():
-        group.sort(key=lambda case: (not case.is_core, case.rank))
-        chosen.update(group if row.startswith(UNSAMPLED) else group[::CORE_SAMPLE])
+    with_single = {row for row, way in groups if way not in REPEATING}
+    for (row, way), group in groups.items():
+        first = min(group, key=lambda case: (not case.is_core, case.rank))
+        if row.startswith(UNSAMPLED) or row in HEAVIEST:
+            chosen.update(group)
+        elif way not in REPEATING or row not in with_single or first.rank % REPEATING_SAMPLE == 0:
+            chosen.add(first)
     return {kind: [case for case in cases if case in chosen] for kind, cases in selection.items()}
 
 

@@ -77,8 +77,9 @@ def sources() -> dict[str, bytes]:
 @cache
 def keywords(command: bytes) -> list[bytes]:
     """The words in the module that declares a command, and in the modules that it imports."""
-    declaration = re.compile(rb'\(\s*"%s",\s*-?\d' % command.lower())
-    own = [code for code in sources().values() if declaration.search(code)]
+    quoted = b'"%s",' % command.lower()
+    declaration = re.compile(rb"\(\s*%s\s*-?\d" % quoted)
+    own = [code for code in sources().values() if quoted in code and declaration.search(code)]
     imports = b" ".join(
         use for code in own for use in re.findall(rb"^use [^;]*", code, re.MULTILINE)
     )

@@ -30,7 +30,10 @@ class Client:
         return reply
 
     def read(self):
-        line = self.file.readline()
+        return self.decode(self.file.readline())
+
+    def decode(self, line: bytes):
+        """The reply that begins with this line."""
         if not line.endswith(b"\r\n"):
             raise ConnectionError("the node closed the connection")
         kind, rest = line[:1], line[1:-2]
@@ -44,7 +47,18 @@ class Client:
             return None
         if kind == b"$":
             return self.file.read(int(rest) + 2)[:-2]
-        return [self.read() for _ in range(int(rest))]
+        return self.read_array(int(rest))
+
+    def read_array(self, count: int) -> list:
+        """Takes a shortcut for bulk strings, of which a reply may have very many."""
+        found, readline, read = [], self.file.readline, self.file.read
+        for _ in range(count):
+            line = readline()
+            if line[:1] == b"$" and line[-2:] == b"\r\n" and line != b"$-1\r\n":
+                found.append(read(int(line[1:]) + 2)[:-2])
+            else:
+                found.append(self.decode(line))
+        return found
 
     def close(self) -> None:
         self.file.close()
