@@ -11,6 +11,7 @@ from functools import cache, partial
 from pathlib import Path
 
 from contents import Contents
+from installation import fast_directory
 from nodes import verdict
 from routes import WITH_REDIS, WITH_SPREAD, WITHIN_LARDER, Setting, contents
 from servers import Larder, Redis
@@ -21,10 +22,11 @@ SHOWN_FAULTS = 12
 SHORT_SPREAD = (
     "spread-to-ordinary:backup",
     "ordinary-to-spread:backup",
-    "spread-to-spread:backup",
     "spread-to-spread:dump_and_load",
     "spread-to-spread:export_and_import:newer-redis",
 )
+#: A short run takes this route only with spread keyspaces, beside which one database is ordinary.
+ONLY_SPREAD = "export_and_import:newer-redis"
 
 #: Whether the source is spread, and whether the target is.
 Ends = tuple[bool, bool]
@@ -111,13 +113,13 @@ def main() -> int:
         routes = {
             name: (ends, route)
             for name, (ends, route) in routes.items()
-            if not any(ends) or name.startswith(SHORT_SPREAD)
+            if (not any(ends) and name != ONLY_SPREAD) or name.startswith(SHORT_SPREAD)
         }
     if not routes:
         parser.error(f"no route begins with {' or '.join(options.names)}")
     results = []
     for seed in range(options.seed, options.seed + (10 if options.long else 1)):
-        with tempfile.TemporaryDirectory(prefix="larder-roundtrip-") as home:
+        with tempfile.TemporaryDirectory(prefix="larder-roundtrip-", dir=fast_directory()) as home:
             results += run(seed, routes, Path(home))
     passed, failed = results.count(True), results.count(False)
     print(f"\ntest result: {'FAILED' if failed else 'ok'}. {passed} passed; {failed} failed")
