@@ -1,6 +1,7 @@
 """Changes that read before they write: exactly once while leaders are killed, and large ones."""
 
 import json
+import os
 import threading
 import uuid
 
@@ -10,6 +11,7 @@ from nodes import Nodes
 from service import leader
 from timeouts import TimedOut
 
+ROUNDS = int(os.environ.get("REDIS_CHANGE_ROUNDS", "2"))
 WRITERS = 12
 CHANGES = 250  # of each writer
 JOBS = 12_000
@@ -39,7 +41,7 @@ return #keys
 
 
 def run(nodes: Nodes) -> None:
-    for _ in range(2):
+    for _ in range(ROUNDS):
         while_the_leader_dies(nodes)
     large_replies(nodes)
 

@@ -446,10 +446,11 @@ def same(command: list, ours: bytes, theirs: bytes, begun: float) -> bool:
 
 
 def run(larder: tuple, redis: tuple, sequences: int, first_seed: int = 0, families: list = FAMILIES) -> None:
+    by_seed = {seed: sequence(seed, families) for seed in range(first_seed, first_seed + sequences)}
     for version in (2, 3):
         both = [Connection(*address, version=version) for address in (larder, redis)]
-        for seed in range(first_seed, first_seed + sequences):
-            sent, begun = sequence(seed, families), time.monotonic()
+        for seed, sent in by_seed.items():
+            begun = time.monotonic()
             for connection in both:
                 connection.send(*sent, ["DISCARD"], ["UNWATCH"])
             for at, command in enumerate([*sent, ["DISCARD"], ["UNWATCH"]]):
