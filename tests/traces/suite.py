@@ -3,6 +3,7 @@
 import json
 import os
 import secrets
+import shutil
 import socket
 import subprocess
 import sys
@@ -97,6 +98,8 @@ def start(nodes: Nodes, ordinal: int, **variables: str) -> None:
 
 
 def start_alone(nodes: Nodes, **variables: str) -> None:
+    """Starts a node without data, which leads at once. After a restart, it waits to be elected."""
+    shutil.rmtree(nodes.home / "data-0", ignore_errors=True)
     nodes.peers = nodes.peers.split(",")[0]
     start(nodes, 0, **variables)
     nodes.wait_ready()
@@ -184,7 +187,13 @@ def a_trace_goes_on_in_another_shard(nodes: Nodes) -> None:
         larder(nodes, "keyspace", "create", "far", "--max-memory", "16MiB", "--shard", "1")
         spans = got.trace(call(nodes, 0, "Set", write(keyspace="far")), {"another shard"} | WRITE)
         assert values(spans["another shard"]) == {"larder.shard": "1"}
-        assert spans["disk"]["resource"]["node"] == "1"
+
+        # The trace can also have a write of node 0, which commits its first contact with a shard.
+        def is_written_there() -> bool:
+            found = [span for span in got.spans() if span["traceId"] == spans["root"]["traceId"]]
+            return WRITE <= {span["name"] for span in found if span["resource"]["node"] == "1"}
+
+        converges("the spans of the write on node 1", is_written_there)
 
 
 def the_last_spans_arrive_over_tls(nodes: Nodes) -> None:
