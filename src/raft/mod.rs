@@ -4,7 +4,7 @@
 //!
 //! | part | its job |
 //! |---|---|
-//! | `types`, `options`, `convert` | openraft's types and settings, and their encodings |
+//! | `types`, `runtime`, `options`, `convert` | openraft's types, settings and encodings |
 //! | `node`, `start`, `status` | one running node, how it starts, and its status |
 //! | `storage` | openraft's log and state machine, snapshots, and full disks |
 //! | `replication` | the way of a write: group commit, the network, and its outcome |
@@ -33,6 +33,7 @@ mod options;
 mod peers;
 mod reads;
 mod replication;
+mod runtime;
 mod start;
 mod status;
 mod storage;

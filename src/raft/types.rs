@@ -91,7 +91,7 @@ impl RaftTypeConfig for TypeConfig {
     type MembershipEdit = openraft::ChangeMembers<u64, PeerNode>;
     type Payload = openraft::EntryPayload<Proposal, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
+    type AsyncRuntime = super::runtime::Runtime;
     type Responder<T>
         = Reply<T>
     where

@@ -17,11 +17,12 @@
 //! a transaction that it runs. Nothing is checked when a command is applied, so a change of roles
 //! needs no agreement.
 
-use std::{collections::HashMap, net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::RwLock;
+use rustc_hash::FxHashMap;
 use tokio::sync::watch;
 
 use super::{access::Access, audit::Refusal, tables::Tables};
@@ -41,14 +42,14 @@ pub struct Guard {
     access: Arc<Access>,
     metrics: Arc<Metrics>,
     /// The names of the keyspaces that callers have asked for. A number never gets another name.
-    names: RwLock<HashMap<u32, Arc<str>>>,
+    names: RwLock<FxHashMap<u32, Arc<str>>>,
     tables: Tables,
 }
 
 impl Guard {
     /// Guards a cache. Refusals are counted in `metrics`.
     pub fn new(cache: Arc<dyn Cache>, access: Arc<Access>, metrics: Arc<Metrics>) -> Arc<Self> {
-        let names = HashMap::from([(0, DEFAULT_KEYSPACE_NAME.into())]);
+        let names = FxHashMap::from_iter([(0, DEFAULT_KEYSPACE_NAME.into())]);
         let (names, tables) = (RwLock::new(names), Tables::default());
         Arc::new(Self { cache, access, metrics, names, tables })
     }

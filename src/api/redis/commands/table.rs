@@ -1,8 +1,9 @@
 //! The table of all commands.
 
-use std::{collections::HashMap, sync::LazyLock};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 
 use super::{
     bitfield, bits, cluster_commands, connection_commands, databases, dumps, expiry, field_expiry,
@@ -47,7 +48,7 @@ pub(crate) const FAMILIES: &[(&str, &[Command])] = &[
     ("server", slowlog::COMMANDS),
 ];
 
-static BY_NAME: LazyLock<HashMap<&str, &Command>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<FxHashMap<&str, &Command>> = LazyLock::new(|| {
     let all = FAMILIES.iter().flat_map(|(_, commands)| *commands);
     all.map(|command| (command.name, command)).collect()
 });

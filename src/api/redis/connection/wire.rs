@@ -15,6 +15,7 @@
 //! * Once a reply cannot be written, the connection has ended, whatever was read ahead.
 
 use std::{
+    cell::Cell,
     collections::VecDeque,
     future::poll_fn,
     io,
@@ -65,6 +66,11 @@ pub(crate) const FEW_BYTES: usize = 256 * 1024;
 /// memory must be free for that. Without a memory limit, the queues of its socket are that large.
 const LOAN_BYTES: usize = 8 << 20;
 const LOAN_MARGIN: u64 = 64 << 20;
+
+thread_local! {
+    /// The buffer that a connection gave back last. Otherwise each request would allocate one.
+    static SPARE: Cell<BytesMut> = Cell::default();
+}
 
 pub(crate) struct Wire<'a> {
     stream: &'a mut Stream,
@@ -178,6 +184,9 @@ impl<'a> Wire<'a> {
         if rest > 0 && self.input.len() >= MOST_READ_BYTES {
             return self.input.reserve(rest);
         }
+        if self.input.capacity() == 0 {
+            self.input = SPARE.take();
+        }
         let Self { node, connection, many, .. } = self;
         let (budget, usual) = (&node.admission.request_bytes, self.read_bytes);
         let may_read_usual = rest >= usual
@@ -195,7 +204,12 @@ impl<'a> Wire<'a> {
         self.many = None;
         if rest < IDLE_BYTES && (self.input.is_empty() || self.input.try_reclaim(rest + IDLE_BYTES))
         {
-            self.input = BytesMut::from(&self.input[..]);
+            let unparsed = BytesMut::from(&self.input[..]);
+            let mut buffer = std::mem::replace(&mut self.input, unparsed);
+            buffer.clear();
+            if buffer.capacity() == LEAST_READ_BYTES && !buffer.try_reclaim(LEAST_READ_BYTES + 1) {
+                SPARE.set(buffer);
+            }
         }
         self.output.shrink(IDLE_BYTES);
         self.loan.take_if(|_| self.output.is_empty() && self.ahead.is_empty());

@@ -1,9 +1,8 @@
 //! The counters of `INFO commandstats`.
 
-use std::{
-    collections::HashMap,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use rustc_hash::FxHashMap;
 
 /// A command, and its subcommand in upper case or nothing.
 pub(crate) type Name = (&'static str, &'static str);
@@ -18,7 +17,7 @@ struct Counters {
 
 /// The counters of a node.
 #[derive(Debug)]
-pub(crate) struct CommandStats(HashMap<Name, Counters>);
+pub(crate) struct CommandStats(FxHashMap<Name, Counters>);
 
 impl CommandStats {
     pub(crate) fn new(names: impl Iterator<Item = Name>) -> Self {

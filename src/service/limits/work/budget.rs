@@ -29,25 +29,34 @@ use crate::{
 pub const STEP_BYTES: usize = 256;
 
 thread_local! {
-    static RUNNING: RefCell<Option<WorkBudget>> = const { RefCell::new(None) };
+    /// The budget of this thread, and whether it is that of a request.
+    static RUNNING: RefCell<(WorkBudget, bool)> = RefCell::default();
 }
 
 /// Gives the budget of `work` to this thread while `run` lasts.
 pub(super) fn lend<T>(work: &mut WorkBudget, run: impl FnOnce() -> T) -> T {
     /// Takes the budget back, also after a panic.
-    struct Loan<'a>(&'a mut WorkBudget, Option<WorkBudget>);
-    impl Drop for Loan<'_> {
-        fn drop(&mut self) {
-            *self.0 = RUNNING.replace(self.1.take()).unwrap_or_default();
+    struct Loan<'a>(&'a mut WorkBudget, bool);
+    impl Loan<'_> {
+        fn swap(&mut self) {
+            RUNNING.with_borrow_mut(|(work, is_lent)| {
+                std::mem::swap(work, self.0);
+                std::mem::swap(is_lent, &mut self.1);
+            });
         }
     }
-    let outer = RUNNING.replace(Some(std::mem::take(work)));
-    let _loan = Loan(work, outer);
+    impl Drop for Loan<'_> {
+        fn drop(&mut self) {
+            self.swap();
+        }
+    }
+    let mut loan = Loan(work, true);
+    loan.swap();
     run()
 }
 
 fn with<T>(outside: T, use_it: impl FnOnce(&mut WorkBudget) -> T) -> T {
-    RUNNING.with_borrow_mut(|work| work.as_mut().map_or(outside, use_it))
+    RUNNING.with_borrow_mut(|(work, is_lent)| if *is_lent { use_it(work) } else { outside })
 }
 
 /// Counts steps before they are taken. A step visits an element or a key, which takes some 100 ns.
