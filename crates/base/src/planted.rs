@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-/// The bugs. Each is planted at one place.
+/// The bugs. `tests/sim/bugs.rs` says which runs of the simulation can show each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(debug_assertions, derive(clap::ValueEnum))]
 pub enum Bug {
@@ -35,6 +35,20 @@ pub enum Bug {
     CommitBeforeHolders,
     /// The holder of a read lease ignores the entries that it has not applied.
     UnappliedIgnored,
+    /// In a spread keyspace, each key of a hash slot is read on its own.
+    TornSlots,
+    /// Scripts and transactions expire keys by their node's estimate of the time.
+    TwoClocks,
+    /// Shards neither remember nor fence a cluster that was replaced.
+    ReplacedReturns,
+    /// A drop or a change of a keyspace is acknowledged before all its owners have it.
+    UnconfirmedDrop,
+    /// Only 64 databases get notifications.
+    FewNotified,
+    /// A new node answers local reads before it has caught up.
+    EmptyLocalReads,
+    /// The leader purges the entries that follow a snapshot in transfer.
+    EarlyPurge,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

@@ -19,6 +19,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
+use crate::planted::{self, Bug};
+
 /// A receiver that acknowledges no entry for so long no longer delays a purge.
 const STALL: Duration = Duration::from_secs(10);
 
@@ -81,6 +83,11 @@ impl SnapshotTransfers {
         }
     }
 
+    /// Whether entries after `index` are purged, although the disk had room for them.
+    pub(crate) fn is_purged_early(&self, index: u64) -> bool {
+        self.wanted.load(Relaxed) > index && *self.forced.borrow() <= index
+    }
+
     /// The index up to which the log may be purged, at most `wanted`. `matched` holds the last
     /// entry that each member is known to have. A member beyond `wanted` has caught up.
     pub(crate) fn allow(&self, wanted: u64, matched: &BTreeMap<u64, Option<u64>>) -> u64 {
@@ -90,6 +97,9 @@ impl SnapshotTransfers {
             let Some(matched) = matched.get(member) else { return false };
             if let Some(index) = matched.filter(|index| *index > receiver.index) {
                 (receiver.index, receiver.progressed) = (index, Some(Instant::now()));
+            }
+            if planted::has(Bug::EarlyPurge) {
+                return receiver.index < wanted;
             }
             let is_active = receiver.transfer.strong_count() > 0
                 || receiver.progressed.is_some_and(|at| at.elapsed() < STALL);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::{
     error::Error,
+    planted::{self, Bug},
     service::{Completed, ValuePart, wrong_answer},
     state::{CollectionQuery, Outcome, PartitionSet, TxnOperation, partition, slot},
 };
@@ -80,6 +81,9 @@ impl AtomicRead {
     pub(crate) fn by_slot(&self) -> (Vec<Self>, SlotOrder) {
         let (mut indexes, mut slots) = (HashMap::new(), Vec::<Vec<KeyRead>>::new());
         let index_of = |read: &KeyRead| {
+            if planted::has(Bug::TornSlots) {
+                indexes.clear();
+            }
             let index = *indexes.entry(slot(&read.0)).or_insert_with(|| {
                 slots.push(Vec::with_capacity(1));
                 slots.len() - 1

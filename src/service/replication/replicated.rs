@@ -32,6 +32,7 @@ use super::forwarding::Forwarder;
 use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
+    planted::{self, Bug},
     raft::{Node, NumberedTxn, OwnWrite, ReadIndex, TxnResult, WriteOutcome},
     service::{
         Cache, Consistency, Ctx, ITEM_BYTES,
@@ -351,7 +352,10 @@ impl ReplicatedCache {
     fn check_caught_up(&self, query: &Query) -> Result<()> {
         // Writes estimate their quotas by these.
         let is_estimate = matches!(query, Query::Limits | Query::Sessions | Query::Claims);
-        if is_estimate || self.node.leader_view().has_caught_up() {
+        if is_estimate
+            || self.node.leader_view().has_caught_up()
+            || planted::has(Bug::EmptyLocalReads)
+        {
             return Ok(());
         }
         Err(Error::Starting("it has not caught up with the leader; ask another node".into()))

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
+    planted::{self, Bug},
     proto::link::{AskReport, Report, call::Request},
     service::Ctx,
     state::ShardTable,
@@ -68,7 +69,7 @@ impl Shards {
 
     /// Makes this node refuse requests. If it leads, it also commits that with its settings.
     pub(super) fn fence(&self) {
-        if !self.is_replaced.swap(true, Relaxed) {
+        if !planted::has(Bug::ReplacedReturns) && !self.is_replaced.swap(true, Relaxed) {
             tracing::warn!("{}", self.why_fenced());
         }
     }
@@ -93,7 +94,7 @@ impl Shards {
             let is_admitted = table.cluster_of(shard).is_none_or(|known| known == cluster);
             !table.is_replaced(cluster) && (is_admitted || precedes_admission)
         };
-        self.with_table(allows) != Some(false)
+        self.with_table(allows) != Some(false) || planted::has(Bug::ReplacedReturns)
     }
 
     /// Chooses the report that speaks for a shard. If the first one is not from the admitted
@@ -108,7 +109,9 @@ impl Shards {
         ctx: Ctx,
     ) -> Result<(Report, Arc<Link>)> {
         let admitted = self.admitted(shard);
-        if admitted.is_some_and(|cluster| cluster.to_string() == report.cluster_id) {
+        if admitted.is_some_and(|cluster| cluster.to_string() == report.cluster_id)
+            || planted::has(Bug::ReplacedReturns)
+        {
             return Ok((report, link));
         }
         let Some((own, table)) = self.with_table(ShardTable::clone).zip(table_of(&report)?) else {

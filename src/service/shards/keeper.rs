@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
+    planted::{self, Bug},
     proto::link::call::Request,
     raft::Node,
     service::{Cache, Ctx, frontend::accepted},
@@ -178,6 +179,7 @@ impl Shards {
         }
         for step in steps_after(&own, told, self.local.feature_level()) {
             match &step {
+                ShardStep::Admit { .. } if planted::has(Bug::ReplacedReturns) => {}
                 ShardStep::Admit { cluster, replaces: Some(known), .. } => {
                     // Wiped nodes can bootstrap an empty cluster beside the one that serves.
                     if !own.is_replaced(*known) && self.has_quorum(shard, *known, STEP).await {

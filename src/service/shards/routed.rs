@@ -66,7 +66,9 @@ impl Routed {
             };
         }
         let written = match &command.operation {
-            Operation::SetKeyspace { .. } | Operation::DropKeyspace if self.forwards => {
+            Operation::SetKeyspace { .. } | Operation::DropKeyspace
+                if self.forwards && !planted::has(Bug::UnconfirmedDrop) =>
+            {
                 let commit = |ctx| self.write_at_owner(&command, ctx);
                 shards.change_on_all_owners(command.keyspace, commit, ctx).boxed().await
             }

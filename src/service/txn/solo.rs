@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout};
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
     error::{Error, Result},
+    planted::{self, Bug},
     service::{
         Consistency, Ctx, ITEM_BYTES, WorkBudget,
         frontend::{Frontend, wrong_answer, wrong_outcome},
@@ -239,6 +240,9 @@ impl Frontend {
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
         // Its clock stands still while nothing is written, and times to live count from now.
         let now = self.ttl_clock(view.clock());
+        if planted::has(Bug::TwoClocks) {
+            return Ok((id, view.at(now)));
+        }
         Ok((id, view.counting_ttls_from(now)))
     }
 }

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     error::{Bounded, Rejection},
+    planted::{self, Bug},
     state::{
         MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
         hash::EntryHash,
@@ -331,7 +332,7 @@ impl Machine {
         let Some(table) = &mut self.shards else { return };
         let (lost, table) = (table.cluster(), Arc::make_mut(table));
         let has_id = lost != ShardTable::RECOVERED && !table.is_fenced();
-        if has_id && self.feature_level >= TOMBSTONE_LEVEL {
+        if has_id && self.feature_level >= TOMBSTONE_LEVEL && !planted::has(Bug::ReplacedReturns) {
             table.rules.replaced.insert(lost);
         }
         table.begin_again(ShardTable::RECOVERED);
@@ -474,6 +475,9 @@ impl Machine {
             &ShardStep::Admit { shard, cluster, replaces } => {
                 let claim = rules::Claim { from: Sender { shard, cluster }, replaces };
                 table.rules.admit(&claim, &mut revision)?;
+                if planted::has(Bug::ReplacedReturns) {
+                    table.rules.replaced.clear();
+                }
             }
             ShardStep::Learn(told) => {
                 table.check_teller(told)?;

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::{rules::LOST_REVISIONS, table::ShardTable, takeover::TakeoverTimes};
+use crate::planted::{self, Bug};
 
 /// The feature level from which a table has tombstones.
 pub const TOMBSTONE_LEVEL: u32 = 5;
@@ -105,6 +106,9 @@ impl ShardTable {
 
     /// Keeps the name of a keyspace that is about to be dropped, if it is spread.
     pub(super) fn await_drop(&mut self, id: u32) {
+        if planted::has(Bug::UnconfirmedDrop) {
+            return;
+        }
         let Some(name) = self.name(id).filter(|_| self.is_spread(id)) else { return };
         let (name, owners) = (name.to_owned(), self.possible_owners(id));
         let new = PendingDrop { name, awaited: BTreeSet::new() };

@@ -37,6 +37,7 @@ use crate::{
         protocol::{arguments::number, databases::keyspace_of},
     },
     error::{Error, Rejection, Result},
+    planted::{self, Bug},
     service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
     state::{Cause, KeyChange, PartitionSet, Position, ValueType, Versioned, WatchedRange},
 };
@@ -143,7 +144,8 @@ impl Notifications {
             let database = u32::try_from(number(keyspace.name.as_bytes())?).ok();
             Some((database.filter(|number| *number > 0)?, keyspace.id))
         });
-        std::iter::once((0, 0)).chain(numbers).collect()
+        let most = if planted::has(Bug::FewNotified) { 64 } else { usize::MAX };
+        std::iter::once((0, 0)).chain(numbers).take(most).collect()
     }
 
     /// Ends the notifications if no client wants them. A client that begins meanwhile waits for the
