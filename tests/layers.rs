@@ -1,5 +1,5 @@
-//! Checks that the compiler does not make: the layers of `src/lib.rs`, tests without `sleep`, and
-//! the width of comments and documentation.
+//! Checks that the compiler does not make: the layers of `src/lib.rs`, tests without `sleep`, the
+//! slow paths of thresholds, and the width of comments and documentation.
 //!
 //! The check of the layers reads `src` and `crates` without comments and literals. It resolves
 //! every path that starts at `crate::`, or gets there through `super::`, including grouped imports.
@@ -506,6 +506,55 @@ fn is_prose(path: &Path) -> bool {
 fn every_module_imports_only_from_lower_layers() {
     let wrong = violations(&rust_files(&["src", "crates"]));
     assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// The names of a file's thresholds. Other constants have a type.
+fn thresholds(source: &Source) -> impl Iterator<Item = &Token> {
+    let declares = |words: &&[Token]| words[0].text == "const" && words[2].text == "=";
+    source.tokens().windows(3).filter(declares).map(|words| &words[1])
+}
+
+/// Thresholds whose slow path does not say that it was reached. It may be in another file of the
+/// same folder, unless that has a threshold of the same name.
+fn uncounted_thresholds(sources: &[Source]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for source in sources.iter().filter(|source| !source.path.ends_with("threshold.rs")) {
+        for name in thresholds(source) {
+            let is_in_scope = |other: &&Source| {
+                other.path == source.path
+                    || (other.path.parent() == source.path.parent()
+                        && thresholds(other).all(|own| own.text != name.text))
+            };
+            let counts = |words: &[Token]| {
+                words[0].text == name.text
+                    && matches!(words[2].text.as_str(), "reached_if" | "note_if")
+            };
+            if !sources.iter().filter(is_in_scope).any(|one| one.tokens().windows(3).any(counts)) {
+                let what = format!("call `{}.reached_if` or `note_if` in its slow path", name.text);
+                wrong.push(source.violation(name.line, &what));
+            }
+        }
+    }
+    wrong
+}
+
+#[test]
+fn every_threshold_counts_its_slow_path() {
+    let wrong = uncounted_thresholds(&rust_files(&["src", "crates"]));
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn a_planted_threshold_without_a_count_is_found() {
+    let declared = "threshold! { const PAGE = 4, at least 1; } const OTHER: usize = 1;";
+    let counted = "fn f() { PAGE.note_if(|| true) }";
+    let found = |path: &str, text: &str| {
+        uncounted_thresholds(&[Source::new("src/a/b.rs", declared), Source::new(path, text)]).len()
+    };
+    assert_eq!(found("src/a/c.rs", counted), 0);
+    assert_eq!(found("src/a/c.rs", "fn f() { PAGE.get() }"), 1);
+    assert_eq!(found("src/d/c.rs", counted), 1);
+    assert_eq!(found("src/a/c.rs", &format!("{declared} {counted}")), 1);
 }
 
 #[test]

@@ -62,6 +62,10 @@ impl RoundingBaseline {
         if usable + surcharges != budget {
             operations.push(Operation::SetBudget(usable + surcharges));
         }
+        debug_assert!(
+            usable == 0 || usable != present || operations.is_empty(),
+            "a cap changes while the usable memory stays the same"
+        );
         operations
     }
 }

@@ -42,6 +42,10 @@ pub async fn found(node: &Node) -> Result<()> {
     let members: Vec<_> = capabilities(node).into_values().collect();
     let level = node.state().read().feature_level();
     if let Some(level) = level_to_raise(level, &members) {
+        debug_assert!(
+            members.iter().all(|member| member.is_some_and(|one| one.feature_level >= level)),
+            "the feature level rises to {level}, which a member may not support"
+        );
         raise_level(node, level).await?;
     }
     keep_budget(node, &mut RoundingBaseline::default()).await.map(drop)

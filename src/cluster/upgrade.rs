@@ -77,7 +77,13 @@ pub fn next(present: u32, members: &[MemberRelease]) -> Next {
         return Next::Outdated(outdated);
     }
     match names(&|member| member.level.is_none()) {
-        silent if silent.is_empty() => Next::Raise(highest),
+        silent if silent.is_empty() => {
+            debug_assert!(
+                members.iter().all(|member| member.level == Some(highest)),
+                "the feature level rises to {highest}, which a member may not support"
+            );
+            Next::Raise(highest)
+        }
         silent => Next::Silent(silent),
     }
 }

@@ -6,8 +6,19 @@
 //! A build with debug assertions has the hidden flag `serve --threshold-seed N`. Seed 0 gives each
 //! threshold its least value, and any other seed shrinks about half of them. In a release build,
 //! [`Threshold::get`] is a constant.
+//!
+//! The slow path of each threshold says that it was reached, by [`Threshold::reached_if`] or
+//! [`Threshold::note_if`]. `tests/layers.rs` checks that it does, and the simulation counts it.
 
-use std::sync::OnceLock;
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::Write,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
+
+use parking_lot::Mutex;
 
 /// Declares a [`Threshold`] with its value, and the least value with which Larder is still correct.
 ///
@@ -37,9 +48,19 @@ pub fn shrink(seed: u64) {
     let _ = SEED.set(seed);
 }
 
+static REPORT: OnceLock<PathBuf> = OnceLock::new();
+static REPORTED: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
+
+/// Appends the name of each threshold to this file, when this process first takes its slow path.
+pub fn report_to(path: impl Into<PathBuf>) {
+    // Only the start of a node sets a file.
+    let _ = REPORT.set(path.into());
+}
+
 /// A size or a count at which a node takes a slower path.
 #[derive(Debug, Clone, Copy)]
 pub struct Threshold {
+    name: &'static str,
     /// A hash of the name, so that a new threshold does not change what a seed does to the others.
     id: u64,
     value: usize,
@@ -52,13 +73,13 @@ impl Threshold {
     /// # Panics
     /// At compile time, if `least` exceeds `value`.
     #[doc(hidden)]
-    pub const fn new(name: &str, value: usize, least: usize) -> Self {
+    pub const fn new(name: &'static str, value: usize, least: usize) -> Self {
         assert!(least <= value, "the least value of a threshold exceeds its value");
         let (mut id, mut rest) = (0, name.as_bytes());
         while let [byte, later @ ..] = rest {
             (id, rest) = (mix(id ^ *byte as u64), later);
         }
-        Self { id, value, least }
+        Self { name, id, value, least }
     }
 
     /// The value in this process.
@@ -70,6 +91,33 @@ impl Threshold {
             return self.shrunk(*seed);
         }
         self.value
+    }
+
+    /// Returns `is_reached`, the condition of the slow path, and notes if it holds.
+    #[inline]
+    #[must_use]
+    pub fn reached_if(self, is_reached: bool) -> bool {
+        self.note_if(|| is_reached);
+        is_reached
+    }
+
+    /// Notes that the slow path was reached, if so. Only the simulation calls `is_reached`.
+    #[inline]
+    pub fn note_if(self, is_reached: impl FnOnce() -> bool) {
+        if cfg!(debug_assertions)
+            && let Some(path) = REPORT.get()
+            && is_reached()
+        {
+            self.report(path);
+        }
+    }
+
+    fn report(self, path: &Path) {
+        let is_first = REPORTED.lock().insert(self.id);
+        if is_first && let Ok(mut file) = File::options().create(true).append(true).open(path) {
+            // One write, because all nodes share the file. A lost line counts as not reached.
+            let _ = file.write_all(format!("{}\n", self.name).as_bytes());
+        }
     }
 
     /// Each order of magnitude is equally likely.

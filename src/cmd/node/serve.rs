@@ -37,6 +37,8 @@ pub async fn run(given: &Given, global: &Global) -> Result<(), Failure> {
     settings.plant.into_iter().for_each(crate::planted::plant);
     #[cfg(debug_assertions)]
     settings.threshold_seed.into_iter().for_each(crate::threshold::shrink);
+    #[cfg(debug_assertions)]
+    std::env::var_os("SIM_SLOW_PATHS").into_iter().for_each(crate::threshold::report_to);
     settings.keys_dir = global.keys_dir.clone().or(settings.keys_dir);
     settings.tls_name = global.tls_name.clone().or(settings.tls_name);
     let config = ServeConfig::new(settings, &Machine::this())?;

@@ -64,6 +64,10 @@ impl SlewedClock {
         let Some(found) = median_ahead(members) else { return };
         let known = self.date_ahead_ms();
         let ahead_ms = steady(known, found);
+        debug_assert!(
+            ahead_ms.abs_diff(found) < TOLERANCE_MS.unsigned_abs(),
+            "the date strays from the median of the wall clocks"
+        );
         if ahead_ms != known {
             tracing::info!(ahead_ms, ?members, "the wall clock differs from the replicated clock");
         }

@@ -124,6 +124,11 @@ impl Outbox {
             taken.extend(self.messages.pop_front());
         }
         self.bytes -= bytes;
+        debug_assert!(
+            self.bytes <= MAX_WAITING_BYTES && self.messages.is_empty() == (self.bytes == 0),
+            "the queue of a member miscounts its bytes"
+        );
+        MAX_CALL_BYTES.note_if(|| !self.messages.is_empty());
         taken
     }
 }

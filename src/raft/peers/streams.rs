@@ -153,6 +153,7 @@ pub(crate) async fn receive_snapshot(
         let Some(chunk) = chunk.chunk else {
             return Err(malformed("the snapshot stream has an empty chunk"));
         };
+        CHUNKS_AHEAD.note_if(|| tx.capacity() == 0);
         if tx.send(chunk).await.is_err() {
             break;
         }

@@ -45,6 +45,7 @@ impl LocalClock {
             let bound = clock.lower_bound(applied).unwrap_or_default();
             UnixMillis(bound.0.saturating_sub(MARGIN_MS))
         };
+        let (before, was_resumed) = (self.time, self.is_resumed);
         if self.is_resumed && clock.is_settled() {
             (self.time, self.is_resumed) = (self.time.min(bound()), false);
         }
@@ -53,6 +54,7 @@ impl LocalClock {
             self.is_resumed |= !clock.is_settled();
             self.time = self.time.max(bound());
         }
+        debug_assert!(self.time >= before || was_resumed, "the clock of local reads goes back");
         self.time
     }
 }

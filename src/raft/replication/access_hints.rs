@@ -81,6 +81,7 @@ impl AccessHints {
                 hint => taken.push(hint),
             }
         }
+        debug_assert!(taken.len() <= MAX_ACCESS_HINTS, "a stamp or frame takes too many hints");
         taken
     }
 }

@@ -384,11 +384,18 @@ impl PeerNetwork {
         if !grantor.is_enabled() {
             return answers;
         }
+        // Each answer that is held back has a clone.
+        #[cfg(debug_assertions)]
+        let held = Arc::new(());
         let released = answers.map(move |answer| {
+            #[cfg(debug_assertions)]
+            let held = Arc::clone(&held);
             let grantor = grantor.clone();
             async move {
                 if let Ok(Ok(Some(last))) = &answer {
                     grantor.release(term, target, last.index).await;
+                    #[cfg(debug_assertions)]
+                    MAX_HELD_BACK.note_if(|| Arc::strong_count(&held) > MAX_HELD_BACK.get());
                 }
                 answer
             }
@@ -596,6 +603,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let vote = convert::vote_from_pb(answer.vote)
             .map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
         self.context.transfers.arrived(self.target);
+        // The simulation fails at this line. It is no assertion, because a very long log may go.
+        if cfg!(debug_assertions) && self.context.transfers.is_purged_early(last) {
+            tracing::warn!(last, "the entries after a snapshot were purged during its transfer");
+        }
         let kind = SnapshotEventKind::Sent(self.name.clone());
         (self.context.on_snapshot)(SnapshotEvent { kind, bytes, duration: begun.elapsed() });
         Ok(SnapshotResponse::new(vote))
@@ -639,6 +650,7 @@ fn send_blocks(
         return Ok(());
     }
     for block in file.raw_blocks() {
+        SNAPSHOT_BLOCKS_AHEAD.note_if(|| tx.capacity() == 0);
         if !send(Chunk::Block(block?)) {
             return Ok(());
         }

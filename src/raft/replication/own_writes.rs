@@ -154,6 +154,7 @@ impl OwnWrites {
             };
             // A write of another term was refused, and the end of its term says so.
             if let Some((of, sender)) = under_way.by_number.remove(&number) {
+                debug_assert!(of >= self.term.load(Ordering::Relaxed), "a write outlives its term");
                 // The leader's answer may have been faster.
                 drop(sender.send(if of == term { outcome_in_log } else { WriteOutcome::Never }));
             }

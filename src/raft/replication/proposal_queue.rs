@@ -99,6 +99,8 @@ impl Queue {
                 || bytes + queued.command.len() > MAX_BATCH_BYTES
                 || cost + more > MAX_ENTRY_COST.get();
             if full && !batch.is_empty() {
+                MAX_ENTRY_COMMANDS.note_if(|| batch.len() == MAX_ENTRY_COMMANDS.get());
+                MAX_ENTRY_COST.note_if(|| cost + more > MAX_ENTRY_COST.get());
                 self.first.push_front(queued);
                 return batch;
             }

@@ -39,10 +39,16 @@ impl Window {
     pub async fn opens(&self, always: usize, most: usize) {
         let is_open = |now: &InFlight| {
             let may_overlap = now.count < most && now.bytes < OVERLAP_BYTES.get();
+            OVERLAP_BYTES.note_if(|| (always..most).contains(&now.count) && !may_overlap);
             !now.is_exclusive && (now.count < always || may_overlap)
         };
         // The sender lives as long as self: waiting cannot fail.
         let _ = self.0.subscribe().wait_for(is_open).await;
+    }
+
+    /// The number of batches in flight.
+    pub fn count(&self) -> usize {
+        self.0.borrow().count
     }
 
     /// Counts a batch.

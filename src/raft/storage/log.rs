@@ -163,7 +163,9 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.entries(start, end, MAX_APPEND_BYTES.get())
+        let entries = self.entries(start, end, MAX_APPEND_BYTES.get())?;
+        MAX_APPEND_BYTES.note_if(|| entries.last().is_some_and(|last| last.log_id.index + 1 < end));
+        Ok(entries)
     }
 }
 

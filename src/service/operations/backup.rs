@@ -285,6 +285,7 @@ impl SpooledBackup {
 
     async fn read(&mut self, left: u64) -> Result<Bytes> {
         let file = self.file.upgrade().ok_or_else(given_up)?;
+        CHUNK_BYTES.note_if(|| left > CHUNK_BYTES.get() as u64);
         let (at, length) = (self.sent, left.min(CHUNK_BYTES.get() as u64) as usize);
         let read = move || {
             let mut chunk = vec![0; length];

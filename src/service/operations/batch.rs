@@ -139,7 +139,8 @@ impl RequestBatch {
             (Operations::Reads { consistency, reads, keys }, Request::Read(next))
                 if next.keyspace == self.keyspace
                     && next.consistency == *consistency
-                    && *keys + next.read.keys().len() <= GROUP_KEYS.get() =>
+                    && !GROUP_KEYS
+                        .reached_if(*keys + next.read.keys().len() > GROUP_KEYS.get()) =>
             {
                 *keys += next.read.keys().len();
                 reads.push(next.read);
@@ -148,7 +149,7 @@ impl RequestBatch {
                 if saves_round_trip(consistency)
                     && write.keyspace == self.keyspace
                     && write.session.is_none()
-                    && *keys <= FEW_READS.get() =>
+                    && !FEW_READS.reached_if(*keys > FEW_READS.get()) =>
             {
                 let mut writes = Writes::new(None);
                 for read in reads.iter().cloned() {
@@ -336,7 +337,8 @@ impl Writes {
             && self.are_plain()
             && self.bytes + operation.payload_bytes() <= MAX_BATCH_BYTES
             && self.answered + operation.answer_bytes() <= MAX_BATCH_BYTES
-            && (self.searches < MOST_SEARCHES.get() || !operation.is_search())
+            && !MOST_SEARCHES
+                .reached_if(self.searches >= MOST_SEARCHES.get() && operation.is_search())
     }
 
     fn have_room_for_read(&self, read: &ReadKeys) -> bool {
@@ -345,18 +347,23 @@ impl Writes {
             && self.reads.is_none_or(|reads| reads == read.consistency)
             && self.bytes + read.read.key_bytes() <= MAX_BATCH_BYTES
             && self.size + read.read.keys().len() <= MAX_BATCH_OPERATIONS
-            && self.searches + searches(&read.read).max(1) <= MOST_SEARCHES.get()
+            && !MOST_SEARCHES
+                .reached_if(self.searches + searches(&read.read).max(1) > MOST_SEARCHES.get())
     }
 
     /// Whether a read should join the command, because enough writes follow.
-    fn saves_entries<'a>(&self, later: impl Iterator<Item = &'a Request>) -> bool {
+    fn saves_entries<'a>(&self, mut later: impl Iterator<Item = &'a Request>) -> bool {
         let needed = if self.reads.is_some() { 1 } else { LEAST_SAVED.get() };
         let mut after_read = true;
         let saves = |request: &'a Request| {
             let is_read = matches!(request, Request::Read(_));
             std::mem::replace(&mut after_read, is_read) && !is_read
         };
-        later.take(LOOKAHEAD.get()).map(saves).filter(|saves| *saves).take(needed).count() == needed
+        let ahead = later.by_ref().take(LOOKAHEAD.get());
+        let is_enough = ahead.map(saves).filter(|saves| *saves).take(needed).count() == needed;
+        LOOKAHEAD.note_if(|| !is_enough && later.next().is_some());
+        LEAST_SAVED.note_if(|| is_enough && self.reads.is_none());
+        is_enough
     }
 
     fn have_txns(&self) -> bool {
@@ -449,7 +456,7 @@ fn are_few<'a>(first: &ReadKeys, later: impl Iterator<Item = &'a Request>) -> bo
         Request::Read(request) => Some(request.read.keys().len()),
         Request::Write(_) => None,
     });
-    first.read.keys().len() + later.sum::<usize>() <= FEW_READS.get()
+    !FEW_READS.reached_if(first.read.keys().len() + later.sum::<usize>() > FEW_READS.get())
 }
 
 fn searches(read: &AtomicRead) -> usize {

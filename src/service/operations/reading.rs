@@ -54,12 +54,14 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        let begun = Instant::now();
+        let (begun, mut left) = (Instant::now(), ctx);
         route!(
-            self.read_here(of, reads, (value_bytes, overflow), work, ctx.remaining(begun)).await,
+            self.read_here(of, reads, (value_bytes, overflow), work, left).await,
             shard => {
-                let (room, ctx) = ((&mut *value_bytes, overflow), ctx.remaining(begun));
-                Box::pin(self.read_elsewhere(shard, of, reads, room, work, ctx)).await
+                let (room, there) = ((&mut *value_bytes, overflow), ctx.remaining(begun));
+                let done = Box::pin(self.read_elsewhere(shard, of, reads, room, work, there)).await;
+                left = ctx.remaining(begun);
+                done
             }
         )
     }
@@ -73,7 +75,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<BatchResult> {
         let count = reads.iter().map(|read| read.keys().len()).sum();
-        if count > QUERY_KEYS.get() {
+        if QUERY_KEYS.reached_if(count > QUERY_KEYS.get()) {
             return Box::pin(self.read_view((keyspace, consistency), reads, room, work, ctx)).await;
         }
         let query = |keyspace| Query::Get { keyspace, keys: keys_of(reads, count) };

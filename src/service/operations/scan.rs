@@ -353,6 +353,9 @@ impl Cursor {
             let size = entry.key().len() + value_len + ENTRY_BYTES;
             let is_full = bytes + size > most || entries.len() == CHUNK_ENTRIES.get();
             if is_full && !entries.is_empty() {
+                CHUNK_ENTRIES.note_if(|| entries.len() == CHUNK_ENTRIES.get());
+                CHUNK_BYTES.note_if(|| bytes + size > most && self.scan.partitions.is_none());
+                PIECE_CHUNK_BYTES.note_if(|| bytes + size > most && self.scan.partitions.is_some());
                 return Chunk { entries, end: ChunkEnd::Full };
             }
             bytes += size;

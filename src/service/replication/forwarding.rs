@@ -136,6 +136,7 @@ async fn forward_all<T: Forward>(node: Arc<Node>, mut queue: mpsc::Receiver<Forw
     let in_flight = Window::default();
     let mut carried = None;
     loop {
+        MESSAGES_IN_FLIGHT.note_if(|| in_flight.count() >= MESSAGES_IN_FLIGHT.get());
         // A message takes two round trips: its own, and that of its entry.
         in_flight.opens(MESSAGES_IN_FLIGHT.get(), 2 * node.peers().round_trips().overlap()).await;
         let first = match carried.take() {
@@ -190,6 +191,7 @@ fn gather<T: Forward>(
             || answers + forwarded.answer_bytes > MAX_ANSWER_BYTES.get()
             || T::IS_QUEUED && forwarded.deadline > latest;
         if full && !batch.is_empty() {
+            MAX_ANSWER_BYTES.note_if(|| answers + forwarded.answer_bytes > MAX_ANSWER_BYTES.get());
             return (batch, Some(forwarded));
         }
         if !forwarded.reply.is_closed() && forwarded.dispatch.take() {

@@ -107,7 +107,8 @@ impl Throttle {
     /// Whether to freeze after a round of so many bytes. Clients wait for what changes during the
     /// last round, so there are more rounds as long as they get smaller.
     fn freezes_after(self, bytes: usize, before: usize) -> bool {
-        bytes <= self.few_bytes && (bytes <= LEAST_BYTES.get() || bytes > before / 4 * 3)
+        bytes <= self.few_bytes
+            && (LEAST_BYTES.reached_if(bytes <= LEAST_BYTES.get()) || bytes > before / 4 * 3)
     }
 
     /// The pace after a round that has not halved what is left. In the end, clients wait longer.
@@ -332,7 +333,9 @@ impl Copying<'_> {
         };
         let most = *released.borrow() + budget / RETAINED_PART;
         let must_pause = move |bytes| {
-            budget > 0 && bytes >= LEAST_STEP_BYTES.get() as u64 && *released.borrow() > most
+            LEAST_STEP_BYTES.reached_if(
+                budget > 0 && bytes >= LEAST_STEP_BYTES.get() as u64 && *released.borrow() > most,
+            )
         };
         let (Some(now), Some(mut run)) = (now, self.run.take()) else {
             return Err(Rejection::OutOfStep.into());
@@ -356,6 +359,9 @@ impl Copying<'_> {
                 self.check()?;
             }
             bytes += batch.bytes();
+            FIRST_BATCH_BYTES
+                .note_if(|| bytes > batch_bytes && batch_bytes == FIRST_BATCH_BYTES.get());
+            MAX_BATCH_BYTES.note_if(|| bytes > batch_bytes && batch_bytes >= MAX_BATCH_BYTES.get());
             let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
             let ctx = if is_frozen { STEP } else { BATCH };
             let written = self.shards.write_on(self.target, command, Repeat::Safe, ctx);

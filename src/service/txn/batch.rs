@@ -342,7 +342,9 @@ impl Frontend {
             let is_over = started - begun >= LONGEST
                 || !optimistic.has_room()
                 || ran.len() == 1 && in_flight.conflicts_with(&optimistic);
-            if !ran.is_empty() && (is_over || answered > MAX_ALL_LOGGED.get()) {
+            if !ran.is_empty()
+                && (is_over || MAX_ALL_LOGGED.reached_if(answered > MAX_ALL_LOGGED.get()))
+            {
                 lanes.put_back(next);
                 break;
             }

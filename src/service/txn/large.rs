@@ -18,7 +18,7 @@ pub(crate) fn needs_stage(command: &Command) -> bool {
     txn.hashed_reads.is_some()
         && txn.staged.is_none()
         && (txn.then.len() > MAX_TXN_OPERATIONS
-            || command.operation.payload_bytes() > MAX_BYTES.get())
+            || MAX_BYTES.reached_if(command.operation.payload_bytes() > MAX_BYTES.get()))
 }
 
 /// Stages the operations of a large transaction, and returns the command that lets them take

@@ -32,7 +32,7 @@ impl<T: Default + Send + 'static> Overlap<T> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.commits.len() >= MAX_IN_FLIGHT.get()
+        MAX_IN_FLIGHT.reached_if(self.commits.len() >= MAX_IN_FLIGHT.get())
     }
 
     /// Whether a batch may have read a key that one in flight writes.

@@ -71,7 +71,9 @@ fn page<'a>(
 ) -> Found {
     let (mut changes, mut hashes, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
     for (looked, change) in all.take_while(|change| change.at <= end).enumerate() {
-        if looked == most_looked(ranges) || bytes >= CHANGES_BYTES {
+        if MAX_LOOKED.reached_if(looked == most_looked(ranges))
+            || MAX_CHANGES.reached_if(bytes >= CHANGES_BYTES)
+        {
             return Found::Changes { changes, hashes, position, more: true };
         }
         position = change.at;

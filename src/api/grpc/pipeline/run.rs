@@ -122,6 +122,7 @@ pub(super) async fn run_group(api: Arc<Api>, group: RequestBatch, ctx: Ctx) -> R
         Ok(done) => done,
         Err(error) => return RunDone::failed(&api, &error, count),
     };
+    MAX_READ_BYTES.note_if(|| !is_write && !done.deferred.is_empty());
     let results = std::mem::take(&mut done.results);
     let answer = |(place, Completed { outcome, ttl_clock })| {
         let value_bytes = outcome.as_ref().map_or(0, Outcome::memory_bytes);

@@ -409,6 +409,7 @@ impl Search {
                 if found.len() >= enough {
                     break;
                 }
+                PAGE.note_if(|| skip > 0);
                 let span = Span::Scores(low, high);
                 let wanted =
                     Wanted::Elements { span, backwards: false, skip, most: PAGE.get() as u64 };

@@ -67,7 +67,7 @@ impl Pipeline {
 
     pub(crate) fn is_full(&self) -> bool {
         let count = self.commands.len();
-        count >= MAX_COMMANDS.get()
+        MAX_COMMANDS.reached_if(count >= MAX_COMMANDS.get())
             || count > 0 && count.is_multiple_of(FEW_COMMANDS) && crate::memory::is_short()
     }
 
@@ -182,7 +182,8 @@ impl Pipeline {
         let begun = Instant::now();
         let mut room = MAX_READ_BYTES.get();
         match frontend.execute(group, &mut room, Overflow::Defer, work, client.ctx()).await {
-            Ok(done) => {
+            Ok(mut done) => {
+                MAX_READ_BYTES.note_if(|| !is_write && !done.deferred.is_empty());
                 let (mut reads, mut writes) = (0, 0);
                 for result in &done.results {
                     match keys_read(result, is_write) {
@@ -222,7 +223,9 @@ impl Pipeline {
                 if reads > 0 {
                     traffic.read(reads, took);
                 }
-                done.deferred.into_iter().rev().for_each(|rest| self.deferred.push_front(rest));
+                while let Some(rest) = done.deferred.pop_back() {
+                    self.deferred.push_front(rest);
+                }
                 if self.bytes > MAX_REPLY_BYTES {
                     self.fail(&read_too_large(), done.results.len());
                 } else {

@@ -327,8 +327,10 @@ impl Output {
 
     fn put(&mut self, bytes: Bytes) {
         let is_deferred = bytes.len() >= DEFERRED_BYTES.get() && self.len() >= PART_BYTES.get();
+        LARGE_BYTES.note_if(|| bytes.len() >= LARGE_BYTES.get());
+        DEFERRED_BYTES.note_if(|| is_deferred && bytes.len() < LARGE_BYTES.get());
         if bytes.len() < LARGE_BYTES.get() && !is_deferred {
-            if self.tail.len() + bytes.len() > PART_BYTES.get() {
+            if PART_BYTES.reached_if(self.tail.len() + bytes.len() > PART_BYTES.get()) {
                 self.end_part();
             }
             self.tail.put_slice(&bytes);

@@ -68,6 +68,7 @@ pub(crate) fn search<'a>(
     let hash = consumer.map(xxh3_64);
     let mut at = places.start;
     while at < places.end {
+        PART.note_if(|| places.end - at > PART.get());
         let (len, fingerprint) = stream.part_at(at..places.end.min(at + PART.get()));
         let part = at..at + len;
         at = part.end;
@@ -96,6 +97,7 @@ pub(crate) fn count<'a>(
     let places = stream.pending_of(group, EntryId::MIN);
     let (mut at, mut counts) = (places.start, Counts::new());
     while at < places.end {
+        PART.note_if(|| places.end - at > PART.get());
         let (len, fingerprint) = stream.part_at(at..places.end.min(at + PART.get()));
         let part = at..at + len;
         at = part.end;
@@ -124,7 +126,7 @@ fn consumers_of(
     }
     let counts = Arc::new(count_part(stream, part)?);
     let mut known = known();
-    if known.consumers + counts.len() > MAX_KNOWN.get() {
+    if MAX_KNOWN.reached_if(known.consumers + counts.len() > MAX_KNOWN.get()) {
         *known = Known::default();
     }
     known.consumers += counts.len();

@@ -65,7 +65,7 @@ impl Unapplied {
     ///
     /// Other reads wait meanwhile, so one call decodes at most [`MAX_APPEND_BYTES`].
     fn load(&mut self, log: &Log, applied: u64, last: Position) -> Option<()> {
-        if last.index.saturating_sub(applied) >= MAX_ENTRIES.get() as u64 {
+        if MAX_ENTRIES.reached_if(last.index.saturating_sub(applied) >= MAX_ENTRIES.get() as u64) {
             return None;
         }
         if self.term != last.term || applied >= self.next() {

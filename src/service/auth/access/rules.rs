@@ -7,6 +7,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use rustc_hash::FxHashMap;
 use tokio_util::sync::CancellationToken;
 
 use super::{ADMIN, ANONYMOUS, ANYONE, AccountCheck, DATA, RoleId, roles::Roles, token::Hash};
@@ -74,7 +75,7 @@ pub(super) struct Role {
 #[derive(Clone)]
 pub(super) struct Rules {
     proofs: HashMap<Proof, RoleId>,
-    roles: HashMap<RoleId, Role>,
+    roles: FxHashMap<RoleId, Role>,
     /// The number of the next new proof.
     next: u64,
     /// The hashes of the tokens in the keys directory, with their roles. `None` without keys.
@@ -97,7 +98,7 @@ impl Rules {
         };
         let mut rules = Self {
             proofs: HashMap::new(),
-            roles: HashMap::from([(RoleId::NODE, node)]),
+            roles: FxHashMap::from_iter([(RoleId::NODE, node)]),
             next: RoleId::NODE.0 + 1,
             keys: None,
             file: Arc::default(),
@@ -152,7 +153,10 @@ impl Rules {
             }
         }
         let gone = before.into_values().filter_map(|id| self.roles.remove(&id));
-        gone.map(|role| role.gone).collect()
+        let gone = gone.map(|role| role.gone).collect();
+        // The node's own number has no proof.
+        debug_assert_eq!(self.roles.len(), self.proofs.len() + 1, "a number outlives its proof");
+        gone
     }
 
     /// All proofs, with the names and rights of their roles.

@@ -227,6 +227,7 @@ impl WorkBudget {
     fn step(&mut self, steps: usize) -> Result<()> {
         self.steps = self.steps.saturating_add(steps);
         self.unclocked_steps = self.unclocked_steps.saturating_add(steps);
+        CLOCK_STEPS.note_if(|| self.unclocked_steps >= CLOCK_STEPS.get());
         if self.unclocked_steps >= CLOCK_STEPS.get() { self.check() } else { self.reserve(0) }
     }
 
@@ -239,7 +240,7 @@ impl WorkBudget {
                 self.short_deadline = Some(ThreadTime::after(SHORT_TIME));
             }
             let is_over = self.short_deadline.is_some_and(ThreadTime::is_over);
-            return if is_over || self.steps > SHORT_STEPS.get() {
+            return if is_over || SHORT_STEPS.reached_if(self.steps > SHORT_STEPS.get()) {
                 Err(self.restart(0))
             } else {
                 Ok(())
@@ -289,7 +290,7 @@ impl WorkBudget {
         }
         let bytes = self.bytes().saturating_add(more);
         match self.long {
-            None if bytes <= SHORT_BYTES.get() => Ok(()),
+            None if !SHORT_BYTES.reached_if(bytes > SHORT_BYTES.get()) => Ok(()),
             _ if bytes > self.request_bytes() => Err(self.fail(too_large(self.request_bytes()))),
             None => Err(self.restart(bytes)),
             Some(_) if !self.finds_memory(bytes, more) => Err(self.fail(no_memory(bytes))),

@@ -32,7 +32,7 @@ pub(super) fn leave_runtime<T>(work: impl FnOnce() -> T) -> T {
 
 /// Runs work on this many bytes. If they are many, other connections do not wait for it.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    match (bytes >= LARGE_BYTES.get()).then(|| THREADS.try_acquire()) {
+    match LARGE_BYTES.reached_if(bytes >= LARGE_BYTES.get()).then(|| THREADS.try_acquire()) {
         Some(Ok(_thread)) => leave_runtime(work),
         _ => work(),
     }

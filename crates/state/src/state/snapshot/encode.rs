@@ -231,7 +231,7 @@ fn pack<'a, T: 'a>(
 
 /// The usual rule: a section ends with the item that crosses the limit.
 fn is_short<T>(section: &SectionWriter, _: &T) -> bool {
-    section.len() < SECTION_BYTES.get()
+    !SECTION_BYTES.reached_if(section.len() >= SECTION_BYTES.get())
 }
 
 /// The session table, in one or more sections: each session, followed by its outcomes.

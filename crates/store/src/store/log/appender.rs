@@ -21,6 +21,7 @@ use super::{
     segment::{self, END, HEADER_BYTES, Header, RECORD_BYTES},
     segments::{RecordPosition, Segment, Segments},
     spares::{SegmentFile, Spares},
+    types::MAX_SEGMENT_BYTES,
 };
 use crate::{
     store::files::{SyncTarget, Syncer},
@@ -94,6 +95,7 @@ impl Appender {
             tail.end.at + length + END.len() as u64 <= self.segment_bytes
                 || tail.end.at == HEADER_BYTES as u64
         };
+        MAX_SEGMENT_BYTES.note_if(|| self.tail.as_ref().is_some_and(|tail| !fits(tail)));
         let mut tail = match self.tail.take_if(|tail| fits(tail)) {
             Some(tail) => tail,
             None => self.begin(record.index)?,
@@ -104,7 +106,7 @@ impl Appender {
         tail.end = RecordPosition { index: record.index + 1, at: tail.end.at + length, sum };
         let full = tail.end.at - tail.written >= WRITE_AT.get() as u64;
         self.tail = Some(tail);
-        if full { self.write() } else { Ok(()) }
+        if WRITE_AT.reached_if(full) { self.write() } else { Ok(()) }
     }
 
     /// Begins a segment whose first entry is `first`.
@@ -204,6 +206,7 @@ impl Appender {
 impl WriteBuffer {
     fn add(&mut self, fields: &[u8], payload: &Bytes) {
         self.small.extend_from_slice(fields);
+        COPY_BELOW.note_if(|| payload.len() >= COPY_BELOW.get());
         if payload.len() < COPY_BELOW.get() {
             self.small.extend_from_slice(payload);
         } else {

@@ -9,7 +9,7 @@
 
 use std::{collections::VecDeque, io};
 
-use super::{Position, Record, VoteRecord};
+use super::{Position, Record, VoteRecord, types::TAIL_BYTES};
 
 /// The approximate overhead of an entry in memory and on disk, in bytes.
 const RECORD_OVERHEAD: usize = 64;
@@ -132,7 +132,7 @@ impl Memory {
     }
 
     fn evict(&mut self) {
-        while self.tail_bytes > self.tail_cap
+        while TAIL_BYTES.reached_if(self.tail_bytes > self.tail_cap)
             && self.tail.front().is_some_and(|r| r.index < self.written)
         {
             self.pop_front();

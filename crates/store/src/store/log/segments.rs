@@ -55,6 +55,7 @@ impl Segment {
     /// Notes the place of a record, unless the last note is close enough.
     pub(super) fn note(&mut self, place: RecordPosition) {
         if self.notes.last().is_none_or(|last| place.at >= last.at + NOTE_EVERY.get() as u64) {
+            NOTE_EVERY.note_if(|| !self.notes.is_empty());
             self.notes.push(place);
         }
     }
@@ -177,6 +178,7 @@ impl Cursor {
             if left < count as u64 {
                 return Ok(None);
             }
+            CHUNK.note_if(|| !self.ahead.is_empty());
             let mut chunk = vec![0; count.max(CHUNK.get().min(left as usize))];
             self.file.read_exact_at(&mut chunk, self.place.at)?;
             self.ahead = chunk.into();

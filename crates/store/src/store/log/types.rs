@@ -140,9 +140,9 @@ impl LogOptions {
 const MIN_SEGMENT_BYTES: u64 = 1 << 20;
 threshold! {
     /// The default size of a segment on large disks, in bytes. Each segment is an open file.
-    const MAX_SEGMENT_BYTES = 16 << 20, at least 32 * 1024;
+    pub(super) const MAX_SEGMENT_BYTES = 16 << 20, at least 32 * 1024;
     /// The default of [`LogOptions::tail_bytes`].
-    const TAIL_BYTES = 16 << 20, at least 0;
+    pub(super) const TAIL_BYTES = 16 << 20, at least 0;
 }
 
 impl LogOptions {

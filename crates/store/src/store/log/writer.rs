@@ -184,6 +184,10 @@ impl Writer {
         if self.last.is_none_or(|last| last.index < upto.index) {
             self.last = Some(upto);
         }
+        debug_assert!(
+            self.shared.marker.record().first > upto.index,
+            "the mark covers {upto:?}, which is purged"
+        );
         self.appender.purge(upto.index + 1);
         Ok(())
     }
@@ -223,6 +227,7 @@ impl Writer {
         // `fail` must find the callback if this sync fails.
         self.next = Some(done);
         self.sync()?;
+        debug_assert!(self.pending.is_empty(), "an operation overtakes an earlier callback");
         self.pending.extend(self.next.take());
         Ok(())
     }

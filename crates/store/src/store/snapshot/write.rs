@@ -71,7 +71,7 @@ impl SnapshotWriter {
                 format!("a section has {} bytes; the limit is {MAX_SECTION_BYTES}", section.len());
             return Err(StoreError::TooLarge(text));
         }
-        if self.gathered.len() + 4 + section.len() > BLOCK_TARGET.get() {
+        if BLOCK_TARGET.reached_if(self.gathered.len() + 4 + section.len() > BLOCK_TARGET.get()) {
             self.flush_block()?;
         }
         self.gathered.extend_from_slice(&(section.len() as u32).to_be_bytes());

@@ -63,7 +63,8 @@ impl BatchQueue {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() >= MAX_COMMANDS.get() || self.bytes >= MANY_BYTES.get()
+        MAX_COMMANDS.reached_if(self.waiting.len() >= MAX_COMMANDS.get())
+            || MANY_BYTES.reached_if(self.bytes >= MANY_BYTES.get())
     }
 
     /// Whether its commands go to the leader. Otherwise they are only held.
@@ -72,7 +73,7 @@ impl BatchQueue {
     }
 
     pub(crate) fn may_hold(&self) -> bool {
-        self.waiting.len() < MAX_HELD.get() && !self.is_full()
+        !MAX_HELD.reached_if(self.waiting.len() >= MAX_HELD.get()) && !self.is_full()
     }
 
     /// Adds a command for the leader.
