@@ -11,7 +11,7 @@ use crate::{
     shards::support::endure,
 };
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// Nothing passes between the node and its peers. Clients still reach it.
     Isolate,

@@ -8,12 +8,12 @@ use std::{
 
 use futures::future::select_all;
 use larder::proto::{Unary, v1 as pb};
-use rand::{random, random_range};
+use rand::{RngExt, random, random_range};
 use tokio::time::timeout;
 
-use super::{BALLAST, pick, roles};
+use super::{BALLAST, pick, plan::Plan, roles};
 use crate::{
-    harness::{Failure, Installation, PATIENCE, Rpc, content, converges, only, within},
+    harness::{Failure, Installation, PATIENCE, Rpc, converges, only, within},
     shards::{
         resp::{Redis, Reply},
         support::*,
@@ -24,7 +24,7 @@ use crate::{
 pub const FULL: &str = "full";
 pub const ATTEMPT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judge {
     /// A term has one leader, and equal applied indexes have equal states.
     Replication,
@@ -42,10 +42,14 @@ pub enum Judge {
     Drop,
     /// A role has its permissions, and no others.
     Roles,
+    /// Once one way of reading has missed a key that expires, no way finds it.
+    Expiry,
+    /// Each database notifies its subscribers, at least when there is no fault.
+    Notifications,
 }
 
 impl Judge {
-    /// All that need no credentials.
+    /// Those of which a plan draws a subset. It adds the others one by one.
     pub const ALL: [Self; 7] = [
         Self::Replication,
         Self::FreshReads,
@@ -66,6 +70,9 @@ pub struct Judges {
     clients: Vec<Rpc>,
     redis_sockets: Vec<String>,
     shards: u32,
+    databases: u32,
+    /// The database whose notification is due.
+    notifying: Cell<u32>,
     /// The incarnation of the leader, by shard and term.
     leaders: RefCell<BTreeMap<(u32, u64), String>>,
     /// By shard and applied index.
@@ -74,12 +81,14 @@ pub struct Judges {
 }
 
 impl Judges {
-    pub fn new(all: &Installation, chosen: &[Judge]) -> Self {
+    pub fn new(all: &Installation, plan: &Plan) -> Self {
         Self {
-            chosen: chosen.iter().map(|judge| (*judge, Cell::new(0))).collect(),
+            chosen: plan.judges.iter().map(|judge| (*judge, Cell::new(0))).collect(),
             clients: all.nodes().map(only).collect(),
             redis_sockets: all.nodes().map(|node| node.socket(3)).collect(),
             shards: all.shards.len() as u32,
+            databases: plan.databases,
+            notifying: Cell::new(0),
             leaders: RefCell::default(),
             hashes: RefCell::default(),
             last_failure: RefCell::default(),
@@ -117,11 +126,16 @@ impl Judges {
             Judge::LocalReads => self.local_read().await,
             Judge::Watch => timeout(5 * ATTEMPT, self.watch()).await.ok()?,
             Judge::Eviction => {
-                let value = content(random(), 60_000);
+                // Noise, so that snapshots are as large as the data.
+                let mut noise = vec![0_u8; 60_000];
+                rand::rng().fill(&mut noise[..]);
+                let value = noise.into();
                 let request = pb::SetRequest { value, ..set(FULL, random::<u8>(), "") };
                 self.send(request).await.ok().map(|_| Ok(()))
             }
             Judge::Drop => self.drop_and_create().await,
+            Judge::Expiry => timeout(2 * ATTEMPT, self.expiry()).await.ok()?,
+            Judge::Notifications => timeout(2 * ATTEMPT, self.notification()).await.ok()?,
             Judge::Roles => match random_range(0..4) {
                 0 => roles::judge_protected_keys(self.client()).await,
                 1 => roles::judge_grpc(self.client()).await,
@@ -176,8 +190,15 @@ impl Judges {
     async fn atomic_reads(&self) -> Step {
         let mut writer = Redis::try_at(self.redis_socket(), "1").await?;
         let mut reader = Redis::try_at(self.redis_socket(), "1").await?;
-        let write = format!("MSET {{t}}a {0} {{t}}b {0}", random::<u32>());
+        let write_meanwhile = async {
+            for _ in 0..3 {
+                let write = format!("MSET {{t}}a {0} {{t}}b {0}", random::<u32>());
+                writer.try_ask(&write).await;
+            }
+        };
+        let long = format!("MGET {{t}}a {}{{t}}b", "absent ".repeat(random_range(0..40)));
         let read = pick(&[
+            long.as_str(),
             "MGET {t}a counter fresh {t}b",
             "MULTI\nGET {t}a\nLRANGE {t}list 0 -1\nGET {t}b\nEXEC",
             "EVAL \"return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}\" 2 {t}a {t}b",
@@ -191,7 +212,49 @@ impl Judges {
             }
             Some(Ok(()))
         };
-        tokio::join!(writer.try_ask(&write), read_meanwhile).1
+        tokio::join!(write_meanwhile, read_meanwhile).1
+    }
+
+    async fn expiry(&self) -> Step {
+        let mut redis = Redis::try_at(self.redis_socket(), "1").await?;
+        let (key, ttl_ms) = (format!("expiring-{}", random::<u32>()), random_range(20..200_u64));
+        let written = redis.try_ask(&format!("SET {key} 1 PX {ttl_ms}")).await?;
+        (written == "OK").then_some(())?;
+        endure(Duration::from_millis(ttl_ms - 20)).await;
+        let reads = [
+            format!("GET {key}"),
+            format!("EXISTS {key}"),
+            format!("MULTI\nGET {key}\nEXEC"),
+            format!("EVAL \"return redis.call('GET', KEYS[1])\" 1 {key}"),
+            format!("EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 {key}"),
+        ];
+        let mut misses = Vec::new();
+        while misses.len() < 3 {
+            let read = &reads[random_range(0..reads.len())];
+            match redis.try_ask(read).await?.trim_matches(['[', ']']) {
+                "nil" | "0" => misses.push(read),
+                "1" if misses.is_empty() => endure(Duration::from_millis(10)).await,
+                "1" => return Some(Err(format!("{read:?} finds a key that {misses:?} missed"))),
+                _ => return None,
+            }
+        }
+        Some(Ok(()))
+    }
+
+    /// Faults may delay a notification. So the steps stay with a database until it has sent one,
+    /// and [`Self::more`] fails if it never does.
+    async fn notification(&self) -> Step {
+        let database = self.notifying.get().to_string();
+        let mut subscriber = Redis::try_at(self.redis_socket(), "0").await?;
+        let mut writer = Redis::try_at(self.redis_socket(), &database).await?;
+        let channel = format!("__keyspace@{database}__:notified");
+        let subscribed = subscriber.try_ask(&format!("SUBSCRIBE {channel}")).await?;
+        subscribed.starts_with("[subscribe").then_some(())?;
+        (writer.try_ask("SET notified 1").await? == "OK").then_some(())?;
+        let message = subscriber.read().await?.to_string();
+        message.starts_with(&format!("[message {channel} ")).then_some(())?;
+        self.notifying.set(random_range(0..self.databases));
+        Some(Ok(()))
     }
 
     async fn local_read(&self) -> Step {

@@ -4,6 +4,8 @@
 //!
 //! `kernel/` makes the run deterministic, including all random numbers here.
 
+#[cfg(debug_assertions)]
+mod bugs;
 mod burst;
 mod faults;
 mod judges;
@@ -44,7 +46,7 @@ fn known_events() -> String {
     let faults = Fault::ALL.iter().map(|fault| format!("{fault:?}"));
     let operations = Operation::OF_CLUSTERS.iter().chain(&Operation::OF_SHARDS);
     let names: Vec<_> = faults.chain(operations.map(|one| format!("{one:?}"))).collect();
-    format!("{} Recover DropSpread", names.join(" "))
+    format!("{} Recover DropSpread SlowReturn", names.join(" "))
 }
 
 async fn round(rig: &mut Rig, plan: &Plan) {
@@ -81,6 +83,11 @@ async fn a_random_run() {
     let plan = Plan::random();
     report(format!("the plan is {plan:?}"));
     report(format!("the known events are {}", known_events()));
+    if std::env::var_os("SIM_ONLY_PLAN").is_some() {
+        #[cfg(debug_assertions)]
+        bugs::report_for(&plan);
+        return;
+    }
     let mut rig = Rig::start(&plan, seed).await;
     fill(&rig.all.at(0), "", BALLAST).await;
     let ballast = dump(&rig.all.at(0), "").await;
@@ -90,7 +97,7 @@ async fn a_random_run() {
     let clients = Clients::start(&rig.all, &["1"], &plan.clients, seed).await;
     let promises = plan.promises.then(|| Promises::start(&rig.all, seed));
     let mut witnesses = plan.witnesses.then(|| Witnesses::start(&rig.all, BALLAST, seed));
-    let judges = Judges::new(&rig.all, &plan.judges);
+    let judges = Judges::new(&rig.all, &plan);
     let rounds = async {
         clients.more("before the faults").await;
         for _ in 0..ROUNDS {

@@ -15,7 +15,7 @@ use crate::{
     shards::support::{A_WHILE, endure},
 };
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     TransferLeader,
     /// SIGTERM. The node starts again at the end of the round.

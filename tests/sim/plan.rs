@@ -20,9 +20,9 @@ pub struct Plan {
     pub round_trip_ms: u64,
     /// The most that a node's clock drifts, in parts per million.
     pub drift_ppm: i32,
-    read_leases: bool,
+    pub read_leases: bool,
     short_timeouts: bool,
-    threshold_seed: Option<u32>,
+    pub threshold_seed: Option<u32>,
     /// The factor by which clients are slower than in the tests of real processes.
     pub slowdown: u64,
     pub clients: Vec<Kind>,
@@ -37,6 +37,10 @@ pub struct Plan {
     pub recoveries: bool,
     /// Whether each round drops a spread keyspace.
     pub spread_drops: bool,
+    /// Whether a node that is down at the end of a round returns behind slow links.
+    pub slow_returns: bool,
+    /// The number of Redis databases.
+    pub databases: u32,
 }
 
 /// With few kinds in a run, each strikes repeatedly, and in combination with each other one.
@@ -74,10 +78,16 @@ impl Plan {
             roles: random_ratio(1, 3),
             recoveries: random_ratio(1, 3),
             spread_drops: count > 1 && random_ratio(1, 3),
+            slow_returns: random_ratio(1, 4),
+            // With several shards, each database costs calls between them.
+            databases: if count == 1 { pick(&[3, 3, 100]) } else { 3 },
         };
         plan.judges.extend(plan.roles.then_some(Judge::Roles));
         // A drop matters most when a shard serves its clients, but does not hear the others.
         plan.faults.extend(plan.spread_drops.then_some(Fault::DegradeShardLinks));
+        // New choices come last, so that the seeds of `check` keep their plans.
+        plan.judges.extend(random_ratio(1, 3).then_some(Judge::Expiry));
+        plan.judges.extend(random_ratio(1, 3).then_some(Judge::Notifications));
         plan
     }
 

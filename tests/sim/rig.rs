@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use larder::proto::v1::{self as pb, Role};
-use rand::{random_range, random_ratio};
+use rand::{random_range, random_ratio, seq::IteratorRandom};
 use tokio::{task::JoinSet, time::timeout};
 
-use super::{burst, judges::FULL, plan::Plan, recovery::Recovery, roles};
+use super::{burst, judges::FULL, plan::Plan, recovery::Recovery, report, roles};
 use crate::{
     harness::{
         Installation, PATIENCE, converges,
@@ -18,6 +18,8 @@ use crate::{
 };
 
 pub const READ_REPLICA: &str = "--read-replica";
+/// What a leader with debug assertions logs if a member needs a second snapshot without a reason.
+const EARLY_PURGE: &str = "the entries after a snapshot were purged during its transfer";
 
 pub struct Rig {
     pub all: Installation,
@@ -36,6 +38,7 @@ pub struct Rig {
     degraded: BTreeSet<usize>,
     /// The recovery with which this round has begun.
     pub recovery: Option<Recovery>,
+    slow_returns: bool,
 }
 
 impl Rig {
@@ -73,12 +76,17 @@ impl Rig {
             terminated: BTreeSet::new(),
             degraded: BTreeSet::new(),
             recovery: None,
+            slow_returns: false,
         };
         rig.configure();
         rig.heal().await;
         for name in ["1", "2", FULL] {
             rig.all.create(name, random_range(0..sizes.len() as u32)).await;
         }
+        for database in 3..plan.databases {
+            rig.all.create(&database.to_string(), 0).await;
+        }
+        rig.slow_returns = plan.slow_returns;
         rig.all.at(0).call(random_cap()).await.unwrap();
         if plan.roles {
             roles::write_protected_keys(&rig.all.at(0)).await;
@@ -163,7 +171,12 @@ impl Rig {
         for (shard, node) in std::mem::take(&mut self.terminated) {
             self.all.shards[shard].nodes[node].exit(PATIENCE).await;
         }
+        let slow = self.slow_down_a_return();
         self.all.shards.iter_mut().for_each(|cluster| cluster.start_all());
+        if let Some(shard) = slow {
+            endure(Duration::from_millis(random_range(0..15_000))).await;
+            self.networks[shard].heal();
+        }
         if let Some(recovery) = self.recovery.take() {
             // The nodes that have just started meet both clusters.
             endure(Duration::from_millis(random_range(0..4000))).await;
@@ -193,6 +206,29 @@ impl Rig {
         }
         std::mem::take(&mut self.requests).join_all().await;
         self.degraded.clear();
+        self.assert_no_early_purge();
+    }
+
+    /// Slows the links to a node that is down, if the plan says so. Returns its shard.
+    fn slow_down_a_return(&self) -> Option<usize> {
+        (self.slow_returns && self.recovery.is_none()).then_some(())?;
+        let shards = &self.all.shards;
+        let (shard, node) = (0..shards.len())
+            .flat_map(|shard| (0..shards[shard].nodes.len()).map(move |node| (shard, node)))
+            .filter(|&(shard, node)| !shards[shard].nodes[node].runs())
+            .filter(|&(shard, node)| self.voters[shard] != [node])
+            .choose(&mut rand::rng())?;
+        report(format!("SlowReturn of node {node} of shard {shard}"));
+        self.networks[shard].set_incoming(node, Way::Slow);
+        Some(shard)
+    }
+
+    /// No disk is short here, so a leader must keep the entries that follow a snapshot in transfer.
+    fn assert_no_early_purge(&self) {
+        for node in self.all.nodes() {
+            let is_early = text(&fs::read(&node.log).unwrap()).contains(EARLY_PURGE);
+            assert!(!is_early, "{EARLY_PURGE}: see {}", node.log.display());
+        }
     }
 
     /// Every move must end, and leave its keyspace with one owner.

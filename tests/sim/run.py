@@ -13,6 +13,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import slow_paths
+from find import find_bugs
 from simulator import RANDOM_TEST, Case, Outcome, Simulator, cargo
 
 # A line of tests/sim/mod.rs that names a fault or an operation.
@@ -21,6 +23,8 @@ EVENT = re.compile(r"^ *[\d.]+ s: ([A-Z]\w+)", re.MULTILINE)
 KNOWN_EVENTS = re.compile(r"s: the known events are (.*)")
 THREE_NODES = "shards: [Shard { voters: 3, replicas: 0 }]"
 SKIPPED = 77
+# The default of --count with --find.
+RUNS_PER_BUG = 40
 
 
 def parse() -> argparse.Namespace:
@@ -28,20 +32,37 @@ def parse() -> argparse.Namespace:
     add = parser.add_argument
     add("--seed", type=int, nargs="+", default=[random.randrange(10**9)], help="default: random")
     length = parser.add_mutually_exclusive_group().add_argument
-    length("--count", type=int, default=1, help="the number of consecutive seeds from each --seed")
+    length(
+        "--count",
+        type=int,
+        help="the number of consecutive seeds from each --seed (default: 1); "
+        f"with --find, the most runs for each bug (default: {RUNS_PER_BUG})",
+    )
     length(
         "--hours",
         type=float,
         help="run consecutive seeds for this simulated time, or until one fails; "
-        "fail if a fault or an operation never occurred",
+        "fail if a fault, an operation or a slow path never occurred",
     )
     add("--twice", action="store_true", help="run each seed twice, and compare the traces")
     add("--test", metavar="REGEX", nargs="+", help="run the tests of tests/system.rs that begin so")
     nodes = parser.add_mutually_exclusive_group().add_argument
     nodes("--plant", metavar="BUG", default="", help="plant a bug of crates/base/src/planted.rs")
+    nodes(
+        "--find",
+        metavar="BUG",
+        nargs="*",
+        help="for each planted bug (default: all), run the seeds that can show it until one fails",
+    )
     nodes("--release", action="store_true", help="use a release build: faster, but no assertions")
     nodes("--binary", type=Path, help="use this dynamically linked release build")
     options = parser.parse_args()
+    if options.count is None:
+        options.count = 1 if options.find is None else RUNS_PER_BUG
+    if options.find is not None and (
+        len(options.seed) > 1 or options.hours or options.test or options.twice
+    ):
+        parser.error("--find takes one --seed, and no --hours, --test or --twice")
     if not all(0 <= seed < 2**32 for seed in options.seed) or options.count < 1:
         parser.error("--seed must be from 0 to 4294967295, and --count at least 1")
     if options.hours is not None and not (
@@ -114,7 +135,7 @@ def speed(runs: list[Outcome]) -> str:
     return f"{simulated:.0f} simulated seconds, at {simulated / real:.1f} times real time"
 
 
-def report(runs: list[Outcome], *, needs_all_events: bool) -> bool:
+def report(runs: list[Outcome], *, needs_all_events: bool, has_debug_nodes: bool = False) -> bool:
     """Prints the summary, and returns whether the runs have passed."""
     events = Counter(event for run in runs for event in EVENT.findall(run.output))
     if events:
@@ -126,6 +147,10 @@ def report(runs: list[Outcome], *, needs_all_events: bool) -> bool:
         known = KNOWN_EVENTS.findall(runs[0].output)[0].split()
         if absent := sorted(set(known) - set(events)):
             print(f"FAILED: these events never occurred: {', '.join(absent)}; raise --hours")
+            failed = 1
+    if has_debug_nodes and (needs_all_events or len(runs) > 1):
+        needs_all = needs_all_events and all(run.passed for run in runs)
+        if not slow_paths.report([run.reached for run in runs], needs_all=needs_all):
             failed = 1
     passed = sum(run.passed for run in runs)
     print(f"test result: {passed} passed; {failed} failed; {speed(runs)}")
@@ -139,14 +164,18 @@ def main() -> int:
         return SKIPPED
     release = ["build", "--release", "--package", "larder", "--bin", "larder"]
     simulator = Simulator(cargo("larder", *release) if options.release else options.binary)
+    is_debug = not (options.release or options.binary)
+    if options.find is not None:
+        return int(not find_bugs(simulator, options.find, options.seed[0], options.count))
     if options.hours:
-        return int(not report(run_for_hours(simulator, options), needs_all_events=True))
+        runs = run_for_hours(simulator, options)
+        return int(not report(runs, needs_all_events=True, has_debug_nodes=is_debug))
     tests = find_tests(simulator, options.test) if options.test else [RANDOM_TEST]
     seeds = [first + offset for first in options.seed for offset in range(options.count)]
     cases = [Case(seed, test, options.plant) for seed in seeds for test in tests]
     with ThreadPoolExecutor(simulator.cpus.qsize()) as pool:
         runs = list(pool.map(lambda one: run_case(simulator, one, options, len(cases) == 1), cases))
-    return int(not report(runs, needs_all_events=False))
+    return int(not report(runs, needs_all_events=False, has_debug_nodes=is_debug))
 
 
 if __name__ == "__main__":

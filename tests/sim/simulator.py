@@ -12,6 +12,8 @@ import zlib
 from dataclasses import dataclass
 from pathlib import Path
 
+import slow_paths
+
 KERNEL = Path("tests/sim/kernel")
 MACHINE = Path("tests/harness/machine.c")
 RANDOM_TEST = "sim::a_random_run"
@@ -25,6 +27,8 @@ class Case:
     seed: int
     test: str = RANDOM_TEST
     plant: str = ""
+    # The run ends once it has said which bugs its plan can show.
+    only_plan: bool = False
 
     def __str__(self) -> str:
         test = "" if self.test == RANDOM_TEST else f" --test {self.test}"
@@ -39,6 +43,7 @@ class Outcome:
     simulated_seconds: float
     real_seconds: float
     directory: Path
+    reached: set[str]
 
 
 def cargo(target: str, *arguments: str) -> Path:
@@ -102,6 +107,10 @@ class Simulator:
         # tmpfs lists a directory in the same order each time.
         directory = Path(tempfile.mkdtemp(prefix="larder-sim-", dir="/dev/shm"))
         variables = {"SIM_DIR": str(directory), "SIM_SEED": str(case.seed), "SIM_PLANT": case.plant}
+        reports = directory / "slow-paths"
+        variables["SIM_SLOW_PATHS"] = str(reports)
+        if case.only_plan:
+            variables["SIM_ONLY_PLAN"] = "1"
         # One thread runs at a time, and switches on one CPU cost least.
         cpu, begun, output = self.cpus.get(), time.monotonic(), ""
         command = ["taskset", "-c", cpu, self.launcher, self.library, self.tests, case.test]
@@ -119,7 +128,9 @@ class Simulator:
                     print(line, end="", flush=True)
         self.cpus.put(cpu)
         passed = process.returncode == 0 and "test result: ok. 1 passed" in output
+        reached = slow_paths.read(reports)
         if passed:
             shutil.rmtree(directory)
         seconds, trace = (SUMMARY.findall(output) or [("0", "")])[-1]
-        return Outcome(passed, output, trace, float(seconds), time.monotonic() - begun, directory)
+        took = time.monotonic() - begun
+        return Outcome(passed, output, trace, float(seconds), took, directory, reached)

@@ -1,0 +1,60 @@
+//! Which plans can show which planted bug. `tests/sim/run --find` skips the other seeds.
+
+use clap::ValueEnum;
+use larder::planted::Bug;
+
+use super::{faults::Fault, judges::Judge, operations::Operation, plan::Plan, report};
+
+/// Prints the names of all bugs, and of those that the plan can show. `find.py` reads them.
+pub fn report_for(plan: &Plan) {
+    let (mut known, mut suited) = (Vec::new(), Vec::new());
+    for &bug in Bug::value_variants() {
+        let Some(is_suited) = can_show(plan, bug) else { continue };
+        let name = bug.to_possible_value().unwrap().get_name().to_owned();
+        suited.extend(is_suited.then(|| name.clone()));
+        known.push(name);
+    }
+    report(format!("the known bugs are {}", known.join(" ")));
+    report(format!("the plan can show {}", suited.join(" ")));
+}
+
+/// Whether a run with this plan has a fair chance to show the bug. `None` if it is no bug.
+fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
+    let judges = |judge: Judge| plan.judges.contains(&judge);
+    let strikes = |faults: &[Fault]| faults.iter().any(|one| plan.faults.contains(one));
+    let does = |operation: Operation| plan.operations.contains(&operation);
+    let has_shards = plan.shards.len() > 1;
+    let has_followers = plan.shards.iter().any(|shard| shard.voters > 1);
+    let has_copies = plan.shards.iter().any(|shard| shard.voters + shard.replicas > 1);
+    let cuts_power = strikes(&[Fault::PowerCut, Fault::Blackout]);
+    let cuts_off = strikes(&[Fault::Isolate, Fault::Deafen, Fault::Mute, Fault::Pause]);
+    let wipes = has_copies && (strikes(&[Fault::Wipe]) || does(Operation::Leave));
+    let restarts = cuts_power || strikes(&[Fault::Kill, Fault::Crash]) || does(Operation::Restart);
+    // Only the writes of this judge fill the log.
+    let has_snapshots = judges(Judge::Eviction);
+    let splits_reads = judges(Judge::AtomicReads) && plan.threshold_seed.is_some();
+    Some(match bug {
+        Bug::LocalRead => has_followers && cuts_off && judges(Judge::FreshReads),
+        Bug::TornReads => splits_reads,
+        Bug::TornSlots => splits_reads && does(Operation::Spread),
+        Bug::AckBeforeSync => cuts_power,
+        Bug::IgnoredSyncError | Bug::TrustedPageCache => cuts_power && strikes(&[Fault::FailSyncs]),
+        Bug::SnapshotWithoutSessions => has_snapshots && (restarts || wipes),
+        Bug::LocalClock => has_copies,
+        Bug::LateWrites => {
+            let changes_leaders = cuts_off || does(Operation::TransferLeader);
+            has_followers && changes_leaders && (plan.promises || plan.witnesses)
+        }
+        Bug::FrozenWrites | Bug::OutcomesStay | Bug::IncompleteCopy => does(Operation::Move),
+        Bug::CommitBeforeHolders | Bug::UnappliedIgnored => {
+            has_followers && plan.read_leases && judges(Judge::FreshReads)
+        }
+        Bug::TwoClocks => judges(Judge::Expiry),
+        Bug::ReplacedReturns => has_shards && has_copies && plan.recoveries,
+        Bug::UnconfirmedDrop => plan.spread_drops,
+        Bug::FewNotified => plan.databases > 64 && judges(Judge::Notifications),
+        Bug::EmptyLocalReads => judges(Judge::LocalReads) && wipes,
+        Bug::EarlyPurge => has_snapshots && wipes && plan.slow_returns,
+        Bug::NextLevel => return None,
+    })
+}
