@@ -36,7 +36,6 @@ async fn rapid_resets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the long run has it"]
 async fn endless_headers() {
     let first = frame(HEADERS, 0, 1, &fields(GET));
     let more = frame(CONTINUATION, 0, 1, &field("name", &"x".repeat(100)).repeat(100));
@@ -55,7 +54,6 @@ async fn endless_headers() {
 
 /// Each kind of frame is valid on the open stream 1, or on the connection.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the long run has it"]
 async fn floods() {
     let bursts = [
         frame(PING, 0, 0, &[0; 8]),
@@ -101,7 +99,6 @@ async fn huge_metadata() {
 
 /// Streams that end in every state, and connections that end in the middle of a frame.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the long run has it"]
 async fn half_closed() {
     let (open, complete) = (begin(1, GET), call(1, GET, &get("key")));
     let message = enveloped(&get("key"));

@@ -109,7 +109,6 @@ async fn silent_sockets() {
 
 /// A hundred clients send one byte a second. They begin at different places of the same request.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the long run has it"]
 async fn slow_bytes() {
     let bytes = [preface(), call(1, GET, &get("key"))].concat();
     attack("slow_bytes", async |node| {
