@@ -7,6 +7,7 @@ use std::{
     sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
 };
 
+use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 
 use super::*;
@@ -59,7 +60,14 @@ impl Bed {
         }
     }
 
+    /// Waits for the lock of a closed database: its threads outlive it, unlike in a real restart.
     fn open(&self) -> History {
+        for database in fs::read_dir(self.dir().join("v1")).into_iter().flatten().flatten() {
+            if let Ok(file) = fs::File::open(database.path().join("db")) {
+                flock(&file, FlockOperation::LockExclusive).unwrap();
+                flock(&file, FlockOperation::Unlock).unwrap();
+            }
+        }
         History::open(self.options())
     }
 }
