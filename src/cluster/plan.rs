@@ -179,10 +179,16 @@ fn assert_invariants(input: &PlanInput, change: &Change) {
             matches!(change, Change::Voters { ids, .. } if ids == voters),
             "{change:?} overtakes a joint change"
         ),
-        Change::Add(newcomer) => debug_assert!(
-            !is_name_responsive(input, &newcomer.name),
-            "{change:?} takes the name of a responsive member"
-        ),
+        Change::Add(newcomer) => {
+            debug_assert!(
+                !is_name_responsive(input, &newcomer.name),
+                "{change:?} takes the name of a responsive member"
+            );
+            debug_assert!(
+                input.open || votes_in(input, voters, &newcomer.name),
+                "{change:?} precedes the activation, and replaces no founder"
+            );
+        }
         Change::Remove(id) => debug_assert!(!is_voter(input, *id), "{change:?} removes a voter"),
         Change::TransferLeader(name) => {
             debug_assert!(votes_in(input, voters, name), "{change:?} names no voter")
@@ -208,6 +214,15 @@ fn assert_invariants(input: &PlanInput, change: &Change) {
                 "{change:?} replaces a responsive incarnation"
             );
             debug_assert!(input.open || !keep_removed, "{change:?} precedes the activation");
+            let holds_entry = |id: &u64| input.members.get(id).is_some_and(|one| one.holds_entry);
+            debug_assert!(
+                input.open || ids.intersection(voters).all(holds_entry),
+                "{change:?} replaces a founder while another one may still give up"
+            );
+            debug_assert!(
+                ids.contains(&input.me) || !ids.intersection(voters).any(responds),
+                "{change:?} takes the leader's vote although another voter can lead"
+            );
         }
     }
 }

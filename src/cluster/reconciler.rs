@@ -241,6 +241,7 @@ impl Reconciler {
         });
         let members: Vec<_> = members.collect();
         let next = upgrade::next(self.node.state().read().feature_level(), &members);
+        debug_assert_eq!(leader_term.term, view.term, "an upgrade counts time of an earlier term");
         let is_over = leader_term.upgrade.is_over(&next, self.options.upgrade_hold);
         let is_asked =
             |pending: &mut PendingRequest| pending.request == MembershipRequest::FinishUpgrade;
@@ -285,6 +286,20 @@ impl Reconciler {
             && !self.record_bootstrap_before(newcomer).await
         {
             return;
+        }
+        debug_assert!(
+            self.leader_term.as_ref().is_some_and(|leader_term| {
+                leader_term.term == view.term && leader_term.since.elapsed() >= self.election()
+            }),
+            "{change:?} comes before the new leader knows which members are responsive"
+        );
+        if let Change::Add(newcomer) = &change {
+            debug_assert!(
+                self.replicas.kubernetes().is_none()
+                    || self.options.seeds.contains(&newcomer.name)
+                    || self.leader_term.as_ref().is_some_and(|term| term.record_exists),
+                "{change:?} precedes the bootstrap record"
+            );
         }
         tracing::info!(?change, "membership");
         let doing = async {

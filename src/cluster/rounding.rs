@@ -66,6 +66,28 @@ impl RoundingBaseline {
             usable == 0 || usable != present || operations.is_empty(),
             "a cap changes while the usable memory stays the same"
         );
+        debug_assert_eq!(
+            usable_after(machine, &operations),
+            Some(usable),
+            "the budget less all surcharges differs from the usable memory"
+        );
         operations
     }
+}
+
+/// The budget less all surcharges, once these operations are applied.
+fn usable_after(machine: &Machine, operations: &[Operation]) -> Option<u64> {
+    let mut budget = machine.limits().budget;
+    let mut surcharges: BTreeMap<u32, u64> =
+        machine.roundings().iter().map(|now| (now.keyspace, now.surcharge)).collect();
+    for operation in operations {
+        match operation {
+            Operation::SetBudget(bytes) => budget = *bytes,
+            Operation::SetSurcharge { keyspace, bytes } => {
+                surcharges.insert(*keyspace, *bytes);
+            }
+            _ => {}
+        }
+    }
+    budget.checked_sub(surcharges.values().sum::<u64>())
 }

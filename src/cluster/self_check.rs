@@ -174,6 +174,18 @@ pub async fn run(
                 || node.log().last().is_some()
                 || node.state().read().last_applied().is_some();
             if let Some(verdict) = evaluate(&LocalState { cluster, holds_anything }, &answers) {
+                debug_assert!(
+                    verdict != Verdict::Retired
+                        || answers
+                            .values()
+                            .flatten()
+                            .any(|answer| reports_retired(answer, cluster)),
+                    "the node accepts a retirement that no member of its cluster has reported"
+                );
+                debug_assert!(
+                    !(holds_anything && matches!(verdict, Verdict::ClusterGone { .. })),
+                    "a node that may have voted or holds an entry abandons its cluster"
+                );
                 return verdict;
             }
             let voters = || members.iter().filter(|member| member.voter);
@@ -190,6 +202,12 @@ pub async fn run(
         // Start the next round early if another part of the node expects new answers.
         drop(timeout(ROUND, node.self_check_requested()).await);
     }
+}
+
+/// Whether a member of this cluster says that the node was retired.
+fn reports_retired(answer: &HelloAnswer, ours: ClusterId) -> bool {
+    answer.refused == "RETIRED"
+        && matches!(answer.binding, Binding::Bound { cluster, .. } if cluster == ours)
 }
 
 async fn ask(peers: &Peers, names: Vec<String>) -> BTreeMap<String, Result<HelloAnswer, String>> {

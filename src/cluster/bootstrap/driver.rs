@@ -265,8 +265,16 @@ pub async fn watch_founder(
         if holds_data() {
             return FounderWatch::Settled;
         }
+        let (step, answers) = ask_round(&me, &config, peers, options).await;
         // Raft may have appended an entry while the questions were in flight.
-        if ask_round(&me, &config, peers, options).await.0 == Step::GiveUp && !holds_data() {
+        if step == Step::GiveUp && !holds_data() {
+            debug_assert!(
+                config
+                    .seeds
+                    .iter()
+                    .all(|seed| *seed == me.name || matches!(answers.get(seed), Some(Ok(_)))),
+                "a founder gives up while another one is silent"
+            );
             tracing::warn!(
                 name = me.name,
                 incarnation = %me.incarnation,
