@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use larder::proto::v1 as pb;
+use tonic::{Code, Status};
 
-use crate::harness::{Cluster, Options, eventually};
+use crate::harness::{Cluster, Options, PATIENCE, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_behind_the_purged_log_recovers_by_snapshot() {
@@ -54,6 +56,52 @@ async fn a_follower_behind_the_purged_log_recovers_by_snapshot() {
         read_all(&cluster, ordinal, round).await;
     }
     cluster.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_of_an_idle_keyspace_resumes_on_a_follower_that_recovered_by_snapshot() {
+    // With so little memory, the history has less than 1 MiB.
+    let args = ["--snapshot-log-bytes", "1Mi", "--memory-limit", "128Mi"].map(String::from).into();
+    let mut cluster = Cluster::start(&Options { args, ..Options::default() }).await;
+    let leader = cluster.leader().await;
+    let (client, behind) = (cluster.client(leader), (leader + 1) % 3);
+    let name = "idle".into();
+    let create = pb::CreateKeyspaceRequest { name, cap_bytes: 1 << 20, ..Default::default() };
+    client.keyspaces().create_keyspace(create).await.unwrap();
+    let idle = watch(&cluster, behind, "idle", None).await.unwrap();
+    let busy = watch(&cluster, behind, "default", None).await.unwrap();
+    cluster.nodes[behind].kill();
+    let at_kill = cluster.status(leader).await.unwrap().last_log_index;
+
+    eventually("the log below the follower's end to be purged", PATIENCE, async || {
+        for _ in 0..40 {
+            client.set("busy", vec![0_u8; 100_000]).await.map_err(|e| e.to_string())?;
+        }
+        let first = cluster.status(leader).await?.first_log_index;
+        (first > at_kill + 1).then_some(()).ok_or(format!("the log begins at {first}"))
+    })
+    .await;
+    cluster.nodes[behind].start();
+    cluster.nodes[behind].wait_ready(PATIENCE).await;
+    cluster.converged().await;
+
+    let ended = watch(&cluster, behind, "default", busy).await.unwrap_err();
+    assert_eq!(ended.code(), Code::OutOfRange, "{ended}");
+    watch(&cluster, behind, "idle", idle).await.unwrap();
+}
+
+/// The position in the first response of a watch.
+async fn watch(
+    cluster: &Cluster,
+    ordinal: usize,
+    keyspace: &str,
+    after: Option<pb::WatchPosition>,
+) -> Result<Option<pb::WatchPosition>, Status> {
+    let range = pb::WatchRange { keyspace: keyspace.into(), ..Default::default() };
+    let request = pb::WatchRequest { ranges: vec![range], after, ..Default::default() };
+    let client = cluster.client(ordinal);
+    let mut stream = client.cache().watch(request).await?.into_inner();
+    Ok(stream.message().await?.unwrap().position)
 }
 
 fn value(round: u32, i: u32) -> Bytes {

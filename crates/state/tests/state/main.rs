@@ -12,6 +12,7 @@ mod expiring_fields;
 mod flush;
 mod golden;
 mod hashes;
+mod idle_watches;
 mod joined;
 mod limits;
 mod model;
