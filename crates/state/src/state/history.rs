@@ -27,7 +27,7 @@ use super::{
     keyspace::{Keyspace, versioned},
     map::Record,
     partition,
-    trimmed::{TrimmedKey, TrimmedKeys},
+    trimmed::{Floors, TrimmedKey, TrimmedKeys},
 };
 
 /// Changes in a chunk. A chunk that a frozen copy shares is copied before it changes.
@@ -230,7 +230,9 @@ pub(super) struct History {
     bytes: u64,
     /// The position of the last change that is no longer here.
     floor: Position,
-    /// The keys of the last changes up to it.
+    /// The same for each keyspace.
+    floors: Floors,
+    /// The keys of the last changes up to the floor.
     trimmed: TrimmedKeys,
     /// The highest limit that the end of this entry can have, if it is known.
     most: Option<u64>,
@@ -250,7 +252,24 @@ impl Dismantle for Vec<Changes> {
 impl History {
     /// An empty history that begins after a position.
     pub(super) fn from(floor: Position) -> Self {
-        Self { floor, trimmed: TrimmedKeys::from(floor), ..Self::default() }
+        let mut history = Self { floor, ..Self::default() };
+        history.restore_floors(Floors::from(floor));
+        history
+    }
+
+    /// Takes the floors of a snapshot, which has no keys of dropped changes.
+    pub(super) fn restore_floors(&mut self, floors: Floors) {
+        self.trimmed = TrimmedKeys::from(floors.clone());
+        self.floors = floors;
+    }
+
+    /// Gives all keyspaces the floor of the history, which is the same on all nodes.
+    pub(super) fn reset_floors(&mut self) {
+        self.floors = Floors::from(self.floor);
+    }
+
+    pub(super) fn floors(&self) -> &Floors {
+        &self.floors
     }
 
     pub(super) fn trimmed(&self) -> &TrimmedKeys {
@@ -368,6 +387,7 @@ impl History {
             }
             if let Some(change @ &KeyChange { at, keyspace, .. }) = first.as_ref() {
                 self.floor = at;
+                self.floors.own.insert(keyspace, at);
                 self.trimmed.push(TrimmedKey { at, keyspace, key: change.key() });
             }
             self.removed(first);
@@ -387,6 +407,13 @@ impl History {
             self.bytes -= change.counted();
             self.len -= 1;
         }
+    }
+
+    /// Forgets the changes and the floor of a keyspace that was dropped or has left. If it returns,
+    /// its arrival ends the watches that have missed a change.
+    pub(super) fn forget_keyspace(&mut self, keyspace: u32) -> Vec<Changes> {
+        self.floors.own.remove(&keyspace);
+        self.forget(keyspace, PartitionSet::ALL)
     }
 
     /// Forgets the changes of a keyspace, or of some of its partitions, that were dropped or

@@ -4,7 +4,8 @@
 //! read it. With the keys alone, a watch of other keys can tell that it has missed nothing.
 //!
 //! # Invariants
-//! - This is not replicated state, and apply never depends on it. A snapshot does not have it.
+//! - Apply never depends on any of this.
+//! - The keys are not replicated state. A snapshot has only the [`Floors`].
 //! - All dropped changes of a keyspace after its [floor](TrimmedKeys::floor_of) are here.
 
 use std::{
@@ -20,6 +21,27 @@ const CHUNK_KEYS: usize = 512;
 const CHUNK_KEY_BYTES: usize = 16 * 1024;
 /// About 1 MiB in all.
 const MAX_CHUNKS: usize = 32;
+
+/// From this feature level on, the [`Floors`] are replicated state.
+pub(super) const FLOORS_LEVEL: u32 = 5;
+
+/// For each keyspace, the position after which the history has dropped none of its changes.
+///
+/// The keys cannot tell that a keyspace was idle: a TTL that was set and removed leaves no trace.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Floors {
+    /// By keyspace, the last dropped change. All are after `others`.
+    pub(super) own: BTreeMap<u32, Position>,
+    /// The floor of all other keyspaces.
+    pub(super) others: Position,
+}
+
+impl Floors {
+    /// The same floor for all keyspaces.
+    pub(super) fn from(floor: Position) -> Self {
+        Self { own: BTreeMap::new(), others: floor }
+    }
+}
 
 /// A change without its values.
 pub(super) struct TrimmedKey<'a> {
@@ -59,9 +81,9 @@ pub(super) struct TrimmedKeys {
 }
 
 impl TrimmedKeys {
-    /// Knows nothing about the changes up to a position.
-    pub(super) fn from(floor: Position) -> Self {
-        Self { floor, ..Self::default() }
+    /// Knows nothing about the changes up to these floors.
+    pub(super) fn from(floors: Floors) -> Self {
+        Self { floors: floors.own, floor: floors.others, ..Self::default() }
     }
 
     pub(super) fn push(&mut self, TrimmedKey { at, keyspace, key }: TrimmedKey<'_>) {

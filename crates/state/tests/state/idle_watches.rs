@@ -6,7 +6,10 @@ use larder_state::state::{
     TtlChange, WatchedRange,
 };
 
-use crate::support::{apply, apply_commands, open_machine, restore, sections, set, stamp};
+use crate::{
+    golden::assert_golden,
+    support::{apply, apply_commands, open_machine, restore, sections, set, stamp},
+};
 
 const BUSY: u32 = 0;
 const IDLE: u32 = 1;
@@ -127,4 +130,13 @@ fn nodes_agree_after_an_upgrade_whichever_snapshots_they_have_loaded() {
     assert_eq!(sections(&follower), sections(&leader));
     let follower = restored(&follower);
     assert_eq!((watch(&follower, IDLE, 0), watch(&follower, IDLE, seen)), (None, Some(vec![])));
+}
+
+#[test]
+fn version_1_of_the_floors_is_written_and_read() {
+    let mut machine = two_keyspaces(5);
+    write(&mut machine, IDLE, set("key", "1"));
+    trim(&mut machine);
+    let floors = sections(&restored(&machine)).into_iter().nth_back(1).unwrap();
+    assert_golden(vec![("section-floors".into(), floors)], include_str!("golden/floors-v1.txt"));
 }

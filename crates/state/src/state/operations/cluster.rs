@@ -12,6 +12,7 @@ use crate::{
         },
         highest_level,
         operation::row,
+        trimmed::FLOORS_LEVEL,
     },
 };
 
@@ -163,6 +164,10 @@ impl<'a> Alone<'a> for row::RaiseLevel<'a> {
         let (Context { machine, hash, .. }, level) = (context, *self.level);
         if level > machine.feature_level {
             assert!(level <= highest_level(), "feature level {level} is newer than this release");
+            // Below that level, the floors depend on the snapshot that a node has loaded.
+            if machine.feature_level < FLOORS_LEVEL {
+                machine.history.reset_floors();
+            }
             machine.feature_level = level;
             machine.keyspaces.values_mut().for_each(|keyspace| keyspace.feature_level = level);
             machine.follow_table();

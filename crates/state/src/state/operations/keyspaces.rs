@@ -164,7 +164,7 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
         let Context { machine, keyspace: id, hash, .. } = context;
         let keyspace = machine.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
         keyspace.ok_or(Rejection::NoKeyspace)?.dropped = true;
-        let changes = machine.history.forget(id, PartitionSet::ALL);
+        let changes = machine.history.forget_keyspace(id);
         machine.garbage.add(0, changes);
         hash.keyspace(id, b"dropped");
         machine.note_drop(id, hash);

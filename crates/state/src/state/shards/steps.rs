@@ -398,7 +398,7 @@ impl Machine {
         gone.clear();
         self.released += gone.take_released();
         self.garbage.append(gone.take_garbage());
-        self.garbage.add(0, self.history.forget(id, PartitionSet::ALL));
+        self.garbage.add(0, self.history.forget_keyspace(id));
         self.claims.forget(id, PartitionSet::ALL);
     }
 

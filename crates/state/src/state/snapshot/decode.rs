@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use super::{
-    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
-    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION,
-    IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME,
-    POSITION, RETIRED, SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, VERSION, WATCH,
+    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS, GHOST, GROUP,
+    HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER,
+    IN_PARTITION, IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT,
+    OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, VERSION,
+    WATCH,
     section::{Section, chain},
 };
 use crate::{
@@ -28,6 +29,7 @@ use crate::{
         partition,
         sessions::{MAX_CLOSED, Session},
         surcharge::SURCHARGE_LEVEL,
+        trimmed::{FLOORS_LEVEL, Floors},
         validate_keyspace_name,
     },
     time::UnixMillis,
@@ -132,10 +134,10 @@ impl SnapshotDecoder {
         if self.last == END || (self.last == 0 && kind != HEADER) {
             return Err(SnapshotError::Order { kind, after: self.last });
         }
-        let known = version == VERSION && matches!(kind, HEADER..=SHARDS | END);
+        let known = version == VERSION && matches!(kind, HEADER..=FLOORS | END);
         if known {
             self.check_order(kind)?;
-            if !(self.skips_data && (SESSIONS..=STAGED).contains(&kind)) {
+            if !(self.skips_data && matches!(kind, SESSIONS..=STAGED | FLOORS)) {
                 let mut reader = Reader::new(name(kind), payload);
                 self.take_known(kind, &mut reader)?;
                 reader.finish().map_err(|error| self.unreadable(error))?;
@@ -153,7 +155,8 @@ impl SnapshotDecoder {
     /// after the changes may be missing.
     fn check_order(&self, kind: u16) -> Result<(), SnapshotError> {
         let follows = match kind {
-            END => (WATCH..=SHARDS).contains(&self.last),
+            END => (WATCH..=FLOORS).contains(&self.last),
+            FLOORS => (WATCH..=SHARDS).contains(&self.last),
             SHARDS | STAGED => (WATCH..=STAGED).contains(&self.last),
             ELEMENTS => (WATCH..=ELEMENTS).contains(&self.last),
             CLAIMS => (WATCH..=CLAIMS).contains(&self.last),
@@ -226,6 +229,7 @@ impl SnapshotDecoder {
             CLAIMS => self.take_claims(reader)?,
             STAGED => take_staged(machine, reader)?,
             SHARDS => take_shards(machine, reader)?,
+            FLOORS => take_floors(machine, reader)?,
             WATCH => self.take_changes(reader)?,
             ENTRIES => self.take_entries(reader)?,
             ELEMENTS => self.take_elements(reader)?,
@@ -473,6 +477,28 @@ fn take_shards(machine: &mut Machine, reader: &mut Reader) -> Result<(), DecodeE
     Ok(())
 }
 
+fn take_floors(machine: &mut Machine, reader: &mut Reader) -> Result<(), DecodeError> {
+    if machine.feature_level < FLOORS_LEVEL {
+        return Err(reader.inconsistent("it needs a higher feature level"));
+    }
+    let (mut floors, last) = (Floors::from(take_change_position(reader)?), machine.history.floor());
+    if floors.others >= last {
+        return Err(reader.inconsistent("the history has dropped no later change"));
+    }
+    for _ in 0..reader.count(3)? {
+        let (id, floor) = (reader.varint_u32()?, take_change_position(reader)?);
+        if floors.own.last_key_value().is_some_and(|(before, _)| *before >= id) {
+            return Err(reader.inconsistent("its ids are not in ascending order"));
+        }
+        if floor <= floors.others || floor > last {
+            return Err(reader.inconsistent("a floor is not among the dropped changes"));
+        }
+        floors.own.insert(id, floor);
+    }
+    machine.history.restore_floors(floors);
+    Ok(())
+}
+
 /// The section's name in errors.
 fn name(kind: u16) -> &'static str {
     match kind {
@@ -488,6 +514,7 @@ fn name(kind: u16) -> &'static str {
         ELEMENTS => "elements section",
         STAGED => "staged operations section",
         SHARDS => "shards section",
+        FLOORS => "floors section",
         WATCH => "changes section",
         ENTRIES => "entries section",
         GHOST => "ghost section",

@@ -11,16 +11,17 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, GHOST, GROUP, HAD_VALUE,
-    HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER, IN_PARTITION,
-    IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME,
-    POSITION, RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION, WATCH,
+    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS, GHOST, GROUP,
+    HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER,
+    IN_PARTITION, IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT,
+    OUTCOME, POSITION, RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION,
+    WATCH,
     section::{SectionWriter, chain},
 };
 use crate::{
     planted::{self, Bug},
     state::{
-        LogPosition, Machine, PartitionSet, ValueType,
+        LogPosition, Machine, PartitionSet, Position, ValueType,
         codec::{encode_membership, encode_table, flag, put_boot, put_policy, wire::Writer},
         collections::Collections,
         ghost::Ghost,
@@ -29,6 +30,7 @@ use crate::{
         leases::Leases,
         map::{Record, pairs},
         sessions::Session,
+        trimmed::{FLOORS_LEVEL, Floors},
     },
 };
 
@@ -58,7 +60,7 @@ impl Sections {
             section
         });
         let (totals, shards) = ([machine.keys(), machine.bytes()], shards(&machine));
-        let (sessions, staged) = (sessions(&machine), staged(&machine));
+        let (sessions, staged, floors) = (sessions(&machine), staged(&machine), floors(&machine));
         let packs = machine.feature_level >= PACKED_LEVEL;
         let (mut of_entries, mut of_ghosts, mut of_elements) = (vec![], vec![], vec![]);
         for (id, mut keyspace) in machine.keyspaces {
@@ -80,7 +82,8 @@ impl Sections {
             .chain(claims(machine.claims))
             .chain(of_elements.into_iter().flatten())
             .chain(staged)
-            .chain(shards);
+            .chain(shards)
+            .chain(floors);
         Self { parts: Box::new(parts), totals, ended: false, written: 0, chain: 0 }
     }
 
@@ -277,13 +280,11 @@ fn changes(history: History) -> impl Iterator<Item = SectionWriter> {
     let floor = history.floor();
     let begin = move || {
         let mut section = SectionWriter::new(WATCH, VERSION, 256);
-        section.out.varint(floor.revision);
-        section.out.varint(floor.changes.into());
+        put_change_position(&mut section.out, floor);
         section
     };
     pack(history.into_changes(), true, begin, is_short, |out, change| {
-        out.varint(change.at.revision);
-        out.varint(change.at.changes.into());
+        put_change_position(out, change.at);
         out.varint(change.keyspace.into());
         let flags = change.before.as_ref().map_or(0, |old| HAD_VALUE | type_flags(old, true));
         out.u8(change.cause as u8 | flags << CAUSE_BITS);
@@ -296,6 +297,27 @@ fn changes(history: History) -> impl Iterator<Item = SectionWriter> {
             put_value(out, old, true);
         }
     })
+}
+
+/// The floors of the keyspaces, if they say more than the floor of the history.
+fn floors(machine: &Machine) -> Option<SectionWriter> {
+    let Floors { own, others } = machine.history.floors();
+    if machine.feature_level < FLOORS_LEVEL || *others == machine.history.floor() {
+        return None;
+    }
+    let mut section = SectionWriter::new(FLOORS, VERSION, 256);
+    put_change_position(&mut section.out, *others);
+    section.out.varint(own.len() as u64);
+    for (id, floor) in own {
+        section.out.varint((*id).into());
+        put_change_position(&mut section.out, *floor);
+    }
+    Some(section)
+}
+
+fn put_change_position(out: &mut Writer, position: Position) {
+    out.varint(position.revision);
+    out.varint(position.changes.into());
 }
 
 /// What a reader must know to read a record, whose elements may be written with it.

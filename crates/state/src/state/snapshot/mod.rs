@@ -22,6 +22,7 @@
 //! | 13 elements, none or many | keyspace, \[if it is divided: 0, or 1 + partition\], then to the end: order of the key, count, as many elements: \[score (8 bytes)\], `bytes`; orders ascending, and again if a collection goes on |
 //! | 14 staged operations, none or many | to the end: id of the transaction, deadline (signed), `bytes` of an operation; ids ascending |
 //! | 15 shards, only with a table | `bytes` of the table; count of closed sessions, their ids; for each keyspace of section 5: the revisions of its last change elsewhere, and of its arrival |
+//! | 16 floors, from feature level 5, unless all equal that of section 9 | floor of other keyspaces (revision, changes), count; by ascending keyspace: keyspace, its last dropped change (revision, changes) |
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
 //!
 //! The value of a collection is its summary, and section 13 has its elements. From feature level 4
@@ -79,6 +80,7 @@ const CLAIMS: u16 = 12;
 const ELEMENTS: u16 = 13;
 const STAGED: u16 = 14;
 const SHARDS: u16 = 15;
+const FLOORS: u16 = 16;
 const END: u16 = u16::MAX;
 
 const HAS_LAST_APPLIED: u8 = 1;
