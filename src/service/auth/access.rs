@@ -504,7 +504,12 @@ impl Access {
             let mut rules = self.rules.write();
             let rules = Arc::make_mut(&mut rules);
             change(rules);
-            (rules.renew(), rules.warnings())
+            let gone = rules.renew();
+            debug_assert!(
+                !gone.iter().any(CancellationToken::is_cancelled),
+                "the end of a proof is announced before the new rules are in force"
+            );
+            (gone, rules.warnings())
         };
         gone.iter().for_each(CancellationToken::cancel);
         let mut warned = self.warned.lock();

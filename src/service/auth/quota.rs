@@ -82,6 +82,7 @@ impl Held {
     }
 
     fn add(&mut self, number: u64, part: Share) {
+        debug_assert!(part.amount > 0, "an empty part leaves a zero in the sums");
         self.remove(number);
         *self.sums.entry(part.owner).or_default() += part.amount;
         self.parts.insert(number, part);

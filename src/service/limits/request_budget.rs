@@ -190,6 +190,10 @@ impl RequestBudget {
         bytes: usize,
         connection: &Arc<Connection>,
     ) -> Option<()> {
+        debug_assert!(
+            memory.as_ref().is_none_or(|memory| memory.overdraft.is_none()),
+            "the one request that can always finish waits for memory"
+        );
         let [share, node] = self.missing(memory.as_ref(), bytes, connection);
         let in_order = async {
             let share = acquire(share, Some(connection.address().ip()), connection).await?;

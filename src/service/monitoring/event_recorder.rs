@@ -128,6 +128,10 @@ impl Watched {
         } else if let Some(leader) = &now.leader {
             self.other_leader = Some(leader.name.clone());
         }
+        debug_assert!(
+            now.leads || kinds.iter().all(|kind| matches!(kind, Kind::LeadershipLost { .. })),
+            "a follower records what only the leader should: {kinds:?}"
+        );
         kinds
     }
 }

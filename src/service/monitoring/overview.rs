@@ -109,6 +109,10 @@ impl Overview {
                 self.ask(member, last.cloned().unwrap_or_default(), now)
             });
             known.answers = join_all(asked).await;
+            debug_assert!(
+                known.answers.iter().all(|member| member.figures.samples.len() <= MAX_SAMPLES),
+                "more than an hour of samples is kept"
+            );
             known.at = Some(Instant::now());
         }
         known.answers.iter().map(|member| member.since(after_ms)).collect()
@@ -145,6 +149,10 @@ impl Overview {
         if known.is_due() {
             let since = UnixMillis(now.0.saturating_sub(KEPT_MS));
             self.read_events(&mut known.answers, since).await;
+            debug_assert!(
+                known.answers.recent.events.len() <= MAX_EVENTS,
+                "too many events are kept"
+            );
             known.at = Some(Instant::now());
         }
         known.answers.recent.clone()

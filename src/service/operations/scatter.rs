@@ -98,6 +98,10 @@ struct Reads<'a> {
 
 impl<'a> Reads<'a> {
     fn new(keyspace: &'a KeyspaceName, consistency: Consistency, all: &'a [AtomicRead]) -> Self {
+        debug_assert!(
+            all.iter().all(|read| read.partitions().len() <= 1),
+            "a read of several partitions goes to the shard of only one"
+        );
         let places = all.iter().map(|read| read.partitions().first().unwrap_or(0));
         Self { keyspace, consistency, all, places: Places(places.collect()) }
     }

@@ -211,6 +211,11 @@ impl Shards {
         repeat: Repeat,
         ctx: Ctx,
     ) -> Result<(Bytes, Arc<Link>)> {
+        debug_assert!(
+            repeat == Repeat::Never
+                || !matches!(request, Request::RunOnLeader(_) | Request::RunChecked(_)),
+            "a transaction may be sent again although it had an effect"
+        );
         let deadline = Instant::now() + ctx.timeout;
         let (mut link, _) = self.best_link(shard)?;
         let step = step("another shard");

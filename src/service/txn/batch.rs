@@ -352,6 +352,10 @@ impl Frontend {
                 next.answer(Err(Error::NotLeader { leader: None }));
                 continue;
             }
+            debug_assert!(
+                !next.needs_quorum || matches!(consistency, Consistency::Linearizable),
+                "a transaction that needs a quorum runs on a copy that rests on the lease"
+            );
             let clock = optimistic.clock();
             let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, clock) {
                 Step::Done(answer) => Ok(answer),

@@ -322,6 +322,10 @@ impl WorkBudget {
         let needed = bytes.min(pool.largest_permit);
         let has = self.permit.as_ref().map_or(0, ResponsePermit::bytes);
         if has >= needed || pool.memory.resize(&mut self.permit, needed) {
+            debug_assert!(
+                self.covers(bytes) || !ResponsePermit::is_needed(needed),
+                "a request keeps {bytes} bytes without a permit for them"
+            );
             return Ok(());
         }
         Err(self.restart(bytes))
