@@ -282,6 +282,10 @@ impl Database {
         if self.generations.is_empty() {
             self.begin_generation()?;
         }
+        debug_assert!(
+            self.generations.len() <= GENERATIONS,
+            "the history keeps more generations than its space allows"
+        );
         let newest = self.generations.len() - 1;
         match guarded(|| self.generations[newest].db.insert(key, &value[..])) {
             Ok(_) => {}

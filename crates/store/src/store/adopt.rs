@@ -25,7 +25,8 @@ use std::{fs, path::Path, sync::mpsc};
 use uuid::Uuid;
 
 use super::{
-    Binding, ClusterId, Identity, Log, LogOptions, Position, SnapshotFile, Snapshots, VoteRecord,
+    Binding, ClusterId, Identity, IdentityFile, Log, LogOptions, Position, SnapshotFile, Snapshots,
+    VoteRecord,
     error::StoreError,
     files,
     layout::{self, Format, Stage},
@@ -80,6 +81,10 @@ pub(super) fn finish(dir: &Path, identity: &Identity) -> Result<(), StoreError> 
             "it adopts a state but belongs to no cluster",
         ));
     };
+    debug_assert!(
+        !IdentityFile::contradicts_adoption(dir, identity.incarnation),
+        "the log is erased, but a start would not complete the adoption"
+    );
     erase_log(dir)?;
     move_snapshot(dir)?;
     make_log(dir, identity, cluster)
@@ -134,7 +139,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::store::{IdentityFile, Record, SnapshotMeta, files, log::tests::copy_dir};
+    use crate::store::{Record, SnapshotMeta, files, log::tests::copy_dir};
 
     const OLD: Uuid = Uuid::from_u128(1);
     const NEW: Uuid = Uuid::from_u128(2);

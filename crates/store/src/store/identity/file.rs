@@ -258,6 +258,15 @@ impl IdentityFile {
         Ok(self.identity.clone())
     }
 
+    /// Whether the identity in `dir` is readable, and is not that of an adoption by `fresh`.
+    pub(in crate::store) fn contradicts_adoption(dir: &Path, fresh: Uuid) -> bool {
+        let path = layout::identity(dir);
+        let found = fs::read(&path).ok().and_then(|bytes| decode(&path, &bytes).ok());
+        found.is_some_and(|(identity, pending)| {
+            identity.incarnation != fresh || !matches!(pending, Pending::Adopting)
+        })
+    }
+
     fn write(&self, pending: Pending) -> Result<(), StoreError> {
         files::replace(&layout::identity(&self.dir), &encode(&self.identity, pending))
     }

@@ -24,6 +24,7 @@ use super::{
     types::MAX_SEGMENT_BYTES,
 };
 use crate::{
+    planted::{self, Bug},
     store::files::{SyncTarget, Syncer},
     threshold,
 };
@@ -112,7 +113,7 @@ impl Appender {
     /// Begins a segment whose first entry is `first`.
     fn begin(&mut self, first: u64) -> io::Result<Tail> {
         self.sync()?;
-        self.tail = None;
+        self.leave_tail();
         let file = self.spares.take()?;
         self.number += 1;
         let header = Header { owner: self.owner, number: self.number, id: rand::random(), first };
@@ -122,6 +123,15 @@ impl Appender {
         self.segments.with(|all| all.push_back(segment));
         let end = RecordPosition { index: first, at: HEADER_BYTES as u64, sum };
         Ok(Tail { file, written: 0, end, unsynced: false })
+    }
+
+    /// Stops appending to the last segment. No later sync covers it.
+    fn leave_tail(&mut self) {
+        debug_assert!(
+            self.is_synced() || planted::has(Bug::AckBeforeSync),
+            "a segment is left with entries that are not synced"
+        );
+        self.tail = None;
     }
 
     /// Writes all buffered entries to the file, where readers find them from now on.
@@ -156,7 +166,7 @@ impl Appender {
 
     /// Removes all entries from `next` on. Every append must be synced before.
     pub(super) fn cut(&mut self, next: u64) -> io::Result<()> {
-        self.tail = None;
+        self.leave_tail();
         let beyond = |all: &mut std::collections::VecDeque<Segment>| {
             let beyond = all.back().is_some_and(|segment| segment.first > next);
             beyond.then(|| all.pop_back()).flatten()
@@ -190,7 +200,7 @@ impl Appender {
     pub(super) fn purge(&mut self, first: u64) {
         let goes_on = self.tail.as_ref().is_some_and(|tail| tail.end.index >= first);
         if !goes_on {
-            self.tail = None;
+            self.leave_tail();
         }
         let purged = |all: &mut std::collections::VecDeque<Segment>| {
             let gone =

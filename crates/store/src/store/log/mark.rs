@@ -162,6 +162,11 @@ impl Marker {
         self.wanted.lock().record
     }
 
+    /// Whether a change of the record waits for [`Self::write_pending`].
+    pub(super) fn is_pending(&self) -> bool {
+        self.wanted.lock().dirty
+    }
+
     /// Updates the synced and committed positions; they reach the disk later. The committed entry
     /// must be synced too.
     pub(super) fn raise(&self, synced: Option<Position>, committed: Option<Position>) {

@@ -165,6 +165,7 @@ impl Writer {
             self.shared.marker.record().synced.is_none_or(|synced| synced.index < next),
             "the mark covers entry {next}, which is truncated"
         );
+        self.assert_marked("a truncation");
         self.appender.cut(next)
     }
 
@@ -188,6 +189,7 @@ impl Writer {
             self.shared.marker.record().first > upto.index,
             "the mark covers {upto:?}, which is purged"
         );
+        self.assert_marked("a purge");
         self.appender.purge(upto.index + 1);
         Ok(())
     }
@@ -237,6 +239,10 @@ impl Writer {
             self.appender.is_synced() || planted::has(Bug::AckBeforeSync),
             "{step} overtakes the sync of an earlier append"
         );
+    }
+
+    fn assert_marked(&self, step: &str) {
+        debug_assert!(!self.shared.marker.is_pending(), "{step} overtakes the write of the mark");
     }
 
     /// Stops, and fails all pending and queued operations.
