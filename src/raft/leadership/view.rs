@@ -263,13 +263,21 @@ impl LeaderView {
             }
             tokio::time::sleep(CLOCK_POLL).await;
         }
+        let LeaderReads { acks, state, .. } = &self.reads;
+        // The number of entries that a client may have seen by now.
+        let seen = cfg!(debug_assertions).then(|| state.applied().max(acks.announced()));
         let now = Instant::now();
         let since = if lease { self.lease_begins(now) } else { Some(now) };
         let index = since.and_then(|since| self.reads.index_if_leading_since(since));
-        match index.or_else(|| self.reads.index_if_witnessed(&[witness?])) {
-            Some(index) => Ok(index),
-            None => self.local_rounds.index(deadline).await,
-        }
+        let index = match index.or_else(|| self.reads.index_if_witnessed(&[witness?])) {
+            Some(index) => index,
+            None => self.local_rounds.index(deadline).await?,
+        };
+        debug_assert!(
+            seen.is_none_or(|seen| index + 1 >= seen),
+            "the read index {index} misses an entry that was committed before the read"
+        );
+        Ok(index)
     }
 
     /// Whether this node leads, and reads must wait for its first timestamp. The replicated clock
@@ -340,6 +348,12 @@ impl LeaderView {
             return Err(Error::Unavailable("a follower holds a read lease of this node".into()));
         }
         Ok(())
+    }
+
+    /// Whether this node neither uses nor grants a lease in the terms below `term` any more.
+    pub(crate) fn has_ended_leases_below(&self, term: u64) -> bool {
+        let LeaderReads { acks, grantor, .. } = &self.reads;
+        term.checked_sub(1).is_none_or(|last| acks.lease_has_ended(last) && grantor.has_ended(last))
     }
 
     /// Records what a leader's frame reported just now.

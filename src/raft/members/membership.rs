@@ -243,7 +243,13 @@ impl Node {
     ) -> Result<()> {
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: seen.at };
         match self.raft().change_membership_if(change, keep_removed, [unchanged]).await {
-            Ok(_) => Ok(()),
+            Ok(changed) => {
+                debug_assert!(
+                    self.state().applied() > changed.log_id.index,
+                    "a change of the membership is done before it is applied"
+                );
+                Ok(())
+            }
             Err(error) => {
                 Err(Error::Unavailable(format!("the membership was not changed: {error}")))
             }

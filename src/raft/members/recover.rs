@@ -72,6 +72,11 @@ impl Node {
         let date = self.peers().clock().wall();
         let write = move || -> io::Result<Recovered> {
             let machine = apply_log(machine, &log, u64::MAX)?;
+            debug_assert!(
+                log.last() == log.purged()
+                    || machine.last_applied().map(|at| at.index) >= log.last().map(|at| at.index),
+                "a recovery drops entries that may have been acknowledged"
+            );
             let mut machine = machine.recovered(&name, store::raft_id(fresh), *fresh.as_bytes());
             machine.date_recovery(date);
             let recovered = write(&machine, fresh, cluster, &into)?;

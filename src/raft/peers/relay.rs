@@ -162,6 +162,8 @@ impl Relay {
     /// The messages for the next call to a member. `None` ends the sending.
     fn next(&self, to: u64) -> Option<Vec<Published>> {
         let outboxes = &mut self.0.lock().by_member;
+        // Only the task that sends removes the outbox.
+        debug_assert!(outboxes.contains_key(&to), "two tasks send messages to one member");
         let messages = outboxes.get_mut(&to)?.take();
         if messages.is_empty() {
             outboxes.remove(&to);

@@ -137,10 +137,19 @@ impl peer_server::Peer for PeerService {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let (node, vote) = self.admit_candidate(request)?;
+        let term = vote.vote.leader_id.term;
         node.leader_view()
-            .before_voting(vote.vote.leader_id.term, vote.leadership_transfer_from.is_some())
+            .before_voting(term, vote.leadership_transfer_from.is_some())
             .map_err(|error| self.host.refuse_for_now(&error.to_string()))?;
         let answer = node.raft().vote(vote).await.map_err(internal)?;
+        debug_assert!(
+            !(answer.vote_granted && node.withholds_votes()),
+            "a node votes right after its restart"
+        );
+        debug_assert!(
+            !answer.vote_granted || node.leader_view().has_ended_leases_below(term),
+            "a node votes before it has ended its own leases"
+        );
         Ok(self.vote_response(&answer))
     }
 

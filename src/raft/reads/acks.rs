@@ -169,7 +169,8 @@ impl Acks {
         self.leases_ended_below.fetch_max(term, Ordering::AcqRel);
     }
 
-    fn lease_has_ended(&self, term: u64) -> bool {
+    /// Whether this node's lease in `term` has ended for good.
+    pub(crate) fn lease_has_ended(&self, term: u64) -> bool {
         term < self.leases_ended_below.load(Ordering::Acquire)
     }
 }

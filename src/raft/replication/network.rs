@@ -115,6 +115,20 @@ pub(crate) struct NetworkContext {
     pub(crate) quorum_caught_up: Arc<AtomicBool>,
 }
 
+impl NetworkContext {
+    /// Checks a frame that is about to leave.
+    fn assert_may_leave(&self, frame: &pb::AppendRequest) {
+        debug_assert!(
+            frame.leader_commit.as_ref().is_none_or(|last| last.index < self.acks.announced()),
+            "a member learns of a commit that read indexes do not cover"
+        );
+        debug_assert!(
+            frame.clock_ms == 0 || self.peers.clock().is_settled(),
+            "a member hears a clock that no committed entry has used"
+        );
+    }
+}
+
 /// Makes a [`PeerNetwork`] for each target and kind of traffic.
 pub(crate) struct NetworkFactory(Arc<NetworkContext>);
 
@@ -331,6 +345,12 @@ impl PeerNetwork {
         option: &RPCOption,
     ) -> Result<Answers, RpcError> {
         let mut client = self.client(self.class)?;
+        let checked = cfg!(debug_assertions).then(|| self.context.clone());
+        let requests = requests.inspect(move |frame| {
+            if let Some(context) = &checked {
+                context.assert_may_leave(frame);
+            }
+        });
         let answers = self.within(option, client.append(requests)).await?;
         let (context, target, name) = (self.context.clone(), self.target, self.name.clone());
         let (mut first, is_heartbeat) = (true, self.class == TrafficClass::Control);
@@ -528,7 +548,17 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             if !only_commits {
                 answers = end_after_error(self.end_if_too_far_behind(previous, answers));
             }
-            Ok(self.hold_back(term, answers))
+            answers = self.hold_back(term, answers);
+            if cfg!(debug_assertions) {
+                let grantor = self.context.grantor.clone();
+                let checked = answers.inspect(move |answer| {
+                    if let Ok(Ok(Some(last))) = answer {
+                        grantor.assert_released(term, last.index);
+                    }
+                });
+                answers = checked.boxed();
+            }
+            Ok(answers)
         })
     }
 

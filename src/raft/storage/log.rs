@@ -190,7 +190,13 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let (tx, rx) = oneshot::channel();
         self.log
             .save_vote(convert::vote_record(vote), Box::new(move |result| drop(tx.send(result))));
-        synced(rx).await
+        synced(rx).await?;
+        debug_assert_eq!(
+            self.log.vote(),
+            Some(convert::vote_record(vote)),
+            "a vote counts before it is on the disk"
+        );
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

@@ -49,7 +49,7 @@ use crate::{
     },
     state::{
         self, Applied, Command, Defragmentation, Footprint, Frozen, Garbage, LogPosition, Machine,
-        Operation, SnapshotDecoder, Stamp, highest_level,
+        Operation, Outcome, SnapshotDecoder, Stamp, highest_level,
     },
     store::{self, Log, SnapshotFile, Snapshots, Throttle},
     time::{Clock, SystemClock, UnixMillis},
@@ -293,7 +293,11 @@ impl StateMachine {
     fn replace(&self, machine: Machine) {
         let (last, clock) = (machine.last_applied(), machine.clock());
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
-        let _old = std::mem::replace(&mut *self.shared.write(), machine);
+        let old = std::mem::replace(&mut *self.shared.write(), machine);
+        debug_assert!(
+            old.is_unloaded() || old.last_applied().is_none(),
+            "the data is in memory twice"
+        );
         self.snapshots.peers.clock().applied(clock, None);
         if let Some(last) = last {
             self.shared.publish(&convert::from_state_position(last));
@@ -312,6 +316,7 @@ impl StateMachine {
         let commands = change.commands();
         let own_writes = self.shared.own_writes.among(commands);
         let dependent = if leads { Dependent::among(commands) } else { Vec::new() };
+        let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
         let (outcomes, clock, released, garbage) = {
             let mut machine = self.shared.write();
             let before = cfg!(debug_assertions).then(|| Progress::of(&machine));
@@ -321,6 +326,9 @@ impl StateMachine {
             }
             (outcomes, machine.clock(), machine.take_released(), machine.take_garbage())
         };
+        if let Some(late) = late {
+            late.assert_refused(&outcomes);
+        }
         self.shared.free(garbage);
         self.shared.release(released);
         self.shared.publish(&log_id);
@@ -357,6 +365,25 @@ impl Progress {
         debug_assert!(machine.revision() >= self.revision, "an entry lowers the revision");
         debug_assert!(machine.clock() >= self.clock, "an entry turns the replicated clock back");
         debug_assert!(machine.feature_level() >= self.level, "an entry lowers the feature level");
+    }
+}
+
+/// The places of an entry's writes that were numbered for another term. Their nodes may have sent
+/// them again (`own_writes`).
+struct LateWrites(Vec<usize>);
+
+impl LateWrites {
+    fn among(commands: &[Command], term: u64) -> Self {
+        let is_late = |place: &usize| commands[*place].number.is_some_and(|one| one.term != term);
+        Self((0..commands.len()).filter(is_late).collect())
+    }
+
+    fn assert_refused(&self, outcomes: &[Applied]) {
+        let is_refused = |place: &usize| matches!(outcomes[*place].outcome, Outcome::Rejected(_));
+        debug_assert!(
+            self.0.iter().all(is_refused) || planted::has(Bug::LateWrites),
+            "a write takes effect outside the term of its number"
+        );
     }
 }
 

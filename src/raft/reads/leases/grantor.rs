@@ -110,6 +110,21 @@ impl Grantor {
         self.until(|grants, now| grants.end_below(now, term)).await;
     }
 
+    /// Whether no more leases are granted in `term`.
+    pub(crate) fn has_ended(&self, term: u64) -> bool {
+        self.state.lock().grants.has_ended(term)
+    }
+
+    /// Checks an acknowledgement that Raft is about to see.
+    pub(crate) fn assert_released(&self, term: u64, index: u64) {
+        debug_assert!(
+            !self.is_enabled
+                || self.state.lock().grants.has_released(term, index)
+                || planted::has(Bug::CommitBeforeHolders),
+            "entry {index} may be committed before the holders of read leases have it"
+        );
+    }
+
     /// Waits until a rule succeeds. Its error is the latest time for the next try.
     async fn until(&self, rule: impl Fn(&mut Grants, Time) -> Result<(), Time>) {
         let mut changes = self.changed.subscribe();

@@ -139,6 +139,16 @@ impl Grants {
         self.holders(now).map(|holder| holder.until).max().map_or(Ok(()), Err)
     }
 
+    /// Whether no more leases are granted in `term`.
+    pub(crate) fn has_ended(&self, term: u64) -> bool {
+        term < self.ended_below
+    }
+
+    /// Whether Raft may see an acknowledgement of `index` in `term`. That never changes back.
+    pub(crate) fn has_released(&self, term: u64, index: u64) -> bool {
+        (term, index) <= (self.term, self.released)
+    }
+
     /// The last entry that a follower has, and the last one that any follower has.
     pub(crate) fn progress(&self, follower: u64) -> (u64, u64) {
         let all = self.followers.values().map(|follower| follower.acknowledged);
