@@ -11,7 +11,9 @@ use larder::proto::{Unary, v1 as pb};
 use rand::{RngExt, random, random_range};
 use tokio::time::timeout;
 
-use super::{BALLAST, pick, plan::Plan, roles};
+use super::{
+    BALLAST, backups, list_searches, messages, pending, pick, pipelines, places, plan::Plan, roles,
+};
 use crate::{
     harness::{Failure, Installation, PATIENCE, Rpc, converges, only, within},
     shards::{
@@ -46,6 +48,18 @@ pub enum Judge {
     Expiry,
     /// Each database notifies its subscribers, at least when there is no fault.
     Notifications,
+    /// A search for places sees one state.
+    Places,
+    /// The searches of a list in a pipeline keep their order.
+    ListSearches,
+    /// The summary of a stream's pending entries agrees with their list.
+    Pending,
+    /// A published message comes at most once.
+    Messages,
+    /// The operations of a gRPC pipeline keep their order.
+    Pipelines,
+    /// A backup has all earlier writes, and no half of a transaction.
+    Backups,
 }
 
 impl Judge {
@@ -119,6 +133,7 @@ impl Judges {
     }
 
     async fn step(&self, judge: Judge) -> Step {
+        let socket = || self.redis_socket();
         match judge {
             Judge::Replication => self.replication().await,
             Judge::FreshReads => self.fresh_reads().await,
@@ -136,6 +151,18 @@ impl Judges {
             Judge::Drop => self.drop_and_create().await,
             Judge::Expiry => timeout(2 * ATTEMPT, self.expiry()).await.ok()?,
             Judge::Notifications => timeout(2 * ATTEMPT, self.notification()).await.ok()?,
+            Judge::Places => timeout(2 * ATTEMPT, places::judge(socket(), socket())).await.ok()?,
+            Judge::ListSearches => {
+                timeout(2 * ATTEMPT, list_searches::judge(socket())).await.ok()?
+            }
+            Judge::Pending => {
+                timeout(3 * ATTEMPT, pending::judge(socket(), socket())).await.ok()?
+            }
+            Judge::Messages => timeout(ATTEMPT, messages::judge(socket(), socket())).await.ok()?,
+            Judge::Pipelines => timeout(ATTEMPT, pipelines::judge(self.client())).await.ok()?,
+            Judge::Backups => {
+                timeout(4 * ATTEMPT, backups::judge(socket(), self.client())).await.ok()?
+            }
             Judge::Roles => match random_range(0..4) {
                 0 => roles::judge_protected_keys(self.client()).await,
                 1 => roles::judge_grpc(self.client()).await,

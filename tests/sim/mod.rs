@@ -4,12 +4,18 @@
 //!
 //! `kernel/` makes the run deterministic, including all random numbers here.
 
+mod backups;
 #[cfg(debug_assertions)]
 mod bugs;
 mod burst;
 mod faults;
 mod judges;
+mod list_searches;
+mod messages;
 mod operations;
+mod pending;
+mod pipelines;
+mod places;
 mod plan;
 mod recovery;
 mod rig;

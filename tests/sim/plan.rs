@@ -88,6 +88,12 @@ impl Plan {
         // New choices come last, so that the seeds of `check` keep their plans.
         plan.judges.extend(random_ratio(1, 3).then_some(Judge::Expiry));
         plan.judges.extend(random_ratio(1, 3).then_some(Judge::Notifications));
+        let rare =
+            [Judge::Places, Judge::ListSearches, Judge::Pending, Judge::Messages, Judge::Pipelines];
+        plan.judges.extend(rare.into_iter().filter(|_| random_ratio(1, 4)));
+        // With the full keyspace, each backup would have megabytes.
+        let backs_up = random_ratio(3, 5) && !plan.judges.contains(&Judge::Eviction);
+        plan.judges.extend(backs_up.then_some(Judge::Backups));
         plan
     }
 

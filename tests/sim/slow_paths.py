@@ -8,12 +8,6 @@ DECLARATION = re.compile(r"\bconst (\w+) =[^;]*\bat least\b")
 MACRO = Path("crates/base/src/threshold.rs")
 # The thresholds whose slow paths only tests of real processes reach, and why.
 NOT_SIMULATED = {
-    "api::redis::commands::geo::PAGE": "no client searches for places",
-    "api::redis::values::pending::MAX_KNOWN": "no client lists the pending entries of a stream",
-    "api::redis::values::pending::PART": "no client lists the pending entries of a stream",
-    "raft::peers::relay::MAX_CALL_BYTES": "no client publishes",
-    "service::operations::backup::CHUNK_BYTES": "no operation takes a backup",
-    "service::operations::batch::MOST_SEARCHES": "no client searches a list",
     "service::shards::mover::LEAST_STEP_BYTES": "no node has a memory limit",
 }
 
