@@ -256,13 +256,29 @@ impl LeaderView {
         if planted::has(Bug::LocalRead) && self.is_leader() {
             return Ok(self.reads.state.applied().saturating_sub(1));
         }
-        while self.lacks_timestamp() {
+        loop {
+            let (leads, term) = self.leads_and_term();
+            if !(leads && self.lacks_timestamp(term)) {
+                let index = self.confirmed_index(lease, witness, deadline).await?;
+                // The index of a later term may come before its first timestamp.
+                if leads && self.leads_and_term().1 == term {
+                    return Ok(index);
+                }
+            }
             if Instant::now() + CLOCK_POLL >= deadline {
                 let why = "the new leader has not committed its first timestamp yet; try again";
                 return Err(Error::Unavailable(why.into()));
             }
             tokio::time::sleep(CLOCK_POLL).await;
         }
+    }
+
+    async fn confirmed_index(
+        &self,
+        lease: bool,
+        witness: Option<Witness>,
+        deadline: Instant,
+    ) -> Result<u64> {
         let LeaderReads { acks, state, .. } = &self.reads;
         // The number of entries that a client may have seen by now.
         let seen = cfg!(debug_assertions).then(|| state.applied().max(acks.announced()));
@@ -280,17 +296,18 @@ impl LeaderView {
         Ok(index)
     }
 
-    /// Whether this node leads, and reads must wait for its first timestamp. The replicated clock
+    fn leads_and_term(&self) -> (bool, u64) {
+        let metrics = self.reads.metrics.borrow_watched();
+        (metrics.state == ServerState::Leader, metrics.current_term)
+    }
+
+    /// Whether reads must wait for the first timestamp of this leader's term. The replicated clock
     /// stands still without a leader. `clock::bootstrap` proposes the timestamp if the node has no
     /// clock yet, and else the maintenance task, because something is due.
-    fn lacks_timestamp(&self) -> bool {
-        let (leads, term) = {
-            let metrics = self.reads.metrics.borrow_watched();
-            (metrics.state == ServerState::Leader, metrics.current_term)
-        };
+    fn lacks_timestamp(&self, term: u64) -> bool {
         let (clock, state) = (self.peers.clock(), &self.reads.state);
         let is_due = || clock.estimate().is_some_and(|now| state.read().is_due(now));
-        leads && (!clock.is_settled() || state.stamped_term() < term && is_due())
+        !clock.is_settled() || state.stamped_term() < term && is_due()
     }
 
     /// The moment since when a leader must have led to hold its lease `now`.
@@ -304,7 +321,8 @@ impl LeaderView {
 
     /// Grants a follower a read lease, if this node could answer a LEASE read itself.
     pub(crate) fn grant_read_lease(&self, follower: u64, sequence: Sequence) -> Option<Lease> {
-        if self.lacks_timestamp() {
+        let (leads, term) = self.leads_and_term();
+        if !leads || self.lacks_timestamp(term) {
             return None;
         }
         let LeaderReads { acks, grantor, state, metrics, .. } = &self.reads;
@@ -313,7 +331,7 @@ impl LeaderView {
             let metrics = metrics.borrow_watched();
             let members = &metrics.membership_config;
             Leading {
-                term: metrics.current_term,
+                term: Some(metrics.current_term).filter(|now| *now == term)?,
                 until: grantor.time(acks.led_at(&metrics, now)? + self.lease_length()),
                 committed: acks.read_index(&metrics, applied, self.lease_begins(now)?)?,
                 membership: members.log_id().as_ref()?.index,
