@@ -120,3 +120,53 @@ async fn local_reads_hide_expired_fields_also_after_a_restart() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_another_shard_makes_no_local_read_need_a_leader() {
+    let mut all = start().await;
+    let databases = databases(&all).await;
+    let redis = &mut Reader::connect(replica(&all), 2, Local).await.redis;
+    // The shards get different revisions. All keys are read, so either may be ahead.
+    ask(redis, "SELECT 1").await.unwrap();
+    redis.pipeline(&vec![vec!["INCR", "counter"]; 1000]).await;
+    let keys: Vec<_> = (0..8).map(|number| format!("key{number}")).collect();
+    for database in databases {
+        ask(redis, &format!("SELECT {database}")).await.unwrap();
+        ask(redis, "FLUSHDB").await.unwrap();
+        ask(redis, &format!("MSET {} old", keys.join(" old "))).await.unwrap();
+        for key in &keys {
+            let script = format!("EVAL return(redis.call('set',KEYS[1],'new')) 1 {key}");
+            ask(redis, &script).await.unwrap();
+        }
+    }
+    kill_voters(&mut all).await;
+    for database in databases {
+        ask(redis, &format!("SELECT {database}")).await.unwrap();
+        for key in &keys {
+            becomes(redis, &format!("GET {key}"), "new").await;
+            let script = format!("EVAL_RO return(redis.call('get',KEYS[1])) 1 {key}");
+            becomes(redis, &script, "new").await;
+        }
+        becomes(redis, &format!("EXISTS {}", keys.join(" ")), "8").await;
+        becomes(redis, "DBSIZE", "8").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_reads_see_own_writes_across_moves() {
+    let all = start().await;
+    all.create("1", 1).await;
+    let redis = &mut Reader::connect(replica(&all), 1, Local).await.redis;
+    for step in 0..4 {
+        for key in (0..8).map(|number| format!("key{number}")) {
+            let replies = redis.pipeline(&[vec!["GET", &key], vec!["INCR", &key]]).await;
+            assert!(step == 0 || replies[0] == Ok(step.to_string()), "{replies:?}");
+            assert_eq!(ask(redis, &format!("GET {key}")).await, replies[1]);
+        }
+        match step {
+            0 | 1 => all.move_to("1", step).await,
+            2 => all.spread("1").await,
+            _ => {}
+        }
+    }
+}
