@@ -157,7 +157,7 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::DeletePrefixResponse> {
         let (keyspace, prefix) = convert::delete_prefix(request)?;
-        let BulkDeleted { revision, clock, deleted } =
+        let BulkDeleted { revision, clock, deleted, .. } =
             self.frontend.delete_prefix(keyspace, prefix, ctx).await?;
         Ok(pb::DeletePrefixResponse { header: self.header(revision, clock), deleted })
     }

@@ -19,7 +19,11 @@ pub(crate) type KeyRead = (Bytes, Option<CollectionQuery>, ValuePart);
 
 /// Reads of one or more keys at one state. The outcome for several keys is an [`Outcome::Txn`].
 #[derive(Debug, Clone)]
-pub struct AtomicRead(Keys);
+pub struct AtomicRead {
+    keys: Keys,
+    /// What a local read must see. The other reads of its group may go to other shards.
+    pub(super) min_revision: u64,
+}
 
 #[derive(Debug, Clone)]
 enum Keys {
@@ -30,7 +34,7 @@ enum Keys {
 
 impl From<KeyRead> for AtomicRead {
     fn from(read: KeyRead) -> Self {
-        Self(Keys::One(read))
+        Self { keys: Keys::One(read), min_revision: 0 }
     }
 }
 
@@ -39,7 +43,7 @@ impl AtomicRead {
     pub(crate) fn new(mut keys: Vec<KeyRead>) -> Option<Self> {
         match keys.len() {
             0 | 1 => keys.pop().map(Self::from),
-            _ => Some(Self(Keys::Several(keys.into()))),
+            _ => Some(Self { keys: Keys::Several(keys.into()), min_revision: 0 }),
         }
     }
 
@@ -55,7 +59,7 @@ impl AtomicRead {
 
     /// Never empty.
     pub(crate) fn keys(&self) -> &[KeyRead] {
-        match &self.0 {
+        match &self.keys {
             Keys::One(read) => std::slice::from_ref(read),
             Keys::Several(reads) => reads,
         }
@@ -93,7 +97,8 @@ impl AtomicRead {
         };
         let indexes = self.keys().iter().map(index_of).collect();
         let order = SlotOrder { indexes, counts: slots.iter().map(Vec::len).collect() };
-        (slots.into_iter().filter_map(Self::new).collect(), order)
+        let read = |keys| Some(Self { min_revision: self.min_revision, ..Self::new(keys)? });
+        (slots.into_iter().filter_map(read).collect(), order)
     }
 }
 

@@ -145,7 +145,11 @@ impl Frontend {
                 // Reads would otherwise copy the larger future of a write.
                 Box::pin(self.execute_writes(keyspace, writes, value_bytes, overflow, ctx)).await
             }
-            Operations::Reads { consistency, reads, .. } => {
+            Operations::Reads { mut consistency, reads, .. } => {
+                if let Consistency::Local { min_revision, .. } = &mut consistency {
+                    let each = reads.iter().map(|read| read.min_revision);
+                    *min_revision = each.fold(*min_revision, u64::max);
+                }
                 let check = |id, at: usize| self.check_read(id, &reads[at], ctx);
                 let refused = self.refused(&keyspace, reads.len(), check, ctx).await?;
                 let allowed = without(reads.iter().collect(), &refused);

@@ -22,7 +22,8 @@ use crate::{
     service::{Collection, wrong_outcome},
     state::{
         CollectionQuery, CollectionResult, Edit, End, EntryId, MAX_TXN_ANSWER_BYTES, Operation,
-        Outcome, Span, Take, TxnOperation, ValueType, Wanted, validate_key,
+        Outcome, PartitionSet, Span, Take, TxnOperation, ValueType, Wanted, partition,
+        validate_key,
     },
 };
 
@@ -202,6 +203,10 @@ impl Wait {
     /// Whether it reads entries of streams.
     pub(crate) fn is_on_streams(&self) -> bool {
         !matches!(self.aim, Aim::Take(..))
+    }
+
+    pub(crate) fn partitions(&self) -> PartitionSet {
+        self.keys.iter().map(|key| partition(key)).collect()
     }
 
     /// After which entries XREAD reads.

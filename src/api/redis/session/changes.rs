@@ -24,7 +24,7 @@ use crate::{
         CheckedTxn, Consistency, Presence, Published, Reach, WorkBudget, run_with_restarts,
         wrong_answer,
     },
-    state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
+    state::{Compare, Extent, Found, Machine, OptimisticTxn, PartitionSet, Query, Test, Versioned},
 };
 
 impl Client {
@@ -55,9 +55,13 @@ impl Client {
         };
         work.set_expensive(node.costs.is_expensive(class));
         let (keys, ctx) = ((&self.keyspace, reach), self.ctx());
+        let scope = self.scope(&self.keyspace, reach);
         let only_reads = match self.read_index {
-            ReadIndex::Shared => Some(Consistency::LOCAL),
-            ReadIndex::ByLevel | ReadIndex::Confirmed => Some(self.own_consistency()),
+            // A local read before this one has only seen the writes to its own partitions.
+            ReadIndex::Shared if !self.has_local_reads() => Some(Consistency::LOCAL),
+            ReadIndex::Shared | ReadIndex::ByLevel | ReadIndex::Confirmed => {
+                Some(self.own_consistency(reach.partitions()))
+            }
             ReadIndex::Own => None,
         };
         let read = match only_reads {
@@ -82,7 +86,8 @@ impl Client {
         let script_calls = script_calls.into_inner();
         let (reply, messages, written): (_, _, Vec<Bytes>) =
             done.unwrap_or_else(|error| (error, Vec::new(), Vec::new()));
-        self.committed(revision, &script_calls.unwrap_or_default().shown, &written, &messages);
+        let shown = script_calls.unwrap_or_default().shown;
+        self.committed((scope, revision), &shown, &written, &messages);
         Ok(reply)
     }
 
@@ -99,12 +104,12 @@ impl Client {
     /// Tells MONITOR, client-side caches and subscribers what a transaction has done.
     pub(crate) fn committed(
         &mut self,
-        revision: u64,
+        (scope, revision): (PartitionSet, u64),
         script_calls: &[Bytes],
         written: &[Bytes],
         messages: &[Published],
     ) {
-        self.wrote(revision);
+        self.wrote(scope, revision);
         match &mut self.script_calls {
             Some(all) => all.extend_from_slice(script_calls),
             None => show_script_calls(self, script_calls),

@@ -17,7 +17,9 @@ use crate::{
         values::{group_reads::GroupRead, stream_entries::last},
     },
     error::{Error, Rejection, Result},
-    service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
+    service::{
+        Collection, Consistency, Ctx, ITEM_BYTES, Reach, WorkBudget, is_large, wrong_answer,
+    },
     state::{
         self, Answer, Compare, EntryId, Query, Relation, Summary, Take, Test, ValueType, Versioned,
         partition,
@@ -86,12 +88,13 @@ impl Client {
 
     /// Notes the last entries of streams, if the client waits for those after them.
     pub(crate) async fn note_ends(&mut self, wait: &mut Wait) -> Result<()> {
+        let consistency = self.own_consistency(wait.partitions());
         let Aim::Read(newer) = &mut wait.aim else { return Ok(()) };
         if !newer.after.contains(&After::End) {
             return Ok(());
         }
         // An entry that is added meanwhile is a later one.
-        let found = match self.own_consistency() {
+        let found = match consistency {
             Consistency::Linearizable => {
                 let query = |keyspace| Query::Get { keyspace, keys: wait.keys.clone() };
                 let read = self.node.frontend.read_at_call(&self.keyspace, query, self.ctx());
@@ -187,6 +190,7 @@ impl Client {
                     || head.as_ref().is_none_or(|head| head.value_type == wait.value_type)
             });
             let guards = skipped.map(|(key, head)| guard(key, head.as_ref())).collect();
+            let scope = self.scope(&self.keyspace, &Reach::SlotOf(key.clone()));
             let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);
             let mut taking = Taking(Some(taking.boxed()));
             // The write is in the leader's queue now, so those of younger clients come later. On
@@ -206,7 +210,7 @@ impl Client {
             match taken {
                 Ok(None) => return Ok(Pop::Conflict),
                 Ok(Some(taken)) => {
-                    self.wrote(taken.revision);
+                    self.wrote(scope, taken.revision);
                     if !taken.picked.elements.is_empty() {
                         return Ok(Pop::Taken(Box::new(taken)));
                     }
@@ -283,7 +287,7 @@ impl Client {
             }
             Some(reply) => Reply::Encoded(reply),
             None => {
-                let (reach, read) = (crate::service::Reach::of(&read.keys), Arc::clone(read));
+                let (reach, read) = (Reach::of(&read.keys), Arc::clone(read));
                 let change: ReadModifyWrite = Box::new(move |txn, caller| {
                     Ok(read.run(txn, caller.date_ms())?.unwrap_or(Reply::NullArray))
                 });
