@@ -109,3 +109,33 @@ async fn a_busy_key_of_another_type_is_skipped() {
         () = increments => {}
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_after_very_many_others_is_not_skipped() {
+    let mut rig = Rig::start().await;
+    let missing: Vec<_> = (0..1100).map(|number| format!("none{number}")).collect();
+    let reply = rig.block(&format!("BLPOP {} high low 0", missing.join(" ")), 1).await;
+    rig.delay().await;
+    rig.writer.ask("RPUSH low right").await;
+    rig.delay().await;
+    rig.writer.ask("MULTI;RPUSH high right;DEL low;RPUSH low wrong;EXEC").await;
+    let reply = reply.await.unwrap();
+    assert!(reply.contains("right"), "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_becomes_a_list_is_not_skipped() {
+    let mut rig = Rig::start().await;
+    for other in ["SET high text", "HSET high field 1", "SADD high member"].repeat(10) {
+        rig.writer.ask("DEL high low").await;
+        let reply = rig.block("BLPOP high low 0", 1).await;
+        let states =
+            [format!("{other};RPUSH low right"), "RPUSH high right;RPUSH low wrong".into()];
+        for state in states.iter().cycle().take(20).take_while(|_| !reply.is_finished()) {
+            rig.writer.ask(&format!("MULTI;DEL high low;{state};EXEC")).await;
+        }
+        // Another type is an error in the client's first read.
+        let reply = reply.await.unwrap();
+        assert!(reply.contains("right") || reply.starts_with("WRONGTYPE"), "{other}: {reply}");
+    }
+}

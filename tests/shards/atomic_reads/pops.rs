@@ -6,10 +6,10 @@ use crate::harness::Installation;
 /// The elements of both keys in each state. The first key with elements always has `right` ones.
 const STATES: [[&str; 2]; 3] = [["", "right"], ["right", "wrong"], ["right", ""]];
 
-/// The command that gives the key `#` the element `$`, and the pops from the keys `@`.
+/// The command that gives the key `#` the element `$`, and the pops from the `%` keys `@`.
 const POPS: [(&str, [&str; 4]); 2] = [
-    ("RPUSH # $", ["LMPOP 2 @ LEFT", "BLMPOP 0 2 @ LEFT", "BLPOP @ 0", "BRPOP @ 0"]),
-    ("ZADD # 1 $", ["ZMPOP 2 @ MIN", "BZMPOP 0 2 @ MIN", "BZPOPMIN @ 0", "BZPOPMAX @ 0"]),
+    ("RPUSH # $", ["LMPOP % @ LEFT", "BLMPOP 0 % @ LEFT", "BLPOP @ 0", "BRPOP @ 0"]),
+    ("ZADD # 1 $", ["ZMPOP % @ MIN", "BZMPOP 0 % @ MIN", "BZPOPMIN @ 0", "BZPOPMAX @ 0"]),
 ];
 
 /// The transaction that leads to a state. It has spare elements for pops that are repeated.
@@ -26,6 +26,18 @@ fn switch(add: &str, state: [&str; 2]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pop_from_several_keys_sees_one_state() {
+    judge_pops(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pop_from_very_many_keys_sees_one_state() {
+    judge_pops(1100).await;
+}
+
+/// Pops from a pair, after so many missing keys.
+async fn judge_pops(missing: usize) {
+    let missing = (0..missing).map(|number| format!("none{number}"));
+    let keys: Vec<_> = missing.chain(pair("queue")).collect();
     let all = Installation::start(&[1, 1]).await;
     let mut wrong = Vec::new();
     for shard in 0..2 {
@@ -33,12 +45,13 @@ async fn a_pop_from_several_keys_sees_one_state() {
         let mut worker = Client::connect(all.node(shard)).await;
         for (add, pops) in POPS {
             writer.ask(&switch(add, STATES[2])).await;
-            for pop in pops.map(|pop| pop.replace('@', &pair("queue").join(" "))) {
+            for name in pops {
+                let pop = name.replace('%', &keys.len().to_string()).replace('@', &keys.join(" "));
                 for state in STATES.repeat(3) {
                     let switch = switch(add, state);
                     let (_, reply) = tokio::join!(writer.ask(&switch), worker.ask(&pop));
                     if !reply[0].contains("right") {
-                        wrong.push(format!("shard {shard}, {pop}: {reply:?}"));
+                        wrong.push(format!("shard {shard}, {name}: {reply:?}"));
                     }
                 }
             }
