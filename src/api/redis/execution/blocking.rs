@@ -18,5 +18,7 @@
 //! - What was taken reaches its client, or goes back ([`taken`]), whatever ends the connection.
 
 mod elsewhere;
+mod guards;
+mod many_keys;
 pub(crate) mod poll;
 mod taken;

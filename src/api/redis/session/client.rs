@@ -173,6 +173,21 @@ impl Client {
         }
     }
 
+    /// A session with its role and database, for work that may outlast the connection.
+    pub(crate) fn detached(&self) -> Self {
+        let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
+        // A new client resets the profile of its handle.
+        let unlisted = node.clients.unlisted(&connection);
+        Self {
+            peer: Arc::clone(&self.peer),
+            login: self.login.clone(),
+            database: self.database,
+            keyspace: self.keyspace.clone(),
+            timeout: Ctx::DEFAULT_TIMEOUT,
+            ..Self::new(node, connection, unlisted, Port::Usual)
+        }
+    }
+
     /// Shows other clients its present state, and the command that it has run.
     pub(crate) fn show(&self, command: &'static str) {
         self.peer.set_profile(Profile {

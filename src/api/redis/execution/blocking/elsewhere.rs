@@ -1,4 +1,4 @@
-//! Clients that wait for entries of streams on another shard.
+//! Clients that wait for entries of streams on another shard, or pop from very many keys there.
 //!
 //! The client waits at its own node, which notifications wake. Each look is a call.
 
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::poll::PollResult;
+use super::{many_keys::ManyKeys, poll::PollResult};
 use crate::{
     api::redis::{
         commands::table,
@@ -14,7 +14,7 @@ use crate::{
         node::wait_queues::{Ticket, WaitQueues},
         planning::{
             command::Run,
-            wait::{After, Wait},
+            wait::{After, Aim, Wait},
         },
         protocol::reply::Reply,
         session::client::Client,
@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Looks once for a client of another shard. Returns the reply if there is one, and the entries
-    /// after which the client waits.
+    /// after which the client waits, or the result of its pop.
     pub(crate) async fn poll_for_remote_client(
         &mut self,
         asked: StreamWait,
@@ -100,7 +100,11 @@ impl Client {
         let command = words.first().and_then(|name| table::find(name));
         let command = command.filter(|command| command.check(words).is_ok()).ok_or_else(unknown)?;
         let Run::Waiting(begin) = command.run_for(words) else { return Err(unknown()) };
-        let wait = begin(words).ok().filter(Wait::is_on_streams).ok_or_else(unknown)?;
+        let wait = begin(words).map_err(|_| unknown())?;
+        if let Aim::Take(take, _) = &wait.aim {
+            let pop = Arc::new(ManyKeys::of_request(&wait, take, &asked));
+            return Ok((None, Box::pin(pop.pop_here(self, work)).await?));
+        }
         let mut wait = wait.of_command(words.clone());
         if asked.notes_ends {
             self.note_ends(&mut wait).await?;

@@ -6,7 +6,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
 
-use super::taken::{Taken, Taking, Writer};
+use super::{
+    guards::{Guards, MAX_GUARDED_KEYS},
+    many_keys::{ManyKeys, count_of, ends_at},
+    taken::{Taken, Taking, Writer},
+};
 use crate::{
     api::redis::{
         execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
@@ -20,10 +24,7 @@ use crate::{
     service::{
         Collection, Consistency, Ctx, ITEM_BYTES, Reach, WorkBudget, is_large, wrong_answer,
     },
-    state::{
-        self, Answer, Compare, EntryId, Query, Relation, Summary, Take, Test, ValueType, Versioned,
-        partition,
-    },
+    state::{self, Answer, EntryId, Query, Take, ValueType, Versioned, partition},
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.
@@ -50,13 +51,6 @@ enum Pop {
     Nothing,
     /// The read is outdated, so nothing was taken.
     Conflict,
-}
-
-/// Holds while a skipped key is missing, or has not changed since it was read.
-fn guard(key: &Bytes, read: Option<&Versioned>) -> Compare {
-    let unchanged =
-        |read: &Versioned| Test::Version(Relation::Less, read.version.saturating_add(1));
-    Compare { key: key.clone(), test: read.map_or(Test::Exists(false), unchanged) }
 }
 
 /// The values in an answer, and their elements if they have some.
@@ -170,26 +164,27 @@ impl Client {
     ) -> Result<Pop> {
         let heads =
             self.node.frontend.heads(&self.keyspace, &wait.keys, consistency, self.ctx()).await?;
+        let is_new = ticket.is_none_or(Ticket::is_new);
         for (index, (key, head)) in wait.keys.iter().zip(&heads).enumerate() {
             let Some(found) = head else { continue };
-            if found.value_type != wait.value_type {
-                // It may have become another type while the client waits.
-                if ticket.is_none_or(Ticket::is_new) {
-                    return Err(Rejection::WrongType.into());
-                }
-                continue;
-            }
-            let count = Summary::decode(&found.value).map_or(0, |summary| summary.count as usize);
             let older = ticket.map_or(0, |ticket| ticket.position(key));
-            if count <= older {
+            if !ends_at(found, wait.value_type, older, is_new) {
                 continue;
             }
-            let skipped = wait.keys[..index].iter().zip(&heads).filter(|(_, head)| {
-                // No test checks a type, and a busy key of another type would fail every guard.
-                consistency != Consistency::Linearizable
-                    || head.as_ref().is_none_or(|head| head.value_type == wait.value_type)
-            });
-            let guards = skipped.map(|(key, head)| guard(key, head.as_ref())).collect();
+            if index > MAX_GUARDED_KEYS {
+                match self.pop_among_many(wait, take, ticket).await {
+                    // A shard of release 0.4 checks only the first keys.
+                    Err(Error::Unimplemented(_)) => {}
+                    popped => return popped,
+                }
+            }
+            if found.value_type != wait.value_type {
+                return Err(Rejection::WrongType.into());
+            }
+            let mut guards = Guards::default();
+            for (key, head) in wait.keys[..index].iter().zip(&heads).take(MAX_GUARDED_KEYS) {
+                guards.skip(key, head.as_ref(), wait.value_type);
+            }
             let scope = self.scope(&self.keyspace, &Reach::SlotOf(key.clone()));
             let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);
             let mut taking = Taking(Some(taking.boxed()));
@@ -197,7 +192,7 @@ impl Client {
             // the way from another node, they could overtake it.
             let begun = futures::poll!(&mut taking);
             if let Some(ticket) = ticket
-                && count > older.saturating_add(wait.wants())
+                && count_of(found) > older.saturating_add(wait.wants())
                 && self.node.leads()
                 && self.is_on_own_shard(key)
             {
@@ -223,6 +218,21 @@ impl Client {
             }
         }
         Ok(Pop::Nothing)
+    }
+
+    /// Pops in a transaction, which reads all keys again.
+    async fn pop_among_many(
+        &mut self,
+        wait: &Wait,
+        take: &Take,
+        ticket: Option<&Ticket>,
+    ) -> Result<Pop> {
+        let scope = self.scope(&self.keyspace, &Reach::of(&wait.keys));
+        let pop = Arc::new(ManyKeys::new(wait, take, ticket));
+        let taking = pop.pop(self.detached(), wait.command.clone(), self.writer()).boxed();
+        let Some(taken) = Taking(Some(taking)).await? else { return Ok(Pop::Nothing) };
+        self.wrote(scope, taken.revision);
+        Ok(Pop::Taken(Box::new(taken)))
     }
 
     /// Reads later entries of some streams.

@@ -11,18 +11,17 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{runtime::Handle, task::JoinHandle, time::sleep};
 
+use super::guards::Guards;
 use crate::{
     api::redis::node::{Node, messages::tracking::WrittenKey},
     error::{Error, Rejection, Result},
     service::{Ctx, KeyspaceName, Write, is_disk_full, wrong_outcome},
     state::{
-        CollectionResult, Compare, Edit, End, MAX_TXN_ANSWER_BYTES, Operation, Outcome, ScoreRule,
-        Take, Txn, TxnOperation, ValueType,
+        CollectionResult, Edit, End, MAX_TXN_ANSWER_BYTES, Operation, Outcome, ScoreRule, Take,
+        ValueType,
     },
 };
 
-/// A pop checks at most this many skipped keys. The longest keys then fit a log entry.
-const MAX_GUARDED_KEYS: usize = 1000;
 /// The pause between two attempts to put elements back while disks are full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -77,26 +76,18 @@ impl Writer {
     /// Writes if all `guards` hold.
     async fn write(
         &self,
-        mut operation: Operation,
-        guards: &[Compare],
+        operation: Operation,
+        guards: &Guards,
         ctx: Ctx,
     ) -> Result<Option<(u64, Outcome)>> {
         let written = operation.keys().map(|key| WrittenKey { key: key.clone(), version: None });
         let (written, frontend) = (written.collect(), &self.node.frontend);
         frontend.check_slots(&self.keyspace, &operation, ctx)?;
-        if !guards.is_empty() {
-            let compares = guards.iter().take(MAX_GUARDED_KEYS).cloned().collect();
-            let then = vec![TxnOperation::Write(operation)];
-            operation = Operation::Txn(Txn { compares, then, independent: true, ..Txn::default() });
-        }
+        let operation = guards.around(operation);
         let write = Write { keyspace: self.keyspace.clone(), session: None, operation };
         // The command has passed the slot rule with all its keys.
         let (_, applied) = frontend.write_in_any_slots(write, ctx).await?;
-        let outcome = match applied.outcome {
-            Outcome::Txn { mut results, .. } => results.pop(),
-            outcome => Some(outcome),
-        };
-        let Some(outcome) = outcome else { return Ok(None) };
+        let Some(outcome) = guards.outcome(applied.outcome) else { return Ok(None) };
         self.node.tracking.wrote(self.client, self.database, written, applied.revision);
         match outcome {
             Outcome::Rejected(rejection) => Err(rejection.into()),
@@ -110,12 +101,10 @@ impl Writer {
         key: Bytes,
         value_type: ValueType,
         take: Take,
-        guards: Vec<Compare>,
+        guards: Guards,
     ) -> Result<Option<Taken>> {
-        let end = take.from.unwrap_or(End::Last);
-        let is_moved = take.to.is_some();
-        let mut operation = Operation::Take { key: key.clone(), value_type, take };
-        let (revision, picked) = loop {
+        let mut operation = Operation::Take { key: key.clone(), value_type, take: take.clone() };
+        let popped = loop {
             match self.write(operation.clone(), &guards, self.ctx).await {
                 Ok(Some((revision, Outcome::Collection(picked)))) => break (revision, picked),
                 Ok(Some(_)) => return Err(wrong_outcome(None)),
@@ -126,6 +115,18 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         };
+        Ok(Some(self.taken(key, value_type, &take, popped)))
+    }
+
+    /// Takes charge of elements that were popped at a revision.
+    pub(super) fn taken(
+        self,
+        key: Bytes,
+        value_type: ValueType,
+        take: &Take,
+        (revision, picked): (u64, CollectionResult),
+    ) -> Taken {
+        let (end, is_moved) = (take.from.unwrap_or(End::Last), take.to.is_some());
         let mut elements = picked.elements.clone();
         // An element that was moved is in the other list.
         let put_back = (!is_moved && !elements.is_empty()).then(|| {
@@ -140,7 +141,7 @@ impl Writer {
             };
             Operation::Edit { key: key.clone(), value_type, edit }
         });
-        Ok(Some(Taken { writer: self, key, revision, picked, put_back }))
+        Taken { writer: self, key, revision, picked, put_back }
     }
 
     /// Returns elements to where they were, even if the client has lost its rights.
@@ -158,7 +159,8 @@ impl Writer {
 
     /// Returns false if the write must be repeated because disks are full, or there is no leader.
     async fn try_put_back(&self, operation: &Operation) -> bool {
-        if let Err(error) = self.write(operation.clone(), &[], Ctx::default()).await {
+        if let Err(error) = self.write(operation.clone(), &Guards::default(), Ctx::default()).await
+        {
             if is_disk_full(&error)
                 || matches!(error, Error::NotLeader { .. } | Error::Unavailable(_))
             {

@@ -1,0 +1,150 @@
+//! A pop that skips more keys than its log entry can name. It runs as a solo transaction, whose
+//! read set travels as hashes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::taken::{Taken, Writer};
+use crate::{
+    api::redis::{
+        commands::databases::CrossDatabaseStep,
+        node::{costs::CostClass, wait_queues::Ticket},
+        planning::wait::Wait,
+        protocol::{arguments::number, reply::Reply},
+        session::{caller::ReadModifyWrite, client::Client},
+    },
+    error::{Error, Result},
+    proto::link::{StreamWait, redis_command::Work as Wanted},
+    service::{CheckedTxn, Reach, WorkBudget, route, run_with_restarts, wrong_outcome},
+    state::{
+        Applied, MAX_TXN_ANSWER_BYTES, Operation, Outcome, Summary, Take, ValueType, Versioned,
+        codec::{decode_applied, encode_applied},
+    },
+    time::UnixMillis,
+};
+
+/// Whether a pop has its result at this key: elements that `older` clients leave, or an error.
+pub(super) fn ends_at(found: &Versioned, wanted: ValueType, older: usize, is_new: bool) -> bool {
+    // A key may get another type while the client waits.
+    if found.value_type == wanted { count_of(found) > older } else { is_new }
+}
+
+pub(super) fn count_of(found: &Versioned) -> usize {
+    Summary::decode(&found.value).map_or(0, |summary| summary.count as usize)
+}
+
+/// One attempt to pop.
+pub(super) struct ManyKeys {
+    keys: Vec<Bytes>,
+    value_type: ValueType,
+    take: Take,
+    /// For each key, the number of elements that older clients wait for.
+    older: Vec<usize>,
+    /// Whether this is the client's first look.
+    is_new: bool,
+}
+
+impl ManyKeys {
+    pub(super) fn new(wait: &Wait, take: &Take, ticket: Option<&Ticket>) -> Self {
+        let older = |key: &Bytes| ticket.map_or(0, |ticket| ticket.position(key));
+        Self {
+            keys: wait.keys.clone(),
+            value_type: wait.value_type,
+            take: take.clone(),
+            older: wait.keys.iter().map(older).collect(),
+            is_new: ticket.is_none_or(Ticket::is_new),
+        }
+    }
+
+    /// The attempt of a client of another shard.
+    pub(super) fn of_request(wait: &Wait, take: &Take, asked: &StreamWait) -> Self {
+        let mut pop = Self { is_new: !asked.has_looked, ..Self::new(wait, take, None) };
+        for (older, word) in pop.older.iter_mut().zip(&asked.after) {
+            *older = number(word).map_or(0, |count| usize::try_from(count).unwrap_or(0));
+        }
+        pop
+    }
+
+    fn request(&self, command: &[Bytes]) -> StreamWait {
+        let word = |older: &usize| match i64::try_from(*older).unwrap_or(i64::MAX) {
+            0 => Bytes::new(),
+            older => older.to_string().into(),
+        };
+        let after = self.older.iter().map(word).collect();
+        StreamWait {
+            command: command.to_vec(),
+            has_looked: !self.is_new,
+            after,
+            ..Default::default()
+        }
+    }
+
+    /// Returns the key and the encoded outcome, or no words if no key has elements for the client.
+    fn run(&self, txn: &mut CheckedTxn<'_>) -> Result<Vec<Bytes>> {
+        let value_type = self.value_type;
+        for (key, older) in self.keys.iter().zip(&self.older) {
+            let found = txn.get(key)?;
+            if !found.is_some_and(|found| ends_at(&found, value_type, *older, self.is_new)) {
+                continue;
+            }
+            let take = Operation::Take { key: key.clone(), value_type, take: self.take.clone() };
+            let outcome = match txn.write(take.with_room(MAX_TXN_ANSWER_BYTES).unwrap_or(take)) {
+                Err(Error::Rejected(rejection)) => Outcome::Rejected(rejection),
+                outcome => outcome?,
+            };
+            let applied = Applied { revision: 0, clock: UnixMillis::default(), outcome };
+            return Ok(vec![key.clone(), encode_applied(&applied)]);
+        }
+        Ok(Vec::new())
+    }
+
+    /// Pops on this shard, and returns the words of [`Self::run`].
+    pub(super) async fn pop_here(
+        self: Arc<Self>,
+        client: &mut Client,
+        work: &mut WorkBudget,
+    ) -> Result<Vec<Bytes>> {
+        let (reach, class) = (Reach::of(&self.keys), CostClass::named(client.role(), b"blmpop"));
+        let change: ReadModifyWrite = Box::new(move |txn, _| {
+            Ok(Reply::Array(self.run(txn)?.into_iter().map(Reply::Bulk).collect()))
+        });
+        let reply = run_with_restarts!(
+            work,
+            client.change(&change, (&reach, class), work).await,
+            client.wait_for_turn(work, None).await
+        )?;
+        CrossDatabaseStep::words_of(reply).map_err(|_| wrong_outcome(None))
+    }
+
+    /// Pops on the shard that has the keys. `client` is [detached](Client::detached), so the
+    /// elements can go back after the connection has ended.
+    pub(super) async fn pop(
+        self: Arc<Self>,
+        mut client: Client,
+        command: Vec<Bytes>,
+        writer: Writer,
+    ) -> Result<Option<Taken>> {
+        let (mut work, reach) = (client.work(), Reach::of(&self.keys));
+        let words = route!(Arc::clone(&self).pop_here(&mut client, &mut work).await, shard => {
+            let answer = run_with_restarts!(
+                work,
+                {
+                    let asked = Wanted::Wait(self.request(&command));
+                    client.forward((shard, &reach), asked, true, &mut work).await
+                },
+                client.wait_for_turn(&mut work, None).await
+            );
+            answer.map(|answer| answer.map(|answer| answer.words))
+        })?;
+        let [key, applied] = &words[..] else { return Ok(None) };
+        match decode_applied(applied.clone()).map_err(|_| wrong_outcome(None))?.outcome {
+            Outcome::Collection(picked) => {
+                let popped = (client.highest_revision(), picked);
+                Ok(Some(writer.taken(key.clone(), self.value_type, &self.take, popped)))
+            }
+            Outcome::Rejected(rejection) => Err(rejection.into()),
+            _ => Err(wrong_outcome(None)),
+        }
+    }
+}
