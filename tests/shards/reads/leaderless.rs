@@ -5,7 +5,10 @@ use futures::future::join_all;
 use larder::proto::v1::Consistency::{Linearizable, Local};
 
 use super::probes::{Read, Reader, Way, ask, databases, expire, fill, reads};
-use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
+use crate::{
+    harness::{Installation, Node, PATIENCE, Redis, converges, eventually},
+    support::set,
+};
 
 /// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
 const TTL_MS: u64 = 2000;
@@ -169,4 +172,30 @@ async fn local_reads_see_own_writes_across_moves() {
             _ => {}
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_missed_a_gather_hides_no_write_of_a_script() {
+    let mut all = start().await;
+    all.spread("default").await;
+    // Shard 0 has the key `b`, and shard 1 has `foo`.
+    all.at(0).call(set("", "b", "old")).await.unwrap();
+    all.converged().await;
+    let node = &mut all.shards[0].nodes[1];
+    node.terminate();
+    node.exit(PATIENCE).await;
+    all.begin_move("default", 1).await.unwrap();
+    let script = "EVAL return(redis.call('set','b',ARGV[1])) 1 foo";
+    let owner = &mut Redis::connect(&all.node(1).socket(3)).await.unwrap();
+    becomes(owner, &format!("{script} gathered"), "OK").await;
+    all.shards[0].nodes[0].kill();
+
+    let node = &mut all.shards[0].nodes[1];
+    node.start();
+    eventually("a PING", PATIENCE, async || Redis::connect(&node.socket(3)).await).await;
+    let redis = &mut Reader::connect(node, 0, Local).await.redis;
+    becomes(redis, "GET b", "old").await;
+    becomes(redis, &format!("{script} new"), "OK").await;
+    let reply = ask(redis, "GET b").await;
+    assert!(reply.is_err() || reply == Ok("new".to_owned()), "{reply:?}");
 }
