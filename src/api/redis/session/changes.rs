@@ -40,6 +40,7 @@ impl Client {
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (node, begun) = (Arc::clone(&self.node), Instant::now());
         let is_monitored = self.wants_script_calls();
+        let scope = self.scope(&self.keyspace, reach);
         // Those of the last attempt.
         let script_calls = Mutex::new(None);
         let change = |txn: &mut CheckedTxn<'_>, now| {
@@ -50,17 +51,17 @@ impl Client {
             let reply = txn.attempt(|txn| change(txn, &mut caller)?.within_budget());
             *script_calls.lock() = caller.script_calls;
             node.costs.note(class, started.elapsed() > CHEAP);
-            let written = self.wants_written_keys().then(|| txn.written().cloned().collect());
+            let names_written = self.wants_written_keys() || scope != PartitionSet::ALL;
+            let written = names_written.then(|| txn.written().cloned().collect());
             Ok::<_, Reply>((reply?, caller.messages, written.unwrap_or_default()))
         };
         work.set_expensive(node.costs.is_expensive(class));
         let (keys, ctx) = ((&self.keyspace, reach), self.ctx());
-        let scope = self.scope(&self.keyspace, reach);
         let only_reads = match self.read_index {
             // A local read before this one has only seen the writes to its own partitions.
             ReadIndex::Shared if !self.has_local_reads() => Some(Consistency::LOCAL),
             ReadIndex::Shared | ReadIndex::ByLevel | ReadIndex::Confirmed => {
-                Some(self.own_consistency(reach.partitions()))
+                Some(self.own_consistency(scope))
             }
             ReadIndex::Own => None,
         };
@@ -109,7 +110,9 @@ impl Client {
         written: &[Bytes],
         messages: &[Published],
     ) {
-        self.wrote(scope, revision);
+        // A script may leave its slot if the keyspace is gathered, and this node may not know that.
+        let add = |all: PartitionSet, key: &Bytes| all | PartitionSet::of_key(key);
+        self.wrote(written.iter().fold(scope, add), revision);
         match &mut self.script_calls {
             Some(all) => all.extend_from_slice(script_calls),
             None => show_script_calls(self, script_calls),
@@ -117,8 +120,10 @@ impl Client {
         if let Some(all) = &mut self.written_keys {
             all.extend_from_slice(written);
         }
-        let written = written.iter().map(|key| WrittenKey { key: key.clone(), version: None });
-        self.notify_written(written.collect(), revision);
+        if self.node.tracking.is_active() {
+            let written = written.iter().map(|key| WrittenKey { key: key.clone(), version: None });
+            self.notify_written(written.collect(), revision);
+        }
         // The transaction has checked the permissions.
         messages.iter().for_each(|message| drop(self.publish(message)));
     }

@@ -315,8 +315,8 @@ impl Client {
             && frontend.partition_map(keyspace).is_some_and(|map| map.has_slot_rule())
     }
 
-    /// The partitions that a write may change. Ask before the write: until the slot rule holds, a
-    /// script may use any key.
+    /// The partitions that a command may use. Ask before it runs: without the slot rule, a script
+    /// may use any key.
     pub(crate) fn scope(&self, keyspace: &KeyspaceName, reach: &Reach) -> PartitionSet {
         if self.is_spread(keyspace) { reach.partitions() } else { PartitionSet::ALL }
     }

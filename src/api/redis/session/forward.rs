@@ -42,12 +42,12 @@ impl Client {
             database: self.database,
             role: access.name(self.role()),
             is_three: self.version == Version::Three,
-            names_written: tracking.is_active(),
+            names_written: tracking.is_active() || writes && scope != PartitionSet::ALL,
             work: Some(wanted),
             offered_bytes: 0,
             partitions: piece.map(|piece| piece.to_bytes().to_vec().into()).unwrap_or_default(),
             is_monitored: channels.is_monitored(),
-            freshness: freshness(self.own_consistency(reach.partitions())).filter(|_| only_reads),
+            freshness: freshness(self.own_consistency(scope)).filter(|_| only_reads),
         });
         let repeat = if writes { Repeat::Never } else { Repeat::Safe };
         let answer = loop {

@@ -58,6 +58,10 @@ impl RemoteCommand {
         self.bytes().1 <= MAX_ADDED_BYTES
     }
 
+    fn has_script(&self) -> bool {
+        self.steps().iter().any(|step| matches!(step, RemoteStep::Script(_)))
+    }
+
     /// Whether it has a PUBLISH, whose reply counts the subscribers of the client's node.
     fn publishes(&self) -> bool {
         let publishes = |words: &[Bytes]| {
@@ -84,7 +88,9 @@ impl Client {
             let is_expensive = classes.iter().any(|class| this.node.costs.is_expensive(*class));
             let scopes: Option<Vec<_>> =
                 is_spread.then(|| commands.iter().map(|one| one.reach().partitions()).collect());
-            let message = RemoteCommands { is_expensive, ..this.message(commands) };
+            let names_written = this.wants_written_keys()
+                || is_spread && commands.iter().any(RemoteCommand::has_script);
+            let message = RemoteCommands { is_expensive, names_written, ..this.message(commands) };
             Ok((classes, scopes, this.send(partition, message).await?))
         };
         let sent: Vec<Result<Sent>> = join_all(pieces.into_iter().map(send)).await;
