@@ -2,12 +2,18 @@
 //! hide expired keys.
 
 use futures::future::join_all;
-use larder::proto::v1::Consistency::{Linearizable, Local};
+use larder::proto::v1::{
+    self as pb,
+    Consistency::{Linearizable, Local},
+    batch_operation, pipeline_request, pipeline_response,
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::probes::{Read, Reader, Way, ask, databases, expire, fill, reads};
 use crate::{
-    harness::{Installation, Node, PATIENCE, Redis, converges, eventually},
-    support::set,
+    harness::{Installation, Node, PATIENCE, Redis, converges, eventually, only},
+    support::{get, set},
 };
 
 /// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
@@ -152,6 +158,49 @@ async fn a_write_to_another_shard_makes_no_local_read_need_a_leader() {
         }
         becomes(redis, &format!("EXISTS {}", keys.join(" ")), "8").await;
         becomes(redis, "DBSIZE", "8").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_another_shard_makes_no_local_read_of_a_pipeline_need_a_leader() {
+    let mut all = start().await;
+    databases(&all).await;
+    // The shards get different revisions. All keys are read, so either may be ahead.
+    let redis = &mut Reader::connect(all.node(1), 1, Linearizable).await.redis;
+    redis.pipeline(&vec![vec!["INCR", "counter"]; 1000]).await;
+    let (requests, queued) = mpsc::unbounded_channel();
+    let mut cache = only(replica(&all)).cache();
+    let mut answers =
+        cache.pipeline(UnboundedReceiverStream::new(queued)).await.unwrap().into_inner();
+    let mut id = 0;
+    let mut run = async |operation: pipeline_request::Operation| {
+        id += 1;
+        requests.send(pb::PipelineRequest { id, operation: Some(operation) }).unwrap();
+        answers.message().await.unwrap().unwrap().result.unwrap()
+    };
+    let keys: Vec<_> =
+        ["", "1", "2"].into_iter().flat_map(|name| (0..8).map(move |key| (name, key))).collect();
+    let operations = keys.iter().map(|&(name, key)| pb::BatchOperation {
+        operation: Some(batch_operation::Operation::Set(set(name, key, "old"))),
+    });
+    let batch = pb::BatchRequest { operations: operations.collect(), ..Default::default() };
+    let answer = run(pipeline_request::Operation::Batch(batch)).await;
+    assert!(matches!(answer, pipeline_response::Result::Batch(_)), "{answer:?}");
+    for &(name, key) in &keys {
+        let answer = run(pipeline_request::Operation::Set(set(name, key, "new"))).await;
+        assert!(matches!(answer, pipeline_response::Result::Set(_)), "{answer:?}");
+    }
+    kill_voters(&mut all).await;
+    for &(name, key) in &keys {
+        let read = Some(pb::ReadOptions { consistency: Local.into(), ..Default::default() });
+        let request = pb::GetRequest { read, ..get(name, key) };
+        converges("a local read", PATIENCE, async || {
+            match run(pipeline_request::Operation::Get(request.clone())).await {
+                pipeline_response::Result::Get(got) if got.value == "new" => Ok(()),
+                other => Err(format!("key {key} of keyspace {name:?}: {other:?}")),
+            }
+        })
+        .await;
     }
 }
 
