@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
-        Consistency, Ctx, Presence, WorkBudget, WorkPool,
+        Consistency, Ctx, OwnWrites, Presence, WorkBudget, WorkPool,
         frontend::{Frontend, wrong_answer, wrong_outcome},
         request::{KeyspaceName, Request, Write},
     },
@@ -441,9 +441,10 @@ impl Frontend {
     ///
     /// # Errors
     /// If no group succeeded.
-    pub async fn batch(
+    pub(crate) async fn batch(
         self: &Arc<Self>,
         requests: Vec<Request>,
+        written: &mut OwnWrites,
         pool: &Arc<WorkPool>,
         ctx: Ctx,
     ) -> Result<BatchDone> {
@@ -463,8 +464,8 @@ impl Frontend {
             let keyspace = group.keyspace.clone();
             let is_spread = || self.partition_map(&keyspace).is_some();
             let ctx = ctx.remaining(begun);
-            let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(pool));
-            match self.execute_in_turn(group, &mut value_bytes, overflow, work, ctx).await {
+            let (limit, work) = ((&mut value_bytes, Overflow::Refuse), &mut WorkBudget::new(pool));
+            match self.execute_after(written, group, limit, work, ctx).await {
                 Ok(done) => {
                     // A shard may have applied writes whose results come later.
                     if !done.results.is_empty() || is_write && !done.revisions.is_empty() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{own_writes::OwnWrites, queue::Transactions};
+use super::queue::Transactions;
 use crate::{
     api::redis::{
         node::{
@@ -27,8 +27,8 @@ use crate::{
     net::Connection,
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Permit, Reach, Refusal,
-        RequestBatch, RoleId, WorkBudget, record_command, wrong_answer,
+        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, OwnWrites, Permit, Reach,
+        Refusal, RequestBatch, RoleId, WorkBudget, record_command, wrong_answer,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, Found, KeyspaceInfo, PartitionSet, Query, Right},
 };
@@ -72,7 +72,7 @@ pub(crate) struct Client {
     pub(crate) read_index: ReadIndex,
     /// The work of a `Run::Node` that has ended, if it has a permit for the reply.
     pub(crate) work_of_reply: Option<Box<WorkBudget>>,
-    written: OwnWrites,
+    written: OwnWrites<u32>,
     /// Whether it has written anything since [`Self::run_steps`] began.
     has_written: bool,
     /// The keys that its changes have written, if it stands in for a client whose node wants them.
@@ -291,7 +291,7 @@ impl Client {
     pub(crate) fn own_consistency(&self, partitions: PartitionSet) -> Consistency {
         match self.consistency() {
             Consistency::Local { min_revision, max_staleness } => {
-                let written = self.written.revision(self.database, partitions);
+                let written = self.written.revision(&self.database, partitions);
                 Consistency::Local { min_revision: min_revision.max(written), max_staleness }
             }
             other => other,
@@ -300,19 +300,12 @@ impl Client {
 
     /// Makes the local reads of a group see the client's own writes.
     pub(crate) fn after_own_writes(&self, group: RequestBatch) -> RequestBatch {
-        let revision = |partitions| self.written.revision(self.database, partitions);
-        if self.written.has_partitions(self.database) {
-            group.each_at_least(revision)
-        } else {
-            group.at_least(revision(PartitionSet::ALL))
-        }
+        self.written.shown_to(&self.database, group)
     }
 
     /// Whether the partitions of a keyspace may be on different shards.
     pub(crate) fn is_spread(&self, keyspace: &KeyspaceName) -> bool {
-        let frontend = &self.node.frontend;
-        frontend.shards().is_some()
-            && frontend.partition_map(keyspace).is_some_and(|map| map.has_slot_rule())
+        self.node.frontend.may_span_shards(keyspace)
     }
 
     /// The partitions that a command may use. Ask before it runs: without the slot rule, a script
@@ -328,10 +321,8 @@ impl Client {
 
     /// The same for any database.
     pub(crate) fn wrote_in(&mut self, database: u32, partitions: PartitionSet, revision: u64) {
-        if revision > 0 {
-            self.written.note(database, partitions, revision);
-            self.has_written = true;
-        }
+        self.written.note(&database, partitions, revision);
+        self.has_written |= revision > 0;
     }
 
     /// Runs a command that may write several times. Once a write is applied, no error may say that

@@ -1,7 +1,7 @@
 //! The state of one client, and what a command can do in the client's name. It has no socket.
 //!
 //! - `client` has the state, `queue` the commands since MULTI, and `watched_fields` what the client
-//!   has read of its watched keys. `own_writes` has the revisions that its local reads must see.
+//!   has read of its watched keys.
 //! - `changes` runs a read-modify-write on this node, which sees the client as a `caller`.
 //!   `forward` sends a command to another shard.
 //! - `messaging` publishes and subscribes, and `monitoring` feeds MONITOR.
@@ -12,6 +12,5 @@ pub(super) mod client;
 mod forward;
 mod messaging;
 pub(super) mod monitoring;
-mod own_writes;
 pub(super) mod queue;
 pub(super) mod watched_fields;
