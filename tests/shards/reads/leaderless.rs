@@ -13,7 +13,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::probes::{Read, Reader, Way, ask, databases, expire, fill, reads};
 use crate::{
     harness::{Installation, Node, PATIENCE, Redis, converges, eventually, only},
-    support::{get, set},
+    shards::support::{get, set},
 };
 
 /// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
