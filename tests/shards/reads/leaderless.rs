@@ -234,6 +234,7 @@ async fn a_node_that_has_missed_a_gather_hides_no_write_of_a_script() {
     node.terminate();
     node.exit(PATIENCE).await;
     all.begin_move("default", 1).await.unwrap();
+    all.balanced("default").await;
     let script = "EVAL return(redis.call('set','b',ARGV[1])) 1 foo";
     let owner = &mut Redis::connect(&all.node(1).socket(3)).await.unwrap();
     becomes(owner, &format!("{script} gathered"), "OK").await;
