@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, process::Output};
 
 use serde_json::{Deserializer, Value};
 
-use crate::harness::{Cluster, Options, larder, said};
+use crate::harness::{Cluster, Options, PATIENCE, eventually, larder, said};
 
 const LOAD: &str = r#"{"key":"loaded","value":"1","ttl_ms":3600000}
 {"key":"hash","hash":[{"name":"field","value":"1"}]}"#;
@@ -68,7 +68,13 @@ pub fn lines() -> Vec<String> {
         if !command.starts_with("healthcheck") {
             run.args(["--endpoints", &node.endpoint()]);
         }
-        let output = run.output().unwrap();
+        let output =
+            runtime.block_on(eventually("a bench with operations", PATIENCE, async || {
+                let output = run.output().unwrap();
+                // On a busy host, a bench may complete no operation in its time.
+                let is_empty = said(&output).contains("no operation succeeded");
+                if is_empty { Err(said(&output)) } else { Ok(output) }
+            }));
         assert_eq!(
             output.status.success(),
             !FAILURES.contains(&command),
