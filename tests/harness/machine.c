@@ -83,9 +83,18 @@ static int open_pages(int file, int *old, int *states) {
     return 1;
 }
 
+/* The log fills its spare files in this way. Such a page reads the same if the disk loses it. */
+static int appends_zeros(int file, const void *bytes, size_t count, off_t at) {
+    static const char zeros[PAGE];
+    struct stat about;
+    return count == PAGE && at > 0 && memcmp(bytes, zeros, PAGE) == 0 &&
+           fstat(file, &about) == 0 && at >= about.st_size;
+}
+
 /* Keeps what the disk holds of the pages that a write is about to change. */
-static void keep(int file, size_t count, off_t at) {
+static void keep(int file, const void *written, size_t count, off_t at) {
     int old, states;
+    if (!folder || appends_zeros(file, written, count, at)) return;
     pthread_mutex_lock(&pages);
     if (count > 0 && open_pages(file, &old, &states)) {
         for (off_t page = at / PAGE; page <= (off_t)(at + count - 1) / PAGE; page++) {
@@ -124,13 +133,13 @@ static void clean(int file, char cleaned) {
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off_t at) {
-    keep(file, count, at);
+    keep(file, bytes, count, at);
     return syscall(SYS_pwrite64, file, bytes, count, at);
 }
 
 ssize_t write(int file, const void *bytes, size_t count) {
     off_t at = folder ? lseek(file, 0, SEEK_CUR) : -1;
-    if (at >= 0) keep(file, count, at);
+    if (at >= 0) keep(file, bytes, count, at);
     return syscall(SYS_write, file, bytes, count);
 }
 

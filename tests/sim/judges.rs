@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::future::select_all;
 use larder::proto::{Unary, v1 as pb};
 use rand::{RngExt, random, random_range};
@@ -25,6 +26,8 @@ use crate::{
 /// The keyspace that evicts.
 pub const FULL: &str = "full";
 pub const ATTEMPT: Duration = Duration::from_secs(2);
+/// The size of a value in that keyspace.
+const NOISE_BYTES: usize = 60_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judge {
@@ -85,6 +88,8 @@ pub struct Judges {
     redis_sockets: Vec<String>,
     shards: u32,
     databases: u32,
+    /// The source of values that cannot be compressed, so that snapshots are as large as the data.
+    noise: Bytes,
     /// The database whose notification is due.
     notifying: Cell<u32>,
     /// The incarnation of the leader, by shard and term.
@@ -96,7 +101,10 @@ pub struct Judges {
 
 impl Judges {
     pub fn new(all: &Installation, plan: &Plan) -> Self {
+        let mut noise = vec![0; 8 * NOISE_BYTES];
+        rand::rng().fill(&mut noise[..]);
         Self {
+            noise: noise.into(),
             chosen: plan.judges.iter().map(|judge| (*judge, Cell::new(0))).collect(),
             clients: all.nodes().map(only).collect(),
             redis_sockets: all.nodes().map(|node| node.socket(3)).collect(),
@@ -141,10 +149,8 @@ impl Judges {
             Judge::LocalReads => self.local_read().await,
             Judge::Watch => timeout(5 * ATTEMPT, self.watch()).await.ok()?,
             Judge::Eviction => {
-                // Noise, so that snapshots are as large as the data.
-                let mut noise = vec![0_u8; 60_000];
-                rand::rng().fill(&mut noise[..]);
-                let value = noise.into();
+                let start = random_range(0..self.noise.len() - NOISE_BYTES);
+                let value = self.noise.slice(start..start + NOISE_BYTES);
                 let request = pb::SetRequest { value, ..set(FULL, random::<u8>(), "") };
                 self.send(request).await.ok().map(|_| Ok(()))
             }
