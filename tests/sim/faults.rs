@@ -94,7 +94,10 @@ impl Fault {
             Self::PowerCut => cut_power(rig, shard, &[node]).await,
             Self::Blackout => cut_power(rig, shard, &Vec::from_iter(0..count)).await,
             Self::HangSyncs => machine.set_syncs(Syncs::Hang),
-            Self::FailSyncs => machine.set_syncs(Syncs::Fail),
+            Self::FailSyncs => {
+                machine.set_syncs(Syncs::Fail);
+                rig.start_large_writes(shard, node);
+            }
             Self::StepClock => {
                 machine.set_clock(pick(&[-3600, 3600]));
                 endure(Duration::from_millis(random_range(0..2000))).await;
@@ -122,6 +125,7 @@ impl Fault {
 async fn cut_power(rig: &mut Rig, shard: usize, nodes: &[usize]) {
     let machines = nodes.iter().map(|&node| &rig.machines[shard][node]);
     machines.filter(|one| one.has_syncs(Syncs::Work)).for_each(|one| one.set_syncs(Syncs::Hang));
+    rig.start_large_writes(shard, nodes[0]);
     endure(Duration::from_millis(random_range(0..300))).await;
     for &node in nodes {
         rig.kill(shard, node);

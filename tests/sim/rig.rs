@@ -12,7 +12,7 @@ use crate::{
         Installation, PATIENCE, converges,
         machine::{Machine, Syncs},
         network::{Network, Way},
-        only, signal,
+        only, signal, within,
     },
     shards::support::*,
 };
@@ -119,6 +119,16 @@ impl Rig {
         let client = self.all.anywhere(random_range(0..self.all.nodes().count()));
         self.requests.spawn(burst::run(client, keyspace.to_owned(), writes));
         endure(Duration::from_millis(random_range(0..40))).await;
+    }
+
+    /// Writes values of several pages. A disk that loses a smaller one mostly gets its page again
+    /// with the next entry.
+    pub fn start_large_writes(&mut self, shard: usize, node: usize) {
+        for keyspace in ["", "1", "2"] {
+            let client = only(&self.all.shards[shard].nodes[node]);
+            let request = set(keyspace, "large", "x".repeat(random_range(4000..12_000)));
+            self.requests.spawn(async move { drop(client.send(within(A_WHILE, request)).await) });
+        }
     }
 
     /// A node of the shard, most often its leader.
