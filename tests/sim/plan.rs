@@ -3,10 +3,7 @@
 use rand::{random, random_range, random_ratio, seq::IndexedRandom};
 
 use super::{faults::Fault, judges::Judge, operations::Operation, pick};
-use crate::{
-    harness::released,
-    shards::clients::Kind::{self, Consumer, Counter, Lock, Producer, Registers},
-};
+use crate::shards::clients::Kind::{self, Consumer, Counter, Lock, Producer, Registers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Shard {
@@ -110,7 +107,7 @@ impl Plan {
             // The full keyspace fits into no fewer shards.
             args.push("--drain-evicts".into());
         }
-        if !released() {
+        if std::env::var_os("SIM_RELEASE").is_none() {
             let bug = std::env::var("SIM_PLANT").ok().filter(|bug| !bug.is_empty());
             args.extend(bug.map(|bug| format!("--plant={bug}")));
             args.extend(self.threshold_seed.map(|seed| format!("--threshold-seed={seed}")));

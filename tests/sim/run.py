@@ -15,7 +15,7 @@ from pathlib import Path
 
 import slow_paths
 from find import find_bugs
-from simulator import RANDOM_TEST, Case, Outcome, Simulator, cargo
+from simulator import RANDOM_TEST, Case, Outcome, Simulator
 
 # A line of tests/sim/mod.rs that names a fault or an operation.
 EVENT = re.compile(r"^ *[\d.]+ s: ([A-Z]\w+)", re.MULTILINE)
@@ -46,6 +46,11 @@ def parse() -> argparse.Namespace:
     )
     add("--twice", action="store_true", help="run each seed twice, and compare the traces")
     add("--test", metavar="REGEX", nargs="+", help="run the tests of tests/system.rs that begin so")
+    add(
+        "--optimized",
+        action="store_true",
+        help="optimize the nodes: a longer build, for runs that are several times as fast",
+    )
     nodes = parser.add_mutually_exclusive_group().add_argument
     nodes("--plant", metavar="BUG", default="", help="plant a bug of crates/base/src/planted.rs")
     nodes(
@@ -54,9 +59,10 @@ def parse() -> argparse.Namespace:
         nargs="*",
         help="for each planted bug (default: all), run the seeds that can show it until one fails",
     )
-    nodes("--release", action="store_true", help="use a release build: faster, but no assertions")
     nodes("--binary", type=Path, help="use this dynamically linked release build")
     options = parser.parse_args()
+    if options.optimized and options.binary:
+        parser.error("--optimized builds the nodes, and takes no --binary")
     if options.count is None:
         options.count = 1 if options.find is None else RUNS_PER_BUG
     if options.find is not None and (
@@ -82,7 +88,7 @@ def missing() -> str | None:
 
 def replay_command(case: Case, options: argparse.Namespace) -> str:
     binary = f" --binary {options.binary}" if options.binary else ""
-    return f"tests/sim/run {case}{' --release' if options.release else binary}"
+    return f"tests/sim/run {case}{' --optimized' if options.optimized else binary}"
 
 
 def run_case(simulator: Simulator, case: Case, options: argparse.Namespace, show: bool) -> Outcome:
@@ -162,9 +168,8 @@ def main() -> int:
     if need := missing():
         print(f"SKIPPED: sim: it needs {need}")
         return SKIPPED
-    release = ["build", "--release", "--package", "larder", "--bin", "larder"]
-    simulator = Simulator(cargo("larder", *release) if options.release else options.binary)
-    is_debug = not (options.release or options.binary)
+    simulator = Simulator(release=options.binary, is_optimized=options.optimized)
+    is_debug = not options.binary
     if options.find is not None:
         return int(not find_bugs(simulator, options.find, options.seed[0], options.count))
     if options.hours:

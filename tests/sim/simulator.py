@@ -54,6 +54,14 @@ def cargo(target: str, *arguments: str) -> Path:
     return next(Path(one["executable"]) for one in built if one["target"]["name"] == target)
 
 
+def optimized_nodes() -> Path:
+    """Builds them, and returns the executable."""
+    profile = ["--release", "--config", "tests/sim/optimized.toml"]
+    built = cargo("larder", "build", *profile, "--package", "larder", "--bin", "larder")
+    # Nobody should take it for a release build.
+    return built.replace(built.with_name("larder-sim"))
+
+
 def compile_c(output: Path, *arguments: str | Path) -> Path:
     if output.exists():
         return output
@@ -64,7 +72,7 @@ def compile_c(output: Path, *arguments: str | Path) -> Path:
 
 
 class Simulator:
-    def __init__(self, binary: Path | None) -> None:
+    def __init__(self, *, release: Path | None, is_optimized: bool) -> None:
         self.tests = cargo("system", "test", "--no-run", "--test", "system")
         inputs = [*sorted(KERNEL.iterdir()), MACHINE, Path(__file__)]
         checksum = zlib.crc32(b"".join(map(Path.read_bytes, inputs)))
@@ -84,9 +92,11 @@ class Simulator:
                 "narenas:1,background_thread:false,cache_oblivious:false,thp:never"
             ),
         }
-        if binary:
-            self.variables["LARDER_BIN"] = str(binary.resolve())
-            usage = subprocess.check_output([binary.resolve(), "serve", "--help"], text=True)
+        if is_optimized:
+            self.variables["LARDER_BIN"] = str(optimized_nodes())
+        if release:
+            self.variables |= {"LARDER_BIN": str(release.resolve()), "SIM_RELEASE": "1"}
+            usage = subprocess.check_output([release.resolve(), "serve", "--help"], text=True)
             if "--drain-evicts" not in usage:
                 self.variables["SIM_EARLIER_RELEASE"] = "1"
         self.cpus: queue.Queue[int] = queue.Queue()
