@@ -33,6 +33,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
     // Only the writes of this judge fill the log.
     let has_snapshots = judges(Judge::Eviction);
     let splits_reads = judges(Judge::AtomicReads) && plan.threshold_seed.is_some();
+    let reads_by_lease = has_followers && plan.read_leases && judges(Judge::FreshReads);
     Some(match bug {
         Bug::LocalRead => has_followers && cuts_off && judges(Judge::FreshReads),
         Bug::TornReads => splits_reads,
@@ -42,13 +43,12 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::SnapshotWithoutSessions => has_snapshots && (restarts || wipes),
         Bug::LocalClock => has_copies,
         Bug::LateWrites => {
-            let changes_leaders = cuts_off || does(Operation::TransferLeader);
-            has_followers && changes_leaders && (plan.promises || plan.witnesses)
+            let holds_back = strikes(&[Fault::Isolate, Fault::Mute, Fault::CutLink]);
+            has_followers && holds_back && plan.transfers_after_faults
         }
         Bug::FrozenWrites | Bug::OutcomesStay | Bug::IncompleteCopy => does(Operation::Move),
-        Bug::CommitBeforeHolders | Bug::UnappliedIgnored => {
-            has_followers && plan.read_leases && judges(Judge::FreshReads)
-        }
+        Bug::CommitBeforeHolders => reads_by_lease && strikes(&[Fault::Isolate, Fault::Deafen]),
+        Bug::UnappliedIgnored => reads_by_lease,
         Bug::TwoClocks => judges(Judge::Expiry),
         Bug::ReplacedReturns => has_shards && has_copies && plan.recoveries,
         Bug::UnconfirmedDrop => plan.spread_drops,

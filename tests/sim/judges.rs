@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::select_all;
 use larder::proto::{Unary, v1 as pb};
 use rand::{RngExt, random, random_range};
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 
 use super::{
     BALLAST, backups, list_searches, messages, pending, pick, pipelines, places, plan::Plan, roles,
@@ -25,9 +25,12 @@ use crate::{
 
 /// The keyspace that evicts.
 pub const FULL: &str = "full";
+/// A key in the keyspace "1" with a large value.
+pub const PAGE: &str = "page";
 pub const ATTEMPT: Duration = Duration::from_secs(2);
 /// The size of a value in that keyspace.
 const NOISE_BYTES: usize = 60_000;
+const HURRIED_STEPS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judge {
@@ -90,6 +93,9 @@ pub struct Judges {
     databases: u32,
     /// The source of values that cannot be compressed, so that snapshots are as large as the data.
     noise: Bytes,
+    alerted: Notify,
+    /// The steps of [`Judge::FreshReads`] that need no pause.
+    hurried_steps: Cell<u32>,
     /// The database whose notification is due.
     notifying: Cell<u32>,
     /// The incarnation of the leader, by shard and term.
@@ -110,6 +116,8 @@ impl Judges {
             redis_sockets: all.nodes().map(|node| node.socket(3)).collect(),
             shards: all.shards.len() as u32,
             databases: plan.databases,
+            alerted: Notify::new(),
+            hurried_steps: Cell::new(0),
             notifying: Cell::new(0),
             leaders: RefCell::default(),
             hashes: RefCell::default(),
@@ -120,7 +128,7 @@ impl Judges {
     /// Returns the first violation.
     pub async fn run(&self) -> String {
         let repeat = async |(judge, verdicts): &(Judge, Cell<u64>)| loop {
-            endure(Duration::from_millis(random_range(0..500))).await;
+            self.pause(*judge).await;
             match self.step(*judge).await {
                 Some(Ok(())) => verdicts.set(verdicts.get() + 1),
                 Some(Err(wrong)) => return format!("{judge:?}: {wrong}"),
@@ -128,6 +136,24 @@ impl Judges {
             }
         };
         select_all(self.chosen.iter().map(|one| Box::pin(repeat(one)))).await.0
+    }
+
+    /// Tells the judges that a fault has just begun.
+    pub fn alert(&self) {
+        self.hurried_steps.set(HURRIED_STEPS);
+        self.alerted.notify_waiters();
+    }
+
+    /// A lease outlasts a fault only briefly, so the reads hurry then.
+    async fn pause(&self, judge: Judge) {
+        let length = Duration::from_millis(random_range(0..500));
+        if judge != Judge::FreshReads {
+            endure(length).await;
+        } else if let Some(left) = self.hurried_steps.get().checked_sub(1) {
+            self.hurried_steps.set(left);
+        } else {
+            let _ = timeout(length, self.alerted.notified()).await;
+        }
     }
 
     /// Waits for another verdict of each judge.
@@ -229,7 +255,8 @@ impl Judges {
                 writer.try_ask(&write).await;
             }
         };
-        let long = format!("MGET {{t}}a {}{{t}}b", "absent ".repeat(random_range(0..40)));
+        let between = pick(&["absent ", "{t}absent "]).repeat(random_range(0..100));
+        let long = format!("MGET {{t}}a {} {between}{{t}}b", pick(&[PAGE, "absent"]));
         let read = pick(&[
             long.as_str(),
             "MGET {t}a counter fresh {t}b",

@@ -4,6 +4,7 @@
 //!
 //! `kernel/` makes the run deterministic, including all random numbers here.
 
+mod at_most_once;
 mod backups;
 #[cfg(debug_assertions)]
 mod bugs;
@@ -55,7 +56,7 @@ fn known_events() -> String {
     format!("{} Recover DropSpread SlowReturn", names.join(" "))
 }
 
-async fn round(rig: &mut Rig, plan: &Plan) {
+async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
     let mut spread = if plan.spread_drops { SpreadDrop::prepare(&rig.all).await } else { None };
     if plan.recoveries && random_ratio(1, 2) {
         rig.recovery = Recovery::begin(rig).await;
@@ -70,6 +71,12 @@ async fn round(rig: &mut Rig, plan: &Plan) {
             }
             let node = rig.victim(shard).await;
             pick(&plan.faults).strike(rig, shard, node).await;
+            judges.alert();
+            at_most_once::begin(rig);
+            if plan.transfers_after_faults {
+                endure(Duration::from_millis(random_range(0..500))).await;
+                Operation::TransferLeader.begin(rig, shard).await;
+            }
         }
         if let Some(spread) = spread.take_if(|_| random_ratio(1, events_left)) {
             rig.requests.spawn(spread.run());
@@ -107,7 +114,7 @@ async fn a_random_run() {
     let rounds = async {
         clients.more("before the faults").await;
         for _ in 0..ROUNDS {
-            round(&mut rig, &plan).await;
+            round(&mut rig, &plan, &judges).await;
             clients.more("after the faults").await;
             assert_eq!(clients.violations(), [""; 0]);
             judges.more().await;
@@ -135,6 +142,7 @@ async fn a_random_run() {
     for verdict in verdicts {
         report(verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
     }
+    at_most_once::judge(&rig.all).await;
     let mut kept = dump(&rig.all.at(0), "").await;
     kept.retain(|entry| entry.key.starts_with(b"key-"));
     assert_same(&kept, &ballast);

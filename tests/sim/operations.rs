@@ -3,7 +3,7 @@
 use std::{fmt::Debug, time::Duration};
 
 use larder::proto::{Unary, v1 as pb};
-use rand::random_range;
+use rand::{random, random_range};
 
 use super::{
     judges::FULL,
@@ -17,6 +17,7 @@ use crate::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
+    /// In half of the cases, the first leader soon takes over again.
     TransferLeader,
     /// SIGTERM. The node starts again at the end of the round.
     Restart,
@@ -40,7 +41,15 @@ impl Operation {
     pub async fn begin(self, rig: &mut Rig, shard: usize) {
         let name = pick(&["default", "1", "1", "1", "2", FULL]).to_owned();
         match self {
-            Self::TransferLeader => self.request(rig, shard, pb::TransferLeaderRequest::default()),
+            Self::TransferLeader => {
+                let first = rig.leader(shard).await;
+                self.request_at(rig, (shard, first), pb::TransferLeaderRequest::default());
+                if let Some(name) = first.filter(|_| random()).map(|first| first.to_string()) {
+                    endure(Duration::from_millis(random_range(0..1000))).await;
+                    let second = rig.leader(shard).await;
+                    self.request_at(rig, (shard, second), pb::TransferLeaderRequest { name });
+                }
+            }
             Self::Restart => {
                 let ordinal = rig.victim(shard).await;
                 let node = &rig.all.shards[shard].nodes[ordinal];
@@ -89,8 +98,18 @@ impl Operation {
 
     /// Sends a request to a node of the shard, without waiting for the reply.
     fn request<M: Unary + Debug + 'static>(self, rig: &mut Rig, shard: usize, request: M) {
+        self.request_at(rig, (shard, None), request);
+    }
+
+    /// The same, to this node if there is one.
+    fn request_at<M: Unary + Debug + 'static>(
+        self,
+        rig: &mut Rig,
+        (shard, node): (usize, Option<usize>),
+        request: M,
+    ) {
         let cluster = &rig.all.shards[shard];
-        let client = cluster.client(random_range(0..cluster.nodes.len()));
+        let client = cluster.client(node.unwrap_or_else(|| random_range(0..cluster.nodes.len())));
         let what = format!("{self:?} at shard {shard}: {request:?}");
         rig.requests.spawn(async move {
             match client.call(request).await {

@@ -36,6 +36,8 @@ pub struct Plan {
     pub spread_drops: bool,
     /// Whether a node that is down at the end of a round returns behind slow links.
     pub slow_returns: bool,
+    /// Whether a leader transfer follows each fault, as when an operator reacts to it.
+    pub transfers_after_faults: bool,
     /// The number of Redis databases.
     pub databases: u32,
 }
@@ -76,6 +78,7 @@ impl Plan {
             recoveries: random_ratio(1, 3),
             spread_drops: count > 1 && random_ratio(1, 3),
             slow_returns: random_ratio(1, 4),
+            transfers_after_faults: false,
             // With several shards, each database costs calls between them.
             databases: if count == 1 { pick(&[3, 3, 100]) } else { 3 },
         };
@@ -91,6 +94,7 @@ impl Plan {
         // With the full keyspace, each backup would have megabytes.
         let backs_up = random_ratio(3, 5) && !plan.judges.contains(&Judge::Eviction);
         plan.judges.extend(backs_up.then_some(Judge::Backups));
+        plan.transfers_after_faults = random_ratio(1, 5);
         plan
     }
 

@@ -6,7 +6,13 @@ use larder::proto::v1::{self as pb, Role};
 use rand::{random_range, random_ratio, seq::IteratorRandom};
 use tokio::{task::JoinSet, time::timeout};
 
-use super::{burst, judges::FULL, plan::Plan, recovery::Recovery, report, roles};
+use super::{
+    burst,
+    judges::{FULL, PAGE},
+    plan::Plan,
+    recovery::Recovery,
+    report, roles,
+};
 use crate::{
     harness::{
         Installation, PATIENCE, converges,
@@ -88,6 +94,7 @@ impl Rig {
         }
         rig.slow_returns = plan.slow_returns;
         rig.all.at(0).call(random_cap()).await.unwrap();
+        rig.all.at(0).call(set("1", PAGE, "x".repeat(50_000))).await.unwrap();
         if plan.roles {
             roles::write_protected_keys(&rig.all.at(0)).await;
         }
@@ -133,14 +140,15 @@ impl Rig {
 
     /// A node of the shard, most often its leader.
     pub async fn victim(&self, shard: usize) -> usize {
+        let any = random_range(0..self.all.shards[shard].nodes.len());
+        self.leader(shard).await.filter(|_| random_ratio(1, 2)).unwrap_or(any)
+    }
+
+    /// The leader that a random node of the shard knows, if that node replies at once.
+    pub async fn leader(&self, shard: usize) -> Option<usize> {
         let cluster = &self.all.shards[shard];
-        let any = random_range(0..cluster.nodes.len());
-        match timeout(Duration::from_millis(20), cluster.status(any)).await {
-            Ok(Ok(pb::StatusResponse { leader: Some(leader), .. })) if random_ratio(1, 2) => {
-                leader.name.parse().unwrap_or(any)
-            }
-            _ => any,
-        }
+        let status = cluster.status(random_range(0..cluster.nodes.len()));
+        timeout(Duration::from_millis(20), status).await.ok()?.ok()?.leader?.name.parse().ok()
     }
 
     /// Whether a quorum survives the loss of this node's data. If so, the loss is counted.
