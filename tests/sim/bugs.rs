@@ -44,7 +44,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::LocalClock => has_copies,
         Bug::LateWrites => {
             let holds_back = strikes(&[Fault::Isolate, Fault::Mute, Fault::CutLink]);
-            has_followers && holds_back && plan.transfers_after_faults
+            !has_shards && has_followers && holds_back && plan.transfers_after_faults
         }
         Bug::FrozenWrites | Bug::OutcomesStay | Bug::IncompleteCopy => does(Operation::Move),
         Bug::CommitBeforeHolders => reads_by_lease && strikes(&[Fault::Isolate, Fault::Deafen]),
@@ -54,7 +54,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::UnconfirmedDrop => plan.spread_drops,
         Bug::FewNotified => plan.databases > 64 && judges(Judge::Notifications),
         Bug::EmptyLocalReads => judges(Judge::LocalReads) && wipes,
-        Bug::EarlyPurge => has_snapshots && wipes && plan.slow_returns,
+        Bug::EarlyPurge => !has_shards && has_snapshots && wipes && plan.slow_returns,
         Bug::NextLevel => return None,
     })
 }

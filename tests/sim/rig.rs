@@ -191,8 +191,8 @@ impl Rig {
         }
         let slow = self.slow_down_a_return();
         self.all.shards.iter_mut().for_each(|cluster| cluster.start_all());
-        if let Some(shard) = slow {
-            endure(Duration::from_millis(random_range(0..15_000))).await;
+        if let Some((shard, node)) = slow {
+            self.write_beside(shard, node, random_range(0..15)).await;
             self.networks[shard].heal();
         }
         if let Some(recovery) = self.recovery.take() {
@@ -227,8 +227,8 @@ impl Rig {
         self.assert_no_early_purge();
     }
 
-    /// Slows the links to a node that is down, if the plan says so. Returns its shard.
-    fn slow_down_a_return(&self) -> Option<usize> {
+    /// Slows the links to a node that is down, if the plan says so. Returns it with its shard.
+    fn slow_down_a_return(&self) -> Option<(usize, usize)> {
         (self.slow_returns && self.recovery.is_none()).then_some(())?;
         let shards = &self.all.shards;
         let (shard, node) = (0..shards.len())
@@ -238,7 +238,17 @@ impl Rig {
             .choose(&mut rand::rng())?;
         report(format!("SlowReturn of node {node} of shard {shard}"));
         self.networks[shard].set_incoming(node, Way::Slow);
-        Some(shard)
+        Some((shard, node))
+    }
+
+    /// Writes through another node for some seconds, so fast that snapshots follow each other.
+    async fn write_beside(&self, shard: usize, node: usize, seconds: u32) {
+        let cluster = &self.all.shards[shard];
+        let client = only(&cluster.nodes[(node + 1) % cluster.nodes.len()]);
+        let request = set(FULL, "large", "x".repeat(500_000));
+        for _ in 0..seconds {
+            drop(tokio::join!(client.send(within(A_WHILE, request.clone())), endure(A_WHILE)));
+        }
     }
 
     /// No disk is short here, so a leader must keep the entries that follow a snapshot in transfer.
