@@ -54,7 +54,10 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::UnconfirmedDrop => plan.spread_drops,
         Bug::FewNotified => plan.databases > 64 && judges(Judge::Notifications),
         Bug::EmptyLocalReads => judges(Judge::LocalReads) && wipes,
-        Bug::EarlyPurge => !has_shards && has_snapshots && wipes && plan.slow_returns,
+        Bug::EarlyPurge => {
+            let returns_slowly = has_copies && restarts && plan.slow_returns;
+            !has_shards && has_snapshots && returns_slowly
+        }
         Bug::NextLevel => return None,
     })
 }

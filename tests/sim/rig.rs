@@ -228,7 +228,7 @@ impl Rig {
     }
 
     /// Slows the links to a node that is down, if the plan says so. Returns it with its shard.
-    fn slow_down_a_return(&self) -> Option<(usize, usize)> {
+    fn slow_down_a_return(&mut self) -> Option<(usize, usize)> {
         (self.slow_returns && self.recovery.is_none()).then_some(())?;
         let shards = &self.all.shards;
         let (shard, node) = (0..shards.len())
@@ -237,6 +237,11 @@ impl Rig {
             .filter(|&(shard, node)| self.voters[shard] != [node])
             .choose(&mut rand::rng())?;
         report(format!("SlowReturn of node {node} of shard {shard}"));
+        // Otherwise it rarely needs a snapshot.
+        if random_ratio(1, 2) && self.allow_loss(shard, node) {
+            report(format!("Wipe of node {node} of shard {shard}"));
+            self.all.shards[shard].nodes[node].wipe();
+        }
         self.networks[shard].set_incoming(node, Way::Slow);
         Some((shard, node))
     }
