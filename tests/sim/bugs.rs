@@ -55,8 +55,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::FewNotified => plan.databases > 64 && judges(Judge::Notifications),
         Bug::EmptyLocalReads => judges(Judge::LocalReads) && wipes,
         Bug::EarlyPurge => {
-            let returns_slowly = has_copies && restarts && plan.slow_returns;
-            !has_shards && has_snapshots && returns_slowly
+            !has_shards && plan.shards[0].replicas > 0 && has_snapshots && plan.slow_returns
         }
         Bug::NextLevel => return None,
     })

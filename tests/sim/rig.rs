@@ -230,6 +230,12 @@ impl Rig {
     /// Slows the links to a node that is down, if the plan says so. Returns it with its shard.
     fn slow_down_a_return(&mut self) -> Option<(usize, usize)> {
         (self.slow_returns && self.recovery.is_none()).then_some(())?;
+        // In practice, the members behind slow links are read replicas.
+        let shard = random_range(0..self.voters.len());
+        let replica = (0..self.machines[shard].len()).find(|one| !self.voters[shard].contains(one));
+        if let Some(node) = replica.filter(|_| random_ratio(1, 2)) {
+            self.kill(shard, node);
+        }
         let shards = &self.all.shards;
         let (shard, node) = (0..shards.len())
             .flat_map(|shard| (0..shards[shard].nodes.len()).map(move |node| (shard, node)))
