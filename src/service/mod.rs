@@ -83,7 +83,6 @@ pub use operations::bulk_delete::BulkDeleted;
 pub use operations::executor::{BatchDone, BatchResult, Completed, Overflow, too_many_values};
 pub use operations::follower::{Followed, PartitionFollower};
 pub use operations::leases::{Fill, LockWait, Locked};
-pub(crate) use operations::own_writes::OwnWrites;
 pub(crate) use operations::reading::{MAX_ATOMIC_READ_BYTES, read_too_large};
 pub use operations::scan::{
     Chunk, ChunkEnd, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, RunningScan, Scan, ScanEntry,

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The name of a keyspace.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct KeyspaceName(Option<String>);
 
 impl KeyspaceName {

@@ -11,8 +11,8 @@ use crate::{
     net::Connection,
     proto::v1 as pb,
     service::{
-        BatchDone, BulkDeleted, Ctx, Got, Overflow, OwnWrites, Request, RequestBatch, WorkBudget,
-        Write, wrong_answer, wrong_outcome,
+        BatchDone, BulkDeleted, Ctx, Got, Overflow, Request, RequestBatch, WorkBudget, Write,
+        wrong_answer, wrong_outcome,
     },
     state::{Applied, MAX_TXN_ANSWER_BYTES, Operation, Outcome},
     time::UnixMillis,
@@ -137,19 +137,13 @@ impl Api {
         request: pb::BatchRequest,
         ctx: Ctx,
     ) -> Result<pb::BatchResponse> {
-        let written = &mut OwnWrites::default();
-        Ok(self.batch_response(self.run_batch(request.try_into()?, written, ctx).await?))
+        Ok(self.batch_response(self.run_batch(request.try_into()?, ctx).await?))
     }
 
     /// Executes a batch, on its own or in a pipeline.
-    pub(super) async fn run_batch(
-        &self,
-        batch: Batch,
-        written: &mut OwnWrites,
-        ctx: Ctx,
-    ) -> Result<BatchDone> {
+    pub(super) async fn run_batch(&self, batch: Batch, ctx: Ctx) -> Result<BatchDone> {
         let _permit = self.admission.operations(batch.operations, ctx).await?;
-        self.frontend.batch(batch.requests, written, &self.admission.work, ctx).await
+        self.frontend.batch(batch.requests, &self.admission.work, ctx).await
     }
 
     pub(super) fn batch_response(&self, done: BatchDone) -> pb::BatchResponse {
@@ -163,7 +157,7 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::DeletePrefixResponse> {
         let (keyspace, prefix) = convert::delete_prefix(request)?;
-        let BulkDeleted { revision, clock, deleted, .. } =
+        let BulkDeleted { revision, clock, deleted } =
             self.frontend.delete_prefix(keyspace, prefix, ctx).await?;
         Ok(pb::DeletePrefixResponse { header: self.header(revision, clock), deleted })
     }

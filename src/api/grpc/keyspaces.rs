@@ -101,7 +101,7 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::FlushKeyspaceResponse> {
         let keyspace = KeyspaceName::try_from(request.name)?;
-        let BulkDeleted { revision, clock, deleted, .. } =
+        let BulkDeleted { revision, clock, deleted } =
             self.frontend.delete_prefix(keyspace, Default::default(), ctx).await?;
         Ok(pb::FlushKeyspaceResponse { header: self.header(revision, clock), deleted })
     }

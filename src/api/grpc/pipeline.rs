@@ -53,9 +53,7 @@ use crate::{
     net::Connection,
     observe::Parents,
     proto::v1::{self as pb, pipeline_response::Result as Wire},
-    service::{
-        Ctx, OwnWrites, Permit, Request, RequestBatch, RequestBudget, RequestMemory, ResponsePermit,
-    },
+    service::{Ctx, Permit, Request, RequestBatch, RequestBudget, RequestMemory, ResponsePermit},
     state::MAX_BATCH_BYTES,
 };
 use run::{Answer, Operation, RunDone, run_batch, run_group};
@@ -96,7 +94,7 @@ pub(super) async fn start(caller: Caller, request: tonic::Request<Requests>) -> 
         run: None,
         running: VecDeque::new(),
         deferred: VecDeque::new(),
-        written: OwnWrites::default(),
+        written: 0,
         answers: VecDeque::new(),
         answer_bytes: 0,
         polls: 0,
@@ -157,8 +155,8 @@ struct State {
     running: VecDeque<Ticket>,
     /// What was left of the last run.
     deferred: VecDeque<RequestBatch>,
-    /// The writes that its local reads must see. `run` has them until it is done.
-    written: OwnWrites,
+    /// The revision of the stream's last write.
+    written: u64,
     answers: VecDeque<(Ticket, Answer)>,
     /// Bytes of values in `answers`.
     answer_bytes: usize,
@@ -299,7 +297,7 @@ impl State {
         let Some(run) = &mut self.run else { return Poll::Pending };
         let RunDone { answers, deferred, written } = ready!(run.poll_unpin(cx));
         self.run = None;
-        self.written = written;
+        self.written = self.written.max(written);
         deferred.into_iter().rev().for_each(|group| self.deferred.push_front(group));
         for (mut ticket, answer) in self.running.drain(..answers.len()).zip(answers) {
             ticket.memory = None;
@@ -320,18 +318,16 @@ impl State {
                 match operation {
                     Operation::Request(first) => self.group_from(first),
                     Operation::Batch(batch) => {
-                        let written = std::mem::take(&mut self.written);
-                        return Some(self.observed(run_batch(api, batch, written, ctx)));
+                        return Some(self.observed(run_batch(api, batch, ctx)));
                     }
                     Operation::Invalid(error) => {
-                        let written = std::mem::take(&mut self.written);
-                        return Some(ready(RunDone::failed(&api, &error, 1, written)).boxed());
+                        return Some(ready(RunDone::failed(&api, &error, 1)).boxed());
                     }
                 }
             }
         };
-        let written = std::mem::take(&mut self.written);
-        Some(self.observed(run_group(api, group, written, ctx)))
+        // Every read of the stream sees the writes before it.
+        Some(self.observed(run_group(api, group.at_least(self.written), ctx)))
     }
 
     /// Gives a run a span, and an entry in the slow log.

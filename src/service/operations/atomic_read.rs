@@ -19,11 +19,7 @@ pub(crate) type KeyRead = (Bytes, Option<CollectionQuery>, ValuePart);
 
 /// Reads of one or more keys at one state. The outcome for several keys is an [`Outcome::Txn`].
 #[derive(Debug, Clone)]
-pub struct AtomicRead {
-    keys: Keys,
-    /// What a local read must see. The other reads of its group may go to other shards.
-    pub(super) min_revision: u64,
-}
+pub struct AtomicRead(Keys);
 
 #[derive(Debug, Clone)]
 enum Keys {
@@ -34,7 +30,7 @@ enum Keys {
 
 impl From<KeyRead> for AtomicRead {
     fn from(read: KeyRead) -> Self {
-        Self { keys: Keys::One(read), min_revision: 0 }
+        Self(Keys::One(read))
     }
 }
 
@@ -43,7 +39,7 @@ impl AtomicRead {
     pub(crate) fn new(mut keys: Vec<KeyRead>) -> Option<Self> {
         match keys.len() {
             0 | 1 => keys.pop().map(Self::from),
-            _ => Some(Self { keys: Keys::Several(keys.into()), min_revision: 0 }),
+            _ => Some(Self(Keys::Several(keys.into()))),
         }
     }
 
@@ -59,7 +55,7 @@ impl AtomicRead {
 
     /// Never empty.
     pub(crate) fn keys(&self) -> &[KeyRead] {
-        match &self.keys {
+        match &self.0 {
             Keys::One(read) => std::slice::from_ref(read),
             Keys::Several(reads) => reads,
         }
@@ -97,8 +93,7 @@ impl AtomicRead {
         };
         let indexes = self.keys().iter().map(index_of).collect();
         let order = SlotOrder { indexes, counts: slots.iter().map(Vec::len).collect() };
-        let read = |keys| Some(Self { min_revision: self.min_revision, ..Self::new(keys)? });
-        (slots.into_iter().filter_map(read).collect(), order)
+        (slots.into_iter().filter_map(Self::new).collect(), order)
     }
 }
 

@@ -16,8 +16,7 @@ use crate::{
         request::{KeyspaceName, ReadKeys, Request, Write},
     },
     state::{
-        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_QUERY_KEYS, Operation, PartitionSet, SessionId,
-        TxnOperation,
+        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_QUERY_KEYS, Operation, SessionId, TxnOperation,
     },
     threshold,
 };
@@ -276,29 +275,6 @@ impl RequestBatch {
             }
         }
         keys
-    }
-
-    /// The partitions that each of its requests may write. Empty if it only reads.
-    pub(crate) fn written_partitions(&self) -> Vec<PartitionSet> {
-        let Operations::Writes(writes) = &self.operations else { return Vec::new() };
-        let partitions = |item: &BatchItem| match item {
-            BatchItem::Read(_) => PartitionSet::EMPTY,
-            BatchItem::Write(write) => write.partitions(),
-        };
-        writes.operations.iter().map(partitions).collect()
-    }
-
-    /// As [`Self::at_least`], with a revision for the partitions of each read.
-    #[must_use]
-    pub(crate) fn each_at_least(mut self, revision: impl Fn(PartitionSet) -> u64) -> Self {
-        if let Operations::Reads { consistency: Consistency::Local { .. }, reads, .. } =
-            &mut self.operations
-        {
-            for read in reads {
-                read.min_revision = revision(read.partitions());
-            }
-        }
-        self
     }
 
     /// Makes local reads wait until this node has applied `revision`.

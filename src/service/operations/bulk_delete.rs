@@ -29,8 +29,6 @@ pub struct BulkDeleted {
     pub clock: UnixMillis,
     /// The number of deleted keys.
     pub deleted: u64,
-    /// The partitions of each shard, with its revision. `revision` is the highest.
-    pub revisions: Vec<(PartitionSet, u64)>,
 }
 
 impl Frontend {
@@ -57,13 +55,9 @@ impl Frontend {
         if let Some(error) = errors.max_by_key(|error| error.applied() != Some(false)) {
             return Err(interrupted(deleted, error));
         }
-        let revisions = pieces
-            .iter()
-            .filter_map(|(piece, done)| Some((*piece, done.as_ref().ok()?.0)))
-            .collect();
         let highest = pieces.into_iter().filter_map(|(_, done)| done.ok()).max();
         let (revision, clock) = highest.unwrap_or_default();
-        Ok(BulkDeleted { revision, clock, deleted, revisions })
+        Ok(BulkDeleted { revision, clock, deleted })
     }
 
     /// Deletes the keys of some partitions, and counts them. Returns the last revision.

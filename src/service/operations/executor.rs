@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
-        Consistency, Ctx, OwnWrites, Presence, WorkBudget, WorkPool,
+        Consistency, Ctx, Presence, WorkBudget, WorkPool,
         frontend::{Frontend, wrong_answer, wrong_outcome},
         request::{KeyspaceName, Request, Write},
     },
@@ -145,11 +145,7 @@ impl Frontend {
                 // Reads would otherwise copy the larger future of a write.
                 Box::pin(self.execute_writes(keyspace, writes, value_bytes, overflow, ctx)).await
             }
-            Operations::Reads { mut consistency, reads, .. } => {
-                if let Consistency::Local { min_revision, .. } = &mut consistency {
-                    let each = reads.iter().map(|read| read.min_revision);
-                    *min_revision = each.fold(*min_revision, u64::max);
-                }
+            Operations::Reads { consistency, reads, .. } => {
                 let check = |id, at: usize| self.check_read(id, &reads[at], ctx);
                 let refused = self.refused(&keyspace, reads.len(), check, ctx).await?;
                 let allowed = without(reads.iter().collect(), &refused);
@@ -441,10 +437,9 @@ impl Frontend {
     ///
     /// # Errors
     /// If no group succeeded.
-    pub(crate) async fn batch(
+    pub async fn batch(
         self: &Arc<Self>,
         requests: Vec<Request>,
-        written: &mut OwnWrites,
         pool: &Arc<WorkPool>,
         ctx: Ctx,
     ) -> Result<BatchDone> {
@@ -464,8 +459,8 @@ impl Frontend {
             let keyspace = group.keyspace.clone();
             let is_spread = || self.partition_map(&keyspace).is_some();
             let ctx = ctx.remaining(begun);
-            let (limit, work) = ((&mut value_bytes, Overflow::Refuse), &mut WorkBudget::new(pool));
-            match self.execute_after(written, group, limit, work, ctx).await {
+            let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(pool));
+            match self.execute_in_turn(group, &mut value_bytes, overflow, work, ctx).await {
                 Ok(done) => {
                     // A shard may have applied writes whose results come later.
                     if !done.results.is_empty() || is_write && !done.revisions.is_empty() {

@@ -8,7 +8,6 @@ pub(super) mod bulk_delete;
 pub(super) mod executor;
 pub(super) mod follower;
 pub(super) mod leases;
-pub(super) mod own_writes;
 pub(super) mod polling;
 pub(super) mod reading;
 pub(super) mod scan;

@@ -2,19 +2,10 @@
 //! hide expired keys.
 
 use futures::future::join_all;
-use larder::proto::v1::{
-    self as pb,
-    Consistency::{Linearizable, Local},
-    batch_operation, pipeline_request, pipeline_response,
-};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use larder::proto::v1::Consistency::{Linearizable, Local};
 
 use super::probes::{Read, Reader, Way, ask, databases, expire, fill, reads};
-use crate::{
-    harness::{Installation, Node, PATIENCE, Redis, converges, eventually, only},
-    shards::support::{get, set},
-};
+use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
 
 /// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
 const TTL_MS: u64 = 2000;
@@ -128,124 +119,4 @@ async fn local_reads_hide_expired_fields_also_after_a_restart() {
             assert_eq!(ask(redis, line).await.unwrap(), "[late, 2]");
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_write_to_another_shard_makes_no_local_read_need_a_leader() {
-    let mut all = start().await;
-    let databases = databases(&all).await;
-    let redis = &mut Reader::connect(replica(&all), 2, Local).await.redis;
-    // The shards get different revisions. All keys are read, so either may be ahead.
-    ask(redis, "SELECT 1").await.unwrap();
-    redis.pipeline(&vec![vec!["INCR", "counter"]; 1000]).await;
-    let keys: Vec<_> = (0..8).map(|number| format!("key{number}")).collect();
-    for database in databases {
-        ask(redis, &format!("SELECT {database}")).await.unwrap();
-        ask(redis, "FLUSHDB").await.unwrap();
-        ask(redis, &format!("MSET {} old", keys.join(" old "))).await.unwrap();
-        for key in &keys {
-            let script = format!("EVAL return(redis.call('set',KEYS[1],'new')) 1 {key}");
-            ask(redis, &script).await.unwrap();
-        }
-    }
-    kill_voters(&mut all).await;
-    for database in databases {
-        ask(redis, &format!("SELECT {database}")).await.unwrap();
-        for key in &keys {
-            becomes(redis, &format!("GET {key}"), "new").await;
-            let script = format!("EVAL_RO return(redis.call('get',KEYS[1])) 1 {key}");
-            becomes(redis, &script, "new").await;
-        }
-        becomes(redis, &format!("EXISTS {}", keys.join(" ")), "8").await;
-        becomes(redis, "DBSIZE", "8").await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_write_to_another_shard_makes_no_local_read_of_a_pipeline_need_a_leader() {
-    let mut all = start().await;
-    databases(&all).await;
-    // The shards get different revisions. All keys are read, so either may be ahead.
-    let redis = &mut Reader::connect(all.node(1), 1, Linearizable).await.redis;
-    redis.pipeline(&vec![vec!["INCR", "counter"]; 1000]).await;
-    let (requests, queued) = mpsc::unbounded_channel();
-    let mut cache = only(replica(&all)).cache();
-    let mut answers =
-        cache.pipeline(UnboundedReceiverStream::new(queued)).await.unwrap().into_inner();
-    let mut id = 0;
-    let mut run = async |operation: pipeline_request::Operation| {
-        id += 1;
-        requests.send(pb::PipelineRequest { id, operation: Some(operation) }).unwrap();
-        answers.message().await.unwrap().unwrap().result.unwrap()
-    };
-    let keys: Vec<_> =
-        ["", "1", "2"].into_iter().flat_map(|name| (0..8).map(move |key| (name, key))).collect();
-    let operations = keys.iter().map(|&(name, key)| pb::BatchOperation {
-        operation: Some(batch_operation::Operation::Set(set(name, key, "old"))),
-    });
-    let batch = pb::BatchRequest { operations: operations.collect(), ..Default::default() };
-    let answer = run(pipeline_request::Operation::Batch(batch)).await;
-    assert!(matches!(answer, pipeline_response::Result::Batch(_)), "{answer:?}");
-    for &(name, key) in &keys {
-        let answer = run(pipeline_request::Operation::Set(set(name, key, "new"))).await;
-        assert!(matches!(answer, pipeline_response::Result::Set(_)), "{answer:?}");
-    }
-    kill_voters(&mut all).await;
-    for &(name, key) in &keys {
-        let read = Some(pb::ReadOptions { consistency: Local.into(), ..Default::default() });
-        let request = pb::GetRequest { read, ..get(name, key) };
-        converges("a local read", PATIENCE, async || {
-            match run(pipeline_request::Operation::Get(request.clone())).await {
-                pipeline_response::Result::Get(got) if got.value == "new" => Ok(()),
-                other => Err(format!("key {key} of keyspace {name:?}: {other:?}")),
-            }
-        })
-        .await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn local_reads_see_own_writes_across_moves() {
-    let all = start().await;
-    all.create("1", 1).await;
-    let redis = &mut Reader::connect(replica(&all), 1, Local).await.redis;
-    for step in 0..4 {
-        for key in (0..8).map(|number| format!("key{number}")) {
-            let replies = redis.pipeline(&[vec!["GET", &key], vec!["INCR", &key]]).await;
-            assert!(step == 0 || replies[0] == Ok(step.to_string()), "{replies:?}");
-            assert_eq!(ask(redis, &format!("GET {key}")).await, replies[1]);
-        }
-        match step {
-            0 | 1 => all.move_to("1", step).await,
-            2 => all.spread("1").await,
-            _ => {}
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_has_missed_a_gather_hides_no_write_of_a_script() {
-    let mut all = start().await;
-    all.spread("default").await;
-    // Shard 0 has the key `b`, and shard 1 has `foo`.
-    all.at(0).call(set("", "b", "old")).await.unwrap();
-    all.converged().await;
-    let node = &mut all.shards[0].nodes[1];
-    node.terminate();
-    node.exit(PATIENCE).await;
-    all.begin_move("default", 1).await.unwrap();
-    all.balanced("default").await;
-    let script = "EVAL return(redis.call('set','b',ARGV[1])) 1 foo";
-    let owner = &mut Redis::connect(&all.node(1).socket(3)).await.unwrap();
-    becomes(owner, &format!("{script} gathered"), "OK").await;
-    all.shards[0].nodes[0].kill();
-
-    let node = &mut all.shards[0].nodes[1];
-    node.start();
-    eventually("a PING", PATIENCE, async || Redis::connect(&node.socket(3)).await).await;
-    let redis = &mut Reader::connect(node, 0, Local).await.redis;
-    becomes(redis, "GET b", "old").await;
-    becomes(redis, &format!("{script} new"), "OK").await;
-    let reply = ask(redis, "GET b").await;
-    assert!(reply.is_err() || reply == Ok("new".to_owned()), "{reply:?}");
 }

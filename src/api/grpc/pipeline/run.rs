@@ -16,10 +16,7 @@ use crate::{
     proto::v1::{
         self as pb, pipeline_request::Operation as Message, pipeline_response::Result as Wire,
     },
-    service::{
-        Completed, Ctx, Overflow, OwnWrites, Request, RequestBatch, WorkBudget, Write,
-        wrong_outcome,
-    },
+    service::{Completed, Ctx, Overflow, Request, RequestBatch, WorkBudget, Write, wrong_outcome},
     state::{MAX_BATCH_BYTES, Outcome},
     threshold,
     time::UnixMillis,
@@ -95,8 +92,8 @@ pub(super) struct RunDone {
     pub(super) answers: Vec<Answer>,
     /// The other operations, whose answers would be too large. They must run before any later ones.
     pub(super) deferred: VecDeque<RequestBatch>,
-    /// The writes of the stream, including those of this run.
-    pub(super) written: OwnWrites,
+    /// The revision after its writes; 0 if it had none.
+    pub(super) written: u64,
 }
 
 pub(super) struct Answer {
@@ -107,29 +104,23 @@ pub(super) struct Answer {
 
 impl RunDone {
     /// The same error for `count` operations.
-    pub(super) fn failed(api: &Api, error: &Error, count: usize, written: OwnWrites) -> Self {
+    pub(super) fn failed(api: &Api, error: &Error, count: usize) -> Self {
         api.frontend.count_refusal(error);
         let answer = || Answer { result: Wire::Error(errors::in_pipeline(error)), value_bytes: 0 };
         let answers = std::iter::repeat_with(answer).take(count).collect();
-        Self { answers, deferred: VecDeque::new(), written }
+        Self { answers, deferred: VecDeque::new(), written: 0 }
     }
 }
 
 /// Runs a group.
-pub(super) async fn run_group(
-    api: Arc<Api>,
-    group: RequestBatch,
-    mut written: OwnWrites,
-    ctx: Ctx,
-) -> RunDone {
+pub(super) async fn run_group(api: Arc<Api>, group: RequestBatch, ctx: Ctx) -> RunDone {
     let (count, is_write) = (group.results(), group.is_write());
     let mut bytes_left = MAX_READ_BYTES.get();
-    let work = &mut WorkBudget::new(&api.admission.work);
-    let limit = (&mut bytes_left, Overflow::Defer);
-    let done = api.frontend.execute_after(&mut written, group, limit, work, ctx).await;
+    let (overflow, work) = (Overflow::Defer, &mut WorkBudget::new(&api.admission.work));
+    let done = api.frontend.execute_in_turn(group, &mut bytes_left, overflow, work, ctx).await;
     let mut done = match done {
         Ok(done) => done,
-        Err(error) => return RunDone::failed(&api, &error, count, written),
+        Err(error) => return RunDone::failed(&api, &error, count),
     };
     MAX_READ_BYTES.note_if(|| !is_write && !done.deferred.is_empty());
     let results = std::mem::take(&mut done.results);
@@ -143,24 +134,19 @@ pub(super) async fn run_group(
     RunDone {
         answers: results.into_iter().enumerate().map(answer).collect(),
         deferred: done.deferred,
-        written,
+        written: if is_write { done.revision } else { 0 },
     }
 }
 
 /// Runs a batch. It has one answer, with the results of all its operations.
-pub(super) async fn run_batch(
-    api: Arc<Api>,
-    batch: Batch,
-    mut written: OwnWrites,
-    ctx: Ctx,
-) -> RunDone {
-    let done = api.run_batch(batch, &mut written, ctx).await;
-    let done = match done {
+pub(super) async fn run_batch(api: Arc<Api>, batch: Batch, ctx: Ctx) -> RunDone {
+    let done = match api.run_batch(batch, ctx).await {
         Ok(done) => done,
-        Err(error) => return RunDone::failed(&api, &error, 1, written),
+        Err(error) => return RunDone::failed(&api, &error, 1),
     };
     let outcomes = done.results.iter().filter_map(|completed| completed.outcome.as_ref().ok());
     let value_bytes = outcomes.map(Outcome::memory_bytes).sum();
+    let written = done.revision;
     let result = Wire::Batch(api.batch_response(done));
     RunDone { answers: vec![Answer { result, value_bytes }], deferred: VecDeque::new(), written }
 }

@@ -272,7 +272,7 @@ async fn own_partition(
 ) -> Result<Option<View>, Error> {
     let only = PartitionSet::of(partition);
     let query = Query::Partitions { keyspace, partitions: Some(only) };
-    let read = client.node.frontend.query_with(query, client.own_consistency(only), client.ctx());
+    let read = client.node.frontend.query_with(query, client.own_consistency(), client.ctx());
     match read.await.map(|answer| answer.found) {
         Ok(Found::View(view)) => Ok(Some(view.within(only))),
         Ok(Found::NoKeyspace) => Err(Rejection::NoKeyspace.into()),

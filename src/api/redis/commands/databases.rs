@@ -155,13 +155,10 @@ async fn relocate(
         match (Relocated::of(&applied.outcome), applied.outcome) {
             (Some(Relocated::Done), _) => {
                 let written = |key: &Bytes| vec![WrittenKey { key: key.clone(), version: None }];
-                let scope = client.scope(target, &Reach::SlotOf(to.clone()));
-                client.wrote_in(*database, scope, applied.revision);
+                client.wrote(applied.revision);
                 node.metrics.traffic.wrote(1, begun.elapsed());
                 node.tracking.wrote(client.peer.id, *database, written(to), applied.revision);
                 if how == Relocation::Move {
-                    let scope = client.scope(client.keyspace(), &Reach::SlotOf(from.clone()));
-                    client.wrote(scope, applied.revision);
                     client.notify_written(written(from), applied.revision);
                 }
                 return Ok(Some(true));
@@ -330,8 +327,7 @@ impl<'a> Steps<'a> {
                 client.change(&change, (&reach, class), work).await.map(CrossDatabaseStep::words_of),
                 shard => {
                     let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
-                    let writes = step.action != Action::Read;
-                    let answer = client.forward((shard, &reach), wanted, writes, work);
+                    let answer = client.forward(shard, wanted, step.action != Action::Read, work);
                     answer.await.map(|answer| answer.map(words_in))
                 }
             ),

@@ -94,8 +94,7 @@ impl Handler<'_> {
             return Ok(error.into());
         }
         if !wait.waits {
-            let consistency = self.client.own_consistency(wait.partitions());
-            let found = self.take_in_turn(&wait, None, consistency).await?;
+            let found = self.take_in_turn(&wait, None, self.client.own_consistency()).await?;
             return Ok(match found {
                 Ok(found) => found.unwrap_or_else(|| wait.nothing.into()),
                 Err(error) => error.into(),
@@ -125,7 +124,7 @@ impl Handler<'_> {
                 self.pause(true).await?;
             }
             let consistency = match needs_level || is_last_look {
-                true => self.client.own_consistency(wait.partitions()),
+                true => self.client.own_consistency(),
                 false => Consistency::LOCAL,
             };
             match self.take_in_turn(&wait, Some(&ticket), consistency).await? {
@@ -133,7 +132,7 @@ impl Handler<'_> {
                 Ok(None) => needs_level = false,
                 // The type may be stale, and no log entry has checked it.
                 Err(Error::Rejected(Rejection::WrongType))
-                    if consistency != self.client.own_consistency(wait.partitions()) =>
+                    if consistency != self.client.own_consistency() =>
                 {
                     needs_level = true;
                     continue;

@@ -22,7 +22,7 @@ use crate::{
         AtomicRead, Completed, Frontend, ITEM_BYTES, Overflow, ReadKeys, Request, RequestBatch,
         WorkBudget, offload, read_too_large, wrong_outcome,
     },
-    state::{MAX_BATCH_BYTES, Operation, Outcome, PartitionSet, Txn, TxnOperation},
+    state::{MAX_BATCH_BYTES, Operation, Outcome, Txn, TxnOperation},
     threshold,
 };
 
@@ -176,9 +176,7 @@ impl Pipeline {
         work: &mut WorkBudget,
     ) {
         let (count, is_write) = (group.results(), group.is_write());
-        let group = client.after_own_writes(group);
-        let is_spread = is_write && client.is_spread(client.keyspace());
-        let partitions = if is_spread { group.written_partitions() } else { Vec::new() };
+        let group = group.at_least(client.written());
         let tracking = &client.node.tracking;
         let written = if tracking.is_active() { group.written_keys() } else { Vec::new() };
         let begun = Instant::now();
@@ -197,13 +195,7 @@ impl Pipeline {
                     }
                 }
                 if is_write {
-                    if is_spread {
-                        for (place, partitions) in partitions.into_iter().enumerate() {
-                            client.wrote(partitions, done.revision_at(place));
-                        }
-                    } else {
-                        client.wrote(PartitionSet::ALL, done.revision);
-                    }
+                    client.wrote(done.revision);
                     let mut written = written
                         .into_iter()
                         .map(|(place, key)| {

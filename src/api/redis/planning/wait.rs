@@ -22,8 +22,7 @@ use crate::{
     service::{Collection, wrong_outcome},
     state::{
         CollectionQuery, CollectionResult, Edit, End, EntryId, MAX_TXN_ANSWER_BYTES, Operation,
-        Outcome, PartitionSet, Span, Take, TxnOperation, ValueType, Wanted, partition,
-        validate_key,
+        Outcome, Span, Take, TxnOperation, ValueType, Wanted, validate_key,
     },
 };
 
@@ -203,10 +202,6 @@ impl Wait {
     /// Whether it reads entries of streams.
     pub(crate) fn is_on_streams(&self) -> bool {
         !matches!(self.aim, Aim::Take(..))
-    }
-
-    pub(crate) fn partitions(&self) -> PartitionSet {
-        self.keys.iter().map(|key| partition(key)).collect()
     }
 
     /// After which entries XREAD reads.

@@ -24,7 +24,7 @@ use crate::{
         CheckedTxn, Consistency, Presence, Published, Reach, WorkBudget, run_with_restarts,
         wrong_answer,
     },
-    state::{Compare, Extent, Found, Machine, OptimisticTxn, PartitionSet, Query, Test, Versioned},
+    state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
 };
 
 impl Client {
@@ -40,7 +40,6 @@ impl Client {
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (node, begun) = (Arc::clone(&self.node), Instant::now());
         let is_monitored = self.wants_script_calls();
-        let scope = self.scope(&self.keyspace, reach);
         // Those of the last attempt.
         let script_calls = Mutex::new(None);
         let change = |txn: &mut CheckedTxn<'_>, now| {
@@ -51,18 +50,14 @@ impl Client {
             let reply = txn.attempt(|txn| change(txn, &mut caller)?.within_budget());
             *script_calls.lock() = caller.script_calls;
             node.costs.note(class, started.elapsed() > CHEAP);
-            let names_written = self.wants_written_keys() || scope != PartitionSet::ALL;
-            let written = names_written.then(|| txn.written().cloned().collect());
+            let written = self.wants_written_keys().then(|| txn.written().cloned().collect());
             Ok::<_, Reply>((reply?, caller.messages, written.unwrap_or_default()))
         };
         work.set_expensive(node.costs.is_expensive(class));
         let (keys, ctx) = ((&self.keyspace, reach), self.ctx());
         let only_reads = match self.read_index {
-            // A local read before this one has only seen the writes to its own partitions.
-            ReadIndex::Shared if !self.has_local_reads() => Some(Consistency::LOCAL),
-            ReadIndex::Shared | ReadIndex::ByLevel | ReadIndex::Confirmed => {
-                Some(self.own_consistency(scope))
-            }
+            ReadIndex::Shared => Some(Consistency::LOCAL),
+            ReadIndex::ByLevel | ReadIndex::Confirmed => Some(self.own_consistency()),
             ReadIndex::Own => None,
         };
         let read = match only_reads {
@@ -87,8 +82,7 @@ impl Client {
         let script_calls = script_calls.into_inner();
         let (reply, messages, written): (_, _, Vec<Bytes>) =
             done.unwrap_or_else(|error| (error, Vec::new(), Vec::new()));
-        let shown = script_calls.unwrap_or_default().shown;
-        self.committed((scope, revision), &shown, &written, &messages);
+        self.committed(revision, &script_calls.unwrap_or_default().shown, &written, &messages);
         Ok(reply)
     }
 
@@ -105,14 +99,12 @@ impl Client {
     /// Tells MONITOR, client-side caches and subscribers what a transaction has done.
     pub(crate) fn committed(
         &mut self,
-        (scope, revision): (PartitionSet, u64),
+        revision: u64,
         script_calls: &[Bytes],
         written: &[Bytes],
         messages: &[Published],
     ) {
-        // A script may leave its slot if the keyspace is gathered, and this node may not know that.
-        let add = |all: PartitionSet, key: &Bytes| all | PartitionSet::of_key(key);
-        self.wrote(written.iter().fold(scope, add), revision);
+        self.wrote(revision);
         match &mut self.script_calls {
             Some(all) => all.extend_from_slice(script_calls),
             None => show_script_calls(self, script_calls),
@@ -120,10 +112,8 @@ impl Client {
         if let Some(all) = &mut self.written_keys {
             all.extend_from_slice(written);
         }
-        if self.node.tracking.is_active() {
-            let written = written.iter().map(|key| WrittenKey { key: key.clone(), version: None });
-            self.notify_written(written.collect(), revision);
-        }
+        let written = written.iter().map(|key| WrittenKey { key: key.clone(), version: None });
+        self.notify_written(written.collect(), revision);
         // The transaction has checked the permissions.
         messages.iter().for_each(|message| drop(self.publish(message)));
     }

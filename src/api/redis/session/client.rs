@@ -18,7 +18,6 @@ use crate::{
         },
         protocol::{
             arguments::Arguments,
-            databases::database_of_keyspace,
             errors,
             reply::{Reply, Version},
         },
@@ -27,10 +26,10 @@ use crate::{
     net::Connection,
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, OwnWrites, Permit, Reach,
-        Refusal, RequestBatch, RoleId, WorkBudget, record_command, wrong_answer,
+        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Permit, Refusal, RoleId,
+        WorkBudget, record_command, wrong_answer,
     },
-    state::{DEFAULT_KEYSPACE_NAME, Extent, Found, KeyspaceInfo, PartitionSet, Query, Right},
+    state::{DEFAULT_KEYSPACE_NAME, Extent, Found, KeyspaceInfo, Query, Right},
 };
 
 /// How long a command may take. Some clients wait three seconds and then send it again, so the
@@ -72,7 +71,8 @@ pub(crate) struct Client {
     pub(crate) read_index: ReadIndex,
     /// The work of a `Run::Node` that has ended, if it has a permit for the reply.
     pub(crate) work_of_reply: Option<Box<WorkBudget>>,
-    written: OwnWrites<u32>,
+    /// The revision of its last write.
+    written: u64,
     /// Whether it has written anything since [`Self::run_steps`] began.
     has_written: bool,
     /// The keys that its changes have written, if it stands in for a client whose node wants them.
@@ -146,7 +146,7 @@ impl Client {
             reads_locally: false,
             read_index: ReadIndex::Own,
             work_of_reply: None,
-            written: OwnWrites::default(),
+            written: 0,
             has_written: false,
             written_keys: None,
             script_calls: None,
@@ -282,46 +282,23 @@ impl Client {
         self.has_local_reads() && self.node.cluster.present_leader().is_ok()
     }
 
-    /// The highest revision of its writes, on whichever shard.
-    pub(crate) fn highest_revision(&self) -> u64 {
-        self.written.highest()
+    /// The revision that its local reads must see.
+    pub(crate) fn written(&self) -> u64 {
+        self.written
     }
 
-    /// The consistency of a read of these partitions, such that it sees the client's own writes.
-    pub(crate) fn own_consistency(&self, partitions: PartitionSet) -> Consistency {
+    /// The consistency of its reads, such that they see its own writes.
+    pub(crate) fn own_consistency(&self) -> Consistency {
         match self.consistency() {
             Consistency::Local { min_revision, max_staleness } => {
-                let written = self.written.revision(&self.database, partitions);
-                Consistency::Local { min_revision: min_revision.max(written), max_staleness }
+                Consistency::Local { min_revision: min_revision.max(self.written), max_staleness }
             }
             other => other,
         }
     }
 
-    /// Makes the local reads of a group see the client's own writes.
-    pub(crate) fn after_own_writes(&self, group: RequestBatch) -> RequestBatch {
-        self.written.shown_to(&self.database, group)
-    }
-
-    /// Whether the partitions of a keyspace may be on different shards.
-    pub(crate) fn is_spread(&self, keyspace: &KeyspaceName) -> bool {
-        self.node.frontend.may_span_shards(keyspace)
-    }
-
-    /// The partitions that a command may use. Ask before it runs: without the slot rule, a script
-    /// may use any key.
-    pub(crate) fn scope(&self, keyspace: &KeyspaceName, reach: &Reach) -> PartitionSet {
-        if self.is_spread(keyspace) { reach.partitions() } else { PartitionSet::ALL }
-    }
-
-    /// Notes a write to partitions of its database that one shard has. Revision 0 is no write.
-    pub(crate) fn wrote(&mut self, partitions: PartitionSet, revision: u64) {
-        self.wrote_in(self.database, partitions, revision);
-    }
-
-    /// The same for any database.
-    pub(crate) fn wrote_in(&mut self, database: u32, partitions: PartitionSet, revision: u64) {
-        self.written.note(&database, partitions, revision);
+    pub(crate) fn wrote(&mut self, revision: u64) {
+        self.written = self.written.max(revision);
         self.has_written |= revision > 0;
     }
 
@@ -363,7 +340,7 @@ impl Client {
     pub(crate) fn reset(&mut self) {
         let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
         let fresh = Self::new(node, connection, Arc::clone(&self.peer), self.port.as_new());
-        *self = Self { written: std::mem::take(&mut self.written), ..fresh };
+        *self = Self { written: self.written, ..fresh };
     }
 
     /// Reserves more memory for what the client keeps between its commands.
@@ -379,7 +356,6 @@ impl Client {
         self.resize_reservation(self.kept_bytes()).or_else(|_| {
             // These come from replies, not from what the client has sent.
             self.transactions.fields.forget();
-            self.written.merge();
             self.resize_reservation(self.kept_bytes())
         })
     }
@@ -418,7 +394,7 @@ impl Client {
             reads_locally: _,
             read_index: _,
             work_of_reply: _,
-            written,
+            written: _,
             has_written: _,
             written_keys: _,
             script_calls: _,
@@ -430,7 +406,6 @@ impl Client {
             + library.len()
             + library_version.len()
             + transactions.kept_bytes()
-            + written.kept_bytes()
             + subscriber.as_ref().map_or(0, Subscriber::kept_bytes)
             + caching.as_ref().map_or(0, Caching::kept_bytes)
     }
@@ -485,17 +460,10 @@ impl Client {
     pub(crate) async fn flush(&mut self, keyspace: KeyspaceName) -> Result<()> {
         // A large one takes longer than other commands.
         let ctx = Ctx { timeout: Ctx::DEFAULT_TIMEOUT, ..self.ctx() };
-        let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
-        let (subject, database) = (format!("keyspace {name}"), database_of_keyspace(name));
+        let subject = format!("keyspace {}", keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME));
         let deleted = self.node.frontend.delete_prefix(keyspace, Bytes::new(), ctx).await;
         self.audit(&self.command.to_ascii_uppercase(), subject, &deleted);
-        for (partitions, revision) in deleted?.revisions {
-            match database {
-                Some(database) => self.wrote_in(database, partitions, revision),
-                // No command can read this keyspace.
-                None => self.has_written = true,
-            }
-        }
+        self.wrote(deleted?.revision);
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     api::redis::{node::Node, protocol::reply::Version},
     error::Result,
     proto::link::{RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted},
-    service::{Reach, Repeat, WorkBudget, freshness, wrong_answer},
+    service::{Repeat, WorkBudget, freshness, wrong_answer},
     state::PartitionSet,
 };
 
@@ -16,24 +16,23 @@ impl Client {
     /// `work` must wait for the memory of the reply, nothing was applied.
     pub(crate) async fn forward(
         &mut self,
-        (shard, reach): (u32, &Reach),
+        shard: u32,
         wanted: Wanted,
         writes: bool,
         work: &mut WorkBudget,
     ) -> Result<Option<RedisAnswer>> {
-        self.forward_piece((shard, reach, None), wanted, writes, work).await
+        self.forward_piece((shard, None), wanted, writes, work).await
     }
 
     /// The same for a command that sees only some partitions.
     pub(crate) async fn forward_piece(
         &mut self,
-        (shard, reach, piece): (u32, &Reach, Option<PartitionSet>),
+        (shard, piece): (u32, Option<PartitionSet>),
         wanted: Wanted,
         writes: bool,
         work: &mut WorkBudget,
     ) -> Result<Option<RedisAnswer>> {
         let Node { frontend, access, tracking, channels, .. } = &*self.node;
-        let scope = self.scope(&self.keyspace, reach);
         let only_reads = match wanted {
             Wanted::Wait(_) => !writes,
             _ => self.read_index != ReadIndex::Own,
@@ -42,12 +41,12 @@ impl Client {
             database: self.database,
             role: access.name(self.role()),
             is_three: self.version == Version::Three,
-            names_written: tracking.is_active() || writes && scope != PartitionSet::ALL,
+            names_written: tracking.is_active(),
             work: Some(wanted),
             offered_bytes: 0,
             partitions: piece.map(|piece| piece.to_bytes().to_vec().into()).unwrap_or_default(),
             is_monitored: channels.is_monitored(),
-            freshness: freshness(self.own_consistency(scope)).filter(|_| only_reads),
+            freshness: freshness(self.own_consistency()).filter(|_| only_reads),
         });
         let repeat = if writes { Repeat::Never } else { Repeat::Safe };
         let answer = loop {
@@ -68,7 +67,7 @@ impl Client {
             }
             work.expect_reply(answer.needed_bytes, offered)?;
         };
-        self.committed((scope, answer.revision), &answer.script_calls, &answer.written, &[]);
+        self.committed(answer.revision, &answer.script_calls, &answer.written, &[]);
         Ok(Some(answer))
     }
 }

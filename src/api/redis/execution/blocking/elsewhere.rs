@@ -21,9 +21,7 @@ use crate::{
     },
     error::Result,
     proto::link::{StreamWait, redis_command::Work as Wanted},
-    service::{
-        Consistency, Reach, WorkBudget, consistency_of, freshness, route, run_with_restarts,
-    },
+    service::{Consistency, WorkBudget, consistency_of, freshness, route, run_with_restarts},
     state::common_slot,
 };
 
@@ -50,8 +48,7 @@ impl Client {
             let command = wait.command.clone();
             let asked = StreamWait { command, notes_ends: true, ..Default::default() };
             let (asked, mut work) = (Wanted::Wait(asked), WorkBudget::default());
-            let reach = Reach::of(&wait.keys);
-            let answer = Box::pin(self.forward((shard, &reach), asked, false, &mut work)).await?;
+            let answer = Box::pin(self.forward(shard, asked, false, &mut work)).await?;
             Ok(answer.map(|answer| decode(&answer.words, wait.after_mut())))
         })
     }
@@ -74,8 +71,7 @@ impl Client {
                     after: encode(wait.after()),
                     freshness: freshness(consistency),
                 });
-                let (reach, writes) = (Reach::of(&wait.keys), wait.wants() > 0);
-                let answer = Box::pin(self.forward((shard, &reach), asked, writes, work)).await?;
+                let answer = Box::pin(self.forward(shard, asked, wait.wants() > 0, work)).await?;
                 Ok(answer.map(|answer| {
                     ticket.inspect(|ticket| ticket.has_looked());
                     (!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into())

@@ -125,13 +125,13 @@ impl ManyKeys {
         command: Vec<Bytes>,
         writer: Writer,
     ) -> Result<Option<Taken>> {
-        let (mut work, reach) = (client.work(), Reach::of(&self.keys));
+        let mut work = client.work();
         let words = route!(Arc::clone(&self).pop_here(&mut client, &mut work).await, shard => {
             let answer = run_with_restarts!(
                 work,
                 {
                     let asked = Wanted::Wait(self.request(&command));
-                    client.forward((shard, &reach), asked, true, &mut work).await
+                    client.forward(shard, asked, true, &mut work).await
                 },
                 client.wait_for_turn(&mut work, None).await
             );
@@ -140,7 +140,7 @@ impl ManyKeys {
         let [key, applied] = &words[..] else { return Ok(None) };
         match decode_applied(applied.clone()).map_err(|_| wrong_outcome(None))?.outcome {
             Outcome::Collection(picked) => {
-                let popped = (client.highest_revision(), picked);
+                let popped = (client.written(), picked);
                 Ok(Some(writer.taken(key.clone(), self.value_type, &self.take, popped)))
             }
             Outcome::Rejected(rejection) => Err(rejection.into()),

@@ -21,9 +21,7 @@ use crate::{
         values::{group_reads::GroupRead, stream_entries::last},
     },
     error::{Error, Rejection, Result},
-    service::{
-        Collection, Consistency, Ctx, ITEM_BYTES, Reach, WorkBudget, is_large, wrong_answer,
-    },
+    service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
     state::{self, Answer, EntryId, Query, Take, ValueType, Versioned, partition},
 };
 
@@ -82,13 +80,12 @@ impl Client {
 
     /// Notes the last entries of streams, if the client waits for those after them.
     pub(crate) async fn note_ends(&mut self, wait: &mut Wait) -> Result<()> {
-        let consistency = self.own_consistency(wait.partitions());
         let Aim::Read(newer) = &mut wait.aim else { return Ok(()) };
         if !newer.after.contains(&After::End) {
             return Ok(());
         }
         // An entry that is added meanwhile is a later one.
-        let found = match consistency {
+        let found = match self.own_consistency() {
             Consistency::Linearizable => {
                 let query = |keyspace| Query::Get { keyspace, keys: wait.keys.clone() };
                 let read = self.node.frontend.read_at_call(&self.keyspace, query, self.ctx());
@@ -185,7 +182,6 @@ impl Client {
             for (key, head) in wait.keys[..index].iter().zip(&heads).take(MAX_GUARDED_KEYS) {
                 guards.skip(key, head.as_ref(), wait.value_type);
             }
-            let scope = self.scope(&self.keyspace, &Reach::SlotOf(key.clone()));
             let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);
             let mut taking = Taking(Some(taking.boxed()));
             // The write is in the leader's queue now, so those of younger clients come later. On
@@ -205,7 +201,7 @@ impl Client {
             match taken {
                 Ok(None) => return Ok(Pop::Conflict),
                 Ok(Some(taken)) => {
-                    self.wrote(scope, taken.revision);
+                    self.wrote(taken.revision);
                     if !taken.picked.elements.is_empty() {
                         return Ok(Pop::Taken(Box::new(taken)));
                     }
@@ -227,11 +223,10 @@ impl Client {
         take: &Take,
         ticket: Option<&Ticket>,
     ) -> Result<Pop> {
-        let scope = self.scope(&self.keyspace, &Reach::of(&wait.keys));
         let pop = Arc::new(ManyKeys::new(wait, take, ticket));
         let taking = pop.pop(self.detached(), wait.command.clone(), self.writer()).boxed();
         let Some(taken) = Taking(Some(taking)).await? else { return Ok(Pop::Nothing) };
-        self.wrote(scope, taken.revision);
+        self.wrote(taken.revision);
         Ok(Pop::Taken(Box::new(taken)))
     }
 
@@ -297,7 +292,7 @@ impl Client {
             }
             Some(reply) => Reply::Encoded(reply),
             None => {
-                let (reach, read) = (Reach::of(&read.keys), Arc::clone(read));
+                let (reach, read) = (crate::service::Reach::of(&read.keys), Arc::clone(read));
                 let change: ReadModifyWrite = Box::new(move |txn, caller| {
                     Ok(read.run(txn, caller.date_ms())?.unwrap_or(Reply::NullArray))
                 });

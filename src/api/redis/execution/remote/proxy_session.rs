@@ -101,7 +101,7 @@ pub(crate) async fn run(
     Ok(RedisAnswer {
         reply: reply.map(encode).unwrap_or_default(),
         needed_bytes: 0,
-        revision: client.highest_revision(),
+        revision: client.written(),
         written: client.written_keys.take().unwrap_or_default(),
         script_calls: client.script_calls.take().unwrap_or_default(),
         words,

@@ -25,15 +25,11 @@ use crate::{
     error::{Error, Result},
     proto::link::redis_command::Work as Wanted,
     service::{Reach, TxnResult, WorkBudget, route, wrong_answer},
-    state::PartitionSet,
 };
 
 /// A command runs solo if the client's node has added more to it: watched fields, the replies of
 /// INFO, or the text of a function.
 const MAX_ADDED_BYTES: usize = 256 * 1024;
-
-/// The classes of some commands, their partitions in a spread keyspace, and their result.
-type Sent = (Vec<CostClass>, Option<Vec<PartitionSet>>, TxnResult);
 
 impl Origin<'_> {
     /// Whether it is an EXEC after WATCH. A stale copy cannot tell that no key has changed.
@@ -58,10 +54,6 @@ impl RemoteCommand {
         self.bytes().1 <= MAX_ADDED_BYTES
     }
 
-    fn has_script(&self) -> bool {
-        self.steps().iter().any(|step| matches!(step, RemoteStep::Script(_)))
-    }
-
     /// Whether it has a PUBLISH, whose reply counts the subscribers of the client's node.
     fn publishes(&self) -> bool {
         let publishes = |words: &[Bytes]| {
@@ -81,20 +73,15 @@ impl Client {
         // They may read any field of a watched hash.
         self.transactions.fields.need_versions(&self.transactions.watched);
         let (begun, this) = (Instant::now(), &*self);
-        let is_spread = this.is_spread(&this.keyspace);
         let send = async |(partition, commands): (u8, Vec<RemoteCommand>)| {
             let classes: Vec<_> =
                 commands.iter().map(|command| CostClass::of_remote(this.role(), command)).collect();
             let is_expensive = classes.iter().any(|class| this.node.costs.is_expensive(*class));
-            let scopes: Option<Vec<_>> =
-                is_spread.then(|| commands.iter().map(|one| one.reach().partitions()).collect());
-            let names_written = this.wants_written_keys()
-                || is_spread && commands.iter().any(RemoteCommand::has_script);
-            let message = RemoteCommands { is_expensive, names_written, ..this.message(commands) };
-            Ok((classes, scopes, this.send(partition, message).await?))
+            let message = RemoteCommands { is_expensive, ..this.message(commands) };
+            Ok((classes, this.send(partition, message).await?))
         };
-        let sent: Vec<Result<Sent>> = join_all(pieces.into_iter().map(send)).await;
-        let mut note = |(classes, scopes, result): Sent| {
+        let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
+        let mut note = |(classes, result): (Vec<CostClass>, TxnResult)| {
             let replies = RemoteReplies::decode(&result.answer);
             for (index, class) in (0..=u8::MAX).zip(classes).take(replies.replies.len()) {
                 self.node.costs.note(class, replies.expensive.contains(&index));
@@ -103,12 +90,7 @@ impl Client {
                 self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
             }
             let RemoteReplies { script_calls, written, messages, .. } = &replies;
-            // A command that has not run may belong to another shard.
-            let scope = scopes.map_or(PartitionSet::ALL, |scopes| {
-                let run = scopes.into_iter().take(replies.replies.len());
-                run.fold(PartitionSet::EMPTY, |all, one| all | one)
-            });
-            self.committed((scope, result.revision), script_calls, written, messages);
+            self.committed(result.revision, script_calls, written, messages);
             replies
         };
         sent.into_iter().map(|one| one.map(&mut note)).collect()
@@ -179,13 +161,13 @@ impl Client {
     ) -> Result<Reply> {
         route!(
             self.change(change, kind, work).await,
-            shard => Box::pin(self.change_elsewhere((shard, kind.0), origin, writes, work)).await
+            shard => Box::pin(self.change_elsewhere(shard, origin, writes, work)).await
         )
     }
 
     async fn change_elsewhere(
         &mut self,
-        (shard, reach): (u32, &Reach),
+        shard: u32,
         origin: &Origin<'_>,
         writes: bool,
         work: &mut WorkBudget,
@@ -202,10 +184,10 @@ impl Client {
         }
         let message = self.message(vec![command]);
         let wanted = Wanted::Commands(message.encode());
-        let answer = match self.forward((shard, reach), wanted, writes, work).await {
+        let answer = match self.forward(shard, wanted, writes, work).await {
             Err(Error::Unimplemented(_)) => {
                 let wanted = release_0_3::encode(&message.commands[0], self.version);
-                self.forward((shard, reach), wanted, writes, work).await
+                self.forward(shard, wanted, writes, work).await
             }
             answer => answer,
         };

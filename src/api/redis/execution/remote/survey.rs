@@ -179,9 +179,7 @@ impl Client {
         route!(self.scan_local_partitions(words, piece, work).await, shard => {
             let command = RemoteCommand::One(RemoteStep::Words(words.to_vec()));
             let wanted = Wanted::Commands(self.message(vec![command]).encode());
-            let reach = Reach::Partitions(piece);
-            let target = (shard, &reach, Some(piece));
-            let answer = self.forward_piece(target, wanted, false, work).await;
+            let answer = self.forward_piece((shard, Some(piece)), wanted, false, work).await;
             answer.map(|answer| answer.map(words_in))
         })
     }
