@@ -57,6 +57,22 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::EarlyPurge => {
             !has_shards && plan.shards[0].replicas > 0 && has_snapshots && plan.slow_returns
         }
+        Bug::FirstPageOnly => judges(Judge::Places) && plan.threshold_seed == Some(0),
+        // Other seeds may divide the pipeline where no read follows.
+        Bug::OvertakenSearch => {
+            judges(Judge::ListSearches) && matches!(plan.threshold_seed, None | Some(0))
+        }
+        // A shrunk part is smaller than a leaf, and has no fingerprint.
+        Bug::WeakFingerprint => judges(Judge::Pending) && plan.threshold_seed.is_none(),
+        Bug::RelayedTwice => judges(Judge::Messages) && has_copies,
+        Bug::OvertakingReads => judges(Judge::Pipelines),
+        Bug::StaleBackup => {
+            let lags = strikes(&[Fault::Isolate, Fault::Deafen]);
+            judges(Judge::Backups) && !has_shards && has_followers && lags
+        }
+        Bug::RepeatedChanges => judges(Judge::Watch),
+        Bug::UncheckedBatch => judges(Judge::Roles),
+        Bug::KeptKeyspace => judges(Judge::Drop) && !has_shards,
         Bug::NextLevel => return None,
     })
 }

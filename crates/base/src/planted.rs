@@ -49,6 +49,24 @@ pub enum Bug {
     EmptyLocalReads,
     /// The leader purges the entries that follow a snapshot in transfer.
     EarlyPurge,
+    /// A search for places ends after its first page.
+    FirstPageOnly,
+    /// In a Redis pipeline, a read overtakes a search of a list that needs a new log entry.
+    OvertakenSearch,
+    /// The fingerprint of some elements has only their number and their size.
+    WeakFingerprint,
+    /// A node sends each published message twice to the other members.
+    RelayedTwice,
+    /// In a gRPC pipeline, a read overtakes the operations that wait.
+    OvertakingReads,
+    /// A node makes a backup of its own state, without asking the leader.
+    StaleBackup,
+    /// A client's watch does not advance past the changes that it has sent.
+    RepeatedChanges,
+    /// The leader's batch runs commands without the permissions of their role.
+    UncheckedBatch,
+    /// A drop keeps the keyspace, and the next creation of its name returns it.
+    KeptKeyspace,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

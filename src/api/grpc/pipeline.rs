@@ -52,6 +52,7 @@ use crate::{
     error::{Error, Result},
     net::Connection,
     observe::Parents,
+    planted::{self, Bug},
     proto::v1::{self as pb, pipeline_response::Result as Wire},
     service::{Ctx, Permit, Request, RequestBatch, RequestBudget, RequestMemory, ResponsePermit},
     state::MAX_BATCH_BYTES,
@@ -280,6 +281,12 @@ impl State {
             self.received_bytes -= load.bytes + ahead::OPERATION_BYTES;
             self.accepted.operations += load.operations;
             self.accepted.bytes += load.bytes;
+            if planted::has(Bug::OvertakingReads)
+                && matches!(operation, Operation::Request(Request::Read(_)))
+            {
+                self.queue.push_front((ticket, operation));
+                continue;
+            }
             self.queue.push_back((ticket, operation));
         }
         self.ahead_permit = None;

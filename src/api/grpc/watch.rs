@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
+    planted::{self, Bug},
     proto::v1::{self as pb, ChangeReason},
     service::{
         Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, Permit, ResponsePermit, RunningScan,
@@ -197,6 +198,9 @@ impl WatchAnswers {
                 return Err(Error::Compacted { oldest: changes.position.revision });
             }
             let response = self.response(changes);
+            if planted::has(Bug::RepeatedChanges) && !response.changes.is_empty() {
+                self.watch.rewind(before);
+            }
             let bytes = response.encoded_len();
             if bytes <= permitted_bytes || !ResponsePermit::is_needed(bytes) {
                 self.caller.permits.keep(permit);

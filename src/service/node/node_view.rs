@@ -19,6 +19,7 @@ use crate::{
     error::{Error, NodeRef, Result},
     history::{Kind, Page, Position},
     observe::Figures,
+    planted::{self, Bug},
     raft::{MembershipRequest, Node, PeerHost, Peers, handshake},
     service::{
         Administration, AnswerRedis, ClusterView, Ctx, Deliver, Heartbeat, Member, Messaging,
@@ -316,6 +317,9 @@ impl Messaging for NodeView {
     fn publish(&self, published: &Published) {
         if let Some(node) = self.host.node() {
             node.relay(published);
+            if planted::has(Bug::RelayedTwice) {
+                node.relay(published);
+            }
         }
         if self.shards.are_several() {
             self.shards.publish(published);

@@ -35,8 +35,9 @@ use crate::{
     backup::{Head, KeyspaceHead, Lacking, Writer, key_parts},
     error::{Error, Result},
     memory::{self, Hold},
+    planted::{self, Bug},
     service::{
-        Ctx, Permit,
+        Consistency, Ctx, Permit,
         frontend::{Frontend, wrong_answer},
     },
     state::{Answer, ENTRY_OVERHEAD_BYTES, Found, Query, View},
@@ -90,7 +91,12 @@ impl Frontend {
     ) -> Result<FrozenState> {
         let released = self.cache.released().filter(|_| memory::watermarks().is_none());
         let since = released.as_ref().map_or(0, |released| *released.borrow());
-        let Answer { revision, clock, found } = self.query(Query::Everything, ctx).await?;
+        let fresh = match planted::has(Bug::StaleBackup) {
+            true => Consistency::Local { min_revision: 0, max_staleness: None },
+            false => Consistency::Linearizable,
+        };
+        let Answer { revision, clock, found } =
+            self.query_with(Query::Everything, fresh, ctx).await?;
         let Found::Everything(mut all, limits) = found else { return Err(wrong_answer()) };
         let keys: u64 = all.iter().map(|(info, _)| info.keys).sum();
         if let Some(lacking) = lacking {

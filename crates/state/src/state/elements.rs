@@ -41,6 +41,7 @@ use super::{
     garbage::Dismantle,
     map::{Item, Sequence, Sum},
 };
+use crate::planted::{self, Bug};
 
 pub(super) use difference::ElementEdit;
 pub use edit::{Edit, End, ScoreRule, Take};
@@ -280,6 +281,8 @@ impl Elements {
             None if self.value_type.is_list() => self.list.part(places),
             None => self.ordered().part(places),
         };
+        let is_weak = planted::has(Bug::WeakFingerprint);
+        let sum = sum.map(|sum| if is_weak { Sum { digest: 0, ..sum } } else { sum });
         (count, sum.map(|Sum { count, bytes, digest, .. }| Fingerprint { count, bytes, digest }))
     }
 

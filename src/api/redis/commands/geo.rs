@@ -22,6 +22,7 @@ use crate::{
             scores,
         },
     },
+    planted::{self, Bug},
     service::{CheckedTxn, budget},
     state::{
         CollectionQuery, CollectionResult, MAX_STAGED_BYTES, Score, ScoreRule, Span, ValueType,
@@ -419,7 +420,7 @@ impl Search {
                     Some((member, self.shape.distance(middle, place_of(score))?, score))
                 });
                 found.extend(inside.take(missing));
-                if is_last {
+                if is_last || planted::has(Bug::FirstPageOnly) {
                     break;
                 }
             }

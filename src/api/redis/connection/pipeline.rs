@@ -264,6 +264,14 @@ impl Pipeline {
                 };
                 if let Some(request) = refused {
                     self.requests.push_front(request);
+                    if planted::has(Bug::OvertakenSearch)
+                        && group.as_ref().is_some_and(RequestBatch::is_write)
+                        && let Some(Request::Write(write)) = self.requests.front()
+                        && write.operation.is_search()
+                        && matches!(self.requests.get(1), Some(Request::Read(_)))
+                    {
+                        self.requests.swap(0, 1);
+                    }
                     return group;
                 }
                 command.requests -= 1;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
     error::{Error, Rejection, Result},
+    planted::{self, Bug},
     state::{
         Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, MAX_KEYSPACES, Machine,
         Operation, Outcome, PartitionSet, Right, Touched,
@@ -65,6 +66,11 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let (Context { machine, hash, .. }, cap) = (context, *self.cap);
+        if planted::has(Bug::KeptKeyspace)
+            && let Some(id) = machine.keyspace_id(self.name)
+        {
+            return Ok(Outcome::KeyspaceCreated { id });
+        }
         machine.check_creation(self.name)?;
         let id = machine.next_keyspace;
         machine.check_share(id, cap)?;
@@ -162,6 +168,9 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let Context { machine, keyspace: id, hash, .. } = context;
+        if planted::has(Bug::KeptKeyspace) {
+            return Ok(Outcome::Done);
+        }
         let keyspace = machine.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
         keyspace.ok_or(Rejection::NoKeyspace)?.dropped = true;
         let changes = machine.history.forget_keyspace(id);

@@ -24,6 +24,7 @@ use crate::{
     },
     error::{Error, Result},
     observe::Parents,
+    planted::{self, Bug},
     service::{
         self, CheckedTxn, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn, Published,
         QueuedTxn, RoleId, TxnResult, WorkBudget,
@@ -200,7 +201,8 @@ fn run_one(
         }
     };
     let keyspace = all.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
-    let (allows_all, mut denied) = (node.access.allows_all(role_id), None);
+    let allows_all = node.access.allows_all(role_id) || planted::has(Bug::UncheckedBatch);
+    let mut denied = None;
     let spread = optimistic.spread().filter(|(_, has_slot_rule)| *has_slot_rule);
     let reach = spread.map(|(served, _)| (served, command.reach()));
     if reach.as_ref().is_some_and(|(served, reach)| !(reach.partitions() - *served).is_empty()) {
