@@ -14,6 +14,7 @@ mod mix;
 mod replicas;
 mod rig;
 mod scenarios;
+mod slow_voters;
 mod zones;
 
 use rig::Rig;
