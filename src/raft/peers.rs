@@ -7,6 +7,9 @@
 //! reconnects when it breaks. Each time it asks the directory and resolves the name again
 //! ([`Connector`]). Failures are not cached.
 //!
+//! Pings find a dead node within seconds, but not where they wait behind entries or a snapshot. A
+//! voter's connections for these end with its control connection instead (`lifeline`).
+//!
 //! tonic keeps a living connection, even if its address now belongs to another node. `hello` checks
 //! for that regularly and disconnects ([`Peers::disconnect`]), and so does every refused call
 //! ([`Peers::note_refusal`]). That is why each call, and the first frame of each stream, carries a
@@ -18,6 +21,7 @@ pub(super) mod client;
 pub mod handshake;
 pub(super) mod hello;
 pub(super) mod host;
+mod lifeline;
 pub(super) mod port;
 pub(super) mod relay;
 pub(super) mod round_trips;
@@ -43,6 +47,7 @@ use uuid::Uuid;
 
 use self::{
     handshake::{KnownBoots, NodeIdentity},
+    lifeline::{Lifeline, PeerConnector, Role},
     round_trips::RoundTrips,
 };
 use super::{clock::SlewedClock, replication::leader_runs::Runner};
@@ -125,6 +130,8 @@ pub struct Peers {
     /// When a refusal last closed the connections to a name.
     misdirected: Mutex<HashMap<String, Instant>>,
     channels: Mutex<HashMap<(String, TrafficClass), Channel>>,
+    /// By name. They outlast a disconnect, as the calls in progress do.
+    lifelines: Mutex<HashMap<String, Arc<Lifeline>>>,
     boots: KnownBoots,
     seen_at: Arc<Mutex<HashMap<String, IpAddr>>>,
     client_addresses: Mutex<HashMap<u64, String>>,
@@ -140,8 +147,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A node that does not answer a ping in this time is considered gone.
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// The same for a read replica. On a slow link, a ping waits behind up to a window of data.
-const REPLICA_KEEPALIVE: Duration = Duration::from_secs(90);
+/// The same for entries and snapshots. On a slow link, a ping waits behind up to a window of data.
+const BULK_KEEPALIVE: Duration = Duration::from_secs(90);
 /// The HTTP/2 flow control window, in bytes.
 const WINDOW: u32 = 8 * 1024 * 1024;
 
@@ -163,6 +170,7 @@ impl Peers {
             tls: OnceLock::new(),
             misdirected: Mutex::default(),
             channels: Mutex::new(HashMap::new()),
+            lifelines: Mutex::default(),
             boots: KnownBoots::new(),
             seen_at: Arc::default(),
             client_addresses: Mutex::default(),
@@ -335,7 +343,12 @@ impl Peers {
     /// continue.
     pub(crate) fn disconnect(&self, name: &str) {
         let mut channels = self.channels.lock();
+        self.lifeline(name).release();
         channels.retain(|(known, _), _| known != name);
+    }
+
+    fn lifeline(&self, name: &str) -> Arc<Lifeline> {
+        self.lifelines.lock().entry(name.to_owned()).or_default().clone()
     }
 
     fn dial(&self, name: &str, class: TrafficClass) -> Result<Channel, String> {
@@ -349,21 +362,25 @@ impl Peers {
         let seen = move || seen_at.lock().get(&named).copied();
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|e| format!("the address {address} of node {name} is not host:port: {e}"))?;
+        let (timeout, role) = match class {
+            TrafficClass::Control => (KEEPALIVE, self.lifeline(name).control()),
+            TrafficClass::Append | TrafficClass::Snapshot => {
+                (BULK_KEEPALIVE, Role::Bulk(self.lifeline(name)))
+            }
+            // No commit waits for a read replica, so its transfer may outlast a short outage.
+            TrafficClass::Replica => (BULK_KEEPALIVE, Role::Independent),
+            TrafficClass::Forward | TrafficClass::Publish => (KEEPALIVE, Role::Independent),
+        };
+        let connector = Connector::new(self.resolver.clone(), whereto)
+            .or_where_seen(seen)
+            .with_tls(self.tls.get().cloned());
         Ok(endpoint
             .http2_keep_alive_interval(KEEPALIVE)
-            .keep_alive_timeout(if class == TrafficClass::Replica {
-                REPLICA_KEEPALIVE
-            } else {
-                KEEPALIVE
-            })
+            .keep_alive_timeout(timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
-            .connect_with_connector_lazy(
-                Connector::new(self.resolver.clone(), whereto)
-                    .or_where_seen(seen)
-                    .with_tls(self.tls.get().cloned()),
-            ))
+            .connect_with_connector_lazy(PeerConnector { connector, role }))
     }
 }
 

@@ -85,8 +85,7 @@ fn raft_config(options: &Options) -> Result<Config> {
         heartbeat_interval: options.heartbeat_ms,
         election_timeout_min: options.election_timeout_min_ms,
         election_timeout_max: options.election_timeout_max_ms,
-        // The connection's keepalive ends a transfer to a dead member; a slow one may take its
-        // time.
+        // A transfer to a dead member ends with its connection; a slow one may take its time.
         install_snapshot_timeout: 10 * 60 * 1000,
         // `service` decides by bytes when to take a snapshot and when to purge the log.
         snapshot_policy: SnapshotPolicy::Never,

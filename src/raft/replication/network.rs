@@ -607,8 +607,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let (tx, rx) = mpsc::channel(SNAPSHOT_BLOCKS_AHEAD.get());
         let reader =
             tokio::task::spawn_blocking(move || send_blocks(head, &snapshot.snapshot, &tx));
-        // No time limit: the keepalive ends the connection to a dead member, and a slow one may
-        // take its time.
+        // No time limit: the connection to a dead member ends (`peers`), and a slow one may take
+        // its time.
         let answer = tokio::select! {
             answer = client.snapshot(ReceiverStream::new(rx)) => answer,
             closed = cancel => return Err(StreamingError::Closed(closed)),
