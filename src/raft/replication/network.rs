@@ -40,7 +40,7 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::Channel};
@@ -253,6 +253,10 @@ fn refused(peers: &Peers, name: &str, status: &Status) -> RpcError {
     unreachable(format!("{:?}: {}", status.code(), status.message()))
 }
 
+fn call_timeout(option: &RPCOption) -> Duration {
+    option.soft_ttl().max(MIN_CALL_TIMEOUT)
+}
+
 fn protocol(error: &convert::Malformed) -> RpcError {
     RPCError::Network(NetworkError::new(error))
 }
@@ -337,11 +341,16 @@ impl PeerNetwork {
         FrameBuilder { context, header, unanswered, heartbeats_to }
     }
 
-    /// Opens a stream of appends.
+    /// Opens a stream of appends. For a stream of entries, the first one follows `previous`.
+    ///
+    /// On a slow link, such a stream waits behind the data of the last one. Each new attempt would
+    /// add to that data. So it waits as long as its connection lives, unless it delays a forced
+    /// purge.
     async fn open(
         &self,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
         unanswered: Unanswered,
+        previous: Option<u64>,
         option: &RPCOption,
     ) -> Result<Answers, RpcError> {
         let mut client = self.client(self.class)?;
@@ -351,7 +360,14 @@ impl PeerNetwork {
                 context.assert_may_leave(frame);
             }
         });
-        let answers = self.within(option, client.append(requests)).await?;
+        let late = async {
+            sleep(call_timeout(option)).await;
+            if let Some(previous) = previous {
+                let matched = AtomicU64::new(previous);
+                self.context.transfers.until_too_far_behind(&matched).await;
+            }
+        };
+        let answers = self.before(late, client.append(requests)).await?;
         let (context, target, name) = (self.context.clone(), self.target, self.name.clone());
         let (mut first, is_heartbeat) = (true, self.class == TrafficClass::Control);
         let answers = answers.map(move |answer| {
@@ -447,7 +463,7 @@ impl PeerNetwork {
                 let (again, unanswered) = (self.again(), frames.unanswered.clone());
                 let option = option.clone();
                 let opening = async move {
-                    again.open(ReceiverStream::new(queue), unanswered, &option).await
+                    again.open(ReceiverStream::new(queue), unanswered, None, &option).await
                 };
                 let answers = stream::once(opening).try_flatten().boxed();
                 *self.heartbeats() = Some(Box::new(Heartbeats { frames, requests, answers }));
@@ -494,10 +510,22 @@ impl PeerNetwork {
         option: &RPCOption,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, RpcError> {
-        match timeout(option.soft_ttl().max(MIN_CALL_TIMEOUT), call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(refused(&self.context.peers, &self.name, &status)),
-            Err(_) => Err(unreachable("the member did not respond in time")),
+        self.before(sleep(call_timeout(option)), call).await
+    }
+
+    /// The response to a call, unless `late` is ready first.
+    async fn before<T>(
+        &self,
+        late: impl Future<Output = ()>,
+        call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    ) -> Result<T, RpcError> {
+        tokio::select! {
+            biased;
+            response = call => match response {
+                Ok(response) => Ok(response.into_inner()),
+                Err(status) => Err(refused(&self.context.peers, &self.name, &status)),
+            },
+            () = late => Err(unreachable("the member did not respond in time")),
         }
     }
 }
@@ -544,7 +572,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 first.entries.is_empty() && self.context.transfers.is_too_far_behind(previous);
             let requests = stream::iter([first]).chain(self.context.commit_news.join(input));
             let requests = requests.map(move |request| frames.next(request));
-            let mut answers = self.open(requests, unanswered, &option).await?;
+            let mut answers = self.open(requests, unanswered, Some(previous), &option).await?;
             if !only_commits {
                 answers = end_after_error(self.end_if_too_far_behind(previous, answers));
             }
