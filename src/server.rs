@@ -9,7 +9,7 @@
 //!
 //! # Shutdown
 //! 1. Report that the node is not ready.
-//! 2. Transfer leadership, and take part in no more elections.
+//! 2. Transfer leadership, and begin no more elections.
 //! 3. Finish the requests in flight, and close the ports.
 //! 4. Stop Raft and sync the log.
 //!

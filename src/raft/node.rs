@@ -6,7 +6,8 @@
 //! ([`Node::propose`]). It also takes snapshots, purges the log, and stops openraft.
 //!
 //! # Invariants
-//! - A node that is stopping never leads again, but still votes: the next leader may need its vote.
+//! - A node that is stopping begins no election, but still votes: the next leader may need its
+//!   vote. It can win an election that has begun. Its exit is then like the death of a leader.
 //! - openraft stops first and the log closes last, so nothing that was appended misses its sync.
 //!
 //! # Not here

@@ -8,6 +8,9 @@
 //! - A restarted node neither votes nor stands for election during its first maximal election
 //!   timeout. openraft renews the promise of a restarted follower, but lets a restarted leader vote
 //!   and campaign at once. That could elect a leader while followers still hold read leases.
+//! - The exception is a founder without an entry or a vote: openraft campaigns as soon as it has
+//!   the founding membership. That node has neither led nor promised anything. It asks for term 1,
+//!   which it cannot win once any leader was elected.
 //!
 //! # Not here
 //! Choosing the founders (`cluster`), and when the node is ready to serve (`server`).
