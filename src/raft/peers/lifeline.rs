@@ -139,9 +139,11 @@ async fn connect(connector: Connector, role: Role) -> Result<TokioIo<PeerStream>
     Ok(TokioIo::new(PeerStream { stream, must_end, _guard: guard }))
 }
 
+type Socket = CoalescingWriter<Stream>;
+
 /// A connection to another node.
 pub(super) struct PeerStream {
-    stream: CoalescingWriter<Stream>,
+    stream: Socket,
     must_end: Option<Fuse<BoxFuture<'static, ()>>>,
     _guard: Option<ControlGuard>,
 }
@@ -151,7 +153,7 @@ impl PeerStream {
     fn unless_ended<T>(
         &mut self,
         context: &mut Context<'_>,
-        poll: impl FnOnce(Pin<&mut CoalescingWriter<Stream>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(Pin<&mut Socket>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let polled = poll(Pin::new(&mut self.stream), context);
         if polled.is_pending()
