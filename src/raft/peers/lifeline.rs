@@ -36,6 +36,10 @@ use tonic::{codegen::Service, transport::Uri};
 
 use crate::net::{CoalescingWriter, Connector, DialError, Stream};
 
+/// How long TCP may send the same data of a bulk connection again.
+#[cfg(target_os = "linux")]
+const UNACKNOWLEDGED: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// Ties the bulk connections to one node to its control connection.
 #[derive(Debug, Default)]
 pub(super) struct Lifeline {
@@ -128,7 +132,11 @@ async fn connect(connector: Connector, role: Role) -> Result<TokioIo<PeerStream>
         }),
         Role::Bulk(_) | Role::Independent => None,
     };
-    let stream = CoalescingWriter::new(connector.open().await?);
+    let stream = connector.open().await?;
+    if matches!(role, Role::Bulk(_)) {
+        limit_retransmissions(&stream);
+    }
+    let stream = CoalescingWriter::new(stream);
     if let Some(guard) = &mut guard {
         guard.made_before = None;
     }
@@ -137,6 +145,21 @@ async fn connect(connector: Connector, role: Role) -> Result<TokioIo<PeerStream>
         Role::Control { .. } | Role::Independent => None,
     };
     Ok(TokioIo::new(PeerStream { stream, must_end, _guard: guard }))
+}
+
+/// One connection can lose its packets alone, as when a firewall forgets it. TCP tells that from a
+/// slow link, on which data are still acknowledged.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "only Linux has it"))]
+fn limit_retransmissions(stream: &Stream) {
+    #[cfg(target_os = "linux")]
+    {
+        let socket = match stream {
+            Stream::Left(plain) => plain,
+            Stream::Right(tls) => tls.get_ref().0,
+        };
+        // Without it, the pings end the connection later.
+        let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(UNACKNOWLEDGED));
+    }
 }
 
 type Socket = CoalescingWriter<Stream>;
