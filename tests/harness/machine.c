@@ -46,7 +46,7 @@ __attribute__((constructor)) static void attach(void) {
 
 /* The states of a page. */
 enum { ON_DISK, DIRTY, LOST };
-enum { PAGE = 4096 };
+enum { PAGE = 4096, LONGEST_POLL_MS = 50 };
 
 static pthread_mutex_t pages = PTHREAD_MUTEX_INITIALIZER;
 
@@ -68,19 +68,34 @@ static void write_at(int file, const void *bytes, size_t count, off_t at) {
     if (syscall(SYS_pwrite64, file, bytes, count, at) != (long)count) abort();
 }
 
-/* Opens the two files that describe a regular file. Returns whether there are any. */
-static int open_pages(int file, int *old, int *states) {
+/* The two files that describe a regular file. Those of the last few files stay open. */
+struct description {
+    ino_t inode;
+    int old, states;
+};
+
+/* NULL if there is none. The caller holds the lock. */
+static struct description *describe(int file) {
+    enum { KEPT = 8 };
+    static struct description kept[KEPT];
+    static unsigned next;
     struct stat about;
     char path[4096];
-    if (!folder || fstat(file, &about) != 0 || !S_ISREG(about.st_mode)) return 0;
+    if (!folder || fstat(file, &about) != 0 || !S_ISREG(about.st_mode)) return NULL;
+    struct description *one = kept;
+    while (one < kept + KEPT && one->inode != about.st_ino) one++;
+    if (one < kept + KEPT && about.st_size > 0) return one;
+    if (one == kept + KEPT) one = &kept[next++ % KEPT];
+    if (one->inode) close(one->old), close(one->states);
     /* An empty file is new. Its inode may have belonged to another one. */
     int flags = O_RDWR | O_CREAT | O_CLOEXEC | (about.st_size == 0 ? O_TRUNC : 0);
     snprintf(path, sizeof path, "%s/%lu", folder, (unsigned long)about.st_ino);
-    *old = open(path, flags, 0600);
+    one->old = open(path, flags, 0600);
     snprintf(path, sizeof path, "%s/%lu.states", folder, (unsigned long)about.st_ino);
-    *states = open(path, flags, 0600);
-    if (*old < 0 || *states < 0) abort();
-    return 1;
+    one->states = open(path, flags, 0600);
+    if (one->old < 0 || one->states < 0) abort();
+    one->inode = about.st_ino;
+    return one;
 }
 
 /* The log fills its spare files in this way. Such a page reads the same if the disk loses it. */
@@ -92,54 +107,58 @@ static int appends_zeros(int file, const void *bytes, size_t count, off_t at) {
 }
 
 /* Keeps what the disk holds of the pages that a write is about to change. */
-static void keep(int file, const void *written, size_t count, off_t at) {
-    int old, states;
-    if (!folder || appends_zeros(file, written, count, at)) return;
+static void keep(int file, size_t count, off_t at) {
+    if (!folder) return;
     pthread_mutex_lock(&pages);
-    if (count > 0 && open_pages(file, &old, &states)) {
+    struct description *one = describe(file);
+    if (one && count > 0) {
         for (off_t page = at / PAGE; page <= (off_t)(at + count - 1) / PAGE; page++) {
             char state = ON_DISK, bytes[PAGE] = {0};
-            read_at(states, &state, 1, page);
+            read_at(one->states, &state, 1, page);
+            if (state == DIRTY) continue;
             if (state == ON_DISK) {
                 read_page(file, bytes, page);
-                write_at(old, bytes, PAGE, page * PAGE);
+                write_at(one->old, bytes, PAGE, page * PAGE);
             }
             state = DIRTY;
-            write_at(states, &state, 1, page);
+            write_at(one->states, &state, 1, page);
         }
-        close(old);
-        close(states);
     }
     pthread_mutex_unlock(&pages);
 }
 
 /* Changes the state of all dirty pages. */
 static void clean(int file, char cleaned) {
-    int old, states;
     pthread_mutex_lock(&pages);
-    if (open_pages(file, &old, &states)) {
+    struct description *one = describe(file);
+    if (one) {
         char some[PAGE];
-        long count;
-        for (off_t at = 0; (count = read_at(states, some, PAGE, at)) > 0; at += count) {
+        long count = PAGE;
+        for (off_t at = 0; count == PAGE; at += PAGE) {
+            count = read_at(one->states, some, PAGE, at);
+            if (count <= 0 || !memchr(some, DIRTY, count)) continue;
             for (long i = 0; i < count; i++) {
                 if (some[i] == DIRTY) some[i] = cleaned;
             }
-            write_at(states, some, count, at);
+            write_at(one->states, some, count, at);
         }
-        close(old);
-        close(states);
     }
     pthread_mutex_unlock(&pages);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off_t at) {
-    keep(file, bytes, count, at);
+    keep(file, count, at);
     return syscall(SYS_pwrite64, file, bytes, count, at);
 }
 
 ssize_t write(int file, const void *bytes, size_t count) {
     off_t at = folder ? lseek(file, 0, SEEK_CUR) : -1;
-    if (at >= 0) keep(file, bytes, count, at);
+    /* A hole reads the same, and takes no page. */
+    if (appends_zeros(file, bytes, count, at) && ftruncate(file, at + PAGE) == 0) {
+        lseek(file, PAGE, SEEK_CUR);
+        return PAGE;
+    }
+    if (at >= 0) keep(file, count, at);
     return syscall(SYS_write, file, bytes, count);
 }
 
@@ -147,7 +166,7 @@ static int sync_file(long call, int file) {
     int fails = machine->syncs == 1;
     if (machine->countdown > 0) fails |= __sync_sub_and_fetch(&machine->countdown, 1) == 0;
     if (fails || machine->syncs == 2) __sync_fetch_and_add(&machine->hits, 1);
-    while (machine->syncs == 2) usleep(1000);
+    for (int ms = 1; machine->syncs == 2; ms += ms < LONGEST_POLL_MS) usleep(ms * 1000);
     if (fails) {
         clean(file, LOST);
         errno = EIO;

@@ -26,6 +26,7 @@ EXPORT int eventfd(unsigned count, int flags) {
 }
 
 EXPORT int epoll_create1(int flags) {
+    if (world->last_epoll + 1 == MAX_EPOLLS) fail("too many epoll instances");
     return opened(REAL(epoll_create1)(flags), (struct file){INSTANCE, ++world->last_epoll});
 }
 
@@ -72,7 +73,10 @@ EXPORT int epoll_wait(int instance, struct epoll_event *events, int most, int ti
     /* A busy runtime blocks nowhere else. */
     if (timeout == 0) sleep_until(0);
     for (;;) {
-        int count = REAL(epoll_wait)(instance, events, most, 0);
+        /* tokio's events are edge-triggered, so each comes once. */
+        bool *is_drained = &world->is_drained[file_of(instance)->epoll];
+        int count = *is_drained ? 0 : REAL(epoll_wait)(instance, events, most, 0);
+        *is_drained = count >= 0 && count < most;
         if (count != 0 || world->now >= deadline) return count;
         block(EPOLL, file_of(instance)->epoll, deadline);
     }

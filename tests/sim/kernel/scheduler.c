@@ -124,6 +124,7 @@ void maybe_preempt(void) {
 
 int wake(enum event event, uint64_t object, int most) {
     int count = 0;
+    if (event == EPOLL) world->is_drained[object] = false;
     EACH_THREAD(one) {
         if (one->event != event || one->object != object) continue;
         one->event = NOTHING;
@@ -135,5 +136,6 @@ int wake(enum event event, uint64_t object, int most) {
 
 /* For rare changes of files, whose watchers are not tracked. */
 void wake_pollers(void) {
+    memset(world->is_drained, false, world->last_epoll + 1);
     EACH_THREAD(one) if (one->event == EPOLL || one->event == ANY_FILE) one->deadline = 0;
 }

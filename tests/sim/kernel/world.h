@@ -42,6 +42,7 @@
 #define NEVER INT64_MAX
 
 enum { MAX_THREADS = 4096, MAX_PROCESSES = 16384, MAX_FILES = 65536, PORTS = 65536 };
+enum { MAX_EPOLLS = 4096 };
 
 /* What a thread waits for, besides its deadline. */
 enum event { NOTHING, FUTEX, EPOLL, ANY_FILE, EXIT };
@@ -79,6 +80,7 @@ struct world {
     pid_t exiting_pid, exiting_tid; /* a thread that has ended, but may still be in the C library */
     int thread_count, process_count;
     uint32_t last_epoll, last_port;
+    bool is_drained[MAX_EPOLLS]; /* nothing has happened since its last events were read */
     struct thread threads[MAX_THREADS];
     struct process processes[MAX_PROCESSES];
     struct endpoint endpoints[PORTS][2]; /* by the client's port; the server's end is the second */
