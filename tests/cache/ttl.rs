@@ -27,7 +27,7 @@ use tokio::{
 
 use super::expiry::{Beat, Judge, Pulse};
 use crate::{
-    harness::{Cluster, Options, Rpc, converges, eventually, only},
+    harness::{Cluster, Options, Rpc, converges, eventually, only, signal},
     pods::fleet::{Fleet, Options as FleetOptions},
 };
 
@@ -380,6 +380,34 @@ async fn a_key_that_expired_while_all_nodes_were_down_is_never_read() {
     let lasting = client.read("", "lasting", pb::ReadOptions::default(), DEADLINE).await.unwrap();
     let lost_ms = passed_ms - (HOUR_MS - lasting.ttl_ms.unwrap());
     assert!(lost_ms < 300, "the clock has lost {lost_ms} ms");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_expired_during_an_outage_of_its_leader_is_never_read() {
+    const TTL: Duration = Duration::from_secs(2);
+    let cluster = Cluster::start(&Options::default()).await;
+    for pauses_the_leader in [true, false].repeat(3) {
+        let leader = cluster.leader().await;
+        let client = only(&cluster.nodes[leader]);
+        let ttl_ms = Some(TTL.as_millis() as i64);
+        let login = pb::SetRequest { key: "login".into(), ttl_ms, ..Default::default() };
+        client.call(login).await.unwrap();
+        let paused =
+            cluster.nodes.iter().filter(|node| pauses_the_leader || node.ordinal != leader);
+        paused.clone().for_each(|node| signal("STOP", node.pid()));
+        let begun = Instant::now();
+        eventually("the key to be long expired", PATIENCE, async || {
+            if begun.elapsed() > 3 * TTL { Ok(()) } else { Err("not yet".into()) }
+        })
+        .await;
+        let first = eventually("the first read", PATIENCE, async || {
+            let read = client.read("", "login", pb::ReadOptions::default(), SHORT).await;
+            read.map_err(|failure| failure.to_string())
+        });
+        let (first, ()) =
+            tokio::join!(first, async { paused.for_each(|node| signal("CONT", node.pid())) });
+        assert!(!first.found, "{first:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -46,6 +46,7 @@ use crate::{
                 rules::{Leading, Lease, Sequence},
             },
             local_clock::LocalClock,
+            overdue::Overdue,
             reader::{LEASE_PERCENT, LeaderReads, ReadIndex},
         },
         types::{PeerNode, TypeConfig, leader_in},
@@ -117,6 +118,7 @@ pub struct LeaderView {
     peers: Arc<Peers>,
     freshness: Mutex<Freshness>,
     local_clock: Mutex<LocalClock>,
+    overdue: Overdue,
     /// See [`Self::has_caught_up`].
     caught_up: AtomicBool,
     /// When a leader last sent anything.
@@ -151,6 +153,7 @@ impl LeaderView {
         };
         let view = Self {
             caught_up,
+            overdue: Overdue::new(peers.clone(), reads.state.clone()),
             reads,
             local_rounds,
             peers,
@@ -262,7 +265,9 @@ impl LeaderView {
                 let index = self.confirmed_index(lease, witness, deadline).await?;
                 // The index of a later term may come before its first timestamp.
                 if leads && self.leads_and_term().1 == term {
-                    return Ok(index);
+                    let Some(needed) = self.overdue.needed_clock() else { return Ok(index) };
+                    let ticked = Box::pin(self.overdue.await_clock(needed, deadline)).await?;
+                    return Ok(index.max(ticked));
                 }
             }
             if Instant::now() + CLOCK_POLL >= deadline {
@@ -322,7 +327,7 @@ impl LeaderView {
     /// Grants a follower a read lease, if this node could answer a LEASE read itself.
     pub(crate) fn grant_read_lease(&self, follower: u64, sequence: Sequence) -> Option<Lease> {
         let (leads, term) = self.leads_and_term();
-        if !leads || self.lacks_timestamp(term) {
+        if !leads || self.lacks_timestamp(term) || self.overdue.needed_clock().is_some() {
             return None;
         }
         let LeaderReads { acks, grantor, state, metrics, .. } = &self.reads;
