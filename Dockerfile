@@ -23,6 +23,7 @@ COPY crates/state/Cargo.toml crates/state/
 COPY crates/store/Cargo.toml crates/store/
 COPY tests/harness/Cargo.toml tests/harness/
 COPY tests/models/Cargo.toml tests/models/
+COPY tests/sim/Cargo.toml tests/sim/
 
 FROM manifests AS quick
 # Compiles the dependencies with empty crates, in a layer that source changes do not invalidate.

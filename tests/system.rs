@@ -18,6 +18,5 @@ mod hostile;
 mod pods;
 mod releases;
 mod shards;
-mod sim;
 
 use larder_harness as harness;

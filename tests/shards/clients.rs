@@ -168,6 +168,7 @@ impl Clients {
     }
 
     /// What is already wrong while the clients run.
+    #[allow(dead_code, reason = "tests/sim uses it")]
     pub fn violations(&self) -> Vec<String> {
         self.shared.record().violations()
     }
@@ -282,11 +283,11 @@ impl Client {
         &mut self,
         message: M,
     ) -> Result<M::Answer, String> {
-        let (end, mut ticks) = (Instant::now() + PATIENCE, pace(20));
+        let (patience, mut ticks) = (Patience::new(PATIENCE), pace(20));
         loop {
             match self.attempt(message.clone()).await? {
                 Ok(answer) => return Ok(answer),
-                Err(last) => ensure(Instant::now() < end, format!("no answer in time: {last}"))?,
+                Err(last) => ensure(patience.lasts(), format!("no answer in time: {last}"))?,
             }
             ticks.tick().await;
         }

@@ -22,6 +22,7 @@ mod misuse;
 mod moves;
 mod nearest;
 mod outages;
+mod pacing;
 #[cfg(debug_assertions)]
 mod planted;
 pub mod promises;

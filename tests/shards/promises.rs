@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -31,6 +31,17 @@ const COMMAND: Duration = Duration::from_secs(10);
 const EARLY: Duration = Duration::from_millis(25);
 /// Each move may add the time of a call between the shards, which faults prolong.
 const LATE: Duration = Duration::from_secs(8);
+
+/// Until when disks have hung, at the latest.
+static HUNG_UNTIL: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// Expiry takes a commit, so keys may stay while disks hang. Reads continue then.
+#[allow(dead_code, reason = "only tests/sim lets disks hang for long")]
+pub fn note_hung_disks(hang: bool) {
+    let mut until = HUNG_UNTIL.lock().unwrap();
+    let now = Instant::now();
+    *until = if hang { Some(now + 1000 * LATE) } else { until.map(|until| until.min(now)) };
+}
 
 /// What a reply says about its write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -263,9 +274,10 @@ impl Client {
             ticks.tick().await;
             let begun = Instant::now();
             let Some(exists) = self.exists(kind, key, at, token).await else { continue };
+            let due = HUNG_UNTIL.lock().unwrap().unwrap_or(acknowledged).max(acknowledged + ttl);
             let wrong = match exists {
                 true if misses > 0 => "has come back".to_owned(),
-                true if begun > acknowledged + ttl + LATE => "stays".to_owned(),
+                true if begun > due + LATE => format!("stays for {:?}", begun - acknowledged),
                 false if sent.elapsed() + EARLY < ttl - ttl / 100 => {
                     format!("is gone after {:?}", sent.elapsed())
                 }

@@ -1,15 +1,16 @@
 //! Requests and data that many tests need.
 
-use std::{future::pending, process::Output, sync::OnceLock, time::Duration};
+use std::{process::Output, time::Duration};
 
 use bytes::Bytes;
 use larder::proto::v1::{self as pb, batch_operation::Operation};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, Interval, MissedTickBehavior, interval, timeout},
+    time::{Instant, timeout},
 };
 
+pub use super::pacing::*;
 use crate::harness::{
     Failure, Installation, Node, PATIENCE, Rpc, converges, eventually, larder, said,
 };
@@ -227,25 +228,6 @@ pub fn ensure(holds: bool, seen: impl ToString) -> Result<(), String> {
 pub fn names(message: &str, word: &str) -> bool {
     let words = message.split(|c: char| c.is_whitespace() || c == '=');
     words.map(|found| found.trim_matches(|c: char| !c.is_alphanumeric())).any(|found| found == word)
-}
-
-static SLOWDOWN: OnceLock<u64> = OnceLock::new();
-
-/// Stretches each later [`pace`] of this process. A simulation spends most of its CPU on requests.
-pub fn slow_down_clients(factor: u64) {
-    SLOWDOWN.set(factor).unwrap();
-}
-
-/// Ticks that limit the rate of a client.
-pub fn pace(milliseconds: u64) -> Interval {
-    let mut ticks = interval(Duration::from_millis(milliseconds * SLOWDOWN.get().unwrap_or(&1)));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
-}
-
-/// Lets a fault last. Its length is part of the test.
-pub async fn endure(length: Duration) {
-    let _ = timeout(length, pending::<()>()).await;
 }
 
 /// Checks that a request goes on waiting.

@@ -189,13 +189,13 @@ impl Client {
         // An invalidation of everything may have come between them.
         (replies[1].to_string() == "OK" && replies[2].to_string() == "nil").then_some(())?;
         self.ask(&format!("SET {key} 1")).await?;
-        Some(match timeout(PATIENCE, cache.read()).await {
-            Ok(None) => Ok(()),
-            Ok(Some(message)) => {
+        Some(match Patience::new(PATIENCE).wait(cache.read()).await {
+            Some(None) => Ok(()),
+            Some(Some(message)) => {
                 let allowed = [format!("[invalidate [{key}]]"), "[invalidate nil]".to_owned()];
                 ensure(allowed.contains(&message.to_string()), message)
             }
-            Err(_) => Err(format!("the cache of {key} stays stale")),
+            None => Err(format!("the cache of {key} stays stale")),
         })
     }
 }

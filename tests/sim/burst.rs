@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use larder::proto::v1 as pb;
 use rand::{random, random_range};
-use tokio::time::Instant;
 
 use crate::{
     harness::{PATIENCE, Rpc, within},
@@ -24,14 +23,15 @@ pub async fn run(mut client: Rpc, keyspace: String, writes: u64) {
         }
         let request = increment(&keyspace, &key, nth(session, sequence));
         endure(Duration::from_millis(random_range(0..5))).await;
-        let end = Instant::now() + 2 * PATIENCE;
+        let patience = Patience::new(2 * PATIENCE);
         let sum = loop {
             match client.send(within(2 * A_WHILE, request.clone())).await {
                 Ok(reply) => break reply.value,
-                Err(failure) => assert!(Instant::now() < end, "{key} takes no write: {failure}"),
+                Err(failure) => assert!(patience.lasts(), "{key} takes no write: {failure}"),
             }
             client.rotate();
             endure(Duration::from_millis(200)).await;
+            back_off().await;
         };
         assert!(sum == sequence as i64, "increment {sequence} of {key} got the sum {sum}");
     }

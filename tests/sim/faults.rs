@@ -8,7 +8,7 @@ use rand::{random, random_range};
 use super::{pick, report, rig::Rig};
 use crate::{
     harness::{machine::Syncs, network::Way, signal},
-    shards::support::endure,
+    shards::{promises::note_hung_disks, support::endure},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,10 @@ impl Fault {
             }
             Self::PowerCut => cut_power(rig, shard, &[node]).await,
             Self::Blackout => cut_power(rig, shard, &Vec::from_iter(0..count)).await,
-            Self::HangSyncs => machine.set_syncs(Syncs::Hang),
+            Self::HangSyncs => {
+                machine.set_syncs(Syncs::Hang);
+                note_hung_disks(true);
+            }
             Self::FailSyncs => {
                 machine.set_syncs(Syncs::Fail);
                 rig.start_large_writes(shard, node);

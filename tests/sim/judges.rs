@@ -154,6 +154,7 @@ impl Judges {
         } else {
             let _ = timeout(length, self.alerted.notified()).await;
         }
+        back_off().await;
     }
 
     /// Waits for another verdict of each judge.

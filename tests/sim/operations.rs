@@ -3,7 +3,8 @@
 use std::{fmt::Debug, time::Duration};
 
 use larder::proto::{Unary, v1 as pb};
-use rand::{random, random_range};
+use rand::{random, random_range, seq::IteratorRandom};
+use tokio::time::timeout;
 
 use super::{
     judges::FULL,
@@ -11,7 +12,7 @@ use super::{
     rig::{Rig, random_cap},
 };
 use crate::{
-    harness::{Installation, within},
+    harness::{Installation, Rpc, within},
     shards::support::{A_WHILE, endure},
 };
 
@@ -41,15 +42,7 @@ impl Operation {
     pub async fn begin(self, rig: &mut Rig, shard: usize) {
         let name = pick(&["default", "1", "1", "1", "2", FULL]).to_owned();
         match self {
-            Self::TransferLeader => {
-                let first = rig.leader(shard).await;
-                self.request_at(rig, (shard, first), pb::TransferLeaderRequest::default());
-                if let Some(name) = first.filter(|_| random()).map(|first| first.to_string()) {
-                    endure(Duration::from_millis(random_range(0..1000))).await;
-                    let second = rig.leader(shard).await;
-                    self.request_at(rig, (shard, second), pb::TransferLeaderRequest { name });
-                }
-            }
+            Self::TransferLeader => transfer_leader(rig, shard, None).await,
             Self::Restart => {
                 let ordinal = rig.victim(shard).await;
                 let node = &rig.all.shards[shard].nodes[ordinal];
@@ -98,25 +91,40 @@ impl Operation {
 
     /// Sends a request to a node of the shard, without waiting for the reply.
     fn request<M: Unary + Debug + 'static>(self, rig: &mut Rig, shard: usize, request: M) {
-        self.request_at(rig, (shard, None), request);
+        let cluster = &rig.all.shards[shard];
+        let reply = self.send(cluster.client(random_range(0..cluster.nodes.len())), shard, request);
+        rig.requests.spawn(reply);
     }
 
-    /// The same, to this node if there is one.
-    fn request_at<M: Unary + Debug + 'static>(
-        self,
-        rig: &mut Rig,
-        (shard, node): (usize, Option<usize>),
-        request: M,
-    ) {
-        let cluster = &rig.all.shards[shard];
-        let client = cluster.client(node.unwrap_or_else(|| random_range(0..cluster.nodes.len())));
+    async fn send<M: Unary + Debug + 'static>(self, client: Rpc, shard: usize, request: M) {
         let what = format!("{self:?} at shard {shard}: {request:?}");
-        rig.requests.spawn(async move {
-            match client.call(request).await {
-                Ok(_) => report(what),
-                Err(failure) => report(format!("failed: {what}: {failure}")),
-            }
-        });
+        match client.call(request).await {
+            Ok(_) => report(what),
+            Err(failure) => report(format!("failed: {what}: {failure}")),
+        }
+    }
+}
+
+/// Asks the leader to hand over, to any voter or to one that is not the `victim` of a fault.
+pub async fn transfer_leader(rig: &mut Rig, shard: usize, victim: Option<usize>) {
+    let transfer = async |rig: &mut Rig, at: Option<usize>, to: Option<usize>| {
+        let cluster = &rig.all.shards[shard];
+        let client = cluster.client(at.unwrap_or_else(|| random_range(0..cluster.nodes.len())));
+        let name = to.map(|to| to.to_string()).unwrap_or_default();
+        let request = pb::TransferLeaderRequest { name };
+        let mut reply = Box::pin(Operation::TransferLeader.send(client, shard, request));
+        if timeout(A_WHILE, &mut reply).await.is_err() {
+            rig.requests.spawn(reply);
+        }
+    };
+    let first = rig.leader(shard).await;
+    let others = rig.voters[shard].iter().map(|&voter| Some(voter));
+    let second = others.filter(|one| ![first, victim].contains(one)).choose(&mut rand::rng());
+    transfer(rig, first, second.flatten().filter(|_| victim.is_some())).await;
+    if first.is_some() && random() {
+        endure(Duration::from_millis(random_range(0..pick(&[100, 1000])))).await;
+        let second = rig.leader(shard).await;
+        transfer(rig, second, first).await;
     }
 }
 

@@ -11,6 +11,17 @@ pub struct Shard {
     pub replicas: usize,
 }
 
+/// How long the faults of a round last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Length {
+    /// Less than a keepalive, so that connections deliver what was held back.
+    Brief,
+    /// Some elections.
+    Normal,
+    /// In half of the rounds, up to minutes.
+    Long,
+}
+
 #[derive(Debug)]
 pub struct Plan {
     pub shards: Vec<Shard>,
@@ -38,6 +49,7 @@ pub struct Plan {
     pub slow_returns: bool,
     /// Whether a leader transfer follows each fault, as when an operator reacts to it.
     pub transfers_after_faults: bool,
+    pub length: Length,
     /// The number of Redis databases.
     pub databases: u32,
 }
@@ -79,6 +91,7 @@ impl Plan {
             spread_drops: count > 1 && random_ratio(1, 3),
             slow_returns: random_ratio(1, 4),
             transfers_after_faults: false,
+            length: Length::Normal,
             // With several shards, each database costs calls between them.
             databases: if count == 1 { pick(&[3, 3, 100]) } else { 3 },
         };
@@ -95,7 +108,12 @@ impl Plan {
         let backs_up = random_ratio(3, 5) && !plan.judges.contains(&Judge::Eviction);
         plan.judges.extend(backs_up.then_some(Judge::Backups));
         plan.transfers_after_faults = random_ratio(1, 5);
+        plan.length = pick(&[Length::Brief, Length::Normal, Length::Long, Length::Long]);
         plan
+    }
+
+    pub fn rounds(&self) -> usize {
+        if self.length == Length::Brief { 8 } else { 5 }
     }
 
     /// The arguments of all nodes.

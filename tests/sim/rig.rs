@@ -20,7 +20,7 @@ use crate::{
         network::{Network, Way},
         only, signal, within,
     },
-    shards::support::*,
+    shards::{promises::note_hung_disks, support::*},
 };
 
 pub const READ_REPLICA: &str = "--read-replica";
@@ -186,6 +186,7 @@ impl Rig {
                 self.machines[shard][node].set_syncs(Syncs::Work);
             }
         }
+        note_hung_disks(false);
         for (shard, node) in std::mem::take(&mut self.terminated) {
             self.all.shards[shard].nodes[node].exit(PATIENCE).await;
         }

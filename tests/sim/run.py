@@ -17,10 +17,11 @@ import slow_paths
 from find import find_bugs
 from simulator import RANDOM_TEST, Case, Outcome, Simulator
 
-# A line of tests/sim/mod.rs that names a fault or an operation.
+# A line of tests/sim/main.rs that names a fault or an operation.
 EVENT = re.compile(r"^ *[\d.]+ s: ([A-Z]\w+)", re.MULTILINE)
 # The line that names all of them.
 KNOWN_EVENTS = re.compile(r"s: the known events are (.*)")
+LONG_FAULTS = re.compile(r"s: LongFaults for (\d+) s")
 THREE_NODES = "shards: [Shard { voters: 3, replicas: 0 }]"
 SKIPPED = 77
 # The default of --count with --find.
@@ -138,7 +139,9 @@ def run_for_hours(simulator: Simulator, options: argparse.Namespace) -> list[Out
 def speed(runs: list[Outcome]) -> str:
     simulated = sum(run.simulated_seconds for run in runs)
     real = sum(run.real_seconds for run in runs)
-    return f"{simulated:.0f} simulated seconds, at {simulated / real:.1f} times real time"
+    long = sum(int(seconds) for run in runs for seconds in LONG_FAULTS.findall(run.output))
+    share = f" ({long} in long faults)" if long else ""
+    return f"{simulated:.0f} simulated seconds{share}, at {simulated / real:.1f} times real time"
 
 
 def report(runs: list[Outcome], *, needs_all_events: bool, has_debug_nodes: bool = False) -> bool:
@@ -168,7 +171,9 @@ def main() -> int:
     if need := missing():
         print(f"SKIPPED: sim: it needs {need}")
         return SKIPPED
-    simulator = Simulator(release=options.binary, is_optimized=options.optimized)
+    simulator = Simulator(
+        release=options.binary, is_optimized=options.optimized, is_scripted=bool(options.test)
+    )
     is_debug = not options.binary
     if options.find is not None:
         return int(not find_bugs(simulator, options.find, options.seed[0], options.count))

@@ -1,4 +1,4 @@
-"""Builds the simulator, and runs one test of tests/system.rs in it."""
+"""Builds the simulator, and runs the random run or one test of tests/system.rs in it."""
 
 import json
 import os
@@ -16,7 +16,7 @@ import slow_paths
 
 KERNEL = Path("tests/sim/kernel")
 MACHINE = Path("tests/harness/machine.c")
-RANDOM_TEST = "sim::a_random_run"
+RANDOM_TEST = "a_random_run"
 SUMMARY = re.compile(r"^simulated ([\d.]+) s, \d+ steps, trace (\w+)$", re.MULTILINE)
 
 
@@ -72,8 +72,10 @@ def compile_c(output: Path, *arguments: str | Path) -> Path:
 
 
 class Simulator:
-    def __init__(self, *, release: Path | None, is_optimized: bool) -> None:
-        self.tests = cargo("system", "test", "--no-run", "--test", "system")
+    def __init__(self, *, release: Path | None, is_optimized: bool, is_scripted: bool) -> None:
+        # A target of the root package makes cargo build the nodes. The benchmark is the smallest.
+        target = "system" if is_scripted else "sim"
+        self.tests = cargo(target, "test", "--no-run", "--test", target, "--bench", "compare")
         inputs = [*sorted(KERNEL.iterdir()), MACHINE, Path(__file__)]
         checksum = zlib.crc32(b"".join(map(Path.read_bytes, inputs)))
         home = self.tests.parents[2] / f"tmp/sim-{checksum:08x}"

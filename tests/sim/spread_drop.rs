@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use larder::proto::v1::{self as pb, batch_operation::Operation, batch_result::Result as Reply};
 use rand::{random, random_range};
-use tokio::time::Instant;
 use tonic::Code;
 
 use super::report;
@@ -70,13 +69,14 @@ impl SpreadDrop {
     }
 
     async fn drop_keyspace(&self) {
-        let end = Instant::now() + 2 * PATIENCE;
+        let patience = Patience::new(2 * PATIENCE);
         let request = pb::DropKeyspaceRequest { name: self.name.clone() };
         while let Err(failure) = self.client().call(request.clone()).await
             && failure.code != Code::NotFound
         {
-            assert!(Instant::now() < end, "{} cannot be dropped: {failure}", self.name);
+            assert!(patience.lasts(), "{} cannot be dropped: {failure}", self.name);
             endure(Duration::from_millis(200)).await;
+            back_off().await;
         }
     }
 

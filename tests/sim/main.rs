@@ -4,6 +4,12 @@
 //!
 //! `kernel/` makes the run deterministic, including all random numbers here.
 
+#![allow(
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "a test binary: it exports nothing, and a panic is its verdict"
+)]
+
 mod at_most_once;
 mod backups;
 #[cfg(debug_assertions)]
@@ -21,20 +27,26 @@ mod plan;
 mod recovery;
 mod rig;
 mod roles;
+mod shards;
 mod spread_drop;
 
 use std::{fmt::Display, sync::LazyLock, time::Duration};
 
+use larder_harness as harness;
 use rand::{random_range, random_ratio, seq::IndexedRandom};
 use tokio::time::Instant;
 
 use self::{
-    faults::Fault, judges::Judges, operations::Operation, plan::Plan, recovery::Recovery, rig::Rig,
+    faults::Fault,
+    judges::Judges,
+    operations::Operation,
+    plan::{Length, Plan},
+    recovery::Recovery,
+    rig::Rig,
     spread_drop::SpreadDrop,
 };
 use crate::shards::{clients::Clients, promises::Promises, support::*, witnesses::Witnesses};
 
-const ROUNDS: usize = 5;
 /// The keys in "default" that nobody changes.
 const BALLAST: usize = 12;
 
@@ -53,7 +65,7 @@ fn known_events() -> String {
     let faults = Fault::ALL.iter().map(|fault| format!("{fault:?}"));
     let operations = Operation::OF_CLUSTERS.iter().chain(&Operation::OF_SHARDS);
     let names: Vec<_> = faults.chain(operations.map(|one| format!("{one:?}"))).collect();
-    format!("{} Recover DropSpread SlowReturn", names.join(" "))
+    format!("{} Recover DropSpread SlowReturn LongFaults", names.join(" "))
 }
 
 async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
@@ -61,7 +73,11 @@ async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
     if plan.recoveries && random_ratio(1, 2) {
         rig.recovery = Recovery::begin(rig).await;
     }
-    for events_left in (1..=random_range(1..=4)).rev() {
+    let (most_events, pauses_ms): (_, &[_]) = match plan.length {
+        Length::Brief => (2, &[30, 500]),
+        Length::Normal | Length::Long => (4, &[30, 500, 3000, 5000]),
+    };
+    for events_left in (1..=random_range(1..=most_events)).rev() {
         let shard = random_range(0..plan.shards.len());
         if random_ratio(1, if plan.shards.len() > 1 { 2 } else { 3 }) {
             pick(&plan.operations).begin(rig, shard).await;
@@ -74,8 +90,8 @@ async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
             judges.alert();
             at_most_once::begin(rig);
             if plan.transfers_after_faults {
-                endure(Duration::from_millis(random_range(0..500))).await;
-                Operation::TransferLeader.begin(rig, shard).await;
+                endure(Duration::from_millis(random_range(0..pick(&[50, 500])))).await;
+                operations::transfer_leader(rig, shard, Some(node)).await;
             }
         }
         if let Some(spread) = spread.take_if(|_| random_ratio(1, events_left)) {
@@ -83,7 +99,13 @@ async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
             // The faults outlast the time for which a shard waits for another one.
             endure(2 * A_WHILE).await;
         }
-        endure(Duration::from_millis(random_range(0..pick(&[30, 500, 3000, 5000])))).await;
+        endure(Duration::from_millis(random_range(0..pick(pauses_ms)))).await;
+    }
+    if plan.length == Length::Long && random_ratio(1, 2) {
+        // The timeouts of nodes are from 10 to 120 s.
+        let seconds = random_range(10..pick(&[30, 90, 150]));
+        report(format!("LongFaults for {seconds} s"));
+        endure_long(Duration::from_secs(seconds)).await;
     }
     report("the faults end");
     rig.heal().await;
@@ -113,7 +135,7 @@ async fn a_random_run() {
     let judges = Judges::new(&rig.all, &plan);
     let rounds = async {
         clients.more("before the faults").await;
-        for _ in 0..ROUNDS {
+        for _ in 0..plan.rounds() {
             round(&mut rig, &plan, &judges).await;
             clients.more("after the faults").await;
             assert_eq!(clients.violations(), [""; 0]);
