@@ -265,13 +265,15 @@ impl LeaderView {
                 let index = self.confirmed_index(lease, witness, deadline).await?;
                 // The index of a later term may come before its first timestamp.
                 if leads && self.leads_and_term().1 == term {
-                    let Some(needed) = self.overdue.needed_clock() else { return Ok(index) };
-                    let ticked = Box::pin(self.overdue.await_clock(needed, deadline)).await?;
-                    return Ok(index.max(ticked));
+                    self.overdue.note_quorum();
+                    if let Some(least) = self.overdue.least_index() {
+                        return Ok(index.max(least));
+                    }
                 }
             }
             if Instant::now() + CLOCK_POLL >= deadline {
-                let why = "the new leader has not committed its first timestamp yet; try again";
+                let why =
+                    "the leader has not committed its first timestamp after an outage; try again";
                 return Err(Error::Unavailable(why.into()));
             }
             tokio::time::sleep(CLOCK_POLL).await;
@@ -315,6 +317,18 @@ impl LeaderView {
         !clock.is_settled() || state.stamped_term() < term && is_due()
     }
 
+    /// Whether this node leads, and a quorum has answered within an election timeout. A task calls
+    /// it regularly, so that the first read after an idle time is not taken for the end of an outage.
+    pub fn check_quorum(&self) -> bool {
+        let (now, timeout) = (Instant::now(), Duration::from_millis(self.election_timeout_max_ms));
+        let led_at = self.reads.acks.led_at(&self.reads.metrics.borrow_watched(), now);
+        let has_quorum = led_at.is_some_and(|at| now.saturating_duration_since(at) <= timeout);
+        if has_quorum {
+            self.overdue.note_quorum();
+        }
+        has_quorum
+    }
+
     /// The moment since when a leader must have led to hold its lease `now`.
     fn lease_begins(&self, now: Instant) -> Option<Instant> {
         now.checked_sub(self.lease_length())
@@ -327,11 +341,12 @@ impl LeaderView {
     /// Grants a follower a read lease, if this node could answer a LEASE read itself.
     pub(crate) fn grant_read_lease(&self, follower: u64, sequence: Sequence) -> Option<Lease> {
         let (leads, term) = self.leads_and_term();
-        if !leads || self.lacks_timestamp(term) || self.overdue.needed_clock().is_some() {
+        if !leads || self.lacks_timestamp(term) || !self.check_quorum() {
             return None;
         }
         let LeaderReads { acks, grantor, state, metrics, .. } = &self.reads;
         let (now, applied) = (Instant::now(), state.applied());
+        self.overdue.least_index().filter(|least| *least < applied)?;
         let leading = {
             let metrics = metrics.borrow_watched();
             let members = &metrics.membership_config;

@@ -1,93 +1,95 @@
-//! Holds back reads while the replicated clock is far behind.
+//! Holds back reads after an outage of the leader, until the replicated clock has caught up.
 //!
 //! The clock advances only with entries. So after a pause of the leader, or a time without a quorum,
 //! the state has keys that expired long ago. The first reads wait for the tick that removes them.
 //!
-//! If no tick commits, because disks hang or are full, reads continue after one such wait.
+//! # Invariants
+//! - Only an outage holds back reads. Slow disks do not.
+//! - Each outage does so for at most [`PATIENCE`], because no tick commits while disks hang.
 //!
-//! Not here: the first timestamp of a new leader (`leadership::view`).
+//! # Not here
+//! The first timestamp of a new leader (`leadership::view`).
 
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
-    error::{Error, Result},
     raft::{peers::Peers, storage::state_machine::SharedState},
     time::UnixMillis,
 };
 
-/// Something is overdue so long after its time. A slow commit takes less, and holds back no read.
-const OVERDUE_MS: i64 = 2000;
-/// How long reads wait for a clock that stands still.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long reads rely on a check that found nothing.
-const RECHECK_MS: u64 = 100;
-const POLL: Duration = Duration::from_millis(5);
+/// A longer time without a sign of a quorum is an outage.
+const OUTAGE_MS: u64 = 500;
+/// How far the clock may be behind at its end. So the first tick of a new leader is enough.
+const LAG_MS: i64 = 250;
+/// Enough to connect again, and to commit.
+const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Overdue {
     peers: Arc<Peers>,
     state: Arc<SharedState>,
     start: Instant,
-    /// In milliseconds since `start`.
-    next_check: AtomicU64,
-    /// The clock at which reads last began to wait, and the end of their patience.
-    waiting: Mutex<Option<(UnixMillis, Instant)>>,
+    /// The last sign of a quorum, in milliseconds since `start`.
+    quorum_ms: AtomicU64,
+    /// The time that the clock must reach, and when reads continue without it.
+    wait: Mutex<Option<(UnixMillis, Instant)>>,
+    /// Whether there is a `wait`.
+    is_waiting: AtomicBool,
+    /// The applied index at the end of the last wait.
+    least_index: AtomicU64,
 }
 
 impl Overdue {
     pub(crate) fn new(peers: Arc<Peers>, state: Arc<SharedState>) -> Self {
-        let (start, next_check) = (Instant::now(), AtomicU64::new(0));
-        Self { peers, state, start, next_check, waiting: Mutex::new(None) }
+        Self {
+            peers,
+            state,
+            start: Instant::now(),
+            quorum_ms: AtomicU64::new(0),
+            wait: Mutex::new(None),
+            is_waiting: AtomicBool::new(false),
+            least_index: AtomicU64::new(0),
+        }
     }
 
-    /// The time that the clock must reach, if something is overdue.
-    pub(crate) fn needed_clock(&self) -> Option<UnixMillis> {
-        let elapsed_ms = self.start.elapsed().as_millis() as u64;
-        if elapsed_ms < self.next_check.load(Relaxed) {
-            return None;
+    /// Notes that this node runs and leads a quorum.
+    pub(crate) fn note_quorum(&self) {
+        let now_ms = self.start.elapsed().as_millis() as u64;
+        let gap_ms = now_ms.saturating_sub(self.quorum_ms.load(SeqCst));
+        if gap_ms > OUTAGE_MS
+            && let Some(clock) = self.peers.clock().estimate()
+        {
+            let mut wait = self.wait.lock();
+            *wait = Some((UnixMillis(clock.0 - LAG_MS), Instant::now() + PATIENCE));
+            self.is_waiting.store(true, SeqCst);
         }
-        let needed = UnixMillis(self.peers.clock().estimate()?.0.saturating_sub(OVERDUE_MS));
-        let state = self.state.read();
-        if state.clock() < needed && state.is_due(needed) {
-            return Some(needed);
+        if gap_ms > 0 {
+            self.quorum_ms.fetch_max(now_ms, SeqCst);
         }
-        self.next_check.store(elapsed_ms + RECHECK_MS, Relaxed);
-        None
     }
 
-    /// Waits for the clock, on a leader that a quorum has just confirmed. Returns the index that
-    /// the read needs.
-    ///
-    /// # Errors
-    /// `Unavailable` at the deadline.
-    pub(crate) async fn await_clock(&self, needed: UnixMillis, deadline: Instant) -> Result<u64> {
-        let applied = || {
-            let state = self.state.read();
-            (state.clock(), state.last_applied().map_or(0, |at| at.index))
-        };
-        let end = {
-            let (clock, mut waiting) = (applied().0, self.waiting.lock());
-            let same = waiting.filter(|(before, _)| *before == clock);
-            waiting.insert(same.unwrap_or((clock, Instant::now() + PATIENCE))).1
-        };
-        loop {
-            let ((clock, index), now) = (applied(), Instant::now());
-            if clock >= needed || now >= end {
-                return Ok(index);
+    /// The least index that a read needs. `None` while reads must wait.
+    pub(crate) fn least_index(&self) -> Option<u64> {
+        if self.is_waiting.load(SeqCst) {
+            let mut wait = self.wait.lock();
+            if let Some((needed, end)) = *wait {
+                let state = self.state.read();
+                if state.clock() < needed && state.is_due(needed) && Instant::now() < end {
+                    return None;
+                }
+                self.least_index.store(state.last_applied().map_or(0, |at| at.index), SeqCst);
+                self.is_waiting.store(false, SeqCst);
+                *wait = None;
             }
-            if now + POLL >= deadline {
-                let why = "the leader has not committed the expiry of keys yet; try again";
-                return Err(Error::Unavailable(why.into()));
-            }
-            sleep(POLL).await;
         }
+        Some(self.least_index.load(SeqCst))
     }
 }

@@ -48,6 +48,7 @@ pub async fn advance_clock(node: Arc<Node>) {
         };
         let round = if is_behind { QUICK_ROUND } else { ROUND };
         tokio::time::sleep(round).await;
+        node.leader_view().check_quorum();
         // Fewer entries, so that they do not fill a disk that is nearly full. But a backlog of
         // expired or evicted keys frees space.
         let frees = is_behind && node.log().space().allows_removals();
