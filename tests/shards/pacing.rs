@@ -1,4 +1,4 @@
-//! How fast clients send, and how long they wait. The simulation changes both for its whole process.
+//! How fast clients send, and how long they wait. The simulation changes both for its process.
 
 #![allow(dead_code, reason = "only tests/sim changes the pace")]
 

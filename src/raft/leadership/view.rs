@@ -318,7 +318,7 @@ impl LeaderView {
     }
 
     /// Whether this node leads, and a quorum has answered within an election timeout. A task calls
-    /// it regularly, so that the first read after an idle time is not taken for the end of an outage.
+    /// it regularly, so that a time without reads does not count as an outage.
     pub fn check_quorum(&self) -> bool {
         let (now, timeout) = (Instant::now(), Duration::from_millis(self.election_timeout_max_ms));
         let led_at = self.reads.acks.led_at(&self.reads.metrics.borrow_watched(), now);

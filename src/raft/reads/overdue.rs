@@ -1,7 +1,7 @@
 //! Holds back reads after an outage of the leader, until the replicated clock has caught up.
 //!
-//! The clock advances only with entries. So after a pause of the leader, or a time without a quorum,
-//! the state has keys that expired long ago. The first reads wait for the tick that removes them.
+//! The clock advances only with entries. So after a pause of the leader, or without a quorum, the
+//! state has keys that expired long ago. The first reads wait for the tick that removes them.
 //!
 //! # Invariants
 //! - Only an outage holds back reads. Slow disks do not.
