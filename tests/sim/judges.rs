@@ -252,8 +252,7 @@ impl Judges {
         let mut reader = Redis::try_at(self.redis_socket(), "1").await?;
         let write_meanwhile = async {
             for _ in 0..3 {
-                let write = format!("MSET {{t}}a {0} {{t}}b {0}", random::<u32>());
-                writer.try_ask(&write).await;
+                writer.try_ask(&write_of_both_keys()).await;
             }
         };
         let between = pick(&["absent ", "{t}absent "]).repeat(random_range(0..100));
@@ -360,6 +359,19 @@ impl Judges {
         }
         Some(Ok(()))
     }
+}
+
+/// Sets `{t}a` and `{t}b` to the same new value. The script reads so many keys that it may come in
+/// several log entries, and a shrunk threshold then puts each write into its own.
+fn write_of_both_keys() -> String {
+    let value = random::<u32>().to_string();
+    if random() {
+        return format!("MSET {{t}}a {value} {{t}}b {value}");
+    }
+    let script = "redis.call('MGET', unpack(KEYS)) \
+                  redis.call('SET', KEYS[1], ARGV[1]) redis.call('SET', KEYS[2], ARGV[1])";
+    let keys = "8 {t}a {t}b {t}c {t}d {t}e {t}f {t}g {t}h";
+    format!("EVAL \"{script}\" {keys} {}", value.repeat(random_range(1..100)))
 }
 
 fn at_level(level: pb::Consistency, request: pb::GetRequest) -> pb::GetRequest {
