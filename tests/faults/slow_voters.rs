@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use larder::proto::v1 as pb;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -12,6 +13,7 @@ use tokio::{
 use crate::harness::{
     Cluster, Options, PATIENCE, assert_in_time, content, eventually,
     network::{Network, Way},
+    only,
     proxy::{Proxy, Wire},
 };
 
@@ -94,6 +96,30 @@ async fn a_voter_copies_large_entries_over_a_slow_link() {
     cluster.nodes[VOTER].start();
     cluster.converged().await;
     assert_eq!(cluster.status(VOTER).await.unwrap().snapshot_index, 0, "it got a snapshot");
+}
+
+/// The voter answers heartbeats at once, but no tick commits until it has caught up.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_expired_key_is_read_while_the_quorum_waits_for_a_slow_voter() {
+    const TTL: Duration = Duration::from_secs(2);
+    let mut cluster = prepare(&[]);
+    let network = Network::between(&mut cluster, 1);
+    let leader = leave_behind(&mut cluster).await;
+    let client = only(&cluster.nodes[leader]);
+    let ttl_ms = Some(TTL.as_millis() as i64);
+    let login = pb::SetRequest { key: "login".into(), ttl_ms, ..Default::default() };
+    client.call(login).await.unwrap();
+    cluster.nodes[1 - leader].kill();
+    let begun = Instant::now();
+    eventually("the key to be long expired", PATIENCE, async || {
+        (begun.elapsed() > 3 * TTL).then_some(()).ok_or("not yet".into())
+    })
+    .await;
+
+    network.set_incoming(VOTER, Way::Slow);
+    cluster.nodes[VOTER].start();
+    let first = eventually("the first read", PATIENCE, async || Ok(client.get("login").await?));
+    assert_eq!(first.await, None);
 }
 
 /// Leads each new connection to the present address, as the name of a pod does.

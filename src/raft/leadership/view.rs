@@ -329,6 +329,12 @@ impl LeaderView {
         has_quorum
     }
 
+    /// Notes whether hung or full disks keep this leader from committing. Reads then do not wait
+    /// for a tick.
+    pub(crate) fn note_disks(&self, prevent_commits: bool) {
+        self.overdue.note_disks(prevent_commits);
+    }
+
     /// The moment since when a leader must have led to hold its lease `now`.
     fn lease_begins(&self, now: Instant) -> Option<Instant> {
         now.checked_sub(self.lease_length())

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //! - Only an outage holds back reads. Slow disks do not.
-//! - Each outage does so for at most [`PATIENCE`], because no tick commits while disks hang.
+//! - Reads wait as long as the tick does, also for a voter that must catch up. Only while hung or
+//!   full disks prevent commits, they continue after [`PATIENCE`].
 //!
 //! # Not here
 //! The first timestamp of a new leader (`leadership::view`).
@@ -39,12 +40,13 @@ pub(crate) struct Overdue {
     start: Instant,
     /// The last sign of a quorum, in milliseconds since `start`.
     quorum_ms: AtomicU64,
-    /// The time that the clock must reach, and when reads continue without it.
+    /// The time that the clock must reach, and when reads may continue without it.
     wait: Mutex<Option<(UnixMillis, Instant)>>,
     /// Whether there is a `wait`.
     is_waiting: AtomicBool,
     /// The applied index at the end of the last wait.
     least_index: AtomicU64,
+    disks_prevent_commits: AtomicBool,
 }
 
 impl Overdue {
@@ -57,6 +59,7 @@ impl Overdue {
             wait: Mutex::new(None),
             is_waiting: AtomicBool::new(false),
             least_index: AtomicU64::new(0),
+            disks_prevent_commits: AtomicBool::new(false),
         }
     }
 
@@ -76,13 +79,19 @@ impl Overdue {
         }
     }
 
+    /// Notes whether hung or full disks keep the leader from committing.
+    pub(crate) fn note_disks(&self, prevent_commits: bool) {
+        self.disks_prevent_commits.store(prevent_commits, SeqCst);
+    }
+
     /// The least index that a read needs. `None` while reads must wait.
     pub(crate) fn least_index(&self) -> Option<u64> {
         if self.is_waiting.load(SeqCst) {
             let mut wait = self.wait.lock();
             if let Some((needed, end)) = *wait {
+                let gives_up = self.disks_prevent_commits.load(SeqCst) && Instant::now() >= end;
                 let state = self.state.read();
-                if state.clock() < needed && state.is_due(needed) && Instant::now() < end {
+                if state.clock() < needed && state.is_due(needed) && !gives_up {
                     return None;
                 }
                 self.least_index.store(state.last_applied().map_or(0, |at| at.index), SeqCst);

@@ -61,6 +61,7 @@ pub(crate) async fn run(node: Weak<Node>, may_vote_from: Instant) {
             node.majority_full.store(false, Ordering::Relaxed);
             node.voters_disk_capacity.store(u64::MAX, Ordering::Relaxed);
             node.hung_disks().clear();
+            node.leader_view().note_disks(false);
         }
     }
 }
@@ -105,8 +106,11 @@ async fn compare_disks(node: &Node) {
         node.peers().clock().compare_date(&times);
     }
     let works = |id: &u64| has_room(id) && !node.hung_disks().contains_key(id);
+    let quorum_works = has_quorum(configs, works);
+    let other_fails = answers.iter().any(|answer| answer.disk_full || answer.disk_hangs);
+    node.leader_view().note_disks(leader_full || leader_hangs || other_fails && !quorum_works);
     let why = if leader_hangs { "hangs" } else { "is full" };
-    if (leader_full || leader_hangs) && has_quorum(configs, works) {
+    if (leader_full || leader_hangs) && quorum_works {
         match node.transfer_leader("").await {
             Ok(leader) => tracing::info!(%leader, "this disk {why}; leadership transferred"),
             Err(error) => tracing::debug!(%error, "this disk {why}; leadership not transferred"),
