@@ -150,6 +150,33 @@ async fn a_follower_that_missed_the_flush_takes_the_snapshot_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keys_expire_one_by_one_while_writes_are_refused() {
+    const KEYS: u64 = 40;
+    let cluster =
+        Cluster::start(&Options { nodes: 1, ..Options::with("--disk-limit", "72Mi") }).await;
+    let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    let mut ask_for_each_key = async |command: fn(u64) -> String| {
+        let commands: Vec<_> = (1..=KEYS).map(command).collect();
+        let commands: Vec<_> = commands.iter().map(|command| words(command)).collect();
+        assert!(redis.pipeline(&commands).await.iter().all(Result::is_ok));
+    };
+    ask_for_each_key(|key| format!("SET {key} 1")).await;
+    occupy(&cluster, 66 - (cluster.nodes[0].disk_bytes() >> 20) as usize);
+    refuses_writes(&cluster).await;
+
+    ask_for_each_key(|key| format!("PEXPIRE {key} {}", 100 * key)).await;
+    let before = cluster.status(0).await.unwrap().last_log_index;
+    eventually("the last key to expire", PATIENCE, async || {
+        let value = cluster.client(0).get(KEYS.to_string()).await?;
+        value.is_none().then_some(()).ok_or("not yet".into())
+    })
+    .await;
+    let ticks = cluster.status(0).await.unwrap().last_log_index - before;
+    assert!(ticks >= KEYS / 5, "{KEYS} keys expired within 4 s, in only {ticks} ticks");
+    refuses_writes(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_above_its_disk_limit_resumes_after_a_flush() {
     let mut cluster =
         Cluster::start(&Options { nodes: 1, ..Options::with("--disk-limit", "192Mi") }).await;

@@ -14,7 +14,7 @@ use crate::raft::{Node, PeerHost, hello};
 const ROUND: Duration = Duration::from_millis(50);
 /// How often the leader advances the clock while more is due than an entry removes.
 const QUICK_ROUND: Duration = Duration::from_millis(5);
-/// How often the leader advances the clock while disks are nearly full.
+/// How often the leader advances the clock while its disk is too full for removals.
 const LOW_DISK_TICK: Duration = Duration::from_secs(1);
 /// A snapshot is due at the end of a move, because the state has become smaller than its log. It
 /// waits so long, until the clients are served and the keyspace is freed.
@@ -49,10 +49,8 @@ pub async fn advance_clock(node: Arc<Node>) {
         let round = if is_behind { QUICK_ROUND } else { ROUND };
         tokio::time::sleep(round).await;
         node.leader_view().check_quorum();
-        // Fewer entries, so that they do not fill a disk that is nearly full. But a backlog of
-        // expired or evicted keys frees space.
-        let frees = is_behind && node.log().space().allows_removals();
-        let pause = if node.refuses_writes() && !frees { LOW_DISK_TICK } else { round };
+        // A tick removes data, so it may use the same space as a deletion.
+        let pause = if node.log().space().allows_removals() { round } else { LOW_DISK_TICK };
         if !node.is_leader() || node.proposed_nothing_for() < pause {
             continue;
         }
