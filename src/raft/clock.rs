@@ -40,7 +40,10 @@ pub(super) mod date;
 pub(super) mod record;
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -133,6 +136,8 @@ pub struct SlewedClock {
     clock: Arc<dyn Clock>,
     /// Notifies waiting tasks of a new anchor, but not of a move.
     anchor: watch::Sender<Option<Anchor>>,
+    /// The replicated clock of this node's state. Used only under the lock of `anchor`.
+    applied_ms: AtomicI64,
     /// What an earlier run recorded.
     resumed: OnceLock<ClockRecord>,
     pub(crate) date: Date,
@@ -142,7 +147,7 @@ impl SlewedClock {
     /// A clock without an anchor, as after a start.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let (anchor, resumed) = (watch::Sender::new(None), OnceLock::new());
-        Self { clock, anchor, resumed, date: Date::default() }
+        Self { clock, anchor, applied_ms: AtomicI64::new(i64::MIN), resumed, date: Date::default() }
     }
 
     /// Continues from the record of an earlier run until a leader reports the time.
@@ -252,7 +257,7 @@ impl SlewedClock {
         self.anchor.send_if_modified(|held| {
             let now = self.clock.monotonic();
             let known = held.filter(Anchor::is_settled);
-            let heard = nanos(clock);
+            let heard = nanos(clock.max(UnixMillis(self.applied_ms.load(Relaxed))));
             let clock = known.map_or(heard, |anchor| anchor.shared.lowest(now).max(heard));
             debug_assert!(
                 known.is_none_or(|anchor| clock >= anchor.shared.clock),
@@ -268,6 +273,7 @@ impl SlewedClock {
     pub fn applied(&self, clock: UnixMillis, stamped_in: Option<u64>) {
         self.anchor.send_if_modified(|held| {
             let now = self.clock.monotonic();
+            self.applied_ms.store(clock.0, Relaxed);
             let Some(anchor) = held else { return false };
             anchor.own.raise(nanos(clock), now);
             anchor.shared.raise(nanos(clock), now);

@@ -408,6 +408,23 @@ fn frames_that_waited_while_the_process_was_paused_do_not_turn_time_back() {
 }
 
 #[test]
+fn a_late_frame_does_not_put_the_reckoning_below_what_was_applied() {
+    for restarts in [false, true] {
+        let mut members = Members::at(&[NOW; 2]);
+        members.elect(0, &[0, 1]);
+        members.heartbeat();
+        let old = members.clocks[0].announce().unwrap();
+        members.pass(HOUR);
+        if restarts {
+            members.restart(1);
+        }
+        let applied = members.write();
+        members.clocks[1].hear(old);
+        assert_eq!(members.clocks[1].estimate(), Some(applied), "restarts: {restarts}");
+    }
+}
+
+#[test]
 fn the_reckoning_is_never_below_what_was_applied() {
     let clock = SlewedClock::new(TestClock::at(NOW));
     clock.begin(UnixMillis(NOW), 1);
