@@ -12,7 +12,7 @@
 //! - Of two processes on one volume, or on copies of it, at most one is heard. A boot counter below
 //!   the last known one is refused: the volume was rolled back, or an old process is still running.
 //!   An equal counter with another nonce is refused as well: two copies were started.
-//! - Memory is bounded, because only members are remembered.
+//! - Memory is bounded: at a limit, only members stay remembered.
 //!
 //! # Not here
 //! Encryption and authentication: TLS does both, if the nodes have `keys`. Two copies

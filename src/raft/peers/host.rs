@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! - The header of each call, and of the first frame of each stream, is checked before anything
-//!   else of it is used ([`handshake`](super::handshake)).
+//!   else of it is used ([`handshake`](super::handshake)). Only `Hello` answers any caller.
 //! - A refusal proves that nothing was done.
 //!
 //! # Not here
