@@ -196,6 +196,10 @@ impl Cache for Guard {
 
     async fn read_at_call(&self, query: Query, ctx: Ctx) -> Result<Answer> {
         self.check_query(&query, ctx)?;
+        debug_assert!(
+            !matches!(query, Query::Keyspaces),
+            "a role gets the keyspaces outside its rights, which only `read` leaves out"
+        );
         self.cache.read_at_call(query, ctx).await
     }
 

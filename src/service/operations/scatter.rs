@@ -262,6 +262,7 @@ impl Frontend {
         let (results, mut all) = places.gather(pieces)?;
         for (place, (result, deferred)) in results.into_iter().zip(deferred).enumerate() {
             let Some(mut result) = result else {
+                debug_assert!(deferred.is_some(), "a request has no result, and is not deferred");
                 all.deferred.extend(deferred);
                 continue;
             };

@@ -142,6 +142,7 @@ impl Answering {
     }
 
     async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
+        debug_assert!(self.frontend.shards().is_none(), "a node may pass on a call");
         let call = call?;
         let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
         match call.request {
@@ -268,6 +269,11 @@ impl Answering {
                 })?;
                 let mut work = WorkBudget::for_caller(&self.admission.work, command.offered_bytes);
                 let answer = run(command, Arc::clone(&asker.connection), &mut work, ctx).await;
+                debug_assert!(
+                    work.caller_needs().is_none()
+                        || !answer.as_ref().is_ok_and(|answer| answer.revision > 0),
+                    "a command has written, and its caller is told to send it again"
+                );
                 let answer = match work.caller_needs() {
                     Some(needed_bytes) => pb::RedisAnswer { needed_bytes, ..Default::default() },
                     None => answer?,

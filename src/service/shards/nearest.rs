@@ -148,7 +148,15 @@ impl Shards {
         let mut request = request.clone();
         let has_quorum = self.heard.lock().get(&shard).is_some_and(|heard| heard.outage.is_none());
         if let Some(seen) = self.local_reads.seen.get(shard as usize).filter(|_| has_quorum) {
-            raise_min_revision(&mut request, seen.load(Relaxed));
+            let seen = seen.load(Relaxed);
+            raise_min_revision(&mut request, seen);
+            debug_assert!(
+                matches!(
+                    consistency_of_request(&request),
+                    Consistency::Local { min_revision, .. } if min_revision >= seen
+                ),
+                "a read of the nearest member may miss changes that this node has got"
+            );
         }
         let step = step("another shard");
         step.set_number("larder.shard", shard);
@@ -171,12 +179,16 @@ impl Shards {
 
 /// Whether any member may answer a request from its own state.
 pub(super) fn is_local_read(request: &Request) -> bool {
+    matches!(consistency_of_request(request), Consistency::Local { .. })
+}
+
+fn consistency_of_request(request: &Request) -> Consistency {
     let freshness = match request {
         Request::Read(read) | Request::Heads(read) => read.freshness,
         Request::Redis(command) => command.freshness,
         _ => None,
     };
-    matches!(consistency_of(freshness), Consistency::Local { .. })
+    consistency_of(freshness)
 }
 
 fn raise_min_revision(request: &mut Request, revision: u64) {

@@ -433,7 +433,9 @@ impl Frontend {
             ran.iter().filter_map(|(one, _)| one.txn.number).all(|one| Some(one.term) == term),
             "a transaction is proposed outside the term of its number"
         );
-        let Some(txn) = optimistic.into_txn() else { return reply(ran, &Ok(0)) };
+        let txn = optimistic.into_txn();
+        debug_assert!(txn.is_some(), "a batch that only reads is answered without a quorum");
+        let Some(txn) = txn else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingTxn, Bytes)| {
             let WriteNumber { start, number, .. } = waiting.txn.number?;
             let answer = if answer.len() > MAX_LOGGED { Bytes::new() } else { answer.clone() };
