@@ -243,7 +243,14 @@ impl Node {
         if self.options.founders.is_empty() {
             return Ok(());
         }
-        match self.raft.initialize(self.options.founders.clone()).await {
+        let has_past =
+            cfg!(debug_assertions) && (self.log.last().is_some() || self.saved_term() > 0);
+        let written = self.raft.initialize(self.options.founders.clone()).await;
+        debug_assert!(
+            !(has_past && written.is_ok()),
+            "a founder with an entry or a vote campaigns right after its restart"
+        );
+        match written {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => {
                 Err(Error::Storage(format!("the initial membership cannot be written: {error}")))

@@ -68,6 +68,10 @@ impl SlewedClock {
             ahead_ms.abs_diff(found) < TOLERANCE_MS.unsigned_abs(),
             "the date strays from the median of the wall clocks"
         );
+        debug_assert!(
+            ahead_ms == 0 || ahead_ms.saturating_abs() >= TOLERANCE_MS,
+            "the date keeps a distance from the replicated clock that does not matter"
+        );
         if ahead_ms != known {
             tracing::info!(ahead_ms, ?members, "the wall clock differs from the replicated clock");
         }

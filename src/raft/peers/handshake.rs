@@ -505,7 +505,12 @@ impl KnownBoots {
         if starts.len() >= MAX_REMEMBERED {
             starts.retain(|id, _| is_member(*id));
         }
-        starts.insert(from.raft_id, Start { boot_counter: from.boot_counter, nonce: from.nonce });
+        let start = Start { boot_counter: from.boot_counter, nonce: from.nonce };
+        let known = starts.insert(from.raft_id, start);
+        debug_assert!(
+            known.is_none_or(|known| known == start || known.boot_counter < start.boot_counter),
+            "two processes on one volume are heard"
+        );
         Ok(())
     }
 }

@@ -65,7 +65,13 @@ impl Lifeline {
 
     /// Counts a new bulk connection. The result is ready when that must end.
     fn tie(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        // Read first: the control connection may fail as soon as this one is counted.
+        let ended_before = cfg!(debug_assertions).then(|| *self.ended.borrow());
         let number = self.made.fetch_add(1, SeqCst);
+        debug_assert!(
+            ended_before.is_none_or(|ended| ended <= number),
+            "an earlier failure ends a new connection"
+        );
         Box::pin(async move {
             let mut ended = self.ended.subscribe();
             // The sender lives as long as self: waiting cannot fail.

@@ -78,7 +78,10 @@ impl AccessHints {
             }
             match self.slots[at].swap(EMPTY, Ordering::Relaxed) {
                 EMPTY => {}
-                hint => taken.push(hint),
+                hint => {
+                    debug_assert_eq!(slot_of(hint), at, "a hint is stored outside its one slot");
+                    taken.push(hint);
+                }
             }
         }
         debug_assert!(taken.len() <= MAX_ACCESS_HINTS, "a stamp or frame takes too many hints");

@@ -387,6 +387,7 @@ impl PeerNetwork {
                 .for_each(|hint| context.access_hints.note(*hint));
             let result = convert::append_result_from_pb(answer).map_err(|e| protocol(&e))?;
             let sent = unanswered.answered(!matches!(result, Err(AppendError::HigherVote(_))));
+            debug_assert!(sent.is_some(), "an answer belongs to no request that was counted");
             if let Some(sent) = sent.filter(|_| is_heartbeat) {
                 context.peers.round_trips().record(target, sent.elapsed());
             }
@@ -571,7 +572,11 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let only_commits =
                 first.entries.is_empty() && self.context.transfers.is_too_far_behind(previous);
             let requests = stream::iter([first]).chain(self.context.commit_news.join(input));
-            let requests = requests.map(move |request| frames.next(request));
+            let requests = requests.map(move |request| {
+                // `hold_back` does not hold the acknowledgements of an earlier term.
+                debug_assert_eq!(request.vote.leader_id.term, term, "a stream outlives its term");
+                frames.next(request)
+            });
             let mut answers = self.open(requests, unanswered, Some(previous), &option).await?;
             if !only_commits {
                 answers = end_after_error(self.end_if_too_far_behind(previous, answers));
