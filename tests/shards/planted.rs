@@ -10,7 +10,7 @@ use super::{
 use crate::harness::Installation;
 
 /// Two shards with this bug. Only the binary that is built with the tests can have one.
-async fn with_bug(bug: &str) -> Installation {
+pub(super) async fn with_bug(bug: &str) -> Installation {
     let mut all = Installation::prepare(&[1, 1], &["--plant", bug]).with_network(1);
     all.nodes_mut().for_each(|node| node.program = env!("CARGO_BIN_EXE_larder").into());
     all.started().await

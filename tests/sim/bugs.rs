@@ -73,6 +73,11 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::RepeatedChanges => judges(Judge::Watch),
         Bug::UncheckedBatch => judges(Judge::Roles),
         Bug::KeptKeyspace => judges(Judge::Drop) && !has_shards,
+        Bug::ClaimedLead => judges(Judge::Replication) && has_followers,
+        Bug::RefusedWhenFull => judges(Judge::Eviction),
+        Bug::DeniedMove => plan.promises,
+        Bug::SkippedKey => plan.witnesses,
+        Bug::IgnoredLevel => judges(Judge::FreshReads) && has_copies,
         Bug::NextLevel => return None,
     })
 }

@@ -67,6 +67,16 @@ pub enum Bug {
     UncheckedBatch,
     /// A drop keeps the keyspace, and the next creation of its name returns it.
     KeptKeyspace,
+    /// The status of a follower says that it leads.
+    ClaimedLead,
+    /// A full keyspace refuses new values, and evicts nothing for them.
+    RefusedWhenFull,
+    /// `MOVE` replies that it has done nothing, although it has moved the key.
+    DeniedMove,
+    /// `KEYS` skips the first key.
+    SkippedKey,
+    /// A gRPC read that asks for the level `linearizable` gets the level `local`.
+    IgnoredLevel,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

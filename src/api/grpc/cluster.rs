@@ -8,6 +8,7 @@ use super::context::Api;
 use crate::{
     error::{NodeRef, Result},
     observe::{cpu_time, cpus},
+    planted::{self, Bug},
     proto::v1 as pb,
     service::{Ctx, Member, RecoveryPlan, Role, Status},
     state::Operation,
@@ -155,6 +156,7 @@ fn node(node: NodeRef) -> pb::Node {
 fn role(role: Role) -> pb::Role {
     match role {
         Role::Leader => pb::Role::Leader,
+        Role::Follower if planted::has(Bug::ClaimedLead) => pb::Role::Leader,
         Role::Follower => pb::Role::Follower,
         Role::Candidate => pb::Role::Candidate,
         Role::Learner => pb::Role::Learner,

@@ -5,8 +5,29 @@
 
 use larder::proto::v1::Consistency::Linearizable;
 
-use super::probes::{Reader, ask, databases, expire, fill, reads};
+use super::probes::{Probe, Reader, ask, databases, expire, fill, reads};
 use crate::harness::{Cluster, Installation, Options, PATIENCE, Redis, converges};
+
+/// Runs each probe on overdue keys. The database must be empty, and is so again after an `Ok`.
+async fn judge(reader: &mut Reader, probes: &[Probe]) -> Result<(), String> {
+    let mut exist = false;
+    for probe in probes {
+        if !exist {
+            fill(&mut reader.redis).await;
+            expire(&mut reader.redis, 1).await;
+        }
+        let found = reader.finds(probe).await.unwrap();
+        exist = reader.has_keys().await;
+        if exist && !found {
+            return Err(format!("{:?} misses a key", probe.read));
+        }
+    }
+    converges("the keys to expire", PATIENCE, async || {
+        (!reader.has_keys().await).then_some(()).ok_or("they exist".into())
+    })
+    .await;
+    Ok(())
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_one_read_has_missed_never_comes_back() {
@@ -14,22 +35,23 @@ async fn a_key_that_one_read_has_missed_never_comes_back() {
     let reads = reads(all.node(0)).await;
     for database in databases(&all).await {
         let mut reader = Reader::connect(all.node(0), database, Linearizable).await;
-        let (probes, mut exist) = (reader.probes(&reads).await, false);
-        for probe in &probes {
-            if !exist {
-                fill(&mut reader.redis).await;
-                expire(&mut reader.redis, 1).await;
-            }
-            let found = reader.finds(probe).await.unwrap();
-            exist = reader.has_keys().await;
-            assert!(found || !exist, "{:?} misses a key of database {database}", probe.read);
-        }
-        converges("the keys to expire", PATIENCE, async || {
-            (!reader.has_keys().await).then_some(()).ok_or("they exist".into())
-        })
-        .await;
+        let probes = reader.probes(&reads).await;
+        assert_eq!(judge(&mut reader, &probes).await, Ok(()), "in database {database}");
         reader.assert_all(&probes, false).await;
     }
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_judge_finds_a_planted_second_clock() {
+    use crate::{harness::eventually, shards::planted::with_bug};
+
+    let all = with_bug("two-clocks").await;
+    let reads = reads(all.node(0)).await;
+    let mut reader = Reader::connect(all.node(0), 0, Linearizable).await;
+    let probes = reader.probes(&reads).await;
+    let missed = async || judge(&mut reader, &probes).await.err().ok_or("none".to_owned());
+    println!("{}", eventually("a key that comes back", 3 * PATIENCE, missed).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

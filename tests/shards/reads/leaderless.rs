@@ -1,10 +1,10 @@
 //! Every read honours its consistency level: without a leader, only `local` reads work, and they
 //! hide expired keys.
 
-use futures::future::join_all;
+use futures::future::select_ok;
 use larder::proto::v1::Consistency::{Linearizable, Local};
 
-use super::probes::{Read, Reader, Way, ask, databases, expire, fill, reads};
+use super::probes::{Probe, Read, Reader, Way, ask, databases, expire, fill, reads};
 use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
 
 /// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
@@ -34,6 +34,48 @@ async fn becomes(redis: &mut Redis, line: &str, expected: &str) {
     .await;
 }
 
+/// The reads that must fail without a leader, each with its own connections.
+async fn needing_a_leader(node: &Node, database: u32, probes: &[Probe]) -> Vec<(Reader, Read)> {
+    let mut refused = Vec::new();
+    // Each refusal takes seconds and a connection. So only two commands run in all ways.
+    for read in probes.iter().map(|probe| probe.read.clone()) {
+        let is_skipped = matches!(&read, Read::Redis(way, line)
+            if (*way, database) != (Way::Alone, 0)
+                && !line.starts_with("get ")
+                && !line.starts_with("xrange "));
+        if !is_skipped {
+            refused.push((Reader::connect(node, database, Linearizable).await, read));
+        }
+    }
+    // It may write, so it needs a leader at any level.
+    let pop = Read::Redis(Way::Alone, "LMPOP 1 none LEFT".into());
+    refused.push((Reader::connect(node, database, Local).await, pop));
+    refused
+}
+
+/// Runs all reads at once. Returns the first that succeeds, with its reply.
+async fn first_served(reads: &mut [(Reader, Read)]) -> Option<String> {
+    let replies = reads.iter_mut().map(|(reader, read)| {
+        Box::pin(async move { reader.run(read).await.map(|reply| format!("{read:?}: {reply}")) })
+    });
+    select_ok(replies).await.ok().map(|(served, _)| served)
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_judge_finds_a_planted_read_that_ignores_its_level() {
+    let mut all = Installation::prepare(&[2], &["--seeds", "0", "--plant=ignored-level"]);
+    all.nodes_mut().for_each(|node| node.program = env!("CARGO_BIN_EXE_larder").into());
+    all.shards[0].nodes[1].args.push("--read-replica".into());
+    all.start_all().await;
+    let reads = reads(all.node(0)).await;
+    let probes = Reader::connect(all.node(0), 0, Linearizable).await.probes(&reads).await;
+    let mut refused = needing_a_leader(replica(&all), 0, &probes).await;
+    kill_voters(&mut all).await;
+    let served = first_served(&mut refused).await.expect("the judge misses the bug");
+    assert!(!served.starts_with("Redis"), "it finds something else: {served}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_local_reads_work_and_they_hide_expired_keys() {
     let mut all = start().await;
@@ -43,26 +85,11 @@ async fn only_local_reads_work_and_they_hide_expired_keys() {
         let mut writer = Reader::connect(all.node(0), database, Linearizable).await;
         let probes = writer.probes(&reads).await;
         fill(&mut writer.redis).await;
-        // Each refusal takes seconds and a connection. So only two commands run in all ways.
-        for read in probes.iter().map(|probe| probe.read.clone()) {
-            let is_skipped = matches!(&read, Read::Redis(way, line)
-                if (*way, database) != (Way::Alone, 0)
-                    && !line.starts_with("get ")
-                    && !line.starts_with("xrange "));
-            if !is_skipped {
-                refused.push((Reader::connect(replica(&all), database, Linearizable).await, read));
-            }
-        }
-        // It may write, so it needs a leader at any level.
-        let pop = Read::Redis(Way::Alone, "LMPOP 1 none LEFT".into());
-        refused.push((Reader::connect(replica(&all), database, Local).await, pop));
+        refused.extend(needing_a_leader(replica(&all), database, &probes).await);
         filled.push((database, probes));
     }
     kill_voters(&mut all).await;
-    let replies = refused.iter_mut().map(async |(reader, read)| (reader.run(read).await, read));
-    let mut served = join_all(replies).await;
-    served.retain(|(reply, _)| reply.is_ok());
-    assert!(served.is_empty(), "these need no leader: {served:?}");
+    assert_eq!(first_served(&mut refused).await, None, "it needs no leader");
     for (database, probes) in &filled {
         let mut reader = Reader::connect(replica(&all), *database, Local).await;
         reader.assert_all(probes, true).await;

@@ -15,7 +15,11 @@ use super::{
     keyspace::{Keyspace, Standing},
     map::Record,
 };
-use crate::{error::Rejection, time::UnixMillis};
+use crate::{
+    error::Rejection,
+    planted::{self, Bug},
+    time::UnixMillis,
+};
 
 /// The most removals in an entry, besides those that its commands need.
 const ENTRY_REMOVALS: usize = 1024;
@@ -64,7 +68,8 @@ impl Change<'_> {
     ) -> Result<(), Rejection> {
         let Some(cap) = self.keyspace.effective_cap else { return Ok(()) };
         let needed = Keyspace::counted(payload);
-        if needed > cap {
+        let is_refused = planted::has(Bug::RefusedWhenFull) && self.keyspace.bytes() + needed > cap;
+        if needed > cap || is_refused {
             return Err(Rejection::NoRoom { needed, cap });
         }
         let gone = self.bytes_of(current);

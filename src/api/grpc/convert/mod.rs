@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use crate::{
     error::{Error, Result},
+    planted::{self, Bug},
     proto::v1 as pb,
     service::Consistency,
     state::{MAX_TTL_MS, SessionId, validate_ttl},
@@ -80,6 +81,9 @@ fn consistency(read: Option<pb::ReadOptions>) -> Result<Consistency> {
     let staleness = u64::try_from(read.max_staleness_ms)
         .map_err(|_| Error::Invalid("max_staleness_ms is negative; omit it".into()))?;
     let consistency = match pb::Consistency::try_from(read.consistency) {
+        Ok(pb::Consistency::Linearizable) if planted::has(Bug::IgnoredLevel) => {
+            Consistency::Local { min_revision: 0, max_staleness: None }
+        }
         Ok(pb::Consistency::Unspecified | pb::Consistency::Linearizable) => {
             Consistency::Linearizable
         }

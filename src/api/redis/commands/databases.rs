@@ -32,6 +32,7 @@ use crate::{
         values::{date::date_of, operations::write, rdb},
     },
     error::Error,
+    planted::{self, Bug},
     proto::link::{RedisAnswer, Words, redis_command::Work as Wanted},
     service::{
         CheckedTxn, Consistency, KeyspaceName, Reach, RoleId, WorkBudget, Write, route,
@@ -109,8 +110,9 @@ fn move_key<'a>(
         if target.1 == source.1 {
             return Err(Reply::error(SAME_KEY));
         }
+        let reply = |is_done: bool| Reply::from(is_done && !planted::has(Bug::DeniedMove));
         if let Some(is_done) = relocate(client, key, (&target, key), Relocation::Move).await? {
-            return Ok(is_done.into());
+            return Ok(reply(is_done));
         }
         let mut steps = Steps::of(client);
         for _ in 0..MOST_ATTEMPTS {
@@ -119,7 +121,7 @@ fn move_key<'a>(
                 return Ok(Reply::Integer(0));
             }
             if steps.delete_if_same(&source, key, found.clone()).await? {
-                return Ok(Reply::Integer(1));
+                return Ok(reply(true));
             }
             if !steps.delete_if_same(&target, key, found).await? {
                 return Err(Reply::error(

@@ -20,6 +20,7 @@ use crate::{
             pattern::Pattern,
         },
     },
+    planted::{self, Bug},
     service::{Consistency, ValuePart, budget},
     state::{
         Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, Range, Right,
@@ -198,7 +199,7 @@ fn keys(arguments: &Arguments) -> Result<Plan, Reply> {
 fn all_keys(view: &View, pattern: &Pattern) -> Result<Reply, Reply> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     let range = Range { prefix: pattern.prefix(), ..Range::default() };
-    for entry in view.range(range) {
+    for entry in view.range(range).skip(usize::from(planted::has(Bug::SkippedKey))) {
         budget::step(1)?;
         if pattern.matches(entry.key()) {
             bytes += entry.key().len() + size_of::<Reply>();
