@@ -1,11 +1,16 @@
-//! The syncs of one node hang. Nothing fails, so the node must say so itself.
+//! The syncs of a node hang. Nothing fails, so the node must say so itself. Reads go on.
 
 use std::time::Duration;
 
 use larder::proto::v1 as pb;
+use tokio::time::Instant;
 
 use super::rig::Rig;
-use crate::harness::{Node, converges, eventually, larder, machine::Syncs, only, said, within};
+use crate::harness::{
+    Cluster, Node, Options, Rpc, assert_in_time, converges, eventually, larder,
+    machine::{Machine, Syncs},
+    only, said, timed_out, within,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -86,6 +91,62 @@ async fn a_follower_with_a_hung_disk_confirms_reads_and_can_be_removed() {
         client.call(request).await.map_err(|error| error.to_string())
     })
     .await;
+}
+
+/// Lets the disks hang at these distances from the leader, with a write in flight. Returns the
+/// cluster and its leader. The default timeouts keep a busy host from causing an election.
+async fn hang_during_a_write(offsets: &[usize]) -> (Cluster, usize) {
+    let mut cluster = Cluster::prepare(&Options::default());
+    let machines: Vec<_> = cluster.nodes.iter_mut().map(Machine::below).collect();
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader);
+    client.set("key", "value").await.unwrap();
+    let applied = cluster.converged().await;
+
+    let hung: Vec<_> = offsets.iter().map(|offset| &machines[(leader + offset) % 3]).collect();
+    for machine in &hung {
+        machine.set_syncs(Syncs::Hang);
+    }
+    tokio::spawn(async move { client.set("other", "value").await });
+    eventually("the syncs of the write to hang", PATIENCE, async || {
+        let is_appended = cluster.status(leader).await?.last_log_index > applied;
+        let hangs = is_appended && hung.iter().all(|machine| machine.hits() > 0);
+        hangs.then_some(()).ok_or("not yet".into())
+    })
+    .await;
+    (cluster, leader)
+}
+
+/// One linearizable read, without a retry. Only a wrong value cannot be the fault of a busy host.
+async fn read_at_once(client: &Rpc) {
+    let begun = Instant::now();
+    let found = client.get("key").await.unwrap_or_else(|error| timed_out(error));
+    assert_eq!(found.unwrap(), "value");
+    assert_in_time("a read", begun.elapsed(), Duration::from_secs(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_read_waits_for_the_disks_of_the_followers() {
+    let (cluster, leader) = hang_during_a_write(&[1, 2]).await;
+    let client = cluster.client(leader);
+    eventually("a disk that has hung for 5 s", PATIENCE, async || {
+        read_at_once(&client).await;
+        let hung_ms = cluster.status((leader + 1) % 3).await?.disk_hung_ms;
+        (hung_ms >= 5000).then_some(()).ok_or("not yet".into())
+    })
+    .await;
+}
+
+/// The reads end before the leader transfers leadership.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_read_waits_for_the_disk_of_the_leader() {
+    let (cluster, leader) = hang_during_a_write(&[0]).await;
+    let client = cluster.client(leader);
+    for _ in 0..10 {
+        read_at_once(&client).await;
+    }
 }
 
 /// Without any write, only `larder check` finds out, about the leader and about a follower.
