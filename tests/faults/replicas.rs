@@ -3,8 +3,12 @@
 use std::{collections::BTreeSet, future::pending, process::Output, time::Duration};
 
 use larder::proto::v1 as pb;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{MissedTickBehavior, interval, timeout},
+};
 
+use super::slow_voters::purge;
 use crate::harness::{
     Cluster, Node, Options, PATIENCE, content, converges, eventually, larder,
     machine::{Machine, Syncs},
@@ -203,6 +207,45 @@ async fn the_leader_keeps_the_log_that_follows_a_snapshot_in_transfer() {
         (now > first).then_some(()).ok_or("not yet".into())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_replica_behind_a_slow_link_becomes_ready_during_writes() {
+    let (mut cluster, network, _machine) =
+        start(&["--snapshot-log-bytes", "1Mi", "--memory-limit", "256Mi"]).await;
+    cluster.nodes[REPLICA].kill();
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader);
+    // The slow link takes 20 s for them. Meanwhile, the writes add more than 1 MiB to the log.
+    for number in 0..3 {
+        client.set(number.to_string(), content(number, 900_000)).await.unwrap();
+    }
+    purge(&cluster, leader).await;
+    network.set_incoming(REPLICA, Way::Slow);
+    cluster.nodes[REPLICA].start();
+
+    // They take half of the link.
+    let writes = async {
+        let mut ticks = interval(Duration::from_millis(200));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for number in 0..u64::MAX {
+            ticks.tick().await;
+            eventually("a write", PATIENCE, async || {
+                Ok(client.set("other", content(number, 12_500)).await?)
+            })
+            .await;
+        }
+    };
+    let replica = &cluster.nodes[REPLICA];
+    let reader = only(replica);
+    let ready = eventually("a ready replica that serves a read", 3 * PATIENCE, async || {
+        replica.ready().await?;
+        Ok(reader.get("2").await?)
+    });
+    tokio::select! {
+        () = writes => unreachable!("the writes never end"),
+        found = ready => assert!(found == Some(content(2, 900_000)), "a stale read"),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -43,7 +43,7 @@ async fn leave_behind(cluster: &mut Cluster) -> usize {
 }
 
 /// Writes until only a snapshot has the earlier writes.
-async fn purge(cluster: &Cluster, leader: usize) {
+pub async fn purge(cluster: &Cluster, leader: usize) {
     let last = cluster.status(leader).await.unwrap().last_log_index;
     let client = cluster.client(leader);
     eventually("a purged log", PATIENCE, async || {
