@@ -435,6 +435,14 @@ async fn as_many_databases_as_can_exist_have_notifications() {
     for channel in databases().map(|number| format!("__keyevent@{number}__:set")) {
         listener.expect(&message(&["pmessage", "__keyevent@*", &channel, "a"]), &channel).await;
     }
+    // This database is beyond the first 64, by number and by name.
+    let mut cache = Client::new(&server).await;
+    assert!(cache.reply("HELLO 3").await.starts_with("%7"));
+    cache.ask("SELECT 999", "+OK").await;
+    cache.ask("CLIENT TRACKING ON BCAST PREFIX b", "+OK").await;
+    client.ask("SELECT 999", "+OK").await;
+    client.ask("SET b 1", "+OK").await;
+    cache.expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nb\r\n", "BCAST").await;
     server.stop().await;
 }
 
