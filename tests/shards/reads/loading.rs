@@ -8,6 +8,8 @@ use crate::harness::{
     network::{Network, Way},
 };
 
+const LISTS: [&str; 3] = ["CLUSTER NODES", "CLUSTER SLOTS", "CLUSTER SHARDS"];
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_is_loading_until_it_has_caught_up() {
     let mut cluster = Cluster::prepare(&Options { nodes: 2, ..Options::with("--seeds", 0) });
@@ -44,14 +46,38 @@ async fn a_new_replica_is_loading_until_it_has_caught_up() {
     for line in ["PING", "SELECT 1", "GET large"] {
         assert!(ask(&mut reader.redis, line).await.unwrap_err().starts_with("LOADING"), "{line}");
     }
-    assert!(ask(&mut reader.redis, "INFO").await.unwrap().contains("loading:1"));
+    let info = ask(&mut reader.redis, "INFO").await.unwrap();
+    assert!(info.contains("loading:1") && info.contains("master_repl_offset:0"), "{info}");
     let topology = &mut Redis::open(&replica.socket(4)).await.unwrap();
     assert!(ask(topology, "CLUSTER SHARDS").await.unwrap().contains("loading"));
+    let id = ask(topology, "CLUSTER MYID").await.unwrap();
+    let slots = ask(topology, "CLUSTER SLOTS").await.unwrap();
+    assert!(!slots.contains(&id), "{slots}");
+    let nodes = ask(topology, "CLUSTER NODES").await.unwrap();
+    let own = nodes.split("\\n").find(|line| line.contains("myself")).unwrap();
+    assert!(own.ends_with(" connected"), "it has slots: {nodes}");
     assert!(replica.ready().await.is_err());
+
+    // The leader omits an unreachable node anyway. On a busy host, the copy may end meanwhile.
+    wire.set(Way::Slow);
+    let leader = &mut Redis::connect(&cluster.nodes[0].socket(4)).await.unwrap();
+    for line in LISTS {
+        let listed = ask(leader, line).await.unwrap();
+        let is_loading = ask(&mut reader.redis, "INFO").await.unwrap().contains("loading:1");
+        assert!(!is_loading || !listed.contains(&id), "{line}: {listed}");
+    }
 
     wire.set(Way::Open);
     eventually("a PING", PATIENCE, async || ask(&mut reader.redis, "PING").await).await;
     // The node may just have sent the gRPC client away.
     Reader::connect(replica, 0, Local).await.assert_all(&probes, true).await;
     assert!(!ask(topology, "CLUSTER SHARDS").await.unwrap().contains("loading"));
+    assert!(!ask(&mut reader.redis, "INFO").await.unwrap().contains("master_repl_offset:0"));
+    for line in LISTS {
+        eventually("the leader to list the replica", PATIENCE, async || {
+            let listed = ask(leader, line).await?;
+            listed.contains(&id).then_some(()).ok_or(listed)
+        })
+        .await;
+    }
 }

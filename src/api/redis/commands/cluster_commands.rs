@@ -173,9 +173,16 @@ fn describe(
 ) -> Result<Reply, Reply> {
     let name = subcommand(arguments);
     let arity = |count| check_arity(&format!("cluster|{name}"), count, arguments);
-    let all = || topology.cluster_shards(cluster, map);
     // Only a node itself lists a node that is loading.
     let loading = cluster.is_loading().then(|| cluster.node().id);
+    let all = || {
+        let mut all = topology.cluster_shards(cluster, map);
+        // A new node that knows no other member is a primary without slots, as in Redis.
+        for shard in all.iter_mut().filter(|shard| Some(shard.nodes[0].id) == loading) {
+            shard.partitions = PartitionSet::default();
+        }
+        all
+    };
     let reply = match name.as_str() {
         "keyslot" => {
             arity(3)?;
@@ -363,7 +370,7 @@ fn shard(shard: &ClusterShard, loading: Option<u64>) -> Reply {
 }
 
 /// A line for each node, as CLUSTER NODES has them. The members have no second port for clients to
-/// know, and do not ping each other as those of Redis do.
+/// know, and do not ping each other as those of Redis do. Redis has no flag for a loading node.
 fn lines(cluster: &dyn ClusterView, all: &[ClusterShard]) -> Vec<String> {
     let (me, epoch) = (cluster.node().id, cluster.status().raft.term);
     let line = |(shard, at): (&ClusterShard, usize)| {

@@ -71,6 +71,11 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     });
     let seconds = node.started.elapsed().as_secs();
     let loading = node.waits_for().is_some();
+    let mut replication = Replication::of(client).info(loading || node.cluster.is_cut_off());
+    if loading {
+        // CLUSTER NODES cannot mark a loading replica. Lettuce sends no reads to one at offset 0.
+        replication.extend(lines([("master_repl_offset", &0)]));
+    }
     let (policy, own_bytes, own_cap) = selected(client)
         .map_or((Policy::default(), 0, 0), |one| (one.policy, one.bytes, one.effective_cap));
     let (channels, patterns) = node.channels.count();
@@ -148,7 +153,7 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
                 ("pubsub_patterns", &patterns),
             ]),
         ),
-        ("Replication", Replication::of(client).info(loading || node.cluster.is_cut_off())),
+        ("Replication", replication),
         ("CPU", processor_time().unwrap_or_default()),
         ("Cluster", lines([("cluster_enabled", &u8::from(client.port != Port::Usual))])),
         ("Keyspace", databases.collect()),
