@@ -429,6 +429,17 @@ impl LeaderView {
         self.caught_up.load(Ordering::Acquire)
     }
 
+    /// Checks that this node may answer a `local` read.
+    ///
+    /// # Errors
+    /// `Starting` until it [has caught up](Self::has_caught_up).
+    pub fn check_caught_up(&self) -> Result<()> {
+        if self.has_caught_up() || planted::has(Bug::EmptyLocalReads) {
+            return Ok(());
+        }
+        Err(Error::Starting("it has not caught up with the leader; ask another node".into()))
+    }
+
     /// Records that this node has applied all that a leader had committed a moment ago.
     pub fn record_caught_up(&self) {
         // Reads on all threads call this, and must not contend for the cache line.

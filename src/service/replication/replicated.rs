@@ -32,7 +32,6 @@ use super::forwarding::Forwarder;
 use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
-    planted::{self, Bug},
     raft::{Node, NumberedTxn, OwnWrite, ReadIndex, TxnResult, WriteOutcome},
     service::{
         Cache, Consistency, Ctx, ITEM_BYTES,
@@ -352,13 +351,7 @@ impl ReplicatedCache {
     fn check_caught_up(&self, query: &Query) -> Result<()> {
         // Writes estimate their quotas by these.
         let is_estimate = matches!(query, Query::Limits | Query::Sessions | Query::Claims);
-        if is_estimate
-            || self.node.leader_view().has_caught_up()
-            || planted::has(Bug::EmptyLocalReads)
-        {
-            return Ok(());
-        }
-        Err(Error::Starting("it has not caught up with the leader; ask another node".into()))
+        if is_estimate { Ok(()) } else { self.node.leader_view().check_caught_up() }
     }
 
     /// Refuses the read if this node's data is staler than `limit`.

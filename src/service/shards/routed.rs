@@ -170,6 +170,11 @@ impl Routed {
             _ => None,
         };
         let needs = keyspace.map(|keyspace| Needs::Query(keyspace, query));
+        // What a new node knows of the shards is as old as its keys.
+        let needs_table = needs.is_some() || *query == Query::Keyspaces;
+        if needs_table && matches!(fresh, Consistency::Local { .. }) {
+            shards.node()?.leader_view().check_caught_up()?;
+        }
         if let Some(needs) = needs {
             self.locate(needs, ctx).await?;
             if let Err(refusal) = shards.serves(needs)

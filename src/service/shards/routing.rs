@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Repeat, Shards, wire::decode};
+use super::{Repeat, Shards, nearest::is_local_read, wire::decode};
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
@@ -175,6 +175,9 @@ impl Shards {
                 return Err(Rejection::Elsewhere { shard }.into());
             }
             if shard == self.number {
+                if is_local_read(request) {
+                    self.node()?.leader_view().check_caught_up()?;
+                }
                 sleep(CIRCLE_PAUSE).await;
                 return Box::pin(self.catch_up(ctx)).await.map(|()| None);
             }

@@ -4,7 +4,7 @@ use larder::proto::v1::Consistency::{Linearizable, Local};
 
 use super::probes::{Reader, ask, fill, reads};
 use crate::harness::{
-    Cluster, Options, PATIENCE, Redis, content, eventually,
+    Cluster, Installation, Options, PATIENCE, Redis, content, eventually,
     network::{Network, Way},
 };
 
@@ -79,5 +79,39 @@ async fn a_new_replica_is_loading_until_it_has_caught_up() {
             listed.contains(&id).then_some(()).ok_or(listed)
         })
         .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_replica_that_has_not_heard_of_a_move_is_loading() {
+    let mut all = Installation::prepare(&[1, 2], &["--seeds", "0"]);
+    let network = Network::between(&mut all.shards[1], 1);
+    all.shards[1].nodes[1].args.push("--read-replica".into());
+    all.shards.iter_mut().for_each(|shard| shard.nodes[0].start());
+    for shard in &all.shards {
+        shard.nodes[0].wait_ready(PATIENCE).await;
+    }
+    all.create("1", 1).await;
+    let mut writer = Reader::connect(all.node(1), 1, Linearizable).await;
+    for _ in 0..8 {
+        writer.redis.ask(&["SET", "large", &"x".repeat(500_000)]).await.unwrap();
+    }
+    all.spread("default").await;
+    let reads = reads(all.node(0)).await;
+    let mut writer = Reader::connect(all.node(0), 0, Linearizable).await;
+    let probes = writer.probes(&reads).await;
+
+    let wire = network.wire(0, 1);
+    wire.cut_after(3_000_000);
+    all.shards[1].nodes[1].start();
+    eventually("the copy to stall", PATIENCE, async || {
+        wire.is_cut().then_some(()).ok_or("not yet".into())
+    })
+    .await;
+    let mut reader = Reader::connect(&all.shards[1].nodes[1], 0, Local).await;
+    for probe in &probes {
+        let reply = reader.run(&probe.read).await;
+        let is_loading = |error: &String| error.contains("does not serve requests yet");
+        assert!(reply.as_ref().is_err_and(is_loading), "{:?}: {reply:?}", probe.read);
     }
 }
