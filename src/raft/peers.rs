@@ -8,7 +8,7 @@
 //! ([`Connector`]). Failures are not cached.
 //!
 //! Pings find a dead node within seconds, but not where they wait behind entries or a snapshot. A
-//! voter's connections for these end with its control connection instead (`lifeline`).
+//! voter's connections for these have a second connection for the pings (`lifeline`).
 //!
 //! tonic keeps a living connection, even if its address now belongs to another node. `hello` checks
 //! for that regularly and disconnects ([`Peers::disconnect`]), and so does every refused call
@@ -47,7 +47,7 @@ use uuid::Uuid;
 
 use self::{
     handshake::{KnownBoots, NodeIdentity},
-    lifeline::{Lifeline, PeerConnector, Role},
+    lifeline::PeerConnector,
     round_trips::RoundTrips,
 };
 use super::{clock::SlewedClock, replication::leader_runs::Runner};
@@ -130,8 +130,6 @@ pub struct Peers {
     /// When a refusal last closed the connections to a name.
     misdirected: Mutex<HashMap<String, Instant>>,
     channels: Mutex<HashMap<(String, TrafficClass), Channel>>,
-    /// By name. They outlast a disconnect, as the calls in progress do.
-    lifelines: Mutex<HashMap<String, Arc<Lifeline>>>,
     boots: KnownBoots,
     seen_at: Arc<Mutex<HashMap<String, IpAddr>>>,
     client_addresses: Mutex<HashMap<u64, String>>,
@@ -170,7 +168,6 @@ impl Peers {
             tls: OnceLock::new(),
             misdirected: Mutex::default(),
             channels: Mutex::new(HashMap::new()),
-            lifelines: Mutex::default(),
             boots: KnownBoots::new(),
             seen_at: Arc::default(),
             client_addresses: Mutex::default(),
@@ -342,13 +339,7 @@ impl Peers {
     /// Drops the connections to a node. The next call connects again, and calls in progress
     /// continue.
     pub(crate) fn disconnect(&self, name: &str) {
-        let mut channels = self.channels.lock();
-        self.lifeline(name).release();
-        channels.retain(|(known, _), _| known != name);
-    }
-
-    fn lifeline(&self, name: &str) -> Arc<Lifeline> {
-        self.lifelines.lock().entry(name.to_owned()).or_default().clone()
+        self.channels.lock().retain(|(known, _), _| known != name);
     }
 
     fn dial(&self, name: &str, class: TrafficClass) -> Result<Channel, String> {
@@ -362,14 +353,13 @@ impl Peers {
         let seen = move || seen_at.lock().get(&named).copied();
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|e| format!("the address {address} of node {name} is not host:port: {e}"))?;
-        let (timeout, role) = match class {
-            TrafficClass::Control => (KEEPALIVE, self.lifeline(name).control()),
-            TrafficClass::Append | TrafficClass::Snapshot => {
-                (BULK_KEEPALIVE, Role::Bulk(self.lifeline(name)))
-            }
+        let (timeout, has_lifelines) = match class {
+            TrafficClass::Append | TrafficClass::Snapshot => (BULK_KEEPALIVE, true),
             // No commit waits for a read replica, so its transfer may outlast a short outage.
-            TrafficClass::Replica => (BULK_KEEPALIVE, Role::Independent),
-            TrafficClass::Forward | TrafficClass::Publish => (KEEPALIVE, Role::Independent),
+            TrafficClass::Replica => (BULK_KEEPALIVE, false),
+            TrafficClass::Control | TrafficClass::Forward | TrafficClass::Publish => {
+                (KEEPALIVE, false)
+            }
         };
         let connector = Connector::new(self.resolver.clone(), whereto)
             .or_where_seen(seen)
@@ -380,7 +370,7 @@ impl Peers {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
-            .connect_with_connector_lazy(PeerConnector { connector, role }))
+            .connect_with_connector_lazy(PeerConnector { connector, has_lifelines }))
     }
 }
 

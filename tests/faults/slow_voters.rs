@@ -62,7 +62,7 @@ async fn snapshot_arrives(cluster: &Cluster) {
     .await;
 }
 
-async fn catch_up_by_snapshot(is_wiped: bool) {
+async fn catch_up_by_snapshot(way: Way, is_wiped: bool) {
     let mut cluster = prepare(&FREQUENT_SNAPSHOTS);
     let network = Network::between(&mut cluster, 1);
     let leader = leave_behind(&mut cluster).await;
@@ -70,7 +70,7 @@ async fn catch_up_by_snapshot(is_wiped: bool) {
     if is_wiped {
         cluster.nodes[VOTER].wipe();
     }
-    network.set_incoming(VOTER, Way::Slow);
+    network.set_incoming(VOTER, way);
     cluster.nodes[VOTER].start();
     snapshot_arrives(&cluster).await;
     cluster.converged().await;
@@ -78,13 +78,19 @@ async fn catch_up_by_snapshot(is_wiped: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_voter_copies_a_snapshot_over_a_slow_link() {
-    catch_up_by_snapshot(false).await;
+    catch_up_by_snapshot(Way::Slow, false).await;
 }
 
 /// The node refuses the calls for the lost member, so the leader reconnects during the transfer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_voter_copies_a_snapshot_over_a_slow_link() {
-    catch_up_by_snapshot(true).await;
+    catch_up_by_snapshot(Way::Slow, true).await;
+}
+
+/// The transfer delays the heartbeats so much that their connection fails again and again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_arrives_through_a_long_queue() {
+    catch_up_by_snapshot(Way::Congested, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

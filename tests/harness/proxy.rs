@@ -28,6 +28,8 @@ use tokio::{
 const PIECE: usize = 12_500;
 /// The delay of each piece on a slow wire, in milliseconds.
 const DELAY_MS: Range<u64> = 50..150;
+/// How long the queue of a congested wire delays pieces.
+const QUEUE: Duration = Duration::from_secs(2);
 /// How long a flapping wire is open, and then cut.
 const FLAP: Duration = Duration::from_millis(700);
 /// Longer than any test.
@@ -44,6 +46,8 @@ pub enum Way {
     Flapping,
     /// They arrive late, and only a few at a time.
     Slow,
+    /// As `Slow`. While one connection fills the wire, the others also wait in its queue.
+    Congested,
     /// Of a thousand pieces, so many are lost. Each loss closes the connection.
     Lossy(u32),
 }
@@ -58,6 +62,8 @@ pub struct Wire {
     /// The bytes that may still pass before the wire is cut.
     allowance: Mutex<Option<usize>>,
     latency: OnceLock<Duration>,
+    /// When the wire last carried a whole piece.
+    filled_at: Mutex<Option<Instant>>,
 }
 
 impl Wire {
@@ -72,6 +78,7 @@ impl Wire {
             hits,
             allowance,
             latency: OnceLock::new(),
+            filled_at: Mutex::default(),
         })
     }
 
@@ -115,8 +122,17 @@ impl Wire {
         self.rng.lock().unwrap().random_range(range)
     }
 
+    /// Whether a piece of this size waits behind the data of another connection.
+    fn waits_in_queue(&self, bytes: usize) -> bool {
+        let mut filled_at = self.filled_at.lock().unwrap();
+        if bytes == PIECE {
+            *filled_at = Some(Instant::now());
+        }
+        bytes < PIECE && filled_at.is_some_and(|at| at.elapsed() < QUEUE)
+    }
+
     /// Lets a piece pass, or returns an error if it is lost.
-    async fn pass(&self) -> io::Result<()> {
+    async fn pass(&self, bytes: usize) -> io::Result<()> {
         let mut changes = self.way.subscribe();
         let way = *changes.borrow_and_update();
         let phase = self.start.elapsed().as_millis() / FLAP.as_millis();
@@ -127,7 +143,8 @@ impl Wire {
             Way::Lossy(_) => Duration::ZERO,
             Way::Cut => FOREVER,
             Way::Flapping => FLAP * (phase as u32 + 1) - self.start.elapsed(),
-            Way::Slow => Duration::from_millis(self.random(DELAY_MS)),
+            Way::Congested if self.waits_in_queue(bytes) => QUEUE,
+            Way::Slow | Way::Congested => Duration::from_millis(self.random(DELAY_MS)),
         };
         self.hits.fetch_add(1, Ordering::Relaxed);
         // A change ends the delay.
@@ -167,7 +184,7 @@ impl Wire {
                 return Ok(Some(piece[..count].to_vec()));
             }
             self.spend(count);
-            self.pass().await?;
+            self.pass(count).await?;
             if count == 0 || to.write_all(&piece[..count]).await.is_err() {
                 let _ = to.shutdown().await;
                 return Ok(None);
@@ -242,9 +259,9 @@ impl Proxy {
 async fn connect(caller: TcpStream, upstream: String, there: Arc<Wire>, back: Arc<Wire>) {
     let joined = async {
         // TCP needs both directions to connect.
-        there.pass().await?;
-        back.pass().await?;
-        let Ok(node) = TcpStream::connect(&upstream).await else { return back.pass().await };
+        there.pass(0).await?;
+        back.pass(0).await?;
+        let Ok(node) = TcpStream::connect(&upstream).await else { return back.pass(0).await };
         caller.set_nodelay(true)?;
         node.set_nodelay(true)?;
         let ((from_caller, to_caller), (from_node, to_node)) =

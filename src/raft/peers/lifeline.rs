@@ -2,117 +2,45 @@
 //!
 //! # Purpose
 //! On a slow link, a ping waits behind the data of its connection. So a connection for entries or
-//! snapshots cannot tell a slow node from a dead one. The control connection can, because it
-//! carries little. When it breaks or cannot be made, the bulk connections to that node fail with
-//! their calls, and tonic connects again. A restart of the node breaks it, too.
+//! snapshots cannot tell a slow node from a dead one. Each has a second connection, its *lifeline*,
+//! that carries only pings. When that breaks, the bulk connection fails with its calls, and tonic
+//! connects again.
 //!
-//! # Invariants
-//! - A failed attempt to connect ends no connection that was made after the attempt began.
-//! - A control connection that this node has given up ends nothing ([`Lifeline::release`]).
+//! The control connection cannot serve as the lifeline. It gives up after a second, and a transfer
+//! can fill a router's queue for longer.
 //!
 //! # Not here
-//! The pings, and which traffic is bulk data (`peers`).
+//! Which traffic is bulk data (`peers`).
 
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
     task::{Context, Poll},
+    time::Duration,
 };
 
+use bytes::Bytes;
 use futures::{
     FutureExt,
     future::{BoxFuture, Fuse, FusedFuture},
 };
-use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::watch,
-};
+use http_body_util::Empty;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::{codegen::Service, transport::Uri};
 
+use super::KEEPALIVE;
 use crate::net::{CoalescingWriter, Connector, DialError, Stream};
 
-/// How long TCP may send the same data of a bulk connection again.
-#[cfg(target_os = "linux")]
-const UNACKNOWLEDGED: std::time::Duration = std::time::Duration::from_secs(3);
-
-/// Ties the bulk connections to one node to its control connection.
-#[derive(Debug, Default)]
-pub(super) struct Lifeline {
-    /// How many bulk connections were made. Each has the count before it as its number.
-    made: AtomicU64,
-    /// The bulk connections with a lower number must end.
-    ended: watch::Sender<u64>,
-    /// How often the control connection was given up.
-    releases: AtomicU64,
-}
-
-impl Lifeline {
-    /// The role of a new channel for control traffic.
-    pub(super) fn control(self: Arc<Self>) -> Role {
-        let releases = self.releases.load(SeqCst);
-        Role::Control { lifeline: self, releases }
-    }
-
-    /// Ignores the end of the present control connection, because this node drops it.
-    pub(super) fn release(&self) {
-        self.releases.fetch_add(1, SeqCst);
-    }
-
-    /// Counts a new bulk connection. The result is ready when that must end.
-    fn tie(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        // Read first: the control connection may fail as soon as this one is counted.
-        let ended_before = cfg!(debug_assertions).then(|| *self.ended.borrow());
-        let number = self.made.fetch_add(1, SeqCst);
-        debug_assert!(
-            ended_before.is_none_or(|ended| ended <= number),
-            "an earlier failure ends a new connection"
-        );
-        Box::pin(async move {
-            let mut ended = self.ended.subscribe();
-            // The sender lives as long as self: waiting cannot fail.
-            let _ = ended.wait_for(|ended| number < *ended).await;
-        })
-    }
-}
-
-/// What the connections of a channel have to do with a lifeline.
-#[derive(Debug, Clone)]
-pub(super) enum Role {
-    /// Their end ends the bulk connections, unless the lifeline has more releases by then.
-    Control { lifeline: Arc<Lifeline>, releases: u64 },
-    /// They end with the control connection.
-    Bulk(Arc<Lifeline>),
-    /// Only their own pings end them.
-    Independent,
-}
-
-/// A control connection, or the attempt to make one. Dropping it ends bulk connections.
-struct ControlGuard {
-    lifeline: Arc<Lifeline>,
-    releases: u64,
-    /// During the attempt: how many bulk connections were made before it.
-    made_before: Option<u64>,
-}
-
-impl Drop for ControlGuard {
-    fn drop(&mut self) {
-        let lifeline = &self.lifeline;
-        if lifeline.releases.load(SeqCst) == self.releases {
-            let made = self.made_before.unwrap_or_else(|| lifeline.made.load(SeqCst));
-            lifeline.ended.send_modify(|ended| *ended = made.max(*ended));
-        }
-    }
-}
+/// How long a packet may wait in the queues of the network before a bulk connection ends.
+pub(super) const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// Opens the connections of one channel.
 pub(super) struct PeerConnector {
     pub(super) connector: Connector,
-    pub(super) role: Role,
+    /// Otherwise only their own pings end them.
+    pub(super) has_lifelines: bool,
 }
 
 impl Service<Uri> for PeerConnector {
@@ -125,32 +53,38 @@ impl Service<Uri> for PeerConnector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        Box::pin(connect(self.connector.clone(), self.role.clone()))
+        Box::pin(connect(self.connector.clone(), self.has_lifelines))
     }
 }
 
-async fn connect(connector: Connector, role: Role) -> Result<TokioIo<PeerStream>, DialError> {
-    let mut guard = match &role {
-        Role::Control { lifeline, releases } => Some(ControlGuard {
-            lifeline: Arc::clone(lifeline),
-            releases: *releases,
-            made_before: Some(lifeline.made.load(SeqCst)),
-        }),
-        Role::Bulk(_) | Role::Independent => None,
-    };
-    let stream = connector.open().await?;
-    if matches!(role, Role::Bulk(_)) {
+async fn connect(
+    connector: Connector,
+    has_lifeline: bool,
+) -> Result<TokioIo<PeerStream>, DialError> {
+    let (stream, must_end) = if has_lifeline {
+        let (stream, lifeline) = tokio::try_join!(connector.open(), connector.open())?;
         limit_retransmissions(&stream);
-    }
-    let stream = CoalescingWriter::new(stream);
-    if let Some(guard) = &mut guard {
-        guard.made_before = None;
-    }
-    let must_end = match role {
-        Role::Bulk(lifeline) => Some(lifeline.tie().fuse()),
-        Role::Control { .. } | Role::Independent => None,
+        (stream, Some(until_silent(lifeline).boxed().fuse()))
+    } else {
+        (connector.open().await?, None)
     };
-    Ok(TokioIo::new(PeerStream { stream, must_end, _guard: guard }))
+    Ok(TokioIo::new(PeerStream { stream: CoalescingWriter::new(stream), must_end }))
+}
+
+/// Pings the node, and returns when an answer is late or the connection breaks.
+async fn until_silent(lifeline: Stream) {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .keep_alive_interval(KEEPALIVE)
+        .keep_alive_timeout(MAX_DELAY)
+        .keep_alive_while_idle(true);
+    // hyper closes a connection without a sender.
+    if let Ok((_sender, connection)) =
+        builder.handshake::<_, Empty<Bytes>>(TokioIo::new(lifeline)).await
+    {
+        let _ = connection.await;
+    }
 }
 
 /// One connection can lose its packets alone, as when a firewall forgets it. TCP tells that from a
@@ -164,7 +98,7 @@ fn limit_retransmissions(stream: &Stream) {
             Stream::Right(tls) => tls.get_ref().0,
         };
         // Without it, the pings end the connection later.
-        let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(UNACKNOWLEDGED));
+        let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(MAX_DELAY));
     }
 }
 
@@ -174,7 +108,6 @@ type Socket = CoalescingWriter<Stream>;
 pub(super) struct PeerStream {
     stream: Socket,
     must_end: Option<Fuse<BoxFuture<'static, ()>>>,
-    _guard: Option<ControlGuard>,
 }
 
 impl PeerStream {
@@ -189,7 +122,7 @@ impl PeerStream {
             && let Some(must_end) = &mut self.must_end
             && (must_end.is_terminated() || must_end.poll_unpin(context).is_ready())
         {
-            let why = "the control connection to the node has failed";
+            let why = "the node does not answer pings";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
         }
         polled

@@ -7,13 +7,13 @@ use hyper::{Request, Response, body::Incoming};
 use tokio::net::TcpListener;
 use tonic::{body::Body, codegen::Service};
 
-use super::{host::PeerHost, service};
+use super::{host::PeerHost, lifeline::MAX_DELAY, service};
 use crate::{
     net::{self, Connection, Handler, Http2, PortOptions},
     proto::raft::peer_server::PeerServer,
 };
 
-/// How long a connection may be silent before a ping, and how long its answer may take.
+/// How long a connection may be silent before a ping.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// How many bytes another node may send before this one has read them.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -33,7 +33,7 @@ pub async fn serve_peers(
     let mut builder = net::http2_builder();
     builder
         .keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
+        .keep_alive_timeout(MAX_DELAY)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES);
     let handler = Arc::new(Peers(service::service(host)));
