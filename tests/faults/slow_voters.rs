@@ -105,10 +105,9 @@ async fn a_voter_copies_large_entries_over_a_slow_link() {
 }
 
 /// The voter answers heartbeats at once, but no tick commits until it has caught up.
-#[tokio::test(flavor = "multi_thread")]
-async fn no_expired_key_is_read_while_the_quorum_waits_for_a_slow_voter() {
+async fn read_while_the_quorum_waits(fills_disk: bool) {
     const TTL: Duration = Duration::from_secs(2);
-    let mut cluster = prepare(&[]);
+    let mut cluster = prepare(&["--disk-limit", "72Mi"]);
     let network = Network::between(&mut cluster, 1);
     let leader = leave_behind(&mut cluster).await;
     let client = only(&cluster.nodes[leader]);
@@ -116,6 +115,11 @@ async fn no_expired_key_is_read_while_the_quorum_waits_for_a_slow_voter() {
     let login = pb::SetRequest { key: "login".into(), ttl_ms, ..Default::default() };
     client.call(login).await.unwrap();
     cluster.nodes[1 - leader].kill();
+    if fills_disk {
+        let node = &cluster.nodes[leader];
+        let other = vec![1; (64 << 20) - node.disk_bytes() as usize];
+        std::fs::write(node.data.join("other"), other).unwrap();
+    }
     let begun = Instant::now();
     eventually("the key to be long expired", PATIENCE, async || {
         (begun.elapsed() > 3 * TTL).then_some(()).ok_or("not yet".into())
@@ -126,6 +130,16 @@ async fn no_expired_key_is_read_while_the_quorum_waits_for_a_slow_voter() {
     cluster.nodes[VOTER].start();
     let first = eventually("the first read", PATIENCE, async || Ok(client.get("login").await?));
     assert_eq!(first.await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_expired_key_is_read_while_the_quorum_waits_for_a_slow_voter() {
+    read_while_the_quorum_waits(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_expired_key_is_read_then_from_a_leader_with_a_full_disk() {
+    read_while_the_quorum_waits(true).await;
 }
 
 /// Leads each new connection to the present address, as the name of a pod does.

@@ -106,11 +106,13 @@ async fn compare_disks(node: &Node) {
         node.peers().clock().compare_date(&times);
     }
     let works = |id: &u64| has_room(id) && !node.hung_disks().contains_key(id);
-    let quorum_works = has_quorum(configs, works);
+    // A full disk takes ticks while it has a spare segment. The others do not report theirs.
+    let leader_fails = leader_hangs || leader_full && !node.log().has_spare();
     let other_fails = answers.iter().any(|answer| answer.disk_full || answer.disk_hangs);
-    node.leader_view().note_disks(leader_full || leader_hangs || other_fails && !quorum_works);
+    let others_suffice = has_quorum(configs, |id| *id == me || works(id));
+    node.leader_view().note_disks(leader_fails || other_fails && !others_suffice);
     let why = if leader_hangs { "hangs" } else { "is full" };
-    if (leader_full || leader_hangs) && quorum_works {
+    if (leader_full || leader_hangs) && has_quorum(configs, works) {
         match node.transfer_leader("").await {
             Ok(leader) => tracing::info!(%leader, "this disk {why}; leadership transferred"),
             Err(error) => tracing::debug!(%error, "this disk {why}; leadership not transferred"),
