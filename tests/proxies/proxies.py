@@ -35,7 +35,9 @@ PORT = "8400"
 # Changes after which a proxy ends a watch within 0.3 s of silence, and no other call.
 WATCH_TIMEOUT = {
     "nginx": {
-        "location / {": r"location ~ /Watch$ { grpc_pass larder; grpc_read_timeout 300ms; } \g<0>"
+        "location / {": r"location ~ /Watch$ { grpc_pass larder; grpc_read_timeout 300ms; } \g<0>",
+        # Otherwise a stall of a second takes all three nodes out for 10 s.
+        r"(server \S+:74\d0);": r"\1 max_fails=0;",
     },
     "haproxy": {
         "mode http": r"\g<0>\n    http-request set-timeout server 300ms if { path_end /Watch }"
