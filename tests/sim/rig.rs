@@ -274,19 +274,28 @@ impl Rig {
     /// Every move must end, and leave its keyspace with one owner.
     pub async fn await_moves(&self) {
         let (client, mut ticks) = (self.all.at(0), pace(20));
-        converges("the end of all moves", 5 * PATIENCE, async || {
-            ticks.tick().await;
-            let listed = client.call(pb::ListShardsRequest {}).await?;
-            ensure(listed.spread.iter().all(|one| one.done), format!("{:?}", listed.spread))?;
-            for name in ["default", "1", "2", FULL] {
-                let places = Installation::places(&listed.shards, name);
-                let is_spread = listed.spread.iter().any(|one| one.name == name);
-                let rests = places.iter().all(|(_, found)| found.moving.is_none());
-                ensure(rests && (is_spread || places.len() == 1), format!("{name}: {places:?}"))?;
-            }
-            Ok(())
-        })
-        .await;
+        // With shrunk thresholds and delayed links, each of hundreds of partitions takes seconds.
+        let mut fewest = u32::MAX;
+        while fewest > 0 {
+            fewest = converges("the end of all moves, or fewer left", 5 * PATIENCE, async || {
+                ticks.tick().await;
+                let listed = client.call(pb::ListShardsRequest {}).await?;
+                let left = listed.spread.iter().map(|one| one.moves_left).sum();
+                if (1..fewest).contains(&left) {
+                    return Ok(left);
+                }
+                ensure(listed.spread.iter().all(|one| one.done), format!("{:?}", listed.spread))?;
+                for name in ["default", "1", "2", FULL] {
+                    let places = Installation::places(&listed.shards, name);
+                    let is_spread = listed.spread.iter().any(|one| one.name == name);
+                    let rests = places.iter().all(|(_, found)| found.moving.is_none());
+                    let is_placed = rests && (is_spread || places.len() == 1);
+                    ensure(is_placed, format!("{name}: {places:?}"))?;
+                }
+                Ok(0)
+            })
+            .await;
+        }
     }
 }
 
