@@ -16,6 +16,10 @@ pub struct Call {
     /// The W3C traceparent of the request, if it is traced.
     #[prost(string, tag = "19")]
     pub traceparent: ::prost::alloc::string::String,
+    /// The Raft id of the node that is meant; absent if any node of the shard may answer. From
+    /// release 0.5 on, another node refuses the call.
+    #[prost(uint64, optional, tag = "21")]
+    pub node: ::core::option::Option<u64>,
     #[prost(
         oneof = "call::Request",
         tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20"

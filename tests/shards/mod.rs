@@ -44,4 +44,5 @@ mod stale_address;
 pub mod support;
 mod takeover;
 mod watch;
+mod wiped;
 pub mod witnesses;

@@ -164,8 +164,13 @@ impl Answering {
         Some(format!("another installation, {}", ClusterId(own)))
     }
 
-    /// Checks that both shards know their installation, if the call needs that.
+    /// Checks that this node may answer, and that both shards know their installation, if the call
+    /// needs that.
     fn check(&self, call: &Call, installation: Option<[u8; 16]>) -> Result<()> {
+        let own_id = || self.shards.host.peers().local_node().raft_id;
+        if let Some(id) = call.node.filter(|id| *id != own_id()) {
+            return Err(Error::Unavailable(format!("the call is for another node, with id {id}")));
+        }
         if !matches!(call.request, Some(Request::Report(_))) {
             self.shards.check_fence()?;
         }

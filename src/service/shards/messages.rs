@@ -10,7 +10,7 @@ use super::{Shards, link::Failed, wire::decode};
 use crate::{
     error::{Error, NodeRef, Result},
     net::Connection,
-    proto::link::{RedisAnswer, RedisCommand, Words, call::Request},
+    proto::link::{Call, RedisAnswer, RedisCommand, Words, call::Request},
     service::{Ctx, Published, WorkBudget},
 };
 
@@ -39,14 +39,15 @@ impl Shards {
         members.map(|one| NodeRef { id: one.id, name: one.name.clone() }).collect()
     }
 
-    /// Makes a call to one node of another shard.
+    /// Makes a call to one node of another shard. Its address does not identify it: a node that has
+    /// lost its data shares one with the member that it replaces, until it has caught up.
     async fn call_node(&self, id: u64, request: Request, deadline: Instant) -> Result<Bytes> {
         let found = self.heard.lock().iter().find_map(|(shard, heard)| {
             let member = heard.report.members.iter().find(|one| one.id == id)?;
             Some((*shard, self.links.to(*shard, &member.client_address)?))
         });
         let (shard, link) = found.ok_or_else(|| Error::Unavailable("it has no address".into()))?;
-        let call = self.addressed(shard, request);
+        let call = Call { node: Some(id), ..self.addressed(shard, request) };
         link.call(self, call, deadline).await.map_err(|failed| match failed {
             Failed::NotSent(why) | Failed::Lost(why) | Failed::Misdirected(why) => {
                 Error::Unavailable(why)
