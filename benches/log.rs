@@ -80,7 +80,7 @@ fn main() {
             let synced = measure(&clock, || {
                 let tx = tx.clone();
                 let record = Record { index: next, term: 1, kind: 1, payload: payload.clone() };
-                log.append(vec![record], Box::new(move |result| tx.send(result).unwrap()));
+                log.append(vec![record], Box::new(move |result| tx.send(result).unwrap())).unwrap();
                 rx.recv().unwrap().unwrap();
                 next += 1;
             });

@@ -59,7 +59,7 @@ fn a_flipped_bit_never_loses_data_silently() {
         let (log, _) = Log::open(options(dir.path())).unwrap();
         for batch in 0..=last / 40 {
             let batch = (batch * 40..(batch + 1) * 40).map(|index| record(index, size(index)));
-            wait(|done| log.append(batch.collect(), done)).unwrap();
+            wait(|done| log.append(batch.collect(), done).unwrap()).unwrap();
         }
         wait(|done| log.save_vote(vote, done)).unwrap();
         wait(|done| log.purge(record(199, 0).position(), done)).unwrap();
@@ -112,7 +112,7 @@ fn the_disk_use_of_a_log_that_is_purged_stays_bounded() {
     let mut highest = 0;
     for batch in 0..2_000_u64 {
         let records = (batch * 100..(batch + 1) * 100).map(|index| record(index, 500)).collect();
-        wait(|done| log.append(records, done)).unwrap();
+        wait(|done| log.append(records, done).unwrap()).unwrap();
         if batch % 20 == 19 {
             let next = (batch + 1) * 100;
             if let Some(upto) = next.checked_sub(4_001) {

@@ -239,8 +239,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             callback.io_completed(result);
             proposal.into_iter().for_each(|number| proposed.share(number));
         });
-        self.log.append(records, done);
-        Ok(())
+        // After `Ok`, openraft may commit the entries before it sees an error of the callback.
+        self.log.append(records, done)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -394,7 +394,7 @@ mod tests {
             kind: 1,
             payload: vec![0; MAX_APPEND_BYTES.get()].into(),
         };
-        log.append((0..3).map(large).collect(), Box::new(|result| result.unwrap()));
+        log.append((0..3).map(large).collect(), Box::new(|result| result.unwrap())).unwrap();
         let mut storage = LogStorage::new(log.clone(), Arc::new(|_| ()), Window::default());
         let mut entries: Vec<_> = storage.entries_stream(0..3).await.try_collect().await.unwrap();
         let size = |entry: &Entry| convert::record(entry.clone()).payload.len();
@@ -406,6 +406,27 @@ mod tests {
         payloads.fill(&mut entries[1], 1).unwrap();
         assert!(entries[..2].iter().all(|entry| size(entry) == MAX_APPEND_BYTES.get()));
         assert!(payloads.fill(&mut entries[2], 0).is_err());
+    }
+
+    #[tokio::test]
+    async fn an_append_succeeds_only_if_its_entries_are_readable() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, _) = Log::open(LogOptions::new(dir.path(), Uuid::from_u128(7))).unwrap();
+        let mut storage = LogStorage::new(log.clone(), Arc::new(|_| ()), Window::default());
+        let mut append = async |term, index| {
+            let blank =
+                Entry { log_id: convert::log_id(term, index), payload: EntryPayload::Blank };
+            let appended = storage.append([blank], IOFlushed::noop()).await;
+            let is_readable = !log.read(index, index + 1, 0).unwrap().is_empty();
+            assert_eq!(appended.is_ok(), is_readable, "entry {index} of term {term}: {appended:?}");
+            appended
+        };
+        append(2, 0).await.unwrap();
+        append(2, 2).await.expect_err("it would leave a hole");
+        append(1, 1).await.expect_err("its term goes back");
+        // A closed log refuses operations as one whose disk has failed.
+        log.close().unwrap();
+        assert!(append(2, 1).await.unwrap_err().to_string().contains("closed"));
     }
 
     /// openraft's own test suite for a log and a state machine.

@@ -177,7 +177,7 @@ mod tests {
         let (log, _) = Log::open(LogOptions::new(dir, OLD)).unwrap();
         let record =
             |index| Record { index, term: 6, kind: 0, payload: Bytes::from_static(b"old") };
-        log.append((0..30).map(record).collect(), Box::new(|result| result.unwrap()));
+        log.append((0..30).map(record).collect(), Box::new(|result| result.unwrap())).unwrap();
         log.save_vote(OLD_VOTE, Box::new(|result| result.unwrap()));
         log.close().unwrap();
         write_snapshot(

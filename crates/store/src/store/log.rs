@@ -171,37 +171,45 @@ impl Log {
         Ok((Self { inner: Arc::new(inner) }, recovered))
     }
 
-    /// Appends entries. They are readable when this returns. `done` is called once they and all
-    /// earlier operations are on stable storage.
+    /// Appends entries. They are readable when this returns `Ok`. `done` is called once they and
+    /// all earlier operations are on stable storage.
     ///
     /// Blocks while the writer has a backlog of [`LogOptions::waiting_bytes`] or 16,384 appends.
     /// The writer depends only on the disk, so this cannot deadlock as long as no callback blocks.
     ///
-    /// The first index must follow the last one, unless the log never had an entry. Terms must not
-    /// decrease. Otherwise `done` receives an error and the log is unchanged.
-    pub fn append(&self, records: Vec<Record>, done: Done) {
+    /// # Errors
+    /// If the log has failed or is closed, or an entry is too large or out of order: the first
+    /// index must follow the last one, unless the log never had an entry, and terms must not
+    /// decrease. The log is unchanged then, and `done` has received the error too.
+    pub fn append(&self, records: Vec<Record>, done: Done) -> io::Result<()> {
+        let refuse = |done: Done, error: io::Error| {
+            let copy = io::Error::new(error.kind(), error.to_string());
+            done(Err(error));
+            Err(copy)
+        };
         if let Some(large) = records.iter().find(|r| r.payload.len() > MAX_PAYLOAD_BYTES) {
             let text = format!(
                 "entry {} has {} bytes; the limit is {MAX_PAYLOAD_BYTES}",
                 large.index,
                 large.payload.len()
             );
-            return done(Err(StoreError::TooLarge(text).into()));
+            return refuse(done, StoreError::TooLarge(text).into());
         }
         let shared = &self.inner.shared;
         let bytes = records.iter().map(cost).sum();
         let waiting = match shared.queue.enter_for_append(bytes) {
             Ok(waiting) => waiting,
-            Err(failure) => return done(Err(failure.error())),
+            Err(failure) => return refuse(done, failure.error()),
         };
         let appended = shared.memory.lock().append(&records);
         match appended {
             Ok(memory::Appended { epoch, starts_at }) => {
                 shared.queue.push(waiting, Op::Append { records, epoch, starts_at, done });
+                Ok(())
             }
             Err(error) => {
                 drop(waiting);
-                done(Err(error));
+                refuse(done, error)
             }
         }
     }

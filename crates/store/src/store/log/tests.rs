@@ -86,8 +86,18 @@ fn wait(call: impl FnOnce(Done)) -> io::Result<()> {
     rx.recv().expect("every callback is called")
 }
 
+/// The result of the sync. Checks that a refusal also reaches the callback.
+fn try_append(log: &Log, records: Vec<Record>) -> io::Result<()> {
+    let mut refusal = None;
+    let synced = wait(|done| refusal = log.append(records, done).err());
+    if let Some(refusal) = refusal {
+        assert_eq!(synced.as_ref().unwrap_err().to_string(), refusal.to_string());
+    }
+    synced
+}
+
 fn append(log: &Log, records: Vec<Record>) {
-    wait(|done| log.append(records, done)).unwrap();
+    try_append(log, records).unwrap();
     log.inner.shared.memory.lock().check_invariants();
 }
 
@@ -292,7 +302,7 @@ fn entries_are_readable_before_they_are_synced_and_called_back_after() {
     let (log, faults) = open_with_faults(&dir);
     faults.hold();
     let (done, called) = waiter();
-    log.append(records(0..3, 1, 10), done);
+    log.append(records(0..3, 1, 10), done).unwrap();
     faults.wait_for_held();
     assert_eq!(all(&log), records(0..3, 1, 10));
     assert!(called.try_recv().is_err(), "no callback before the sync");
@@ -313,10 +323,10 @@ fn a_vote_waits_for_the_sync_of_every_earlier_append() {
         let order = order.clone();
         Box::new(move |result: io::Result<()>| order.lock().push((name, result.is_ok())))
     };
-    log.append(records(0..3, 1, 10), note("append"));
+    log.append(records(0..3, 1, 10), note("append")).unwrap();
     faults.wait_for_held();
     log.save_vote(vote(2), note("vote"));
-    log.append(records(3..4, 2, 10), note("append after"));
+    log.append(records(3..4, 2, 10), note("append after")).unwrap();
     let (done, all_called) = waiter();
     log.save_vote(vote(3), done);
     assert!(order.lock().is_empty(), "no callback before the sync");
@@ -347,13 +357,13 @@ fn many_appends_share_a_sync() {
             .unwrap()
             .0;
     faults.hold();
-    log.append(records(0..1, 1, 100), Box::new(|_| {}));
+    log.append(records(0..1, 1, 100), Box::new(|_| {})).unwrap();
     faults.wait_for_held();
     let (done, last) = waiter();
     for i in 1..50 {
-        log.append(records(i..i + 1, 1, 100), Box::new(|_| {}));
+        log.append(records(i..i + 1, 1, 100), Box::new(|_| {})).unwrap();
     }
-    log.append(records(50..52, 1, 100), done);
+    log.append(records(50..52, 1, 100), done).unwrap();
     faults.release();
     last.recv().unwrap().unwrap();
     let reports = reports.lock();
@@ -369,10 +379,10 @@ fn a_failed_sync_fails_all_pending_and_later_operations() {
     faults.hold();
     faults.fail_log_at.store(faults.log_syncs.load(SeqCst) + 2, SeqCst);
     let (done, first) = waiter();
-    log.append(records(3..4, 1, 10), done);
+    log.append(records(3..4, 1, 10), done).unwrap();
     faults.wait_for_held();
     let (done, second) = waiter();
-    log.append(records(4..5, 1, 10), done);
+    log.append(records(4..5, 1, 10), done).unwrap();
     let (done, third) = waiter();
     log.save_vote(vote(9), done);
     faults.release();
@@ -381,7 +391,7 @@ fn a_failed_sync_fails_all_pending_and_later_operations() {
         assert!(called.recv().unwrap().unwrap_err().to_string().contains("os error 5"));
     }
     let later: [Box<dyn FnOnce(Done)>; 4] = [
-        Box::new(|done| log.append(records(5..6, 1, 10), done)),
+        Box::new(|done| assert!(log.append(records(5..6, 1, 10), done).is_err())),
         Box::new(|done| log.save_vote(vote(9), done)),
         Box::new(|done| log.truncate_after(Some(1), done)),
         Box::new(|done| log.purge(at(1, 1), done)),
@@ -405,7 +415,7 @@ fn a_mark_that_cannot_be_written_fails_the_log() {
     faults.fail_mark.store(1, SeqCst);
     let mut next = 3;
     // The mark thread notices within 100 ms.
-    while wait(|done| log.append(records(next..next + 1, 1, 10), done)).is_ok() {
+    while try_append(&log, records(next..next + 1, 1, 10)).is_ok() {
         next += 1;
     }
     assert!(log.close().is_err());
@@ -419,7 +429,7 @@ fn a_closed_log_refuses_operations_and_can_be_reopened_immediately() {
         append(&log, records(round..round + 1, 1, 10));
         log.close().unwrap();
         log.close().unwrap();
-        assert!(wait(|done| log.append(records(round + 1..round + 2, 1, 10), done)).is_err());
+        assert!(try_append(&log, records(round + 1..round + 2, 1, 10)).is_err());
         assert!(wait(|done| log.save_vote(vote(1), done)).is_err());
     }
 }
@@ -438,8 +448,8 @@ fn entries_out_of_order_are_refused_and_change_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(&dir);
     append(&log, records(0..3, 2, 10));
-    assert!(wait(|done| log.append(records(4..5, 2, 10), done)).is_err());
-    assert!(wait(|done| log.append(records(3..4, 1, 10), done)).is_err());
+    assert!(try_append(&log, records(4..5, 2, 10)).is_err());
+    assert!(try_append(&log, records(3..4, 1, 10)).is_err());
     append(&log, records(3..4, 2, 10));
     assert_eq!(all(&log), records(0..4, 2, 10));
 }
@@ -464,13 +474,13 @@ fn the_committed_position_is_never_durable_before_its_entry() {
     log.save_committed(Some(at(1, 5)));
     append(&log, vec![]); // waits for the operation before it
     faults.hold();
-    log.append(records(10..11, 1, 10), Box::new(|_| {}));
+    log.append(records(10..11, 1, 10), Box::new(|_| {})).unwrap();
     faults.wait_for_held();
     // The writer takes these together after the held sync. Then their own sync is held.
-    log.append(records(11..20, 1, 10), Box::new(|_| {}));
+    log.append(records(11..20, 1, 10), Box::new(|_| {})).unwrap();
     log.save_committed(Some(at(1, 15)));
     let (done, synced) = waiter();
-    log.append(records(20..21, 1, 10), done);
+    log.append(records(20..21, 1, 10), done).unwrap();
     faults.release_one();
     write_mark();
     let mark = log.inner.shared.marker.record();
@@ -549,7 +559,7 @@ fn an_entry_beyond_the_limit_is_refused() {
     let (log, _) = open(&dir);
     let large =
         Record { index: 0, term: 1, kind: 1, payload: vec![0; MAX_PAYLOAD_BYTES + 1].into() };
-    let error = wait(|done| log.append(vec![large], done)).unwrap_err();
+    let error = try_append(&log, vec![large]).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     append(&log, records(0..1, 1, 1));
 }
@@ -559,7 +569,7 @@ fn appends_wait_while_the_disk_falls_behind() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open_with_faults(&dir);
     faults.hold();
-    log.append(records(0..1, 1, 1), Box::new(|_| {}));
+    log.append(records(0..1, 1, 1), Box::new(|_| {})).unwrap();
     faults.wait_for_held();
     let appended = Arc::new(AtomicU64::new(0));
     let filler = {
@@ -568,7 +578,7 @@ fn appends_wait_while_the_disk_falls_behind() {
             let payload = Bytes::from(vec![0; 8 << 20]);
             for index in 1..20 {
                 let record = Record { index, term: 1, kind: 1, payload: payload.clone() };
-                log.append(vec![record], Box::new(|_| {}));
+                log.append(vec![record], Box::new(|_| {})).unwrap();
                 appended.store(index, SeqCst);
             }
         })
@@ -615,7 +625,7 @@ fn a_disk_that_hangs_shows_while_it_does() {
     }
 
     control.hold();
-    log.append(records(1..2, 1, 1), Box::new(|_| {}));
+    log.append(records(1..2, 1, 1), Box::new(|_| {})).unwrap();
     control.wait_for_held();
     assert_eq!(log.hung_for(), None, "a sync takes a moment");
     clock.0.store(107, SeqCst);

@@ -359,7 +359,8 @@ fn a_kill_after_purging_beyond_the_end_leaves_an_empty_log() {
         append(log, records(0..30, 1, 500));
         wait(|done| log.purge(at(4, 50), done)).unwrap();
     };
-    let dir = killed_at(1, prepare, |log, done| log.append(records(51..53, 4, 500), done)).unwrap();
+    let dir = killed_at(1, prepare, |log, done| log.append(records(51..53, 4, 500), done).unwrap())
+        .unwrap();
     let (log, recovered) = open(&dir);
     assert_eq!(recovered.purged, Some(at(4, 50)));
     assert!(all(&log).iter().all(|r| r.index > 50));
