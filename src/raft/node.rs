@@ -288,8 +288,19 @@ impl Node {
         }
     }
 
-    /// Returns when openraft has stopped without being asked: a disk failed, or an invariant broke.
+    /// Returns when the node must stop: a disk failed, or an invariant broke.
     pub async fn failed(&self) -> Error {
+        tokio::select! {
+            // openraft would learn of it only with the next write.
+            error = self.log.failed() => {
+                Error::Storage(format!("the log cannot be written: {error}"))
+            }
+            error = self.raft_failed() => error,
+        }
+    }
+
+    /// Returns when openraft has stopped without being asked.
+    async fn raft_failed(&self) -> Error {
         // This channel changes only with the vote, and closes with openraft's core. The metrics
         // change with each write.
         let mut core = self.raft.watch_vote_progress();

@@ -8,6 +8,7 @@
 mod dates;
 mod fault;
 mod hung_disk;
+mod idle_failure;
 mod leases;
 mod lost_pages;
 mod mix;

@@ -3,6 +3,7 @@
 //! `store` decides in which order data reaches the disk. `append` returns once the entries are
 //! readable, and calls back after their sync. `save_vote` and `truncate_after` return after their
 //! sync. `purge` and `save_committed` run in openraft's core task, so they only queue their work.
+//! The node learns of their errors from [`Log::failed`].
 
 use std::{
     fmt::Debug,

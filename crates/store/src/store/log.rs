@@ -436,6 +436,12 @@ impl Log {
         self.inner.shared.work.hung_for()
     }
 
+    /// Returns the first error of the disk. Callbacks miss an error that occurs while the log is
+    /// idle, because the mark is written in the background.
+    pub async fn failed(&self) -> io::Error {
+        self.inner.shared.queue.failed().await.error()
+    }
+
     /// The last entry that is on the disk.
     pub fn synced(&self) -> Option<Position> {
         self.inner.shared.marker.record().synced

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, io, sync::Arc};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 use super::{
     Done, Position, Record, VoteRecord,
@@ -77,6 +78,8 @@ pub(super) struct Queue {
     came: Condvar,
     /// Signals free space in the queue.
     went: Condvar,
+    /// Signals a failure.
+    ended: Notify,
 }
 
 /// The result of [`Queue::take`].
@@ -88,7 +91,13 @@ pub(super) enum Taken {
 
 impl Queue {
     pub(super) fn new(max_bytes: usize) -> Self {
-        Self { waiting: Mutex::default(), max_bytes, came: Condvar::new(), went: Condvar::new() }
+        Self {
+            waiting: Mutex::default(),
+            max_bytes,
+            came: Condvar::new(),
+            went: Condvar::new(),
+            ended: Notify::new(),
+        }
     }
 
     /// Locks the queue, or returns why it is closed.
@@ -190,7 +199,19 @@ impl Queue {
         drop(waiting);
         self.came.notify_all();
         self.went.notify_all();
+        self.ended.notify_waiters();
         ops
+    }
+
+    /// Returns the first failure, and never if the queue is closed without one.
+    pub(super) async fn failed(&self) -> Failure {
+        loop {
+            let ended = self.ended.notified();
+            match self.failure().filter(|failure| !failure.is_close()) {
+                Some(failure) => return failure,
+                None => ended.await,
+            }
+        }
     }
 
     pub(super) fn failure(&self) -> Option<Failure> {

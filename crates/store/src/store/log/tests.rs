@@ -421,6 +421,21 @@ fn a_mark_that_cannot_be_written_fails_the_log() {
     assert!(log.close().is_err());
 }
 
+#[tokio::test]
+async fn an_idle_log_reports_its_failure_but_not_its_close() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, faults) = open_with_faults(&dir);
+    faults.fail_mark.store(1, SeqCst);
+    // The mark can fail before or after the callback.
+    drop(try_append(&log, records(0..3, 1, 10)));
+    let error = log.failed().await;
+    assert_eq!(log.close().unwrap_err().to_string(), error.to_string());
+
+    let (log, _) = open(&dir);
+    log.close().unwrap();
+    assert!(tokio::time::timeout(Duration::ZERO, log.failed()).await.is_err());
+}
+
 #[test]
 fn a_closed_log_refuses_operations_and_can_be_reopened_immediately() {
     let dir = tempfile::tempdir().unwrap();
