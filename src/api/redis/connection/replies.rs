@@ -111,7 +111,7 @@ impl Handler<'_> {
 
     /// Writes which keys the client must drop from its cache.
     pub(super) fn invalidate(&mut self) {
-        if self.takes_messages() {
+        if self.takes_messages() && !self.client.peer.invalidations.is_empty() {
             let (version, only_listens) = (self.client.version, self.client.only_listens());
             let messages = self.client.peer.invalidations.take(version, only_listens);
             messages.into_iter().for_each(|message| self.reply(message));

@@ -244,10 +244,15 @@ fn take_whole(input: &mut BytesMut) -> Option<Vec<Bytes>> {
 /// The number after `mark`, and where the next line begins.
 fn length(input: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
     let line = input.get(at..)?.strip_prefix(&[mark])?;
-    let digits = line.iter().take(FEW_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
+    let (mut value, mut digits) = (0, 0);
+    while digits < FEW_DIGITS
+        && let Some(digit @ b'0'..=b'9') = line.get(digits)
+    {
+        value = 10 * value + usize::from(digit - b'0');
+        digits += 1;
+    }
     let (number, rest) = line.split_at(digits);
     let is_canonical = matches!(number, [b'0'] | [b'1'..=b'9', ..]);
-    let value = number.iter().fold(0, |value, digit| 10 * value + usize::from(digit - b'0'));
     (is_canonical && rest.starts_with(b"\r\n"))
         .then_some((value, at + 1 + digits + LINE_BREAK_BYTES))
 }

@@ -108,9 +108,15 @@ impl Invalidations {
         }
     }
 
+    /// Whether nothing waits.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.lock().is_empty()
+    }
+
     /// Returns once something waits.
     pub(crate) async fn arrived(&self) {
-        while self.waiting.lock().is_empty() {
+        while self.is_empty() {
             self.arrived.notified().await;
         }
     }
@@ -118,12 +124,7 @@ impl Invalidations {
     /// Takes everything, as messages for the client. In version 2 of the protocol only a subscriber
     /// gets them.
     pub(crate) fn take(&self, version: Version, is_subscriber: bool) -> Vec<Reply> {
-        let mut waiting = self.waiting.lock();
-        if waiting.is_empty() {
-            return Vec::new();
-        }
-        let taken = std::mem::take(&mut *waiting);
-        drop(waiting);
+        let taken = std::mem::take(&mut *self.waiting.lock());
         self.all.give_back(taken.bytes);
         let keys = taken.keys.into_keys().map(|key| Reply::Array(vec![Reply::Bulk(key)]));
         let keys = taken.drops_all.then_some(Reply::Null).into_iter().chain(keys);
