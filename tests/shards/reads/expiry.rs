@@ -3,7 +3,7 @@
 //! A key with a TTL of 1 ms is overdue at once, and stays until the leader's next tick. In that
 //! time, a read that goes by another clock misses a key that the next read finds.
 
-use larder::proto::v1::Consistency::Linearizable;
+use larder::proto::v1::Consistency::{Lease, Linearizable};
 
 use super::probes::{Probe, Reader, ask, databases, expire, fill, reads};
 use crate::harness::{Cluster, Installation, Options, PATIENCE, Redis, converges};
@@ -39,6 +39,17 @@ async fn a_key_that_one_read_has_missed_never_comes_back() {
         assert_eq!(judge(&mut reader, &probes).await, Ok(()), "in database {database}");
         reader.assert_all(&probes, false).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_one_lease_read_has_missed_never_comes_back() {
+    let args = vec!["--redis-consistency=lease".into()];
+    let cluster = Cluster::start(&Options { nodes: 1, args }).await;
+    let reads = reads(&cluster.nodes[0]).await;
+    let mut reader = Reader::connect(&cluster.nodes[0], 0, Lease).await;
+    let probes = reader.probes(&reads).await;
+    assert_eq!(judge(&mut reader, &probes).await, Ok(()));
+    reader.assert_all(&probes, false).await;
 }
 
 #[cfg(debug_assertions)]

@@ -2,7 +2,7 @@
 //! hide expired keys.
 
 use futures::future::select_ok;
-use larder::proto::v1::Consistency::{Linearizable, Local};
+use larder::proto::v1::Consistency::{self, Lease, Linearizable, Local};
 
 use super::probes::{Probe, Read, Reader, Way, ask, databases, expire, fill, reads};
 use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
@@ -35,7 +35,12 @@ async fn becomes(redis: &mut Redis, line: &str, expected: &str) {
 }
 
 /// The reads that must fail without a leader, each with its own connections.
-async fn needing_a_leader(node: &Node, database: u32, probes: &[Probe]) -> Vec<(Reader, Read)> {
+async fn needing_a_leader(
+    node: &Node,
+    database: u32,
+    level: Consistency,
+    probes: &[Probe],
+) -> Vec<(Reader, Read)> {
     let mut refused = Vec::new();
     // Each refusal takes seconds and a connection. So only two commands run in all ways.
     for read in probes.iter().map(|probe| probe.read.clone()) {
@@ -44,7 +49,7 @@ async fn needing_a_leader(node: &Node, database: u32, probes: &[Probe]) -> Vec<(
                 && !line.starts_with("get ")
                 && !line.starts_with("xrange "));
         if !is_skipped {
-            refused.push((Reader::connect(node, database, Linearizable).await, read));
+            refused.push((Reader::connect(node, database, level).await, read));
         }
     }
     // It may write, so it needs a leader at any level.
@@ -70,7 +75,7 @@ async fn the_judge_finds_a_planted_read_that_ignores_its_level() {
     all.start_all().await;
     let reads = reads(all.node(0)).await;
     let probes = Reader::connect(all.node(0), 0, Linearizable).await.probes(&reads).await;
-    let mut refused = needing_a_leader(replica(&all), 0, &probes).await;
+    let mut refused = needing_a_leader(replica(&all), 0, Linearizable, &probes).await;
     kill_voters(&mut all).await;
     let served = first_served(&mut refused).await.expect("the judge misses the bug");
     assert!(!served.starts_with("Redis"), "it finds something else: {served}");
@@ -85,7 +90,7 @@ async fn only_local_reads_work_and_they_hide_expired_keys() {
         let mut writer = Reader::connect(all.node(0), database, Linearizable).await;
         let probes = writer.probes(&reads).await;
         fill(&mut writer.redis).await;
-        refused.extend(needing_a_leader(replica(&all), database, &probes).await);
+        refused.extend(needing_a_leader(replica(&all), database, Linearizable, &probes).await);
         filled.push((database, probes));
     }
     kill_voters(&mut all).await;
@@ -119,6 +124,21 @@ async fn only_local_reads_work_and_they_hide_expired_keys() {
     // The reads have not changed the state.
     all.start_all().await;
     all.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lease_reads_need_a_leader() {
+    let mut all = Installation::prepare(&[2], &["--seeds", "0", "--redis-consistency", "lease"]);
+    all.shards[0].nodes[1].args.push("--read-replica".into());
+    all.start_all().await;
+    let reads = reads(all.node(0)).await;
+    let mut reader = Reader::connect(replica(&all), 0, Lease).await;
+    let probes = reader.probes(&reads).await;
+    fill(&mut Reader::connect(all.node(0), 0, Lease).await.redis).await;
+    reader.assert_all(&probes, true).await;
+    let mut refused = needing_a_leader(replica(&all), 0, Lease, &probes).await;
+    kill_voters(&mut all).await;
+    assert_eq!(first_served(&mut refused).await, None, "it needs no leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,12 +2,14 @@
 //!
 //! The server's command table names the commands that read. A search finds arguments with which
 //! each of them tells a [filled](fill) database from an empty one. Each command then runs in every
-//! [`Way`].
+//! [`Way`]. The descriptors of gRPC name the requests that read.
 
 use larder::{
     proto::v1::{self as pb, batch_operation, look_request, pipeline_request},
     state::MAX_QUERY_KEYS,
 };
+use prost::Message;
+use prost_types::FileDescriptorSet;
 
 use crate::harness::{Failure, Installation, Node, PATIENCE, Redis, Rpc, only, timed};
 
@@ -131,12 +133,31 @@ async fn search(redis: &mut Redis, name: &str) -> Option<String> {
     None
 }
 
+/// A read for each request that has a consistency level, and a pipeline.
+fn grpc_reads() -> Vec<Read> {
+    let files = FileDescriptorSet::decode(pb::DESCRIPTORS).unwrap().file;
+    let mut reads = vec![Read::Pipeline];
+    for message in files.into_iter().flat_map(|file| file.message_type) {
+        if message.field.iter().any(|field| field.type_name().ends_with(".ReadOptions")) {
+            reads.push(match message.name() {
+                "GetRequest" => Read::Get,
+                "LookRequest" => Read::Look,
+                "BatchRequest" => Read::Batch,
+                "ScanRequest" => Read::Scan,
+                other => panic!("add a `Read` for {other}"),
+            });
+        }
+    }
+    assert!(reads.len() >= 5, "{reads:?}");
+    reads
+}
+
 /// All reads. Database 0 of the node must be empty, and is empty afterwards.
 pub async fn reads(node: &Node) -> Vec<Read> {
     let redis = &mut Redis::connect(&node.socket(3)).await.unwrap();
     redis.ask(&["FUNCTION", "LOAD", LIBRARY]).await.unwrap();
     fill(redis).await;
-    let mut reads = vec![Read::Get, Read::Look, Read::Batch, Read::Pipeline, Read::Scan];
+    let mut reads = grpc_reads();
     let mut unknown = Vec::new();
     for name in reading_commands(redis).await {
         let ways = [Way::Alone, Way::Multi, Way::Script, Way::Function, Way::Pipeline];
