@@ -8,10 +8,13 @@ use crate::{
         CollectionQuery, Compare, Operation, Outcome, Relation, Span, Test, Txn, TxnOperation,
         ValueType, Versioned, Wanted,
     },
+    threshold,
 };
 
-/// So many of the longest keys fit a log entry.
-pub(super) const MAX_GUARDED_KEYS: usize = 1000;
+threshold! {
+    /// So many of the longest keys fit a log entry.
+    pub(super) const MAX_GUARDED_KEYS = 1000, at least 1;
+}
 
 #[derive(Default)]
 pub(super) struct Guards {

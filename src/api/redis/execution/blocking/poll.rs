@@ -168,7 +168,7 @@ impl Client {
             if !ends_at(found, wait.value_type, older, is_new) {
                 continue;
             }
-            if index > MAX_GUARDED_KEYS {
+            if MAX_GUARDED_KEYS.reached_if(index > MAX_GUARDED_KEYS.get()) {
                 match self.pop_among_many(wait, take, ticket).await {
                     // A shard of release 0.4 checks only the first keys.
                     Err(Error::Unimplemented(_)) => {}
@@ -179,7 +179,7 @@ impl Client {
                 return Err(Rejection::WrongType.into());
             }
             let mut guards = Guards::default();
-            for (key, head) in wait.keys[..index].iter().zip(&heads).take(MAX_GUARDED_KEYS) {
+            for (key, head) in wait.keys[..index].iter().zip(&heads).take(MAX_GUARDED_KEYS.get()) {
                 guards.skip(key, head.as_ref(), wait.value_type);
             }
             let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);

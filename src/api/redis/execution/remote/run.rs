@@ -30,9 +30,14 @@ use crate::{
         QueuedTxn, RoleId, TxnResult, WorkBudget,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},
+    threshold,
     time::UnixMillis,
 };
 
+threshold! {
+    /// A command runs solo if the replies of its batch would exceed so many bytes.
+    const MAX_REPLY_BYTES = MAX_RUN_ANSWER_BYTES, at least 64;
+}
 /// The time slice of a client. Its remaining commands wait for the next batch.
 const LONGEST: Duration = Duration::from_millis(2);
 
@@ -135,7 +140,7 @@ fn run_all(
         let done = optimistic.attempt(|optimistic| {
             let (reply, messages, calls) = run_one(node, command, (all, role), optimistic, now)?;
             // Its parts may share their memory, so it is measured before it is encoded.
-            if reply.encoded_bytes() > 2 * MAX_RUN_ANSWER_BYTES {
+            if MAX_REPLY_BYTES.reached_if(reply.encoded_bytes() > 2 * MAX_REPLY_BYTES.get()) {
                 return Err(Refusal::Fallback);
             }
             let reply = encode_reply(reply, all.version);
@@ -143,7 +148,7 @@ fn run_all(
             let more = reply.len()
                 + published_bytes(&messages)
                 + calls.iter().map(Bytes::len).sum::<usize>();
-            if bytes + more > MAX_RUN_ANSWER_BYTES {
+            if MAX_REPLY_BYTES.reached_if(bytes + more > MAX_REPLY_BYTES.get()) {
                 return Err(Refusal::Fallback);
             }
             Ok((reply, messages, calls, more))

@@ -25,11 +25,14 @@ use crate::{
     error::{Error, Result},
     proto::link::redis_command::Work as Wanted,
     service::{Reach, TxnResult, WorkBudget, route, wrong_answer},
+    threshold,
 };
 
-/// A command runs solo if the client's node has added more to it: watched fields, the replies of
-/// INFO, or the text of a function.
-const MAX_ADDED_BYTES: usize = 256 * 1024;
+threshold! {
+    /// A command runs solo if the client's node has added more to it: watched fields, the replies
+    /// of INFO, or the text of a function.
+    const MAX_ADDED_BYTES = 256 * 1024, at least 64;
+}
 
 impl Origin<'_> {
     /// Whether it is an EXEC after WATCH. A stale copy cannot tell that no key has changed.
@@ -51,7 +54,7 @@ impl Origin<'_> {
 impl RemoteCommand {
     /// Whether a batch may run the command.
     pub(crate) fn fits_batch(&self) -> bool {
-        self.bytes().1 <= MAX_ADDED_BYTES
+        !MAX_ADDED_BYTES.reached_if(self.bytes().1 > MAX_ADDED_BYTES.get())
     }
 
     /// Whether it has a PUBLISH, whose reply counts the subscribers of the client's node.
