@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::select_all;
 use larder::proto::{Unary, v1 as pb};
-use rand::{RngExt, random, random_range};
+use rand::{RngExt, random, random_range, random_ratio};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
@@ -38,7 +38,7 @@ pub enum Judge {
     Replication,
     /// After a write, no node returns the earlier value.
     FreshReads,
-    /// Two keys that are written together are never read apart.
+    /// Two keys that are written together are never read apart, not even by a blocking pop.
     AtomicReads,
     /// A `local` read finds a key that all members have had for long.
     LocalReads,
@@ -52,7 +52,7 @@ pub enum Judge {
     Roles,
     /// Once one way of reading has missed a key that expires, no way finds it.
     Expiry,
-    /// Each database notifies its subscribers, at least when there is no fault.
+    /// Each database notifies its subscribers, and skips no event.
     Notifications,
     /// A search for places sees one state.
     Places,
@@ -172,6 +172,7 @@ impl Judges {
         match judge {
             Judge::Replication => self.replication().await,
             Judge::FreshReads => self.fresh_reads().await,
+            Judge::AtomicReads if random_ratio(1, 4) => timeout(ATTEMPT, self.pop()).await.ok()?,
             Judge::AtomicReads => timeout(ATTEMPT, self.atomic_reads()).await.ok()?,
             Judge::LocalReads => self.local_read().await,
             Judge::Watch => timeout(5 * ATTEMPT, self.watch()).await.ok()?,
@@ -275,6 +276,19 @@ impl Judges {
         tokio::join!(write_meanwhile, read_meanwhile).1
     }
 
+    /// Two lists get their element together, so a pop must take that of the earlier one.
+    async fn pop(&self) -> Step {
+        let mut writer = Redis::try_at(self.redis_socket(), "1").await?;
+        let mut reader = Redis::try_at(self.redis_socket(), "1").await?;
+        let [first, second] = [(); 2].map(|()| format!("{{t}}list-{}", random::<u64>()));
+        let push = format!("MULTI\nRPUSH {second} 2\nRPUSH {first} 1\nEXEC");
+        let pop = format!("BLPOP {}{first} {second} 1", "{t}absent ".repeat(random_range(0..20)));
+        let (_, popped) = tokio::join!(writer.try_ask(&push), reader.try_ask(&pop));
+        writer.try_ask(&format!("DEL {first} {second}")).await;
+        let popped = popped.filter(|popped| popped.starts_with('['))?;
+        Some(ensure(popped == format!("[{first} 1]"), format!("{pop} got {popped}")))
+    }
+
     async fn expiry(&self) -> Step {
         let mut redis = Redis::try_at(self.redis_socket(), "1").await?;
         let (key, ttl_ms) = (format!("expiring-{}", random::<u32>()), random_range(20..200_u64));
@@ -302,17 +316,25 @@ impl Judges {
     }
 
     /// Faults may delay a notification. So the steps stay with a database until it has sent one,
-    /// and [`Self::more`] fails if it never does.
+    /// and [`Self::more`] fails if it never does. A later event must not come without it.
     async fn notification(&self) -> Step {
         let database = self.notifying.get().to_string();
         let mut subscriber = Redis::try_at(self.redis_socket(), "0").await?;
         let mut writer = Redis::try_at(self.redis_socket(), &database).await?;
-        let channel = format!("__keyspace@{database}__:notified");
+        let key = format!("notified-{}", random::<u64>());
+        let channel = format!("__keyspace@{database}__:{key}");
         let subscribed = subscriber.try_ask(&format!("SUBSCRIBE {channel}")).await?;
         subscribed.starts_with("[subscribe").then_some(())?;
-        (writer.try_ask("SET notified 1").await? == "OK").then_some(())?;
-        let message = subscriber.read().await?.to_string();
-        message.starts_with(&format!("[message {channel} ")).then_some(())?;
+        (writer.try_ask(&format!("SET {key} 1")).await? == "OK").then_some(())?;
+        endure(Duration::from_millis(random_range(0..pick(&[1, 500])))).await;
+        (writer.try_ask(&format!("DEL {key}")).await? == "1").then_some(())?;
+        for event in ["set", "del"] {
+            let message = subscriber.read().await?.to_string();
+            let found = message.strip_prefix(&format!("[message {channel} "))?;
+            if found != format!("{event}]") {
+                return Some(Err(format!("a subscriber got {message} instead of `{event}`")));
+            }
+        }
         self.notifying.set(random_range(0..self.databases));
         Some(Ok(()))
     }

@@ -65,7 +65,7 @@ fn known_events() -> String {
     let faults = Fault::ALL.iter().map(|fault| format!("{fault:?}"));
     let operations = Operation::OF_CLUSTERS.iter().chain(&Operation::OF_SHARDS);
     let names: Vec<_> = faults.chain(operations.map(|one| format!("{one:?}"))).collect();
-    format!("{} Recover DropSpread SlowReturn LongFaults", names.join(" "))
+    format!("{} ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults", names.join(" "))
 }
 
 async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {

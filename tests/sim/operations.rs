@@ -24,7 +24,12 @@ pub enum Operation {
     Restart,
     /// A member leaves. It joins again, without its data, at the end of the round.
     Leave,
+    /// From five voters to three, or back. The others return as read replicas.
+    ScaleVoters,
+    /// That of the keyspace that evicts.
     ChangeMaxMemory,
+    /// The max memory of a shard, which stays far above its data.
+    ChangeLimits,
     /// Moves a keyspace to another shard, or gathers a spread one there.
     Move,
     CancelMove,
@@ -54,15 +59,13 @@ impl Operation {
             Self::Leave => {
                 let node = rig.victim(shard).await;
                 if rig.allow_loss(shard, node) {
-                    let left = rig.all.shards[shard].client(node).call(pb::LeaveRequest {}).await;
-                    report(format!(
-                        "{self:?} of node {node} of shard {shard}: {:?}",
-                        left.map(drop)
-                    ));
-                    rig.terminated.insert((shard, node));
-                    rig.kill(shard, node);
-                    rig.all.shards[shard].nodes[node].wipe();
+                    leave(rig, shard, node).await;
                 }
+            }
+            Self::ScaleVoters => scale_voters(rig, shard).await,
+            Self::ChangeLimits => {
+                let cap_bytes = pick(&[0, random_range(1 << 30..2 << 30)]);
+                self.request(rig, shard, pb::SetLimitsRequest { cap_bytes, evict: random() });
             }
             Self::ChangeMaxMemory => self.request(rig, shard, random_cap()),
             Self::Move | Self::CancelMove => {
@@ -102,6 +105,36 @@ impl Operation {
             Ok(_) => report(what),
             Err(failure) => report(format!("failed: {what}: {failure}")),
         }
+    }
+}
+
+/// Asks a node to leave, and removes it even if that fails.
+async fn leave(rig: &mut Rig, shard: usize, node: usize) {
+    let left = rig.all.shards[shard].client(node).call(pb::LeaveRequest {}).await;
+    report(format!("Leave of node {node} of shard {shard}: {:?}", left.map(drop)));
+    rig.terminated.insert((shard, node));
+    rig.kill(shard, node);
+    rig.all.shards[shard].nodes[node].wipe();
+}
+
+/// The shard must have at least five nodes. A quorum of five voters survives the loss of two.
+async fn scale_voters(rig: &mut Rig, shard: usize) {
+    let mut voters = rig.voters[shard].clone();
+    let changed = if voters.len() == 5 {
+        voters.split_off(3)
+    } else {
+        let nodes = 0..rig.machines[shard].len();
+        let replicas: Vec<_> = nodes.filter(|node| !voters.contains(node)).take(2).collect();
+        voters.extend(&replicas);
+        replicas
+    };
+    if rig.allow_loss(shard, changed[0]) {
+        report(format!("ScaleVoters of shard {shard} to {}", voters.len()));
+        for node in changed {
+            leave(rig, shard, node).await;
+        }
+        rig.voters[shard] = voters;
+        rig.configure();
     }
 }
 

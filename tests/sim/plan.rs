@@ -29,6 +29,8 @@ pub struct Plan {
     /// The most that a node's clock drifts, in parts per million.
     pub drift_ppm: i32,
     pub read_leases: bool,
+    /// Whether Redis clients read at the level `lease`.
+    redis_leases: bool,
     short_timeouts: bool,
     pub threshold_seed: Option<u32>,
     /// The factor by which clients are slower than in the tests of real processes.
@@ -73,6 +75,7 @@ impl Plan {
             round_trip_ms: pick(&[0, 0, 4, 20]),
             drift_ppm: pick(&[0, 1000]),
             read_leases: random(),
+            redis_leases: false,
             short_timeouts: random_ratio(1, 3),
             threshold_seed: pick(&[None, Some(0), Some(random()), Some(random())]),
             slowdown: pick(&[15, 30]),
@@ -109,6 +112,9 @@ impl Plan {
         plan.judges.extend(backs_up.then_some(Judge::Backups));
         plan.transfers_after_faults = random_ratio(1, 5);
         plan.length = pick(&[Length::Brief, Length::Normal, Length::Long, Length::Long]);
+        plan.redis_leases = random_ratio(1, 3);
+        plan.operations.extend(random_ratio(1, 4).then_some(Operation::ChangeLimits));
+        plan.operations.extend((plan.shards[0].voters == 5).then_some(Operation::ScaleVoters));
         plan
     }
 
@@ -120,6 +126,7 @@ impl Plan {
     pub fn args(&self) -> Vec<String> {
         let mut args = vec!["--snapshot-log-bytes=1Mi".to_owned()];
         args.push(format!("--read-leases={}", self.read_leases));
+        args.extend(self.redis_leases.then(|| "--redis-consistency=lease".into()));
         if self.short_timeouts {
             args.push("--heartbeat-ms=50".into());
             args.push("--election-timeout-min-ms=300".into());

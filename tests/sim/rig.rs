@@ -2,9 +2,13 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
+use futures::future::join_all;
 use larder::proto::v1::{self as pb, Role};
 use rand::{random_range, random_ratio, seq::IteratorRandom};
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 
 use super::{
     burst,
@@ -15,7 +19,7 @@ use super::{
 };
 use crate::{
     harness::{
-        Installation, PATIENCE, converges,
+        Installation, Node, PATIENCE, converges,
         machine::{Machine, Syncs},
         network::{Network, Way},
         only, signal, within,
@@ -26,6 +30,8 @@ use crate::{
 pub const READ_REPLICA: &str = "--read-replica";
 /// What a leader with debug assertions logs if a member needs a second snapshot without a reason.
 const EARLY_PURGE: &str = "the entries after a snapshot were purged during its transfer";
+/// A ready node may still follow a leader that has gone, or wait for a connection to another shard.
+const SERVING_TIME: Duration = Duration::from_secs(15);
 
 pub struct Rig {
     pub all: Installation,
@@ -201,31 +207,49 @@ impl Rig {
             endure(Duration::from_millis(random_range(0..4000))).await;
             recovery.finish(self);
         }
-        for (cluster, voters) in self.all.shards.iter_mut().zip(&self.voters) {
-            for node in &mut cluster.nodes {
-                let (client, mut ticks) = (only(node), pace(10));
-                converges(
-                    &format!("the recovery of {}", node.log.display()),
-                    PATIENCE,
-                    async || {
-                        ticks.tick().await;
-                        assert!(!node.ended(), "{:?}", node.crash());
-                        let status = client.status().await?;
-                        ensure(status.ready, status.not_ready_because.join("; "))?;
-                        let votes = matches!(status.role(), Role::Leader | Role::Follower);
-                        ensure(
-                            votes == voters.contains(&node.ordinal),
-                            status.role().as_str_name(),
-                        )?;
-                        Ok(client.call(get("", "any")).await?)
-                    },
-                )
-                .await;
-            }
-        }
+        self.await_roles().await;
+        self.assert_all_serve().await;
         std::mem::take(&mut self.requests).join_all().await;
         self.degraded.clear();
         self.assert_no_early_purge();
+    }
+
+    /// Every node must become ready, get its role, and know the number of voters.
+    async fn await_roles(&mut self) {
+        for (cluster, voters) in self.all.shards.iter_mut().zip(&self.voters) {
+            for node in &mut cluster.nodes {
+                let (client, mut ticks) = (only(node), pace(10));
+                let what = format!("the recovery of {}", node.log.display());
+                converges(&what, PATIENCE, async || {
+                    ticks.tick().await;
+                    assert!(!node.ended(), "{:?}", node.crash());
+                    let status = client.status().await?;
+                    ensure(status.ready, status.not_ready_because.join("; "))?;
+                    let votes = matches!(status.role(), Role::Leader | Role::Follower);
+                    ensure(votes == voters.contains(&node.ordinal), status.role().as_str_name())?;
+                    let members = client.call(pb::MembersRequest::default()).await?.members;
+                    let count = members.iter().filter(|member| member.voter).count();
+                    ensure(count == voters.len(), format!("{members:?}"))
+                })
+                .await;
+            }
+        }
+    }
+
+    /// A node that is ready serves. All nodes must be ready.
+    async fn assert_all_serve(&self) {
+        let serves = async |node: &Node| {
+            let (client, mut ticks) = (only(node), pace(10));
+            let what = format!("a read at a node that is ready: {}", node.log.display());
+            converges(&what, SERVING_TIME, async || {
+                ticks.tick().await;
+                Ok(client.send(within(2 * A_WHILE, get("", "any"))).await?)
+            })
+            .await
+        };
+        let begun = Instant::now();
+        join_all(self.all.nodes().map(serves)).await;
+        report(format!("all nodes serve after {:.1?}", begun.elapsed()));
     }
 
     /// Slows the links to a node that is down, if the plan says so. Returns it with its shard.
