@@ -357,11 +357,7 @@ impl Client {
             }
             ensure(Instant::now() < end, "the lock never becomes free")?;
         }
-        let (other, last) = self.note(|seen| {
-            (seen.holder.replace(token), std::mem::replace(&mut seen.last_token, token))
-        });
-        ensure(other.is_none(), format!("two holders: tokens {token} and {other:?}"))?;
-        ensure(token > last, format!("token {token} comes after {last}"))?;
+        self.note(|seen| seen.locked(token))?;
         let write = guarded(&name, "lock", Test::LockToken(token), "held");
         let write = pb::TxnRequest { session: self.next_write(), ..write };
         ensure(self.insist(write).await?.succeeded, format!("token {token} has lost its lock"))?;
@@ -418,6 +414,14 @@ fn number(found: &pb::GetResponse) -> u64 {
 }
 
 impl Seen {
+    /// Notes that a client has got the lock.
+    fn locked(&mut self, token: u64) -> Result<(), String> {
+        let (other, last) =
+            (self.holder.replace(token), std::mem::replace(&mut self.last_token, token));
+        ensure(other.is_none(), format!("two holders: tokens {token} and {other:?}"))?;
+        ensure(token > last, format!("token {token} comes after {last}"))
+    }
+
     /// `counters` has the final values of the counter that the nodes have returned.
     fn violations(&self, counters: &BTreeSet<u64>) -> Vec<String> {
         let mut wrong = history::check(&self.ops);
@@ -449,4 +453,13 @@ fn lost_and_repeated_writes_are_violations() {
     assert_eq!(judge(&[1, 2], 3, &[1, 2]), ["the counter is {3} after 2 increments"]);
     assert_eq!(judge(&[], 0, &[1]), ["job 2 is lost"]);
     assert_eq!(judge(&[], 0, &[1, 2, 1]), ["job 1 was taken twice, or never pushed"]);
+}
+
+#[test]
+fn a_second_holder_and_a_falling_token_are_violations() {
+    let mut seen = Seen::default();
+    assert_eq!(seen.locked(5), Ok(()));
+    assert!(seen.locked(6).unwrap_err().starts_with("two holders"));
+    seen.holder = None;
+    assert_eq!(seen.locked(4).unwrap_err(), "token 4 comes after 6");
 }

@@ -189,15 +189,33 @@ impl Client {
         // An invalidation of everything may have come between them.
         (replies[1].to_string() == "OK" && replies[2].to_string() == "nil").then_some(())?;
         self.ask(&format!("SET {key} 1")).await?;
-        Some(match Patience::new(PATIENCE).wait(cache.read()).await {
-            Some(None) => Ok(()),
-            Some(Some(message)) => {
-                let allowed = [format!("[invalidate [{key}]]"), "[invalidate nil]".to_owned()];
-                ensure(allowed.contains(&message.to_string()), message)
-            }
-            None => Err(format!("the cache of {key} stays stale")),
-        })
+        Some(is_invalidated(&mut cache, &key, PATIENCE).await)
     }
+}
+
+/// A client that caches a changed key must get an invalidation, or lose its connection.
+async fn is_invalidated(cache: &mut Redis, key: &str, patience: Duration) -> Result<(), String> {
+    match Patience::new(patience).wait(cache.read()).await {
+        Some(None) => Ok(()),
+        Some(Some(message)) => {
+            let allowed = [format!("[invalidate [{key}]]"), "[invalidate nil]".to_owned()];
+            ensure(allowed.contains(&message.to_string()), message)
+        }
+        None => Err(format!("the cache of {key} stays stale")),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cache_without_invalidations_is_a_violation() {
+    let all = Installation::start(&[1]).await;
+    let (mut cache, mut writer) = (Redis::at(&all, 0, 0).await, Redis::at(&all, 0, 0).await);
+    cache.try_all("HELLO 3\nCLIENT TRACKING ON\nGET cached").await.unwrap();
+    writer.is("SET cached 1", "OK").await;
+    assert_eq!(is_invalidated(&mut cache, "cached", PATIENCE).await, Ok(()));
+    // The client has not read the key again, so it is no longer tracked.
+    writer.is("SET cached 2", "OK").await;
+    let verdict = is_invalidated(&mut cache, "cached", A_WHILE).await;
+    assert_eq!(verdict.unwrap_err(), "the cache of cached stays stale");
 }
 
 #[test]

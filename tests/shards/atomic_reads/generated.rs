@@ -2,6 +2,7 @@
 //!
 //! Each command that only reads is tried with [`SHAPES`] on each kind of value. A shape becomes a
 //! case if a mixed state shows in its reply. A command with several keys must have such a shape.
+//! Each command that writes is tried with [`STORING_SHAPES`] in the same way.
 
 use larder::proto::v1::{self as pb, batch_operation::Operation, batch_result};
 
@@ -12,6 +13,8 @@ use crate::harness::{Cluster, Installation, Node, Options, PATIENCE, eventually,
 const SHAPES: [&str; 2] = ["! @a @b", "! @a {b}other @b"];
 /// The same where other arguments say which ones are keys.
 const MOVABLE_SHAPES: [&str; 2] = ["! 2 @a @b", "! STREAMS @a @b 0 0"];
+/// The command `!` stores what it has read of the pair in `@c`.
+const STORING_SHAPES: [&str; 3] = ["! @c @a @b", "! @c 2 @a @b", "! XOR @c @a @b"];
 /// What may follow the key of a command that has only one. It runs on both keys in a transaction.
 const ARGUMENTS: [&str; 5] = ["", "2", "0 -1", "- +", "0 9"];
 const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
@@ -107,6 +110,57 @@ async fn cases(client: &mut Client) -> Vec<(&'static str, String)> {
     cases
 }
 
+/// Pipelines whose commands store what they have read of a pair, each with the kind of that pair.
+async fn storing_cases(client: &mut Client) -> Vec<(&'static str, String)> {
+    let (mut names, mut cases) = (Vec::new(), Vec::new());
+    for name in client.ask("COMMAND LIST").await[0].trim_matches(['[', ']']).split(", ") {
+        let info = client.ask(&format!("COMMAND INFO {name}")).await.remove(0);
+        let Some((_, rest)) = info.split_once("[write") else { continue };
+        let (flags, rest) = rest.split_once("], ").unwrap();
+        let positions: Vec<_> = rest.split(", ").collect();
+        let has_several_keys = flags.contains("movablekeys") || positions[0] != positions[1];
+        // A command with a value after each key would overwrite the pair.
+        if has_several_keys && positions[2] != "2" {
+            names.push(name.to_owned());
+        }
+    }
+    for (kind, _) in KINDS {
+        let [a, b] = pair(kind);
+        let fill = |name: &str, shape: &str| {
+            shape.replace('!', name).replace("@a", &a).replace("@b", &b).replace("@c", "{foo}c")
+        };
+        let pipeline = |command: &str| format!("{command}; DUMP {{foo}}c; DEL {{foo}}c");
+        let shapes = |name: &String| STORING_SHAPES.map(|shape| (name.clone(), fill(name, shape)));
+        let mut trials: Vec<_> =
+            names.iter().flat_map(shapes).map(|one| (one, Vec::new())).collect();
+        for states in [[0, 0], [1, 1], [0, 1]] {
+            client.switch(kind, states).await;
+            for ((name, shape), mut seen) in std::mem::take(&mut trials) {
+                let replies = client.replies(&pipeline(&shape)).await;
+                if replies[0].is_ok() && seen.is_empty() && replies[2].as_deref() == Ok("0") {
+                    // It stores nothing, and may have removed the pair.
+                    client.switch(kind, states).await;
+                } else if replies[0].is_ok() && !seen.contains(&replies) {
+                    seen.push(replies);
+                    trials.push(((name, shape), seen));
+                }
+            }
+        }
+        for ((name, shape), _) in trials {
+            names.retain(|other| *other != name);
+            let ways = [
+                format!("MULTI; {shape}; EXEC"),
+                format!("EVAL {SCRIPT} 1 {{foo}} {shape}"),
+                shape,
+            ];
+            cases.extend(ways.map(|way| (kind, pipeline(&way))));
+        }
+    }
+    // Unions, intersections and differences of sets and sorted sets, PFMERGE and BITOP.
+    assert!(cases.len() >= 3 * 8, "only these cases were generated: {cases:?}");
+    cases
+}
+
 /// Reads the strings by the methods of gRPC that promise one revision.
 async fn judge_grpc(writer: &mut Client, node: &Node) -> Result<(), String> {
     let client = only(node);
@@ -134,7 +188,7 @@ async fn judge_grpc(writer: &mut Client, node: &Node) -> Result<(), String> {
 /// Runs one in `stride` cases through each of these nodes, up to the first torn read.
 async fn judge(nodes: &[&Node], stride: usize) -> Result<(), String> {
     let mut writer = Client::connect(nodes[0]).await;
-    let cases = cases(&mut writer).await;
+    let cases = [cases(&mut writer).await, storing_cases(&mut writer).await].concat();
     for (index, node) in nodes.iter().enumerate() {
         let mut reader = Client::connect(node).await;
         for (kind, case) in cases.iter().skip(index % stride).step_by(stride) {

@@ -5,8 +5,8 @@
 
 use larder::proto::v1::Consistency::{Lease, Linearizable};
 
-use super::probes::{Probe, Reader, ask, databases, expire, fill, reads};
-use crate::harness::{Cluster, Installation, Options, PATIENCE, Redis, converges};
+use super::probes::{Probe, Read, Reader, ask, databases, expire, fill, reads};
+use crate::harness::{Cluster, Installation, Options, PATIENCE, Redis, converges, timed_out};
 
 /// Runs each probe on overdue keys. The database must be empty, and is so again after an `Ok`.
 async fn judge(reader: &mut Reader, probes: &[Probe]) -> Result<(), String> {
@@ -32,7 +32,7 @@ async fn judge(reader: &mut Reader, probes: &[Probe]) -> Result<(), String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_one_read_has_missed_never_comes_back() {
     let all = Installation::start(&[1, 1]).await;
-    let reads = reads(all.node(0)).await;
+    let reads = [reads(all.node(0)).await, vec![Read::Txn]].concat();
     for database in databases(&all).await {
         let mut reader = Reader::connect(all.node(0), database, Linearizable).await;
         let probes = reader.probes(&reads).await;
@@ -43,13 +43,23 @@ async fn a_key_that_one_read_has_missed_never_comes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_one_lease_read_has_missed_never_comes_back() {
-    let args = vec!["--redis-consistency=lease".into()];
-    let cluster = Cluster::start(&Options { nodes: 1, args }).await;
-    let reads = reads(&cluster.nodes[0]).await;
-    let mut reader = Reader::connect(&cluster.nodes[0], 0, Lease).await;
+    let args = vec!["--redis-consistency=lease".into(), "--read-leases".into()];
+    let cluster = Cluster::start(&Options { nodes: 3, args }).await;
+    let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
+    let reads = reads(follower).await;
+    let mut reader = Reader::connect(follower, 0, Lease).await;
     let probes = reader.probes(&reads).await;
+    let local_reads = async || {
+        let metrics = follower.http("/metrics").await.unwrap().1;
+        let name = "larder_lease_reads_total{outcome=\"local\"} ";
+        metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap()
+    };
+    let before = local_reads().await;
     assert_eq!(judge(&mut reader, &probes).await, Ok(()));
     reader.assert_all(&probes, false).await;
+    if local_reads().await == before {
+        timed_out("the follower never had a read lease");
+    }
 }
 
 #[cfg(debug_assertions)]

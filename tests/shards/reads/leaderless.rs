@@ -3,6 +3,7 @@
 
 use futures::future::select_ok;
 use larder::proto::v1::Consistency::{self, Lease, Linearizable, Local};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::probes::{Probe, Read, Reader, Way, ask, databases, expire, fill, reads};
 use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
@@ -11,8 +12,8 @@ use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually}
 const TTL_MS: u64 = 2000;
 
 /// Two shards, each with a voter and a read replica.
-async fn start() -> Installation {
-    let mut all = Installation::prepare(&[2, 2], &["--seeds", "0"]);
+async fn start(args: &[&str]) -> Installation {
+    let mut all = Installation::prepare(&[2, 2], &[&["--seeds", "0"], args].concat());
     all.shards.iter_mut().for_each(|shard| shard.nodes[1].args.push("--read-replica".into()));
     all.started().await
 }
@@ -41,16 +42,12 @@ async fn needing_a_leader(
     level: Consistency,
     probes: &[Probe],
 ) -> Vec<(Reader, Read)> {
+    // Each refusal takes seconds, so they all run at once.
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let mut refused = Vec::new();
-    // Each refusal takes seconds and a connection. So only two commands run in all ways.
-    for read in probes.iter().map(|probe| probe.read.clone()) {
-        let is_skipped = matches!(&read, Read::Redis(way, line)
-            if (*way, database) != (Way::Alone, 0)
-                && !line.starts_with("get ")
-                && !line.starts_with("xrange "));
-        if !is_skipped {
-            refused.push((Reader::connect(node, database, level).await, read));
-        }
+    for probe in probes {
+        refused.push((Reader::connect(node, database, level).await, probe.read.clone()));
     }
     // It may write, so it needs a leader at any level.
     let pop = Read::Redis(Way::Alone, "LMPOP 1 none LEFT".into());
@@ -83,7 +80,7 @@ async fn the_judge_finds_a_planted_read_that_ignores_its_level() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_local_reads_work_and_they_hide_expired_keys() {
-    let mut all = start().await;
+    let mut all = start(&[]).await;
     let reads = reads(all.node(0)).await;
     let (mut filled, mut refused) = (Vec::new(), Vec::new());
     for database in databases(&all).await {
@@ -128,22 +125,23 @@ async fn only_local_reads_work_and_they_hide_expired_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_reads_need_a_leader() {
-    let mut all = Installation::prepare(&[2], &["--seeds", "0", "--redis-consistency", "lease"]);
-    all.shards[0].nodes[1].args.push("--read-replica".into());
-    all.start_all().await;
+    let mut all = start(&["--redis-consistency", "lease"]).await;
     let reads = reads(all.node(0)).await;
-    let mut reader = Reader::connect(replica(&all), 0, Lease).await;
-    let probes = reader.probes(&reads).await;
-    fill(&mut Reader::connect(all.node(0), 0, Lease).await.redis).await;
-    reader.assert_all(&probes, true).await;
-    let mut refused = needing_a_leader(replica(&all), 0, Lease, &probes).await;
+    let mut refused = Vec::new();
+    for database in databases(&all).await {
+        let mut writer = Reader::connect(all.node(0), database, Lease).await;
+        let probes = writer.probes(&reads).await;
+        fill(&mut writer.redis).await;
+        Reader::connect(replica(&all), database, Lease).await.assert_all(&probes, true).await;
+        refused.extend(needing_a_leader(replica(&all), database, Lease, &probes).await);
+    }
     kill_voters(&mut all).await;
     assert_eq!(first_served(&mut refused).await, None, "it needs no leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn local_reads_hide_expired_fields_also_after_a_restart() {
-    let mut all = start().await;
+    let mut all = start(&[]).await;
     let redis = &mut Redis::connect(&all.node(0).socket(3)).await.unwrap();
     ask(redis, "HSET hash early 1 late 2").await.unwrap();
     ask(redis, "HEXPIRE hash 3600 FIELDS 1 late").await.unwrap();

@@ -51,6 +51,8 @@ pub enum Read {
     Batch,
     Pipeline,
     Scan,
+    /// It has no level, and always needs the leader.
+    Txn,
 }
 
 /// A read, with its reply in an empty database.
@@ -258,6 +260,16 @@ impl Reader {
                 let operations = vec![pb::BatchOperation { operation: Some(get) }; 2];
                 let batch = pb::BatchRequest { operations, read, session: None };
                 match rpc.call(batch).await?.results.remove(0).result {
+                    Some(pb::batch_result::Result::Get(got)) => !got.value.is_empty(),
+                    other => return Err(format!("{other:?}")),
+                }
+            }
+            Read::Txn => {
+                let get = pb::GetRequest { key: get.key, ..Default::default() };
+                let get = batch_operation::Operation::Get(get);
+                let then = vec![pb::BatchOperation { operation: Some(get) }];
+                let txn = pb::TxnRequest { then, keyspace, ..Default::default() };
+                match rpc.call(txn).await?.results.remove(0).result {
                     Some(pb::batch_result::Result::Get(got)) => !got.value.is_empty(),
                     other => return Err(format!("{other:?}")),
                 }
