@@ -28,7 +28,7 @@ pub enum Operation {
     ScaleVoters,
     /// That of the keyspace that evicts.
     ChangeMaxMemory,
-    /// The max memory of a shard, which stays far above its data.
+    /// Gives all shards a max memory, far above their data, until the end of the round.
     ChangeLimits,
     /// Moves a keyspace to another shard, or gathers a spread one there.
     Move,
@@ -64,7 +64,8 @@ impl Operation {
             }
             Self::ScaleVoters => scale_voters(rig, shard).await,
             Self::ChangeLimits => {
-                let cap_bytes = pick(&[0, random_range(1 << 30..2 << 30)]);
+                let cap_bytes = random_range(1 << 30..2 << 30);
+                rig.is_limited = true;
                 self.request(rig, shard, pb::SetLimitsRequest { cap_bytes, evict: random() });
             }
             Self::ChangeMaxMemory => self.request(rig, shard, random_cap()),

@@ -113,7 +113,9 @@ impl Plan {
         plan.transfers_after_faults = random_ratio(1, 5);
         plan.length = pick(&[Length::Brief, Length::Normal, Length::Long, Length::Long]);
         plan.redis_leases = random_ratio(1, 3);
-        plan.operations.extend(random_ratio(1, 4).then_some(Operation::ChangeLimits));
+        // A shard with a max memory refuses new keyspaces that have none.
+        let changes_limits = random_ratio(1, 4) && !plan.spread_drops;
+        plan.operations.extend(changes_limits.then_some(Operation::ChangeLimits));
         plan.operations.extend((plan.shards[0].voters == 5).then_some(Operation::ScaleVoters));
         plan
     }

@@ -48,6 +48,8 @@ pub struct Rig {
     pub terminated: BTreeSet<(usize, usize)>,
     /// The shards that have lost the data of a voter in this round.
     degraded: BTreeSet<usize>,
+    /// Whether the shards may have got a max memory in this round.
+    pub is_limited: bool,
     /// The recovery with which this round has begun.
     pub recovery: Option<Recovery>,
     slow_returns: bool,
@@ -87,6 +89,7 @@ impl Rig {
             paused: BTreeSet::new(),
             terminated: BTreeSet::new(),
             degraded: BTreeSet::new(),
+            is_limited: false,
             recovery: None,
             slow_returns: false,
         };
@@ -210,6 +213,13 @@ impl Rig {
         self.await_roles().await;
         self.assert_all_serve().await;
         std::mem::take(&mut self.requests).join_all().await;
+        if std::mem::take(&mut self.is_limited) {
+            let client = self.all.at(0);
+            converges("the removal of a max memory", PATIENCE, async || {
+                Ok(client.call(pb::SetLimitsRequest::default()).await?)
+            })
+            .await;
+        }
         self.degraded.clear();
         self.assert_no_early_purge();
     }
