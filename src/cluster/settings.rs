@@ -11,14 +11,14 @@
 //! - The budget is the [usable memory](MemoryBudget::usable) of the smallest memory limit. Members
 //!   without a limit do not count. While a member has not reported, the budget only falls: that
 //!   member may have the smallest limit. The surcharges of keyspaces (`rounding`) are added to it.
-//! - A node does not join if its budget would evict keys.
+//! - A node does not join if its budget would evict keys, or shrink a keyspace that evicts nothing.
 //! - A new cluster has both settings before its activation, so before the first client write.
 //!
 //! # Not here
 //! The effects of the level and the budget (`state`), and when the level rises after an upgrade
 //! (`upgrade`).
 
-use std::{collections::BTreeMap, iter::successors, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
@@ -27,7 +27,10 @@ use crate::{
     error::{Error, Result},
     history::{Kind, size},
     raft::{Node, handshake::MemberCapabilities},
-    state::{Command, LimitsInfo, Machine, Operation, codec::encode_command, highest_level},
+    state::{
+        Command, LimitsInfo, Machine, Operation, Policy, codec::encode_command, highest_level,
+        most_given,
+    },
 };
 
 /// How long one proposal may take.
@@ -101,7 +104,8 @@ pub(super) async fn keep_budget(
     }))
 }
 
-/// Checks that a node with this memory limit can join without an eviction. 0 means no limit.
+/// Checks that a node with this memory limit can join without an eviction, and without shrinking a
+/// keyspace that refuses writes when it is full. 0 means no limit.
 ///
 /// # Errors
 /// `Invalid`, with the memory limit that the node needs.
@@ -109,21 +113,42 @@ pub(super) fn check_memory_limit(node: &Node, limit: u64) -> Result<()> {
     let machine = node.state().read();
     let (level, usage) = (machine.feature_level(), net_usage(&machine));
     let usable = |limit| MemoryBudget::of(limit).usable(level, &usage) + machine.surcharges();
-    if limit == 0 || machine.fits_budget(usable(limit)) {
+    let keyspaces = machine.keyspaces();
+    let given = keyspaces.iter().fold(0, |sum: u64, keyspace| sum.saturating_add(keyspace.cap));
+    let refusing = keyspaces.iter().find(|one| one.policy == Policy::NoEviction && one.cap > 0);
+    let shrunk = |limit| {
+        // A node as large as the smallest member changes nothing.
+        let is_smaller = lowers(MemoryBudget::of(limit).usable(level, &usage), &usage);
+        refusing.filter(|_| is_smaller && given > most_given(usable(limit)))
+    };
+    let fits = |limit| machine.fits_budget(usable(limit)) && shrunk(limit).is_none();
+    if limit == 0 || fits(limit) {
         return Ok(());
     }
-    // Steps of an eighth, in whole MiB.
-    let larger = successors(Some(limit), |limit| {
-        limit.checked_add((limit / 8).next_multiple_of(MIB).max(MIB))
-    });
-    let needed = larger.skip(1).find(|limit| machine.fits_budget(usable(*limit)));
+    let (what, remedy) = match shrunk(limit) {
+        Some(keyspace) => (
+            format!("the max memory of the keyspace {:?}, which evicts nothing", keyspace.name),
+            "lower the max memory of keyspaces",
+        ),
+        None => ("the cluster's keys".to_owned(), "delete keys"),
+    };
     Err(Error::Invalid(format!(
-        "the memory limit of {} gives {} of usable memory, too little for the cluster's keys; \
-         give this node a memory limit of at least {}Mi, or delete keys",
+        "the memory limit of {} gives {} of usable memory, too little for {what}; give this node \
+         a memory limit of at least {}Mi, or {remedy}",
         size(limit),
         size(usable(limit)),
-        needed.unwrap_or(u64::MAX).div_ceil(MIB)
+        least_above(limit / MIB, |mib| fits(mib * MIB))
     )))
+}
+
+/// The fewest MiB above `low` that fit, by bisection.
+fn least_above(mut low: u64, fits: impl Fn(u64) -> bool) -> u64 {
+    let mut high = u64::MAX / MIB / 4;
+    while low + 1 < high {
+        let middle = low.midpoint(high);
+        if fits(middle) { high = middle } else { low = middle }
+    }
+    high
 }
 
 /// The usage, with the budget that the surcharges leave.

@@ -222,9 +222,10 @@ impl ClusterView for NodeView {
         };
         let open = match node {
             Some(node) if node.state().read().is_open() => None,
-            _ => Some(
+            Some(_) => Some(
                 "not every seed has acknowledged an entry yet; start the missing seeds".to_string(),
             ),
+            None => Some("the node has not joined a cluster yet".to_string()),
         };
         let mut checks = vec![
             ReadinessCheck { name: "running", failing: running },
