@@ -230,6 +230,7 @@ impl Node {
         tokio::spawn(bootstrap::run(Arc::downgrade(&node)));
         tokio::spawn(failover::run(Arc::downgrade(&node), streams_ended));
         tokio::spawn(lag::run(Arc::downgrade(&node)));
+        tokio::spawn(lag::measure_round_trips(Arc::downgrade(&node)));
         tokio::spawn(full_disk::run(Arc::downgrade(&node), node.votes_withheld_until));
         if node.options.read_leases {
             let election_timeout = Duration::from_millis(node.options.election_timeout_max_ms);

@@ -10,7 +10,7 @@ use tokio::{
 
 use super::slow_voters::purge;
 use crate::harness::{
-    Cluster, Node, Options, PATIENCE, content, converges, eventually, larder,
+    Cluster, Node, Options, PATIENCE, Redis, content, converges, eventually, larder,
     machine::{Machine, Syncs},
     network::{Network, Way},
     only, said,
@@ -51,6 +51,32 @@ async fn assert_no_start(node: &mut Node, why: &str) {
     node.start();
     let exit = node.exit(PATIENCE).await;
     assert!(exit.code.is_some_and(|code| code != 0) && exit.log.contains(why), "{}", exit.log);
+}
+
+/// A constant delay does not show in the replication lag.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_replica_is_unready_while_its_reads_time_out() {
+    let (cluster, network, _machine) = start(&[]).await;
+    let set_latency = |latency| {
+        for voter in 0..REPLICA {
+            network.wire(voter, REPLICA).set_latency(latency);
+            network.wire(REPLICA, voter).set_latency(latency);
+        }
+    };
+    let replica = &cluster.nodes[REPLICA];
+    let mut redis = Redis::connect(&replica.socket(3)).await.unwrap();
+    set_latency(Duration::from_millis(1500));
+    converges("an unready replica", PATIENCE, async || {
+        let reply = redis.ask(&["GET", "key"]).await;
+        let (code, why) = replica.http("/readyz").await?;
+        (code == 503 && why.contains("lags behind"))
+            .then_some(())
+            .ok_or(format!("{reply:?}, {why}"))
+    })
+    .await;
+    // No client reads at an unready node.
+    set_latency(BETWEEN_REGIONS);
+    replica.wait_ready(PATIENCE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use std::{
     io,
     ops::Range,
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -61,7 +61,7 @@ pub struct Wire {
     hits: AtomicU64,
     /// The bytes that may still pass before the wire is cut.
     allowance: Mutex<Option<usize>>,
-    latency: OnceLock<Duration>,
+    latency: Mutex<Option<Duration>>,
     /// When the wire last carried a whole piece.
     filled_at: Mutex<Option<Instant>>,
 }
@@ -77,7 +77,7 @@ impl Wire {
             rng,
             hits,
             allowance,
-            latency: OnceLock::new(),
+            latency: Mutex::default(),
             filled_at: Mutex::default(),
         })
     }
@@ -89,7 +89,7 @@ impl Wire {
 
     /// Delays all bytes from now on, without limiting their rate.
     pub fn set_latency(&self, latency: Duration) {
-        self.latency.set(latency).unwrap();
+        *self.latency.lock().unwrap() = Some(latency);
     }
 
     /// Cuts the wire once it has carried this many more bytes.
@@ -161,11 +161,12 @@ impl Wire {
         mut from: impl AsyncReadExt + Unpin,
         mut to: impl AsyncWriteExt + Unpin,
     ) -> io::Result<()> {
-        let has_latency = || self.latency.get().is_some();
+        let latency = || *self.latency.lock().unwrap();
+        let has_latency = || latency().is_some();
         let Some(first) = self.relay(&mut from, &mut to, has_latency).await? else { return Ok(()) };
         let (near, far) = tokio::io::duplex(PIECE);
         let rest = self.relay(first.as_slice().chain(from), near, || false);
-        tokio::try_join!(rest, delay(far, to, *self.latency.wait())).map(drop)
+        tokio::try_join!(rest, delay(far, to, || latency().unwrap_or_default())).map(drop)
     }
 
     /// Passes on pieces until the connection ends, or returns the first one that is read when
@@ -197,14 +198,14 @@ impl Wire {
 async fn delay(
     mut from: impl AsyncReadExt + Unpin,
     mut to: impl AsyncWriteExt + Unpin,
-    latency: Duration,
+    latency: impl Fn() -> Duration,
 ) -> io::Result<()> {
     let (pieces, mut under_way) = mpsc::channel(1024);
     let read = async move {
         let mut piece = vec![0; PIECE];
         loop {
             let count = from.read(&mut piece).await.unwrap_or(0);
-            let sent = pieces.send((Instant::now() + latency, piece[..count].to_vec())).await;
+            let sent = pieces.send((Instant::now() + latency(), piece[..count].to_vec())).await;
             if count == 0 || sent.is_err() {
                 return;
             }

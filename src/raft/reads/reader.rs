@@ -125,7 +125,9 @@ impl ReadIndex {
         match timeout_at(deadline, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(Error::Shutdown),
-            Err(_) => Err(Error::Unavailable("no leader confirmed the read in time".into())),
+            Err(_) => Err(Error::Unavailable(
+                "no leader confirmed the read in time; try again, or ask another node".into(),
+            )),
         }
     }
 }

@@ -5,6 +5,9 @@
 //! node measures its own lag. The leader asks the voters whether they are caught up, and its
 //! heartbeats say whether a quorum is.
 //!
+//! A constant delay does not show in that measurement, but it makes reads time out too. So after a
+//! failed read, the node also measures its round trip to the leader.
+//!
 //! # Invariants
 //! - A node never reports itself as caught up while it lags. So the quorum is one without this
 //!   node, and an overload of all followers makes none of them unready.
@@ -21,7 +24,10 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    raft::{node::Node, peers::hello::HelloAnswer},
+    raft::{
+        node::Node,
+        peers::{client::MemberClient, hello::HelloAnswer},
+    },
     state::has_quorum,
 };
 
@@ -39,11 +45,26 @@ pub(crate) struct LagDetector {
     is_lagging: bool,
     /// Since when all samples contradict `is_lagging`.
     crossed_at: Option<Instant>,
+    /// Whether a read has failed since the round trip was last known to be short.
+    has_failed_read: bool,
+    /// A leader, and how long a read waits for it: for a round in progress, and for its own.
+    read_wait: Option<(u64, Duration)>,
 }
 
 impl LagDetector {
     pub(crate) fn new() -> Self {
-        Self { current_at: Instant::now(), is_lagging: false, crossed_at: None }
+        Self {
+            current_at: Instant::now(),
+            is_lagging: false,
+            crossed_at: None,
+            has_failed_read: false,
+            read_wait: None,
+        }
+    }
+
+    /// How long a read is known to wait for this leader.
+    fn read_wait(&self, leader: u64) -> Duration {
+        self.read_wait.filter(|(id, _)| *id == leader).map_or(Duration::ZERO, |(_, wait)| wait)
     }
 
     /// Takes a sample. `None` stands for a time without a leader, which proves nothing.
@@ -61,14 +82,55 @@ pub(crate) async fn run(node: Weak<Node>) {
     loop {
         sleep(ROUND).await;
         let Some(node) = node.upgrade() else { return };
-        let lag = node.replication_lag();
-        let lag = node.live_leader().map(|_| lag);
-        let tolerance = TOLERANCE.max(node.leader_view().patience());
-        node.lag.lock().sample(Instant::now(), lag, tolerance);
+        let (lag, leader) = (node.replication_lag(), node.live_leader());
+        let (tolerance, mut detector) = (node.lag_tolerance(), node.lag.lock());
+        let lag = leader.map(|leader| lag.max(detector.read_wait(leader.id)));
+        detector.sample(Instant::now(), lag, tolerance);
+    }
+}
+
+/// Measures the round trip to the leader after a failed read, until it is short.
+pub(crate) async fn measure_round_trips(weak: Weak<Node>) {
+    loop {
+        sleep(ROUND).await;
+        let Some(node) = weak.upgrade() else { return };
+        if !node.lag.lock().has_failed_read {
+            continue;
+        }
+        let Some(leader) = node.live_leader().filter(|_| !node.is_leader()) else {
+            node.lag.lock().read_wait = None;
+            continue;
+        };
+        let (peers, tolerance) = (node.peers().clone(), node.lag_tolerance());
+        drop(node);
+        let begun = Instant::now();
+        // A refusal takes a round trip too.
+        drop(MemberClient::new(&peers, &leader, None).term(begun + 2 * tolerance).await);
+        let wait = 2 * begun.elapsed();
+        let Some(node) = weak.upgrade() else { return };
+        let mut detector = node.lag.lock();
+        // A shorter wait must not keep a node unready that has lagged for another reason.
+        detector.has_failed_read = wait > 2 * tolerance;
+        detector.read_wait = detector.has_failed_read.then_some((leader.id, wait));
     }
 }
 
 impl Node {
+    /// Notes that the leader has not confirmed a read.
+    pub fn note_failed_read(&self) {
+        self.lag.lock().has_failed_read = true;
+    }
+
+    /// How far behind the leader a read finds this node, including the wait for the leader.
+    pub fn read_lag(&self) -> Duration {
+        let wait = self.leader().map(|leader| self.lag.lock().read_wait(leader.id));
+        self.replication_lag().max(wait.unwrap_or_default())
+    }
+
+    fn lag_tolerance(&self) -> Duration {
+        TOLERANCE.max(self.leader_view().patience())
+    }
+
     /// For how long this node may have missed acknowledged writes, at most since its start.
     pub fn replication_lag(&self) -> Duration {
         let as_of = self.leader_view().staleness().and_then(|age| Instant::now().checked_sub(age));

@@ -112,7 +112,7 @@ impl NodeView {
         if let Some(node) = node.filter(|node| node.lags_behind_quorum()) {
             return Some(format!(
                 "the node lags behind a quorum, now by {} s; check its network, disk and CPU",
-                node.replication_lag().as_secs()
+                node.read_lag().as_secs()
             ));
         }
         if self.caught_up.load(Ordering::Acquire) {

@@ -305,6 +305,7 @@ impl ReplicatedCache {
             };
             match tried {
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
+                    self.node.note_failed_read();
                     self.pause(deadline, error).await?;
                 }
                 other => return other,
