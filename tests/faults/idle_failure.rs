@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use crate::harness::{
     Cluster, Options, eventually,
     machine::{Machine, Syncs},
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
+const ATTEMPT: Duration = Duration::from_secs(5);
 
 /// The log syncs its mark up to 100 ms after the last write.
 #[tokio::test(flavor = "multi_thread")]
@@ -22,9 +25,11 @@ async fn an_idle_node_stops_at_a_failed_sync() {
         machine.set_syncs(Syncs::Work);
         client.set("key", "value").await.unwrap();
         machine.set_syncs(Syncs::Fail);
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let output = cluster.nodes[0].output();
-        if output.contains("mark cannot be written") { Ok(()) } else { Err(output) }
+        let failure = eventually("the error in the log", PATIENCE, async || {
+            let output = cluster.nodes[0].output();
+            if output.contains("mark cannot be written") { Ok(()) } else { Err(output) }
+        });
+        timeout(ATTEMPT, failure).await.map_err(|_| "the mark was synced".to_owned())
     })
     .await;
     let exit = cluster.nodes[0].exit(PATIENCE).await;
