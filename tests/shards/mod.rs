@@ -21,6 +21,7 @@ mod losses;
 mod misuse;
 mod moves;
 mod nearest;
+mod notifications;
 mod outages;
 mod pacing;
 #[cfg(debug_assertions)]

@@ -14,6 +14,7 @@
 //! | `frames`, `wire` | the bytes of calls |
 //! | `inbound`, `answers` | which calls a node has room for; what it does with one |
 //! | `reports`, `status` | what shards say about themselves, and how operators see it |
+//! | `listings` | the keyspaces that each shard knew at one of its revisions |
 //! | `keeper` | lets the table of this shard follow its settings and the other shards |
 //! | `fencing` | keeps requests away from a cluster that was replaced |
 //! | `takeover`, `contacts` | whether a recovered cluster may serve; the evidence against that |
@@ -48,6 +49,7 @@ mod inbound;
 mod keeper;
 mod link;
 mod links;
+mod listings;
 mod losses;
 mod messages;
 mod missing;

@@ -309,15 +309,6 @@ impl Shards {
         all
     }
 
-    /// For each shard that has answered, a revision that it has reached.
-    pub fn revisions(&self) -> impl Iterator<Item = (u32, u64)> + use<> {
-        let own = self.node().map(|node| (self.number, node.state().read().revision()));
-        let heard = self.heard.lock();
-        let answered = heard.iter().filter(|(_, heard)| heard.table.is_some());
-        let all: Vec<_> = answered.map(|(shard, heard)| (*shard, heard.report.revision)).collect();
-        all.into_iter().chain(own)
-    }
-
     /// A report of any shard that is as of now.
     pub(super) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         if shard == self.number {

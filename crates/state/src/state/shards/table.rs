@@ -134,6 +134,12 @@ impl ShardTable {
         keyspace < self.next_keyspace
     }
 
+    /// The shard on which a keyspace was created; `None` once it has moved or is spread.
+    pub fn original_owner(&self, id: u32) -> Option<u32> {
+        let owner = self.rules.rows.get(&part(id, None))?.owner;
+        (owner.number == Default::default()).then_some(owner.shard)
+    }
+
     /// Where a keyspace is; `None` for "default", for a spread one, and for an unknown one.
     pub fn placement(&self, id: u32) -> Option<Placement<'_>> {
         self.placement_at(id, None)

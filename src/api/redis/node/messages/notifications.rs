@@ -12,6 +12,8 @@
 //! - The node watches the changes only while a client has subscribed to such a channel.
 //! - A subscriber gets all notifications of the changes after its subscription, or it loses its
 //!   connection. While the node hears from no leader, the notifications wait.
+//! - A watch that begins late begins at a [known position](super::starts), or its subscribers lose
+//!   their connections.
 //! - Lost changes of one database do not affect the subscribers of other databases.
 //!
 //! [`Frontend::watch`]: crate::service::Frontend::watch
@@ -29,6 +31,7 @@ use tokio::{
 use super::{
     channels::{Channels, Notice},
     spread::{Demand, SpreadNotifier},
+    starts::Starts,
     tracking::{Tracking, keyspace_name},
 };
 use crate::{
@@ -119,8 +122,8 @@ impl Notifications {
         let mut is_running = turn.map_err(|_| not_yet())?;
         if !*is_running {
             if self.frontend.shards().is_some() {
-                let mut apart = Apart::new(self);
-                apart.add(None, timeout.min(SHARD_PATIENCE)).await;
+                let mut apart = Apart::new(self, Starts::default());
+                apart.add(timeout.min(SHARD_PATIENCE)).await;
                 tokio::spawn(apart.run());
             } else {
                 let notifier = Notifier::new(self, self.databases(), None, timeout).await?;
@@ -201,57 +204,48 @@ struct Apart {
     shared: Arc<Notifications>,
     /// Each task ends with its database.
     tasks: BTreeMap<u32, JoinHandle<()>>,
-    /// For each shard, a position before the last look for databases. A new one has no earlier
-    /// changes.
-    looked_at: BTreeMap<u32, Position>,
-    /// Where the watches begin that could not so far.
-    late: BTreeMap<u32, Option<Position>>,
+    starts: Starts,
 }
 
 impl Apart {
-    fn new(shared: &Arc<Notifications>) -> Self {
-        Self {
-            shared: Arc::clone(shared),
-            tasks: BTreeMap::new(),
-            looked_at: BTreeMap::new(),
-            late: BTreeMap::new(),
-        }
+    fn new(shared: &Arc<Notifications>, starts: Starts) -> Self {
+        Self { shared: Arc::clone(shared), tasks: BTreeMap::new(), starts }
     }
 
     /// Watches the databases that have no watch, as far as that is possible now.
-    async fn add(&mut self, after: Option<Position>, timeout: Duration) {
+    async fn add(&mut self, timeout: Duration) {
         let Some(shards) = self.shared.cluster.installation() else { return };
-        let positions = shards.revisions().map(|(shard, at)| (shard, Position::after(at)));
-        let before = std::mem::replace(&mut self.looked_at, positions.collect());
         self.tasks.retain(|_, task| !task.is_finished());
-        let (all, late) = (self.shared.keyspaces(), std::mem::take(&mut self.late));
+        // No client has subscribed before the first look, so its watches begin now.
+        let (all, is_first) = (self.shared.keyspaces(), self.starts.is_before_first_look());
+        self.starts.look(shards);
         let new = all.into_iter().filter(|(database, _)| !self.tasks.contains_key(database));
-        let (shared, now) = (&self.shared, &self.looked_at);
+        let (shared, starts) = (&self.shared, &mut self.starts);
         let (spread, new): (Vec<_>, Vec<_>) = new.partition(|(_, id)| shared.is_spread(*id));
         for (database, id) in spread {
-            // The revision of one shard says nothing about the partitions of another.
-            let after = after.or((!before.is_empty()).then_some(Position::after(0)));
-            let notifier = SpreadNotifier::new(shared, database, id, after);
+            let after = starts.take(id).unwrap_or(Position::after(0));
+            let notifier = SpreadNotifier::new(shared, database, id, (!is_first).then_some(after));
             self.tasks.insert(database, tokio::spawn(notifier.run()));
         }
         let begin = async |(database, id): (u32, u32)| {
-            let shard = shards.shard_of(id);
-            let known = late.get(&database).copied().flatten();
-            let after = known.or(after).or(before.get(&shard).copied());
-            match Notifier::new(shared, vec![database], after, timeout).await {
-                // The position is that of another cluster.
-                Err(Error::Invalid(_)) => Err((database, None)),
-                begun => begun.map_err(|_| (database, after.or(now.get(&shard).copied()))),
-            }
+            let after = starts.get(id).filter(|_| !is_first);
+            (id, after, Notifier::new(shared, vec![database], after, timeout).await)
         };
-        for begun in join_all(new.into_iter().map(begin)).await {
+        for (id, after, begun) in join_all(new.into_iter().map(begin)).await {
             let notifier = match begun {
-                Ok(notifier) => notifier,
-                Err((database, after)) => {
-                    self.late.insert(database, after);
+                Ok(notifier) if notifier.numbers.contains_key(&id) => notifier,
+                // The position is that of another cluster.
+                Err(Error::Invalid(_)) => {
+                    starts.take(id);
                     continue;
                 }
+                // The next look tries again, or finds the keyspace that has the name now.
+                Ok(_) | Err(_) => continue,
             };
+            starts.take(id);
+            if after.is_none() {
+                shared.channels.lose_notifications(&notifier.databases);
+            }
             notifier.follow(notifier.watch.position());
             self.tasks.insert(notifier.databases[0], tokio::spawn(notifier.run_alone()));
         }
@@ -270,7 +264,7 @@ impl Apart {
             if self.shared.have_ended(end).await {
                 return;
             }
-            self.add(None, SHARD_PATIENCE).await;
+            self.add(SHARD_PATIENCE).await;
         }
     }
 }
@@ -323,9 +317,11 @@ impl Notifier {
     /// Notifies of all databases until no client wants it.
     async fn run(mut self) {
         loop {
-            if self.shared.frontend.shards().is_some() {
-                let mut apart = Apart::new(&self.shared);
-                apart.add(Some(self.watch.position()), Ctx::DEFAULT_TIMEOUT).await;
+            if let Some(shards) = self.shared.frontend.shards() {
+                let watched = self.numbers.keys().map(|id| (*id, self.watch.position()));
+                let starts = Starts::after_one_shard(shards.number(), self.looked_at.1, watched);
+                let mut apart = Apart::new(&self.shared, starts);
+                apart.add(Ctx::DEFAULT_TIMEOUT).await;
                 drop(self);
                 return apart.run().await;
             }

@@ -1,0 +1,66 @@
+//! Where the watch of a keyspace must begin so that it misses nothing, with several shards.
+//!
+//! A node may learn of a keyspace long after its first changes: it lags, has lost its data, or does
+//! not hear a shard. A shard's revision is therefore used only together with the keyspaces that
+//! it knew then.
+//!
+//! # Invariants
+//! - No change that follows the first look is before the start of its keyspace.
+
+use std::collections::BTreeMap;
+
+use crate::{service::Shards, state::Position};
+
+#[derive(Default)]
+pub(super) struct Starts {
+    /// The keyspaces of the last look. `None` if the start is unknown or used.
+    by_keyspace: BTreeMap<u32, Option<Position>>,
+    /// By shard, the position of its listing at that look.
+    looked_at: Option<BTreeMap<u32, Position>>,
+}
+
+impl Starts {
+    /// Takes over from the watch of the only shard. It had all keyspaces at `looked_at`.
+    pub(super) fn after_one_shard(
+        shard: u32,
+        looked_at: Position,
+        watched: impl Iterator<Item = (u32, Position)>,
+    ) -> Self {
+        let by_keyspace = watched.map(|(id, position)| (id, Some(position))).collect();
+        Self { by_keyspace, looked_at: Some([(shard, looked_at)].into()) }
+    }
+
+    pub(super) fn is_before_first_look(&self) -> bool {
+        self.looked_at.is_none()
+    }
+
+    /// Notes the starts of the keyspaces that are new in any listing.
+    pub(super) fn look(&mut self, shards: &Shards) {
+        let (mut all, mut positions) = (BTreeMap::new(), BTreeMap::new());
+        for listing in shards.listings() {
+            positions.insert(listing.shard, listing.position);
+            for listed in listing.keyspaces {
+                let found = match (self.by_keyspace.get(&listed.id), &self.looked_at) {
+                    (Some(known), _) => *known,
+                    (None, None) => listed.position,
+                    // Its shard did not have it at the last look.
+                    (None, Some(before)) => {
+                        listed.original_owner.and_then(|shard| before.get(&shard).copied())
+                    }
+                };
+                let start: &mut Option<Position> = all.entry(listed.id).or_default();
+                *start = found.into_iter().chain(*start).min();
+            }
+        }
+        (self.by_keyspace, self.looked_at) = (all, Some(positions));
+    }
+
+    pub(super) fn get(&self, id: u32) -> Option<Position> {
+        *self.by_keyspace.get(&id)?
+    }
+
+    /// The same for the last time. A second watch would repeat changes.
+    pub(super) fn take(&mut self, id: u32) -> Option<Position> {
+        self.by_keyspace.get_mut(&id)?.take()
+    }
+}
