@@ -12,7 +12,10 @@ use tokio::{
 };
 
 use super::rig::Rig;
-use crate::harness::{Installation, Node, converges, eventually, machine::Machine};
+use crate::{
+    harness::{Installation, Node, converges, eventually, machine::Machine, network::Way},
+    shards::{resp::Redis, support::ensure},
+};
 
 const DAY: i64 = 86_400;
 const SOON: Duration = Duration::from_secs(30);
@@ -126,4 +129,35 @@ pub async fn differ_between_shards() {
             assert!(is_right, "on shard {owner}, through shard {asked}: {left:?} ms are left");
         }
     }
+}
+
+/// All dates were corrected by a day. Then a node restarts, and does not reach the key's shard yet.
+pub async fn count_before_a_shard_has_answered() {
+    let mut all = Installation::prepare(&[1, 1], &[]).with_network(1);
+    let machines: Vec<_> = all.nodes_mut().map(Machine::below).collect();
+    machines.iter().for_each(|machine| machine.set_clock(DAY));
+    all.start_all().await;
+    all.create("1", 1).await;
+    machines.iter().for_each(|machine| machine.set_clock(0));
+    let now = SystemClock::new().wall().0 / 1000;
+    let is_corrected = async |node: &Node| {
+        let time: i64 = redis(node, "TIME").await?.parse().unwrap();
+        ensure(time.abs_diff(now) < 600, time)
+    };
+    converges("the date of shard 1", SOON, async || is_corrected(all.node(1)).await).await;
+    converges("the date of shard 0", SOON, async || is_corrected(all.node(0)).await).await;
+    all.shards[0].kill_all();
+    all.calls_to(1).set(Way::Cut);
+    all.shards[0].start_all();
+    converges("a date, and a question without an answer", SOON, async || {
+        is_corrected(all.node(0)).await?;
+        Ok(all.list(0).await?)
+    })
+    .await;
+    let mut client = Redis::at(&all, 0, 1).await;
+    client.send(&format!("SET until there EXAT {}", now + 3600)).await;
+    client.waits().await;
+    all.set_wires(Way::Open);
+    client.gets("OK").await;
+    Redis::at(&all, 1, 1).await.is("EXPIRETIME until", &(now + 3600).to_string()).await;
 }

@@ -85,6 +85,11 @@ async fn a_move_to_a_shard_with_another_date_changes_no_time_to_live() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_corrected_date_counts_before_a_shard_has_answered() {
+    dates::count_before_a_shard_has_answered().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restart_after_a_failed_sync_saves_what_it_found_in_the_page_cache() {
     lost_pages::after_any_failed_sync().await;
 }

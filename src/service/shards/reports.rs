@@ -358,7 +358,8 @@ impl Shards {
         Ok(least..=most)
     }
 
-    /// How far the date is ahead of the clock of a key's shard; `None` if that is this one.
+    /// How far the date is ahead of the clock of a key's shard; `None` if that is this one, or has
+    /// not answered yet.
     pub fn date_ahead_ms(
         &self,
         keyspace: &crate::service::KeyspaceName,
@@ -366,7 +367,8 @@ impl Shards {
     ) -> Option<i64> {
         let shard = Some(self.shard_of_key(self.id_of(keyspace)?, key))
             .filter(|shard| *shard != self.number)?;
-        self.heard.lock().get(&shard).map(|heard| heard.report.date_ahead_ms)
+        let heard = self.heard.lock();
+        heard.get(&shard).filter(|one| one.table.is_some()).map(|one| one.report.date_ahead_ms)
     }
 
     /// The limits of shard 0.
