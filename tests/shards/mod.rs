@@ -20,6 +20,7 @@ mod interrupted;
 mod losses;
 mod misuse;
 mod moves;
+mod names;
 mod nearest;
 mod notifications;
 mod outages;

@@ -1,9 +1,10 @@
 //! The old cluster of a shard comes back after a recovery, before the new one is admitted.
 
 use larder::proto::v1 as pb;
+use tonic::Code;
 
 use super::support::*;
-use crate::harness::{Installation, Node, PATIENCE, eventually, only, within};
+use crate::harness::{Cluster, Installation, Node, PATIENCE, eventually, only, within};
 
 /// The nodes of the shard that is recovered: its only voter, and the read replica that survives.
 const OLD: usize = 0;
@@ -132,4 +133,26 @@ async fn a_takeover_gives_up_although_a_third_shard_has_admitted_it() {
     for shard in 0..3 {
         assert_eq!(read(all.node(shard)).await, "after");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_keyspace_is_denied_while_shard_0_waits() {
+    let mut all = Installation::prepare(&[2, 1, 1], &["--seeds", "0"]);
+    all.shards[0].nodes[SURVIVOR].args.push("--read-replica".into());
+    all.start_all().await;
+    all.shards[1..].iter_mut().for_each(Cluster::kill_all);
+    let create = pb::CreateKeyspaceRequest { name: "1".into(), ..Default::default() };
+    all.at(0).send(within(PATIENCE, create)).await.unwrap();
+    write(all.node(0), "before").await;
+    all.shards[0].converged().await;
+    all.shards[0].nodes[OLD].kill();
+    recover(all.node(0)).await;
+    all.shards[1].start_all();
+    assert_unready(all.node(0), "it waits for shard 2").await;
+    let refused = all.at(1).send(within(A_WHILE, get("1", "key"))).await.unwrap_err();
+    assert_eq!(refused.code, Code::Unavailable, "{refused}");
+    let listed = all.at(1).call(pb::ListKeyspacesRequest {}).await.unwrap();
+    assert!(listed.unanswered.contains(&"shard 0".into()), "{listed:?}");
+    all.shards[2].start_all();
+    assert_eq!(read(all.node(1)).await, "before");
 }

@@ -49,7 +49,7 @@ impl Api {
     ) -> Result<pb::ListKeyspacesResponse> {
         let begun = Instant::now();
         let shards = self.frontend.shards();
-        let elsewhere = OptionFuture::from(shards.map(|shards| shards.ask_all(true, ctx))).await;
+        let elsewhere = OptionFuture::from(shards.map(|shards| shards.survey(ctx))).await;
         let answer = self.frontend.query(Query::Keyspaces, ctx.remaining(begun)).await?;
         let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
         let mut reads = self.cluster.reads(ctx.remaining(begun)).await;

@@ -115,21 +115,15 @@ impl Frontend {
                 "the watch would report its position every {report_ms} ms; choose {least} to {most}"
             )));
         }
-        let mut ranges = Vec::with_capacity(watch.ranges.len());
-        for WatchRange { keyspace, keys } in &watch.ranges {
-            let keyspace = self.keyspace(keyspace, ctx.remaining(begun)).await?;
-            ranges.push(WatchedRange { keyspace, ..keys.clone() });
-        }
-        let mut seen = BTreeSet::new();
-        for (range, WatchRange { keyspace, .. }) in ranges.iter().zip(&watch.ranges) {
-            if seen.insert(range.keyspace)
-                && let Err(refusal) = range.check_slot_rule(&ranges)
-            {
-                self.allow_cross_slot(keyspace, ("Watch", refusal), ctx)?;
+        let mut ranges = self.resolve(&watch.ranges, ctx).await?;
+        let now = match self.present_position(&ranges, ctx.remaining(begun)).await {
+            // A name may belong to a new keyspace by now. A position belongs to the dropped one.
+            Err(Error::Rejected(Rejection::NoKeyspace)) if watch.after.is_none() => {
+                ranges = self.resolve(&watch.ranges, ctx.remaining(begun)).await?;
+                self.present_position(&ranges, ctx.remaining(begun)).await?
             }
-        }
-        let ranges: Arc<[_]> = ranges.into();
-        let now = self.present_position(&ranges, ctx.remaining(begun)).await?;
+            found => found?,
+        };
         let position = watch.after.unwrap_or(now.position);
         if position.revision > now.revision {
             if watch.is_resumed {
@@ -143,6 +137,24 @@ impl Frontend {
         }
         let running = self.resume_watch(ranges, position, Duration::from_millis(report_ms), ctx);
         Ok(RunningWatch { reported: None, keys_only: watch.keys_only, ..running })
+    }
+
+    /// Gives ranges the ids of their keyspaces, and applies the slot rule.
+    async fn resolve(&self, named: &[WatchRange], ctx: Ctx) -> Result<Arc<[WatchedRange]>> {
+        let (begun, mut ranges) = (Instant::now(), Vec::with_capacity(named.len()));
+        for WatchRange { keyspace, keys } in named {
+            let keyspace = self.keyspace(keyspace, ctx.remaining(begun)).await?;
+            ranges.push(WatchedRange { keyspace, ..keys.clone() });
+        }
+        let mut seen = BTreeSet::new();
+        for (range, WatchRange { keyspace, .. }) in ranges.iter().zip(named) {
+            if seen.insert(range.keyspace)
+                && let Err(refusal) = range.check_slot_rule(&ranges)
+            {
+                self.allow_cross_slot(keyspace, ("Watch", refusal), ctx)?;
+            }
+        }
+        Ok(ranges.into())
     }
 
     /// The position after all writes that were acknowledged, without changes.

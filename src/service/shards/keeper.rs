@@ -21,7 +21,7 @@ use super::{
     reports::{LEVEL, REPORT_TIMEOUT},
 };
 use crate::{
-    error::{Error, Result},
+    error::{Error, Rejection, Result},
     planted::{self, Bug},
     proto::link::call::Request,
     raft::Node,
@@ -239,6 +239,10 @@ impl Shards {
         if learned.is_none_or(|asked| asked < called) {
             let asked = Instant::now();
             let told = self.ask(shard, false, ctx.remaining(called)).await?;
+            // Callers conclude from the table of shard 0 that a keyspace does not exist.
+            if shard == 0 && self.with_table(|own| may_learn(own, &told)) == Some(false) {
+                return Err(Rejection::AwaitingShards.into());
+            }
             self.learn(told, ctx.remaining(called)).await?;
             *learned = Some(asked);
         }
@@ -277,13 +281,15 @@ impl Shards {
 
 /// Whether a shard may learn a table, and would know more afterwards.
 fn is_news(own: &ShardTable, told: &ShardTable) -> bool {
+    may_learn(own, told) && (own.unheard().contains(&told.shard()) || own.lacks_news_of(told))
+}
+
+fn may_learn(own: &ShardTable, told: &ShardTable) -> bool {
     if own.unheard().contains(&told.shard()) {
         let has_name = told.shard() != 0 || told.installation().is_some();
         return has_name && told.cluster_of(own.shard()) == Some(own.cluster());
     }
-    own.cluster_of(told.shard()) == Some(told.cluster())
-        && told.unheard().is_empty()
-        && own.lacks_news_of(told)
+    own.cluster_of(told.shard()) == Some(told.cluster()) && told.unheard().is_empty()
 }
 
 /// What a shard does after another one has told its table. `own` is as of before the question.

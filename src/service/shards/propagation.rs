@@ -95,7 +95,7 @@ impl Shards {
             // Shard 0 itself may lack the drop.
             self.propagate(id, [self.number].into(), ctx).await?;
         }
-        let first = self.confirmed_table(0, ctx.remaining(begun)).await?;
+        let first = self.ask_owners_of(name, ctx.remaining(begun)).await?;
         let Some(id) = first.pending_drop(name) else { return Ok(()) };
         let finish = async {
             for shard in first.possible_owners(id) {
@@ -111,6 +111,20 @@ impl Shards {
                 cause(&error)
             ))
         })
+    }
+
+    /// The table of shard 0, once it has learned from the owner of the keyspace with this name. If
+    /// that is not spread, only its owner knows of a drop at once.
+    async fn ask_owners_of(&self, name: &str, ctx: Ctx) -> Result<ShardTable> {
+        let (begun, mut asked) = (Instant::now(), BTreeSet::from([0]));
+        loop {
+            let first = self.confirmed_table(0, ctx.remaining(begun)).await?;
+            let placement = first.placements().find(|one| one.name == name);
+            let owner = placement.map(|one| one.frozen.map_or(one.shard, |(_, target)| target));
+            // It may have moved on.
+            let Some(owner) = owner.filter(|owner| asked.insert(*owner)) else { return Ok(first) };
+            self.teach(0, owner, ctx.remaining(begun)).await?;
+        }
     }
 
     /// Gives these shards, and all owners of partitions, each change of a keyspace that one of them

@@ -309,6 +309,17 @@ impl Shards {
         all
     }
 
+    /// The same with the hits and misses. This node also learns all keyspaces, or else counts
+    /// shard 0 as unanswered.
+    pub async fn survey(&self, ctx: Ctx) -> ReadCounts {
+        let soon = Ctx::within(ctx.timeout.min(REPORT_TIMEOUT));
+        let (mut all, learned) = tokio::join!(self.ask_all(true, ctx), self.learn_keyspaces(soon));
+        if learned.is_err() && all.unanswered.iter().all(|one| one != "shard 0") {
+            all.unanswered.push("shard 0".into());
+        }
+        all
+    }
+
     /// A report of any shard that is as of now.
     pub(super) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         if shard == self.number {

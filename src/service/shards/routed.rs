@@ -14,7 +14,7 @@ use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     proto::link::call::Request,
-    service::{Cache, Consistency, Ctx, TxnResult, frontend::NO_KEYSPACE, txn::large::needs_stage},
+    service::{Cache, Consistency, Ctx, TxnResult, txn::large::needs_stage},
     state::{
         Answer, Applied, Command, Found, Operation, Outcome, Query,
         codec::{decode_applied, encode_command},
@@ -229,14 +229,9 @@ impl Routed {
         if found != Err(Rejection::NoKeyspace.into()) {
             return found;
         }
-        // Shard 0 knows every keyspace, unless it has just lost its data.
-        match shards.number {
-            0 => shards.wait_for(NO_KEYSPACE.into(), ctx.remaining(begun)).await?,
-            _ => shards.learn_from(0, ctx.remaining(begun)).boxed().await?,
-        }
+        let learned = shards.learn_keyspaces(ctx.remaining(begun)).boxed().await;
         let found = shards.node()?.state().read().keyspace_id(name);
-        found
-            .ok_or_else(|| shards.serves(NO_KEYSPACE).err().unwrap_or(Rejection::NoKeyspace).into())
+        found.ok_or_else(|| learned.err().unwrap_or(Rejection::NoKeyspace.into()))
     }
 }
 

@@ -111,6 +111,19 @@ impl Shards {
         Ok(())
     }
 
+    /// Makes sure that a linearizable read on this node finds all keyspaces that exist now.
+    ///
+    /// # Errors
+    /// If shard 0 or this shard does not serve.
+    pub async fn learn_keyspaces(&self, ctx: Ctx) -> Result<()> {
+        // Shard 0 knows every keyspace, unless it has just lost its data.
+        if self.number == 0 {
+            return self.wait_for(NO_KEYSPACE.into(), ctx).await;
+        }
+        self.learn_from(0, ctx).await?;
+        Ok(self.serves(NO_KEYSPACE)?)
+    }
+
     /// Waits while what a request needs is frozen, or this shard has not heard the others.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use crate::{
         },
         session::{caller::Caller, client::Client},
     },
-    service::{Consistency, KeyspaceName},
+    service::KeyspaceName,
 };
 
 /// The commands of this file.
@@ -174,8 +174,9 @@ pub(super) async fn database_of(
     }
     let name = database.to_string();
     let mut known = client.keyspaces(client.consistency()).await?;
-    if known.iter().all(|keyspace| keyspace.name != name) && client.confirms_misses() {
-        known = client.keyspaces(Consistency::Linearizable).await?;
+    let may_lag = client.confirms_misses() || !client.has_local_reads();
+    if may_lag && known.iter().all(|keyspace| keyspace.name != name) {
+        known = client.current_keyspaces().await?;
     }
     if known.iter().any(|keyspace| keyspace.name == name) {
         return Ok((database, name.try_into()?));

@@ -21,7 +21,7 @@ use crate::{
         },
     },
     planted::{self, Bug},
-    service::{Consistency, ValuePart, budget},
+    service::{ValuePart, budget},
     state::{
         Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, Range, Right,
         ScanCursor, Ttl, TxnOperation, ValueType, View, ViewEntry, validate_key,
@@ -331,7 +331,7 @@ fn flushall<'a>(
     async move {
         check_flush(arguments)?;
         // Other keyspaces belong to others: SELECT cannot reach them.
-        let keyspaces = client.keyspaces(Consistency::Linearizable).await?;
+        let keyspaces = client.current_keyspaces().await?;
         let keyspaces = keyspaces.into_iter().map(|keyspace| keyspace.name);
         let numbers = keyspaces.filter(|name| number(name.as_bytes()).is_some());
         let all: Vec<_> =

@@ -450,6 +450,14 @@ impl Client {
         Ok(keyspaces)
     }
 
+    /// The same with all that exist now, even if this shard has missed their creation.
+    pub(crate) async fn current_keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
+        if let Some(shards) = self.node.frontend.shards() {
+            Box::pin(shards.learn_keyspaces(self.ctx())).await?;
+        }
+        self.keyspaces(Consistency::Linearizable).await
+    }
+
     /// Records an administrative command in the audit log and in the node's events.
     pub(crate) fn audit<T>(&self, command: &str, subject: String, done: &Result<T>) {
         let Node { access, cluster, .. } = &*self.node;
