@@ -38,7 +38,7 @@ pub enum Judge {
     Replication,
     /// After a write, no node returns the earlier value.
     FreshReads,
-    /// Two keys that are written together are never read apart, not even by a blocking pop.
+    /// Two keys that are written together are never read apart, and a blocking pop skips no list.
     AtomicReads,
     /// A `local` read finds a key that all members have had for long.
     LocalReads,
@@ -276,14 +276,16 @@ impl Judges {
         tokio::join!(write_meanwhile, read_meanwhile).1
     }
 
-    /// Two lists get their element together, so a pop must take that of the earlier one.
+    /// A pop takes from the first list, although a node that lags may know only the second.
     async fn pop(&self) -> Step {
         let mut writer = Redis::try_at(self.redis_socket(), "1").await?;
         let mut reader = Redis::try_at(self.redis_socket(), "1").await?;
         let [first, second] = [(); 2].map(|()| format!("{{t}}list-{}", random::<u64>()));
-        let push = format!("MULTI\nRPUSH {second} 2\nRPUSH {first} 1\nEXEC");
+        for push in [format!("RPUSH {second} 2"), format!("RPUSH {first} 1")] {
+            (writer.try_ask(&push).await? == "1").then_some(())?;
+        }
         let pop = format!("BLPOP {}{first} {second} 1", "{t}absent ".repeat(random_range(0..20)));
-        let (_, popped) = tokio::join!(writer.try_ask(&push), reader.try_ask(&pop));
+        let popped = reader.try_ask(&pop).await;
         writer.try_ask(&format!("DEL {first} {second}")).await;
         let popped = popped.filter(|popped| popped.starts_with('['))?;
         Some(ensure(popped == format!("[{first} 1]"), format!("{pop} got {popped}")))
@@ -389,6 +391,10 @@ fn write_of_both_keys() -> String {
     let value = random::<u32>().to_string();
     if random() {
         return format!("MSET {{t}}a {value} {{t}}b {value}");
+    }
+    if random_ratio(1, 4) {
+        // A shrunk threshold keeps the reply of INFO out of the leader's batch.
+        return format!("MULTI\nSET {{t}}a {value}\nINFO server\nSET {{t}}b {value}\nEXEC");
     }
     let script = "redis.call('MGET', unpack(KEYS)) \
                   redis.call('SET', KEYS[1], ARGV[1]) redis.call('SET', KEYS[2], ARGV[1])";
