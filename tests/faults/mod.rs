@@ -9,7 +9,7 @@ mod dates;
 mod fault;
 mod hung_disk;
 mod idle_failure;
-mod leases;
+pub mod leases;
 mod lost_pages;
 mod mix;
 mod replicas;

@@ -9,7 +9,7 @@
 //!
 //! All attacks go to loopback, and end with the measurement.
 
-mod honest;
+pub mod honest;
 mod http2;
 
 mod abuse;

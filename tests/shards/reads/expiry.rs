@@ -6,7 +6,10 @@
 use larder::proto::v1::Consistency::{Lease, Linearizable};
 
 use super::probes::{Probe, Read, Reader, ask, databases, expire, fill, reads};
-use crate::harness::{Cluster, Installation, Options, PATIENCE, Redis, converges, timed_out};
+use crate::{
+    faults::leases::counted,
+    harness::{Cluster, Installation, Options, PATIENCE, Redis, converges, timed_out},
+};
 
 /// Runs each probe on overdue keys. The database must be empty, and is so again after an `Ok`.
 async fn judge(reader: &mut Reader, probes: &[Probe]) -> Result<(), String> {
@@ -49,15 +52,11 @@ async fn a_key_that_one_lease_read_has_missed_never_comes_back() {
     let reads = reads(follower).await;
     let mut reader = Reader::connect(follower, 0, Lease).await;
     let probes = reader.probes(&reads).await;
-    let local_reads = async || {
-        let metrics = follower.http("/metrics").await.unwrap().1;
-        let name = "larder_lease_reads_total{outcome=\"local\"} ";
-        metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap()
-    };
-    let before = local_reads().await;
+    let before = counted(follower, "local").await;
     assert_eq!(judge(&mut reader, &probes).await, Ok(()));
+    let after = counted(follower, "local").await;
     reader.assert_all(&probes, false).await;
-    if local_reads().await == before {
+    if after == before {
         timed_out("the follower never had a read lease");
     }
 }

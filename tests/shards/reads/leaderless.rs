@@ -3,10 +3,12 @@
 
 use futures::future::select_ok;
 use larder::proto::v1::Consistency::{self, Lease, Linearizable, Local};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::probes::{Probe, Read, Reader, Way, ask, databases, expire, fill, reads};
-use crate::harness::{Installation, Node, PATIENCE, Redis, converges, eventually};
+use crate::{
+    harness::{Installation, Node, PATIENCE, Redis, converges, eventually},
+    hostile::honest::allow_files,
+};
 
 /// Long enough to kill the voters first. If the machine is too slow for that, they expire the keys.
 const TTL_MS: u64 = 2000;
@@ -43,8 +45,7 @@ async fn needing_a_leader(
     probes: &[Probe],
 ) -> Vec<(Reader, Read)> {
     // Each refusal takes seconds, so they all run at once.
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    allow_files();
     let mut refused = Vec::new();
     for probe in probes {
         refused.push((Reader::connect(node, database, level).await, probe.read.clone()));
