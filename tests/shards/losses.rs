@@ -1,11 +1,15 @@
 //! Shards that stop, lose all volumes, or are recovered from one node.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    io::{BufRead, BufReader},
+    process::Stdio,
+};
 
 use larder::proto::v1 as pb;
 
 use super::{resp::Redis, support::*};
-use crate::harness::{Installation, PATIENCE, converges, eventually, larder, within};
+use crate::harness::{Installation, PATIENCE, converges, eventually, larder, network::Way, within};
 
 /// The keyspace of each shard.
 const NAMES: [&str; 3] = ["on-0", "on-1", "on-2"];
@@ -327,7 +331,7 @@ async fn operators_see_what_is_outdated_while_a_shard_is_down() {
     all.shards[1].kill_all();
     let node = &all.shards[0].nodes[0];
     let said = text(&cli(node, &["keyspace", "list"]).await.stderr);
-    assert!(said.contains("shard 1 is unreachable: its counts are the last known"), "{said}");
+    assert!(said.contains("shard 1 is unreachable: its keyspaces and their counts"), "{said}");
     assert!(!said.contains("nodes of shard"), "{said}");
     let request = pb::MoveKeyspaceRequest { name: "here".into(), shard: 1, cancel: false };
     let refused = all.at(0).call(request).await.unwrap_err();
@@ -350,4 +354,32 @@ async fn a_dump_leaves_out_no_database_of_a_silent_shard_silently() {
     let arguments = ["--timeout", "1s", "dump", "--redis", "--all"];
     let dumped = larder().args(["--endpoints", &all.node(0).endpoint()]).args(arguments).output();
     assert!(dumped.as_ref().is_ok_and(|output| output.status.code() == Some(1)), "{dumped:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dump_leaves_out_no_database_that_its_shard_has_missed() {
+    let all = Installation::prepare(&[1, 1], &[]).with_network(1).started().await;
+    all.create("1", 1).await;
+    all.at(1).call(set("1", "key", "value")).await.unwrap();
+    all.answers_of(0).set(Way::Cut);
+    let create = pb::CreateKeyspaceRequest { name: "5".into(), ..Default::default() };
+    all.at(0).send(within(PATIENCE, create)).await.unwrap();
+    all.at(0).call(set("5", "missed", "value")).await.unwrap();
+    let noted = text(&cli(all.node(1), &["keyspace", "list"]).await.stderr);
+    assert!(noted.contains("new keyspaces may be missing"), "{noted}");
+    let warned = text(&cli(all.node(1), &["dump", "--keyspace", "1"]).await.stderr);
+    assert!(warned.contains("there may be further keyspaces"), "{warned}");
+
+    let arguments = ["--endpoints", &all.node(1).endpoint(), "dump", "--redis", "--all"];
+    let mut dump =
+        larder().args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // Its first note follows the list of keyspaces.
+    let mut notes = BufReader::new(dump.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(notes.next().unwrap().contains("database 1"));
+    all.set_wires(Way::Open);
+    let (notes, dumped) = (String::from_iter(notes), dump.wait_with_output().unwrap());
+    match dumped.status.success() {
+        true => assert!(text(&dumped.stdout).contains("missed"), "{notes}"),
+        false => assert!(notes.contains("the dump may lack databases"), "{notes}"),
+    }
 }

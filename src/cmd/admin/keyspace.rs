@@ -346,7 +346,10 @@ async fn list(client: &Client, printer: Printer) -> Result<(), Failure> {
     let (shards, nodes): (Vec<_>, Vec<_>) =
         answer.unanswered.iter().map(String::as_str).partition(|name| name.starts_with("shard "));
     for shard in shards {
-        printer.note(&format!("{shard} is unreachable: its counts are the last known"));
+        let more = if shard == "shard 0" { "; new keyspaces may be missing" } else { "" };
+        printer.note(&format!(
+            "{shard} is unreachable: its keyspaces and their counts are the last known{more}"
+        ));
     }
     if !nodes.is_empty() {
         printer.note(&format!(

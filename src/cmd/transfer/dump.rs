@@ -14,7 +14,7 @@ use tonic::Code;
 use super::{dump_redis::redis_commands, line};
 use crate::{
     api::redis::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE, database_of_keyspace, libraries_in},
-    client::{AnyValue, Client, Keyspace, ScanOptions},
+    client::{AnyValue, Client, ClientError, Keyspace, Keyspaces, ScanOptions},
     cmd::{
         Failure, InKeyspace, Printer,
         output::{count, no_wildcard},
@@ -85,11 +85,19 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: DumpArgs) -> Re
             Ok(all) => {
                 let others = all.keyspaces.iter().filter(|other| other.name != *name);
                 dump.note_left_out(others, &all.unanswered, advice);
+                if may_lack_keyspaces(&all) {
+                    dump.warn("shard 0 is unreachable, so there may be further keyspaces");
+                }
             }
             Err(error) => dump.warn(&format!("cannot list the other keyspaces: {error}")),
         }
     }
     Ok(())
+}
+
+/// Only shard 0 knows of every creation.
+fn may_lack_keyspaces(all: &Keyspaces) -> bool {
+    all.unanswered.iter().any(|name| name == "shard 0")
 }
 
 /// A dump in progress.
@@ -144,31 +152,49 @@ impl Dump<'_> {
         self.out.write_all(&command).map_err(Failure::stdout)
     }
 
+    /// Writes the keyspace if it is a database, or has the function libraries.
+    async fn keyspace(&mut self, client: &Client, keyspace: &Keyspace) -> Result<(), Failure> {
+        let client = client.keyspace(&keyspace.name);
+        if keyspace.name == FUNCTIONS_KEYSPACE {
+            return self.libraries(&client).await;
+        }
+        let Some(database) = database_of_keyspace(&keyspace.name) else { return Ok(()) };
+        // Its number of keys may be old, or unknown.
+        self.keys(&client, Some(database)).await.map_err(|failure| match failure {
+            Failure::Client(cause) => {
+                let shard = keyspace.shard;
+                let message = format!(
+                    "cannot read database {database} on shard {shard}: {cause}; the dump is \
+                     incomplete"
+                );
+                Failure::Stopped { cause, message }
+            }
+            other => other,
+        })
+    }
+
     /// Writes all that Redis can hold.
     async fn everything(&mut self, client: &Client) -> Result<(), Failure> {
-        let (all, mut others) = (client.keyspaces().await?, Vec::new());
-        for keyspace in all.keyspaces {
-            let client = client.keyspace(&keyspace.name);
-            match database_of_keyspace(&keyspace.name) {
-                // Its number of keys may be old, or unknown.
-                Some(database) => {
-                    self.keys(&client, Some(database)).await.map_err(|failure| match failure {
-                        Failure::Client(cause) => {
-                            let shard = keyspace.shard;
-                            let message = format!(
-                                "cannot read database {database} on shard {shard}: {cause}; the \
-                                 dump is incomplete"
-                            );
-                            Failure::Stopped { cause, message }
-                        }
-                        other => other,
-                    })?;
-                }
-                None if keyspace.name == FUNCTIONS_KEYSPACE => self.libraries(&client).await?,
-                None => others.push(keyspace),
+        let mut all = client.keyspaces().await?;
+        for keyspace in &all.keyspaces {
+            self.keyspace(client, keyspace).await?;
+        }
+        if may_lack_keyspaces(&all) {
+            // Database 0 is on shard 0, so that shard is probably back.
+            let written = BTreeSet::from_iter(all.keyspaces.into_iter().map(|one| one.name));
+            all = client.keyspaces().await?;
+            for keyspace in all.keyspaces.iter().filter(|one| !written.contains(&one.name)) {
+                self.keyspace(client, keyspace).await?;
             }
         }
-        self.note_left_out(others.iter(), &all.unanswered, "Redis has only numbered databases, so");
+        let others = all.keyspaces.iter().filter(|one| {
+            one.name != FUNCTIONS_KEYSPACE && database_of_keyspace(&one.name).is_none()
+        });
+        self.note_left_out(others, &all.unanswered, "Redis has only numbered databases, so");
+        if may_lack_keyspaces(&all) {
+            let why = "shard 0 does not answer, so the dump may lack databases; try again later";
+            return Err(ClientError::Unreachable(why.into()).into());
+        }
         for role in self.args.libraries_of.iter().filter(|role| !self.owners.contains(*role)) {
             self.warn(&format!("the role {role} has no function library; check --libraries-of"));
         }
