@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
 };
 
-/// The limit of each group: the least for which a node promises to stay below it.
+/// The least limit for which a node promises to stay below it.
 pub const LIMIT: u64 = 256 << 20;
 
 /// The version of the control groups.
@@ -47,7 +47,7 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn make(version: Version) -> Result<Self, String> {
+    pub fn make(version: Version, limit: u64) -> Result<Self, String> {
         let mount = version.mount();
         static MADE: AtomicU32 = AtomicU32::new(0);
         let name = format!("larder-test-{}-{}", std::process::id(), MADE.fetch_add(1, Relaxed));
@@ -66,7 +66,7 @@ impl Group {
         }
         fs::create_dir(&path).map_err(|e| format!("{} cannot be made: {e}", path.display()))?;
         let group = Self { version, path };
-        fs::write(group.path.join(version.limit()), LIMIT.to_string())
+        fs::write(group.path.join(version.limit()), limit.to_string())
             .map_err(|e| format!("the limit of {} cannot be set: {e}", group.path.display()))?;
         Ok(group)
     }
@@ -100,5 +100,6 @@ impl Drop for Group {
 
 /// What this machine lacks for the test, or `None`.
 pub fn missing(version: Version) -> Option<String> {
-    Group::make(version).err().map(|why| format!("it needs root, to create a control group: {why}"))
+    let why = Group::make(version, LIMIT).err()?;
+    Some(format!("it needs root, to create a control group: {why}"))
 }

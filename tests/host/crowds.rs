@@ -1,119 +1,141 @@
-//! Crowds of clients on a full node. It must stay below its memory limit, with the queues of its
-//! sockets, and prompt clients must keep their connections.
+//! Crowds of clients on a node with a memory limit. It must stay below that limit, with the queues
+//! of its sockets. Prompt clients must keep their connections, and others must still be served.
 
 mod clients;
+mod ports;
+mod setup;
 
-use std::{fs, net::SocketAddrV4, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fs, net::SocketAddrV4, sync::Arc, time::Duration};
 
+use larder::proto::v1::DESCRIPTORS;
+use prost::Message;
+use prost_types::FileDescriptorSet;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{sync::Barrier, task::JoinSet, time::interval};
 
-use self::clients::{Kind, LARGE_KEYS, Manner, SMALL_KEYS};
+use self::{
+    clients::{Kind, Manner, RefusedRead},
+    ports::Ports,
+    setup::Setup,
+};
 use super::{
-    cgroup::LIMIT,
-    full_memory::{PATIENCE, assert_below_limit, limit, noise, set, usable},
-    harness::{Installation, Node, only},
+    full_memory::assert_below,
+    harness::{Node, only},
 };
 
 /// The time between two samples of the memory, and their number once all clients are idle.
 const SAMPLE: Duration = Duration::from_millis(100);
 const IDLE_SAMPLES: usize = 10;
+/// Slow crowds would take many minutes. They end so many samples after they have connected, which
+/// is longer than the node waits for one message.
+const SLOW_SAMPLES: usize = 150;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Crowd {
     kind: Kind,
     manner: Manner,
     count: usize,
-    /// With more than one, the keyspace is spread.
-    shards: usize,
+    setup: Setup,
 }
 
 impl Crowd {
     pub fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for (kind, most) in Kind::ALL {
-            for manner in [Manner::Prompt, Manner::Stalled] {
-                for count in [1, 16, most].into_iter().filter(|count| *count <= most) {
-                    all.extend([1, 2].map(|shards| Self { kind, manner, count, shards }));
+            for manner in [Manner::Prompt, Manner::Slow, Manner::Stalled] {
+                for count in BTreeSet::from([1, most.min(16), most]) {
+                    // Only the largest crowd is worth the time of all setups.
+                    let setups = if count == most { &Setup::ALL[..] } else { &Setup::ALL[..2] };
+                    all.extend(setups.iter().map(|&setup| Self { kind, manner, count, setup }));
                 }
             }
         }
+        all.retain(|crowd| !crowd.kind.is_idle() || crowd.manner == Manner::Prompt);
         // In a spread keyspace, the present keys of a watch must be in one hash slot.
-        all.retain(|crowd| crowd.kind != Kind::Watch || crowd.shards == 1);
+        all.retain(|crowd| crowd.kind != Kind::Watch || !crowd.setup.is_spread);
         all
     }
 
     pub fn name(self) -> String {
-        let Self { kind, manner, count, shards } = self;
-        format!("crowds::{kind:?}_{manner:?}_{count}_on_{shards}").to_lowercase()
+        let Self { kind, manner, count, setup } = self;
+        format!("crowds::{kind:?}_{manner:?}_{count}_on_{setup}").to_lowercase()
     }
 
     /// Whether CI runs it.
     pub fn is_sampled(self) -> bool {
         use {Kind::*, Manner::*};
         matches!(
-            (self.kind, self.manner, self.count, self.shards),
+            (self.kind, self.manner, self.count, self.setup),
             (
-                RedisMset | Subscriber | GrpcPing | Pipeline | SharedPipelines | Watch,
+                Subscriber | GrpcPing | Pipeline | SharedPipelines | Watch,
                 Prompt,
                 17..,
-                1
-            ) | (SlotWatch, Prompt, 17.., 2)
-                | (RedisBulkLoad, Prompt, 2.., 1)
-                | (RedisHugeMget, Stalled, 1, 1)
-                | (RedisMget, Stalled, 17.., _)
+                Setup::SMALLEST
+            ) | (RedisMset, Prompt, 17.., Setup::SMALLEST | Setup::EMPTY)
+                | (GrpcSet | RedisTransaction, Prompt, 17.., Setup::TLS)
+                | (RedisMset, Slow, 17.., Setup::TLS)
+                | (SlotWatch, Prompt, 17.., Setup::SPREAD)
+                | (RedisBulkLoad, Prompt, 2.., Setup::SMALLEST)
+                | (RedisHugeMget, Stalled, 1, Setup::SMALLEST)
+                | (RedisMget, Stalled, 17.., Setup::SMALLEST | Setup::SPREAD)
         )
+    }
+
+    /// A slow client may lose its connection only if others need its memory.
+    fn must_not_fail(self) -> bool {
+        matches!((self.manner, self.count), (Manner::Prompt, _) | (Manner::Slow, 1))
     }
 
     pub async fn run(self) {
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-        let mut all = Installation::prepare(&vec![1; self.shards], &[]);
-        let _groups = limit(all.nodes_mut());
-        all.start_all().await;
-        if self.shards > 1 {
-            all.spread("default").await;
-        }
-        fill(&all).await;
-
-        let (node, mut clients) = (all.node(0), JoinSet::new());
-        let together = Arc::new(Barrier::new(self.count));
+        let (mut nodes, is_slow) = (self.setup.start().await, self.manner == Manner::Slow);
+        let all = &mut nodes.all;
+        let ports = Arc::new(Ports::of(all.node(0), nodes.keys.as_ref(), is_slow));
+        let (together, mut clients) = (Arc::new(Barrier::new(self.count)), JoinSet::new());
         for number in 0..self.count {
-            let together = Arc::clone(&together);
-            clients.spawn(self.kind.run(self.manner, number, only(node), node.socket(3), together));
+            clients.spawn(self.kind.run(self.manner, number, ports.clone(), together.clone()));
         }
         let (mut samples, mut most, mut idle, mut done) = (interval(SAMPLE), 0, 0, Vec::new());
-        while idle < IDLE_SAMPLES && !all.shards[0].nodes[0].ended() {
+        let mut slow = 0;
+        while idle < IDLE_SAMPLES && slow < SLOW_SAMPLES && !all.shards[0].nodes[0].ended() {
             most = most.max(all.node(0).resident_bytes() + queued_bytes(all.node(0)));
             done.extend(std::iter::from_fn(|| clients.try_join_next()).map(Result::unwrap));
             idle += usize::from(clients.is_empty());
+            slow += usize::from(is_slow && !ports.are_busy());
             samples.reset();
             samples.tick().await;
         }
-        let failures: Vec<_> = done.iter().filter_map(|one| one.as_ref().err()).collect();
-        println!("{} MiB with sockets; {} clients failed", most >> 20, failures.len());
-        assert_below_limit(&self.name(), all.nodes_mut());
-        assert!(most < LIMIT, "the node had {most} bytes with its sockets");
-        assert!(self.manner == Manner::Stalled || failures.is_empty(), "{:#}", failures[0]);
+        let errors = done.iter().filter_map(|one| one.as_ref().err());
+        let (refused, failures): (Vec<_>, Vec<_>) = errors.partition(|one| one.is::<RefusedRead>());
+        println!(
+            "{} MiB with sockets; {} clients failed, {} reads refused",
+            most >> 20,
+            failures.len(),
+            refused.len()
+        );
+        assert_below(self.setup.limit(), &self.name(), all.nodes_mut());
+        assert!(most < self.setup.limit(), "the node had {most} bytes with its sockets");
+        if self.must_not_fail() {
+            assert!(failures.is_empty(), "{:#}", failures[0]);
+            assert!(refused.len() < self.count, "all reads were refused: {}", refused[0]);
+        }
         only(all.node(0)).set("newcomer", "served").await.unwrap();
+        only(all.node(0)).status().await.unwrap();
+        all.node(0).ready().await.unwrap();
         all.nodes_mut().for_each(Node::kill);
     }
 }
 
-/// Writes values of 4 kB until each shard evicts. The keys that clients read come last.
-async fn fill(all: &Installation) {
-    let (client, small, large) = (all.at(0), noise(4000), noise(1_000_000));
-    let count = (all.shards.len() * usable() as usize / small.len()).max(SMALL_KEYS);
-    for part in Vec::from_iter((0..count).rev()).chunks(250) {
-        let sets = part.iter().map(|n| set("", format!("small-{n:05}"), small.clone()));
-        client.batch(sets.collect(), PATIENCE).await.unwrap();
-    }
-    for n in 0..LARGE_KEYS {
-        client
-            .batch(vec![set("", format!("{{{n}}}large"), large.clone())], PATIENCE)
-            .await
-            .unwrap();
-    }
+pub fn every_stream_has_a_crowd() {
+    let files = FileDescriptorSet::decode(DESCRIPTORS).unwrap().file;
+    let methods = files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let streams = methods.filter(|method| method.server_streaming() || method.client_streaming());
+    assert_eq!(
+        BTreeSet::from_iter(streams.map(|method| method.name())),
+        BTreeSet::from_iter(Kind::ALL.iter().filter_map(|(kind, _)| kind.stream())),
+        "add a kind of client for each streaming method"
+    );
 }
 
 /// The bytes in the send and receive queues of the node's client ports: see proc_net(5).

@@ -28,27 +28,28 @@ use super::{
 const MIB: u64 = 1 << 20;
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-pub fn usable() -> u64 {
+fn usable() -> u64 {
     MemoryBudget::of(LIMIT).entries
 }
 
-/// Gives each node the limit. The groups must outlive the nodes.
-pub fn limit<'a>(nodes: impl Iterator<Item = &'a mut Node>) -> Vec<Group> {
+/// Gives each node a memory limit. The groups must outlive the nodes.
+pub fn limit<'a>(bytes: u64, nodes: impl Iterator<Item = &'a mut Node>) -> Vec<Group> {
     let confine = |node: &mut Node| {
-        node.args.extend(["--memory-limit".to_owned(), LIMIT.to_string()]);
-        let group = Group::make(Version::Two).or_else(|_| Group::make(Version::One)).ok()?;
+        node.args.extend(["--memory-limit".to_owned(), bytes.to_string()]);
+        let group =
+            Group::make(Version::Two, bytes).or_else(|_| Group::make(Version::One, bytes)).ok()?;
         node.wrapper = group.wrapper();
         Some(group)
     };
     nodes.filter_map(confine).collect()
 }
 
-pub fn assert_below_limit<'a>(when: &str, nodes: impl Iterator<Item = &'a mut Node>) {
+pub fn assert_below<'a>(limit: u64, when: &str, nodes: impl Iterator<Item = &'a mut Node>) {
     for node in nodes {
         assert!(!node.ended(), "{when}: node {} has ended: {}", node.ordinal, node.output());
         let most = node.most_resident_bytes();
         println!("{when}: node {} had at most {} MiB", node.ordinal, most / MIB);
-        assert!(most < LIMIT, "{when}: node {} had {most} bytes", node.ordinal);
+        assert!(most < limit, "{when}: node {} had {most} bytes", node.ordinal);
     }
 }
 
@@ -111,7 +112,7 @@ impl Writers {
 /// The smallest values take most of the time, because so many of them fill a node.
 pub async fn snapshots_scans_a_backup_and_an_install(smallest_bytes: usize) {
     let mut cluster = Cluster::prepare(&Options::with("--snapshot-log-bytes", "16Mi"));
-    let _groups = limit(cluster.nodes.iter_mut());
+    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
     let leader = cluster.leader().await;
@@ -131,7 +132,7 @@ pub async fn snapshots_scans_a_backup_and_an_install(smallest_bytes: usize) {
         assert!(backup.status.success(), "{}", said(&backup));
         std::fs::remove_file(file).unwrap();
         writers.write(usable() / 2).await;
-        assert_below_limit(&format!("values of {value_bytes} bytes"), cluster.nodes.iter_mut());
+        assert_below(LIMIT, &format!("values of {value_bytes} bytes"), cluster.nodes.iter_mut());
     }
 
     // A full follower misses so much that it needs a snapshot.
@@ -148,14 +149,14 @@ pub async fn snapshots_scans_a_backup_and_an_install(smallest_bytes: usize) {
     .await;
     drop(writers);
     cluster.converged().await;
-    assert_below_limit("an install", cluster.nodes.iter_mut());
+    assert_below(LIMIT, "an install", cluster.nodes.iter_mut());
     assert!(cluster.status(late).await.unwrap().bytes > usable() * 9 / 10);
     cluster.kill_all();
 }
 
 pub async fn a_move() {
     let mut shards = Installation::prepare(&[1, 1], &[]);
-    let _groups = limit(shards.nodes_mut());
+    let _groups = limit(LIMIT, shards.nodes_mut());
     shards.start_all().await;
     let (name, policy, cap_bytes) = ("moving", pb::Policy::AllKeys.into(), usable() / 8 * 7);
     let create = pb::CreateKeyspaceRequest { name: name.into(), shard: 0, policy, cap_bytes };
@@ -165,14 +166,14 @@ pub async fn a_move() {
     writers.write(cap_bytes).await;
     shards.move_to(name, 1).await;
     writers.write(cap_bytes / 4).await;
-    assert_below_limit("a move", shards.nodes_mut());
+    assert_below(LIMIT, "a move", shards.nodes_mut());
     shards.shards.iter_mut().for_each(Cluster::kill_all);
 }
 
 /// Each page of the allocator keeps a few small values, and large ones cannot use the gaps.
 pub async fn large_values_follow_scattered_small_ones() {
     let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
-    let _groups = limit(cluster.nodes.iter_mut());
+    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
     let client = cluster.client(0);
@@ -199,7 +200,7 @@ pub async fn large_values_follow_scattered_small_ones() {
         if gaps < usable() / 4 { Ok(()) } else { Err(format!("{memory:?}")) }
     })
     .await;
-    assert_below_limit("gaps", cluster.nodes.iter_mut());
+    assert_below(LIMIT, "gaps", cluster.nodes.iter_mut());
     // A pass that keeps both copies of the large values exceeds the limit only now and then.
     let (most, mark) = (cluster.nodes[0].most_resident_bytes(), Watermarks::of(LIMIT).resident);
     assert!(most < mark.midpoint(LIMIT), "the node had {most} bytes");
@@ -219,7 +220,7 @@ async fn ask(node: &Node, command: &str) -> String {
 
 pub async fn huge_replies_and_clients_that_never_read() {
     let mut cluster = Cluster::prepare(&Options { nodes: 1, args: Vec::new() });
-    let _groups = limit(cluster.nodes.iter_mut());
+    let _groups = limit(LIMIT, cluster.nodes.iter_mut());
     cluster.start_all();
     cluster.wait_ready().await;
     for part in 0..280_u64 {
@@ -233,7 +234,7 @@ pub async fn huge_replies_and_clients_that_never_read() {
         assert!(reply.contains("ask for less at once"), "{reply}");
     }
     assert_eq!(ask(&cluster.nodes[0], "ZRANGE scores 1 100000").await, "*100000\r\n");
-    assert_below_limit("huge replies", cluster.nodes.iter_mut());
+    assert_below(LIMIT, "huge replies", cluster.nodes.iter_mut());
 
     let (gets, mut clients): (String, _) =
         ((0..600).map(|n| format!("GET 15000-{n}\r\n")).collect(), Vec::new());
@@ -247,6 +248,6 @@ pub async fn huge_replies_and_clients_that_never_read() {
         client.readable().await.unwrap();
     }
     assert_eq!(ask(&cluster.nodes[0], "ZCARD scores").await, ":560000\r\n");
-    assert_below_limit("unread replies", cluster.nodes.iter_mut());
+    assert_below(LIMIT, "unread replies", cluster.nodes.iter_mut());
     cluster.kill_all();
 }

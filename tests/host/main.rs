@@ -97,6 +97,7 @@ fn main() -> ExitCode {
             block_on(power_cut::all_nodes_at_once(5));
         }));
     }
+    trials.push(trial("crowds::every_stream_has_a_crowd", &None, crowds::every_stream_has_a_crowd));
     for crowd in crowds::Crowd::all().into_iter().filter(|crowd| wants_all || crowd.is_sampled()) {
         trials.push(trial(&crowd.name(), &None, move || block_on(crowd.run())));
     }

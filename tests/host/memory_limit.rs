@@ -25,7 +25,7 @@ async fn default_keyspace(client: &Rpc) -> pb::Keyspace {
 
 pub async fn it_fills_evicts_and_survives_snapshots(version: Version) {
     // The group must outlive the node in it.
-    let group = Group::make(version).unwrap();
+    let group = Group::make(version, LIMIT).unwrap();
     let args = ["--snapshot-log-bytes", "16Mi"].map(str::to_owned).to_vec();
     let mut cluster = Cluster::prepare(&Options { nodes: 1, args });
     cluster.nodes[0].wrapper = group.wrapper();

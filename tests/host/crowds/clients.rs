@@ -5,21 +5,25 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, future::try_join_all, stream};
-use larder::{net::redis_request, proto::v1 as pb};
+use larder::{
+    net::{Stream, redis_request},
+    proto::v1::{self as pb, cache_client::CacheClient, cluster_client::ClusterClient},
+};
 use pb::{pipeline_request::Operation, pipeline_response::Result as Outcome};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
     sync::{Barrier, Semaphore},
     time::timeout,
 };
+use tonic::transport::Channel;
 
+use super::ports::Ports;
 use crate::{
     full_memory::{PATIENCE, noise},
-    harness::{Rpc, within},
+    harness::within,
 };
 
 /// The keys with values of 4 kB and of 1 MB that clients read.
@@ -27,14 +31,22 @@ pub const SMALL_KEYS: usize = 15_000;
 pub const LARGE_KEYS: usize = 10;
 
 static LARGE: LazyLock<Bytes> = LazyLock::new(|| noise(1_000_000));
-/// Keeps a crowd within the listen backlog, and within the node's limit on scans.
+/// Keeps a crowd within the node's limits on requests and scans.
 static STARTS: Semaphore = Semaphore::const_new(16);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
     Prompt,
+    /// It sends and reads over a link of 1 Mbit/s.
+    Slow,
     /// It does not read its reply, or does not finish a Redis write.
     Stalled,
+}
+
+impl Manner {
+    fn reads(self) -> bool {
+        self != Self::Stalled
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +54,8 @@ pub enum Kind {
     RedisPing,
     /// 1,000 values of 1 kB.
     RedisMset,
+    /// The same `MSET` between `MULTI` and `EXEC`.
+    RedisTransaction,
     /// Small arguments and then large ones, so that the node underestimates the command.
     RedisUnevenMset,
     /// It sends a pipeline of 15 MB before it reads.
@@ -49,6 +63,10 @@ pub enum Kind {
     /// A reply of 4 MB, and one of 60 MB.
     RedisMget,
     RedisHugeMget,
+    /// A script that returns 4 MB.
+    RedisScript,
+    /// It blocks until it gets a job of 200 kB.
+    RedisWorker,
     GrpcPing,
     GrpcSet,
     /// Writes and reads values of 1 MB.
@@ -61,22 +79,32 @@ pub enum Kind {
     SlotWatch,
     /// A scan of 4 MB.
     Scan,
+    Events,
+    Backup,
     /// It gets two messages of 200 kB.
     Subscriber,
 }
+
+/// A long read has reached its limit of time or memory, and says so.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct RefusedRead(String);
 
 /// Keeps a connection open.
 type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 14] = [
+    pub const ALL: [(Self, usize); 19] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisMset, 128),
         (Self::RedisUnevenMset, 128),
+        (Self::RedisTransaction, 128),
         (Self::RedisMget, 300),
         (Self::RedisHugeMget, 20),
+        (Self::RedisScript, 300),
+        (Self::RedisWorker, 900),
         (Self::GrpcPing, 4000),
         (Self::GrpcSet, 128),
         (Self::Pipeline, 256),
@@ -84,15 +112,33 @@ impl Kind {
         (Self::Watch, 100),
         (Self::SlotWatch, 400),
         (Self::Scan, 48),
+        (Self::Events, 16),
+        (Self::Backup, 1),
         (Self::Subscriber, 900),
     ];
+
+    /// The streaming method that it calls.
+    pub fn stream(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Pipeline | Self::SharedPipelines => "Pipeline",
+            Self::Watch | Self::SlotWatch => "Watch",
+            Self::Scan => "Scan",
+            Self::Events => "Events",
+            Self::Backup => "Backup",
+            _ => return None,
+        })
+    }
+
+    /// Whether it sends and receives so little that its manner makes no difference.
+    pub fn is_idle(self) -> bool {
+        matches!(self, Self::RedisPing | Self::GrpcPing | Self::Events)
+    }
 
     pub async fn run(
         self,
         manner: Manner,
         number: usize,
-        grpc: Rpc,
-        port: String,
+        ports: Arc<Ports>,
         together: Arc<Barrier>,
     ) -> Result<Open> {
         let mset = |sizes: &[usize]| {
@@ -103,7 +149,11 @@ impl Kind {
             )
         };
         let mget = |count| command("MGET", (0..count).map(|n| format!("small-{n:05}").into()));
-        let ask = async |request| redis(&port, request, 1, manner).await;
+        let ask = async |request| redis(&ports, request, 1, manner).await;
+        let cache = async || {
+            let channel = ports.grpc().await?;
+            anyhow::Ok(CacheClient::new(channel).max_decoding_message_size(16 << 20))
+        };
         match self {
             Self::RedisPing => {
                 let _start = STARTS.acquire().await;
@@ -113,32 +163,59 @@ impl Kind {
             Self::RedisUnevenMset => ask(mset(&[vec![1000; 100], vec![500_000; 2]].concat())).await,
             Self::RedisBulkLoad => {
                 let one = command("SET", ["loaded".into(), LARGE.slice(..68)]);
-                redis(&port, one.repeat(150_000), 150_000, manner).await
+                redis(&ports, one.repeat(150_000), 150_000, manner).await
+            }
+            Self::RedisTransaction => {
+                let all = [command("MULTI", []), mset(&[1000; 1000]), command("EXEC", [])];
+                redis(&ports, all.concat(), all.len(), manner).await
             }
             Self::RedisMget => ask(mget(1000)).await,
             Self::RedisHugeMget => ask(mget(SMALL_KEYS)).await,
+            Self::RedisScript => {
+                let script = "return redis.call('MGET', KEYS[1], KEYS[1], KEYS[1], KEYS[1])";
+                ask(command("EVAL", [script.into(), "1".into(), set(number).key])).await
+            }
+            Self::RedisWorker => worker(&ports, number, &together, manner).await,
             Self::GrpcPing => {
                 let _start = STARTS.acquire().await;
-                grpc.cache().get(within(PATIENCE, get("absent".into()))).await?;
-                Ok(Box::new(grpc))
+                let mut cache = cache().await?;
+                cache.get(within(PATIENCE, get("absent".into()))).await?;
+                Ok(Box::new(cache))
             }
             Self::GrpcSet => {
-                grpc.cache().set(within(PATIENCE, set(number))).await?;
-                Ok(Box::new(grpc))
+                let mut cache = cache().await?;
+                cache.set(within(PATIENCE, set(number))).await?;
+                Ok(Box::new(cache))
             }
-            Self::Pipeline => pipeline(&grpc, number, manner).await,
+            Self::Pipeline => pipeline(cache().await?, number, manner).await,
             Self::SharedPipelines => {
-                Ok(Box::new(try_join_all((0..8).map(|n| pipeline(&grpc, n, manner))).await?))
+                let cache = cache().await?;
+                let all = (0..8).map(|n| pipeline(cache.clone(), n, manner));
+                Ok(Box::new(try_join_all(all).await?))
             }
-            Self::Watch => watch(&grpc, "small-00".into(), manner).await,
-            Self::SlotWatch => watch(&grpc, set(number).key, manner).await,
+            Self::Watch => watch(cache().await?, "small-00".into(), manner).await,
+            Self::SlotWatch => watch(cache().await?, set(number).key, manner).await,
             Self::Scan => {
                 let request = pb::ScanRequest { prefix: "small-00".into(), ..Default::default() };
-                let mut chunks = grpc.cache().scan(within(PATIENCE, request)).await?.into_inner();
-                while manner == Manner::Prompt && chunks.message().await?.is_some() {}
+                let mut chunks = cache().await?.scan(within(PATIENCE, request)).await?.into_inner();
+                while manner.reads() && chunks.message().await?.is_some() {}
                 Ok(Box::new(chunks))
             }
-            Self::Subscriber => subscriber(&port, &together, manner).await,
+            Self::Events => {
+                let request = pb::EventsRequest { follow: true, ..Default::default() };
+                let mut cluster = ClusterClient::new(ports.grpc().await?);
+                let mut events = cluster.events(ports.as_admin(request)).await?.into_inner();
+                events.message().await?.context("the events have ended")?;
+                Ok(Box::new(events))
+            }
+            Self::Backup => {
+                let request = ports.as_admin(pb::BackupRequest::default());
+                let mut cluster = ClusterClient::new(ports.grpc().await?);
+                let mut chunks = cluster.backup(request).await?.into_inner();
+                while manner.reads() && chunks.message().await?.is_some() {}
+                Ok(Box::new(chunks))
+            }
+            Self::Subscriber => subscriber(ports, &together, manner).await,
         }
     }
 }
@@ -150,41 +227,67 @@ fn command(name: &'static str, arguments: impl IntoIterator<Item = Bytes>) -> Ve
     request
 }
 
-async fn redis(port: &str, mut request: Vec<u8>, commands: usize, manner: Manner) -> Result<Open> {
-    let mut stream = BufReader::new(TcpStream::connect(port).await?);
+async fn redis(
+    ports: &Ports,
+    mut request: Vec<u8>,
+    commands: usize,
+    manner: Manner,
+) -> Result<Open> {
+    let mut stream = ports.redis().await?;
     let is_write = request.len() > LARGE.len();
     if manner == Manner::Stalled && is_write {
         request.pop();
     }
-    stream.write_all(&request).await?;
-    if manner == Manner::Prompt {
+    send(&mut stream, &request).await?;
+    if manner.reads() {
         read_replies(&mut stream, commands, is_write).await?;
     }
     Ok(Box::new(stream))
 }
 
-async fn subscriber(port: &str, together: &Barrier, manner: Manner) -> Result<Open> {
-    let subscribed = async {
+async fn send(stream: &mut BufReader<Stream>, request: &[u8]) -> Result<()> {
+    stream.write_all(request).await?;
+    Ok(stream.flush().await?)
+}
+
+/// Opens a connection, and sends commands of which the first must succeed.
+async fn begin(ports: &Ports, commands: &[Vec<u8>]) -> Result<BufReader<Stream>> {
+    let mut stream = ports.redis().await?;
+    send(&mut stream, &commands.concat()).await?;
+    read_replies(&mut stream, 1, true).await.map(|()| stream)
+}
+
+/// Each worker also produces one job, once all have connected.
+async fn worker(ports: &Ports, number: usize, together: &Barrier, manner: Manner) -> Result<Open> {
+    let queue = || Bytes::from(format!("queue-{}", number % 10));
+    let stream =
+        begin(ports, &[command("PING", []), command("BLPOP", [queue(), "0".into()])]).await;
+    together.wait().await;
+    let mut stream = stream?;
+    let produce = async {
         let _start = STARTS.acquire().await;
-        let mut stream = BufReader::new(TcpStream::connect(port).await?);
-        stream.write_all(&command("SUBSCRIBE", ["news".into()])).await?;
-        read_replies(&mut stream, 1, true).await.map(|()| stream)
+        begin(ports, &[command("RPUSH", [queue(), LARGE.slice(..200_000)])]).await.map(drop)
     };
-    let stream = subscribed.await;
+    let consume = timeout(PATIENCE, read_replies(&mut stream, manner.reads().into(), true));
+    tokio::try_join!(produce, async { consume.await? })?;
+    Ok(Box::new(stream))
+}
+
+async fn subscriber(ports: Arc<Ports>, together: &Barrier, manner: Manner) -> Result<Open> {
+    let stream = begin(&ports, &[command("SUBSCRIBE", ["news".into()])]).await;
     if together.wait().await.is_leader() {
         let publish = command("PUBLISH", ["news".into(), LARGE.slice(..200_000)]);
-        let port = port.to_owned();
-        tokio::spawn(async move { redis(&port, publish.repeat(2), 2, Manner::Prompt).await });
+        tokio::spawn(async move { redis(&ports, publish.repeat(2), 2, Manner::Prompt).await });
     }
     let mut stream = stream?;
-    if manner == Manner::Prompt {
+    if manner.reads() {
         timeout(PATIENCE, read_replies(&mut stream, 2, true)).await??;
     }
     Ok(Box::new(stream))
 }
 
 async fn read_replies(
-    stream: &mut BufReader<TcpStream>,
+    stream: &mut BufReader<Stream>,
     mut replies: usize,
     must_succeed: bool,
 ) -> Result<()> {
@@ -195,8 +298,12 @@ async fn read_replies(
         match (mark, length.parse::<usize>()) {
             ("*", Ok(count)) => replies += count,
             ("$", Ok(bytes)) => drop(stream.read_exact(&mut vec![0; bytes + 2]).await?),
-            // A long read has a deadline.
-            _ => ensure!(mark != "-" || !must_succeed, "{line}"),
+            ("-", _) => {
+                let is_at_limit = line.starts_with("-TRYAGAIN") || line.contains("ask for less");
+                ensure!(is_at_limit && !must_succeed, "{line}");
+                bail!(RefusedRead(line));
+            }
+            _ => {}
         }
         replies -= 1;
     }
@@ -212,28 +319,28 @@ fn set(number: usize) -> pb::SetRequest {
     pb::SetRequest { key, value: LARGE.clone(), ..Default::default() }
 }
 
-async fn pipeline(grpc: &Rpc, number: usize, manner: Manner) -> Result<Open> {
+async fn pipeline(mut cache: CacheClient<Channel>, number: usize, manner: Manner) -> Result<Open> {
     let operations = [Operation::Set(set(number)), Operation::Get(get(set(number).key))];
-    let count = if manner == Manner::Prompt { 2 } else { 8 };
+    let count = if manner.reads() { 2 } else { 8 };
     let request = move |id: usize| pb::PipelineRequest {
         id: id as u64 + 1,
         operation: Some(operations[id % 2].clone()),
     };
     let requests = stream::iter((0..count).map(request)).chain(stream::pending());
-    let mut responses = grpc.cache().pipeline(requests).await?.into_inner();
-    for _ in (0..count).filter(|_| manner == Manner::Prompt) {
+    let mut responses = cache.pipeline(requests).await?.into_inner();
+    for _ in (0..count).filter(|_| manner.reads()) {
         let outcome = responses.message().await?.context("the pipeline has ended")?.result;
         ensure!(!matches!(outcome, Some(Outcome::Error(_))), "{outcome:?}");
     }
     Ok(Box::new(responses))
 }
 
-async fn watch(grpc: &Rpc, prefix: Bytes, manner: Manner) -> Result<Open> {
+async fn watch(mut cache: CacheClient<Channel>, prefix: Bytes, manner: Manner) -> Result<Open> {
     let _start = STARTS.acquire().await;
     let ranges = vec![pb::WatchRange { prefix, ..Default::default() }];
     let request = pb::WatchRequest { ranges, present: true, ..Default::default() };
-    let mut changes = grpc.cache().watch(request).await?.into_inner();
-    while manner == Manner::Prompt
+    let mut changes = cache.watch(request).await?.into_inner();
+    while manner.reads()
         && changes.message().await?.context("the watch has ended")?.position.is_none()
     {}
     Ok(Box::new(changes))

@@ -1,0 +1,78 @@
+//! How the clients of a crowd connect to their node: with or without TLS, and over which link.
+
+use anyhow::Result;
+use larder::{
+    client::ClientKeys,
+    net::{Connector, DialTls, Stream},
+};
+use tokio::{io::BufReader, sync::Semaphore};
+use tonic::{
+    Request,
+    transport::{Channel, Endpoint},
+};
+
+use crate::harness::{
+    Node,
+    proxy::{Proxy, Way, Wire},
+    with_token,
+};
+
+/// Keeps a crowd within the listen backlog, and its handshakes within their timeout.
+const MOST_CONNECTS: usize = 16;
+
+pub struct Ports {
+    grpc: Connector,
+    redis: Connector,
+    admin_token: Option<String>,
+    connects: Semaphore,
+    _proxies: Vec<Proxy>,
+}
+
+impl Ports {
+    /// With credentials, connections use TLS.
+    pub fn of(node: &Node, keys: Option<&ClientKeys>, is_slow: bool) -> Self {
+        let tls = keys.and_then(|keys| keys.tls().unwrap());
+        let tls = tls.map(|tls| DialTls::new(move || Ok(tls.clone())));
+        let mut proxies = Vec::new();
+        let [grpc, redis] = [0, 3].map(|kind| {
+            let mut address = node.socket(kind);
+            if is_slow {
+                let [there, back] = [1, 2].map(|seed| Wire::new(Way::Slow, seed));
+                let proxy = Proxy::start(&node.address, address, there, back);
+                address = proxy.address.clone();
+                proxies.push(proxy);
+            }
+            Connector::system(&address).with_tls(tls.clone())
+        });
+        let admin_token = keys.and_then(|keys| keys.token().unwrap());
+        Self {
+            grpc,
+            redis,
+            admin_token,
+            connects: Semaphore::new(MOST_CONNECTS),
+            _proxies: proxies,
+        }
+    }
+
+    /// Whether further clients must wait before they connect.
+    pub fn are_busy(&self) -> bool {
+        self.connects.available_permits() == 0
+    }
+
+    pub async fn grpc(&self) -> Result<Channel> {
+        let _turn = self.connects.acquire().await;
+        Ok(Endpoint::from_static("http://larder").connect_with_connector(self.grpc.clone()).await?)
+    }
+
+    pub async fn redis(&self) -> Result<BufReader<Stream>> {
+        let _turn = self.connects.acquire().await;
+        Ok(BufReader::new(self.redis.open().await?))
+    }
+
+    pub fn as_admin<T>(&self, message: T) -> Request<T> {
+        match &self.admin_token {
+            Some(token) => with_token(token, Request::new(message)),
+            None => Request::new(message),
+        }
+    }
+}

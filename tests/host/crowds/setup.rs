@@ -1,0 +1,114 @@
+//! The nodes that a crowd meets.
+
+use std::{fmt, fs};
+
+use larder::{client::ClientKeys, cluster::memory_budget::MemoryBudget, proto::v1 as pb};
+
+use super::clients::{LARGE_KEYS, SMALL_KEYS};
+use crate::{
+    cgroup::Group,
+    full_memory::{PATIENCE, limit, noise, set},
+    harness::{Installation, larder, said, timed, with_token},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Setup {
+    limit_mib: u64,
+    /// Otherwise, it has only the keys that clients read.
+    is_full: bool,
+    has_tls: bool,
+    /// The keyspace is spread over two shards.
+    pub is_spread: bool,
+}
+
+/// Running nodes. They end before their control groups.
+pub struct Nodes {
+    pub all: Installation,
+    pub keys: Option<ClientKeys>,
+    _groups: Vec<Group>,
+}
+
+impl Setup {
+    pub const SMALLEST: Self =
+        Self { limit_mib: 256, is_full: true, has_tls: false, is_spread: false };
+    pub const SPREAD: Self = Self { is_spread: true, ..Self::SMALLEST };
+    pub const TLS: Self = Self { has_tls: true, ..Self::SMALLEST };
+    /// The chart's memory limit.
+    const CHART: Self = Self { limit_mib: 512, ..Self::SMALLEST };
+    pub const EMPTY: Self = Self { is_full: false, ..Self::CHART };
+    /// Any two fields occur here in all their combinations.
+    pub const ALL: [Self; 7] = [
+        Self::SMALLEST,
+        Self::SPREAD,
+        Self::TLS,
+        Self::CHART,
+        Self::EMPTY,
+        Self { has_tls: true, is_spread: true, ..Self::CHART },
+        Self { has_tls: true, is_full: false, ..Self::SPREAD },
+    ];
+
+    pub fn limit(self) -> u64 {
+        self.limit_mib << 20
+    }
+
+    pub async fn start(self) -> Nodes {
+        let mut all = Installation::prepare(&vec![1; self.shards()], &[]);
+        let groups = limit(self.limit(), all.nodes_mut());
+        let keys = self.has_tls.then(|| enable_tls(&mut all));
+        all.start_all().await;
+        if self.is_spread {
+            let name = "default".into();
+            let mut request =
+                timed(pb::SpreadKeyspaceRequest { name, force: true, split_multi: None });
+            if let Some(keys) = &keys {
+                request = with_token(&keys.token().unwrap().unwrap(), request);
+            }
+            all.at(0).send(request).await.unwrap();
+            all.balanced("default").await;
+        }
+        self.fill(&all).await;
+        Nodes { all, keys, _groups: groups }
+    }
+
+    fn shards(self) -> usize {
+        1 + usize::from(self.is_spread)
+    }
+
+    /// Writes values of 4 kB until each full node evicts. The keys that clients read come last.
+    async fn fill(self, all: &Installation) {
+        let (client, small, large) = (all.at(0), noise(4000), noise(1_000_000));
+        let bytes = if self.is_full { MemoryBudget::of(self.limit()).entries as usize } else { 0 };
+        let count = (self.shards() * bytes / small.len()).max(SMALL_KEYS);
+        for part in Vec::from_iter((0..count).rev()).chunks(250) {
+            let sets = part.iter().map(|n| set("", format!("small-{n:05}"), small.clone()));
+            client.batch(sets.collect(), PATIENCE).await.unwrap();
+        }
+        for n in 0..LARGE_KEYS {
+            let one = set("", format!("{{{n}}}large"), large.clone());
+            client.batch(vec![one], PATIENCE).await.unwrap();
+        }
+    }
+}
+
+impl fmt::Display for Setup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fill = if self.is_full { "full" } else { "empty" };
+        let keyspace = if self.is_spread { "spread" } else { "single" };
+        let transport = if self.has_tls { "tls" } else { "plain" };
+        write!(f, "{fill}_{}mi_{keyspace}_{transport}", self.limit_mib)
+    }
+}
+
+/// Only administrators need a token, and the test itself may connect without TLS.
+fn enable_tls(all: &mut Installation) -> ClientKeys {
+    let [keys, roles] = ["keys", "access.toml"].map(|name| all.shards[0].home().join(name));
+    let made = larder().arg("init-keys").arg(&keys).output().unwrap();
+    assert!(made.status.success(), "{}", said(&made));
+    fs::write(&roles, "[roles.anonymous]\nwrite = ['*']\n").unwrap();
+    for node in all.nodes_mut() {
+        node.args.push(format!("--keys-dir={}", keys.display()));
+        node.args.push(format!("--access-file={}", roles.display()));
+        node.args.push("--plaintext=clients".into());
+    }
+    ClientKeys::open(&keys, ClientKeys::DEFAULT_NAME).unwrap()
+}
