@@ -5,7 +5,8 @@
 //! advance. If the writer is faster than that thread, it gets an empty file.
 //!
 //! One spare is kept even on a nearly full disk. It holds the entries of elections and membership
-//! changes that must still be written. Without a spare, the log refuses writes.
+//! changes that must still be written. Without a spare, the log refuses writes as on a full
+//! disk. But if the disk is broken, it goes on until its own write fails, which ends the node.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -17,11 +18,13 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex};
+use rustix::io::Errno;
 use tokio::time::Instant;
 
 use super::segment::HEADER_BYTES;
 use crate::store::{
     disk_work::DiskWork,
+    error::StoreError,
     files::{self, SyncTarget, Syncer},
     steady::SteadyFile,
     throttle::Throttle,
@@ -86,8 +89,8 @@ struct State {
     ready: Vec<SegmentFile>,
     /// The number in the next file's name.
     next_name: u64,
-    /// The last attempt to create a file failed.
-    failed: bool,
+    /// Why the last attempt to create a file failed.
+    failure: Option<io::Error>,
     /// The disk is nearly full, so one spare is enough.
     cramped: bool,
     stopped: bool,
@@ -123,10 +126,10 @@ impl Spares {
         self.changed.notify_all();
     }
 
-    /// Whether the log has a file for more entries once the current segment is full.
+    /// False if the log lacks the room for more entries once the current segment is full.
     pub(super) fn ok(&self) -> bool {
         let state = self.state.lock();
-        !(state.failed && state.ready.is_empty())
+        !state.ready.is_empty() || state.failure.as_ref().is_none_or(is_broken)
     }
 
     /// Sets whether to keep only one spare because the disk is nearly full.
@@ -165,13 +168,14 @@ impl Spares {
                 match filled {
                     Ok(file) => {
                         state.ready.push(file);
-                        state.failed = false;
+                        state.failure = None;
                     }
                     Err(error) => {
-                        if !std::mem::replace(&mut state.failed, true) {
+                        if state.failure.is_none() {
                             tracing::warn!(%error,
                                 "cannot create a file for the next segment of the log");
                         }
+                        state.failure = Some(error);
                         self.changed.wait_for(&mut state, RETRY);
                     }
                 }
@@ -230,6 +234,34 @@ impl Spares {
             Err(error) => {
                 let _ = fs::remove_file(&file.path);
                 Err(error)
+            }
+        }
+    }
+}
+
+/// Whether the error is one of a broken disk, which free space would not repair.
+fn is_broken(error: &io::Error) -> bool {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(StoreError::Io { source, .. }) => is_broken(source),
+        _ => matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::ROFS)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::SystemClock;
+
+    #[test]
+    fn a_broken_disk_is_not_a_full_one() {
+        let dir = Path::new("unused");
+        let spares = Spares::new(dir, 4096, 1, DiskWork::new(Arc::new(SystemClock::new())));
+        let kinds = [(Errno::IO, true), (Errno::ROFS, true), (Errno::NOSPC, false)];
+        for (errno, is_ok) in kinds {
+            let of_directory = StoreError::io("sync the directory", dir)(errno.into());
+            for error in [errno.into(), of_directory.into()] {
+                spares.state.lock().failure = Some(error);
+                assert_eq!(spares.ok(), is_ok, "{errno}");
             }
         }
     }
