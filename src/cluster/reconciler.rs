@@ -533,6 +533,17 @@ fn resolve(request: &MembershipRequest, input: &PlanInput, node: &Node) -> Resol
                     .into(),
             )
         }
+        // The voter would stay for ever, and count towards the quorum.
+        MembershipRequest::Join { newcomer: Newcomer { raft_id, name, incarnation }, .. }
+            if is_read_replica(*incarnation)
+                && !input.members.contains_key(raft_id)
+                && member_in(input, name).is_some_and(|(id, _)| plan::is_voter(input, id)) =>
+        {
+            refused(format!(
+                "a voter has the name {name}, and a read replica replaces no voter; choose another \
+                 name, or stop that voter and run `larder member retire {name}`"
+            ))
+        }
         MembershipRequest::Join { newcomer, memory_limit_bytes } => {
             let has_joined = input.members.contains_key(&newcomer.raft_id);
             match settings::check_memory_limit(node, *memory_limit_bytes) {

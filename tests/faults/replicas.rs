@@ -80,6 +80,34 @@ async fn a_read_replica_is_unready_while_its_reads_time_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_voter_returns_as_a_read_replica_only_once_it_is_retired() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 5, args: Vec::new() });
+    cluster.start_all();
+    let client = cluster.client(0);
+    let has = async |count, voters| {
+        let members = client.call(pb::MembersRequest {}).await?.members;
+        let found = (members.len(), members.iter().filter(|member| member.voter).count());
+        (found == (count, voters)).then_some(()).ok_or(format!("{members:?}"))
+    };
+    converges("five voters", PATIENCE, async || has(5, 5).await).await;
+    let node = &mut cluster.nodes[4];
+    node.kill();
+    node.wipe();
+    node.args.push(FLAG.into());
+    node.start();
+    converges("the refusal", PATIENCE, async || {
+        let output = node.output();
+        assert!(!output.contains("joined as a learner"), "{output}");
+        output.contains("run `larder member retire 4`").then_some(()).ok_or(output)
+    })
+    .await;
+    let retire = pb::RetireMemberRequest { name: "4".into() };
+    converges("the retirement", PATIENCE, async || Ok(client.call(retire.clone()).await?)).await;
+    node.wait_ready(PATIENCE).await;
+    converges("three voters", PATIENCE, async || has(5, 3).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_read_replica_never_votes_and_recovers_a_lost_region() {
     let (mut cluster, _network, _machine) = start(&[]).await;
     let replica = only(&cluster.nodes[REPLICA]);

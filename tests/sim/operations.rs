@@ -12,8 +12,8 @@ use super::{
     rig::{Rig, random_cap},
 };
 use crate::{
-    harness::{Installation, Rpc, within},
-    shards::support::{A_WHILE, endure},
+    harness::{Installation, PATIENCE, Rpc, converges, within},
+    shards::support::{A_WHILE, endure, ensure, pace},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,13 +109,14 @@ impl Operation {
     }
 }
 
-/// Asks a node to leave, and removes it even if that fails.
-async fn leave(rig: &mut Rig, shard: usize, node: usize) {
-    let left = rig.all.shards[shard].client(node).call(pb::LeaveRequest {}).await;
-    report(format!("Leave of node {node} of shard {shard}: {:?}", left.map(drop)));
+/// Asks a node to leave, and wipes it even if that fails. Returns whether it has left.
+async fn leave(rig: &mut Rig, shard: usize, node: usize) -> bool {
+    let left = rig.all.shards[shard].client(node).call(pb::LeaveRequest {}).await.map(drop);
+    report(format!("Leave of node {node} of shard {shard}: {left:?}"));
     rig.terminated.insert((shard, node));
     rig.kill(shard, node);
     rig.all.shards[shard].nodes[node].wipe();
+    left.is_ok()
 }
 
 /// The shard must have at least five nodes. A quorum of five voters survives the loss of two.
@@ -132,11 +133,34 @@ async fn scale_voters(rig: &mut Rig, shard: usize) {
     if rig.allow_loss(shard, changed[0]) {
         report(format!("ScaleVoters of shard {shard} to {}", voters.len()));
         for node in changed {
-            leave(rig, shard, node).await;
+            if !leave(rig, shard, node).await {
+                rig.unretired.insert((shard, node));
+            }
         }
+        // A node that votes again replaces its old incarnation.
+        rig.unretired.retain(|(of, node)| *of != shard || !voters.contains(node));
         rig.voters[shard] = voters;
         rig.configure();
     }
+}
+
+/// Does what `larder member retire` does, until no voter has this node's name. Only then the node
+/// can join as a read replica.
+pub async fn retire_voter(client: Rpc, node: usize) {
+    let (name, mut ticks) = (node.to_string(), pace(10));
+    converges(&format!("the retirement of voter {node}"), PATIENCE, async || {
+        ticks.tick().await;
+        // A node that has just started may not know the members.
+        ensure(client.status().await?.ready, "the node is not ready")?;
+        let members = client.call(pb::MembersRequest::default()).await?.members;
+        let mut voters = members.into_iter().filter(|one| one.voter).filter_map(|one| one.node);
+        if voters.any(|voter| voter.name == name) {
+            client.call(pb::RetireMemberRequest { name: name.clone() }).await?;
+            report(format!("voter {node} is retired"));
+        }
+        Ok(())
+    })
+    .await;
 }
 
 /// Asks the leader to hand over, to any voter or to one that is not the `victim` of a fault.

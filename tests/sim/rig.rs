@@ -13,6 +13,7 @@ use tokio::{
 use super::{
     burst,
     judges::{FULL, PAGE},
+    operations::retire_voter,
     plan::Plan,
     recovery::Recovery,
     report, roles,
@@ -46,6 +47,8 @@ pub struct Rig {
     pub paused: BTreeSet<(usize, usize)>,
     /// The nodes that were told to stop in this round.
     pub terminated: BTreeSet<(usize, usize)>,
+    /// The voters that were scaled away in this round, but could not leave.
+    pub unretired: BTreeSet<(usize, usize)>,
     /// The shards that have lost the data of a voter in this round.
     degraded: BTreeSet<usize>,
     /// Whether the shards may have got a max memory in this round.
@@ -88,6 +91,7 @@ impl Rig {
             requests: JoinSet::new(),
             paused: BTreeSet::new(),
             terminated: BTreeSet::new(),
+            unretired: BTreeSet::new(),
             degraded: BTreeSet::new(),
             is_limited: false,
             recovery: None,
@@ -209,6 +213,9 @@ impl Rig {
             // The nodes that have just started meet both clusters.
             endure(Duration::from_millis(random_range(0..4000))).await;
             recovery.finish(self);
+        }
+        for (shard, node) in std::mem::take(&mut self.unretired) {
+            retire_voter(self.all.shards[shard].client(self.voters[shard][0]), node).await;
         }
         self.await_roles().await;
         self.assert_all_serve().await;
