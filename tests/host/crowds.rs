@@ -74,6 +74,7 @@ impl Crowd {
             ) | (RedisMset, Prompt, 17.., Setup::SMALLEST | Setup::EMPTY)
                 | (GrpcSet | RedisTransaction, Prompt, 17.., Setup::TLS)
                 | (RedisMset, Slow, 17.., Setup::TLS)
+                | (RedisWorker, Stalled, 17.., Setup::TLS)
                 | (SlotWatch, Prompt, 17.., Setup::SPREAD)
                 | (RedisBulkLoad, Prompt, 2.., Setup::SMALLEST)
                 | (RedisHugeMget, Stalled, 1, Setup::SMALLEST)

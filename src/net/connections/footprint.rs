@@ -3,13 +3,20 @@
 //! cgroup v2 charges the queues of sockets to the process. So they are bounded here, and a full one
 //! counts as memory in use.
 
-use std::{io, task::Poll};
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use socket2::SockRef;
-use tokio::net::TcpStream;
+use tokio::{io::AsyncWrite, net::TcpStream};
 
-use super::{Connection, Connections, Shortage};
-use crate::memory::{self, SocketCharge};
+use super::{Connection, Connections, Shortage, stalls::PROGRESS_BYTES};
+use crate::{
+    memory::{self, SocketCharge},
+    net::{Stream, socket},
+};
 
 /// All client connections may take this part of the memory limit, and more while memory is free.
 const GUARANTEED_PART: u64 = 6;
@@ -94,11 +101,29 @@ impl Connections {
 impl Connection {
     /// Records the result of a write to the socket.
     pub fn record_write(&self, written: &Poll<io::Result<usize>>) {
-        let is_full = written.is_pending();
-        *self.backlog.lock() = is_full.then(|| SocketCharge::new(BACKLOG_BYTES)).flatten();
+        self.record_backlog(written.is_pending());
         if let Poll::Ready(Ok(bytes)) = written {
             self.record_transfer(*bytes);
         }
+    }
+
+    /// Flushes the connection's stream, and records the result. TLS has a buffer, so it accepts
+    /// writes while the send queue is full, and only the flush waits.
+    pub fn poll_flush(&self, stream: &mut Stream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.has_tls() {
+            return Pin::new(stream).poll_flush(cx);
+        }
+        // A full socket becomes writable once it has sent half of `UNSENT_BYTES`.
+        if self.has_backlog() && socket(stream).poll_write_ready(cx).is_ready() {
+            self.record_transfer(PROGRESS_BYTES);
+        }
+        let flushed = Pin::new(stream).poll_flush(cx);
+        self.record_backlog(flushed.is_pending());
+        flushed
+    }
+
+    fn record_backlog(&self, is_full: bool) {
+        *self.backlog.lock() = is_full.then(|| SocketCharge::new(BACKLOG_BYTES)).flatten();
     }
 
     /// Whether the send queue is full, and counts as memory in use.

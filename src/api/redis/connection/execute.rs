@@ -172,7 +172,7 @@ impl Handler<'_> {
         &mut self,
         work: &mut WorkBudget,
     ) -> Result<Result<(), Error>, End> {
-        self.wire.send_all_but(1).await?;
+        self.wire.send_all_but(0).await?;
         Ok(self.client.wait_for_turn(work, self.wire.presence()).await)
     }
 

@@ -333,7 +333,7 @@ impl<'a> Wire<'a> {
     }
 
     /// Sends the replies until fewer than `most` bytes are pending, or the client waits until the
-    /// node reads.
+    /// node reads. What TLS has buffered counts as sent, unless `most` is 0.
     pub(crate) async fn send_all_but(&mut self, most: usize) -> Result<(), End> {
         if self.output.is_empty() {
             // Nothing else would tell that the client has gone.
@@ -488,7 +488,7 @@ impl<'a> Wire<'a> {
             self.is_stuck = false;
             self.node.metrics.redis.written_bytes.inc_by(written as u64);
         }
-        ready!(Pin::new(&mut *self.stream).poll_flush(cx))?;
+        ready!(self.connection.poll_flush(self.stream, cx))?;
         self.output.flushed();
         (self.budget, self.unread, self.received) = (None, None, 0);
         self.loan.take_if(|_| self.ahead.is_empty());
