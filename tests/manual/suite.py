@@ -164,7 +164,7 @@ VALUES = {
     r"\[(--[a-z-]+ \w+|NAME)\]": r"\1",
     r"--expect-voters N": "--expect-voters 3",
     r"--expect-shards N": "--expect-shards 2",
-    r"(member \w+|transfer-leader) NAME": r"\1 2 --shard 0",
+    r"(member \w+|transfer-leader) (NAME|\{name\})": r"\1 2 --shard 0",
     r"--tls-name NAME": "--tls-name cache",
     r"keyspace create \{name\}": "keyspace create another",
     r"\$?\{name\}|NAME": "jobs",
