@@ -105,6 +105,7 @@ impl Fault {
                 machine.set_clock(pick(&[-3600, 3600]));
                 endure(Duration::from_millis(random_range(0..2000))).await;
                 machine.set_clock(0);
+                rig.stepped.insert((shard, node));
             }
         }
     }
@@ -119,6 +120,7 @@ impl Fault {
             Self::Pause => nodes[node].runs(),
             Self::HangSyncs => rig.machines[shard][node].has_syncs(Syncs::Work),
             Self::Wipe => rig.allow_loss(shard, node),
+            Self::PowerCut | Self::Blackout => rig.has_reliable_clocks(shard),
             _ => true,
         }
     }

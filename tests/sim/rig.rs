@@ -49,6 +49,8 @@ pub struct Rig {
     pub terminated: BTreeSet<(usize, usize)>,
     /// The voters that were scaled away in this round, but could not leave.
     pub unretired: BTreeSet<(usize, usize)>,
+    /// The nodes whose wall clocks were set in this round. Their clock records may be outdated.
+    pub stepped: BTreeSet<(usize, usize)>,
     /// The shards that have lost the data of a voter in this round.
     degraded: BTreeSet<usize>,
     /// Whether the shards may have got a max memory in this round.
@@ -92,6 +94,7 @@ impl Rig {
             paused: BTreeSet::new(),
             terminated: BTreeSet::new(),
             unretired: BTreeSet::new(),
+            stepped: BTreeSet::new(),
             degraded: BTreeSet::new(),
             is_limited: false,
             recovery: None,
@@ -171,6 +174,13 @@ impl Rig {
             && (!voters.contains(&node) || voters.len() > 1 && self.degraded.insert(shard))
     }
 
+    /// Whether a majority of the shard's voters could tell their downtime after a reboot.
+    pub fn has_reliable_clocks(&self, shard: usize) -> bool {
+        let voters = &self.voters[shard];
+        let stepped = voters.iter().filter(|&&node| self.stepped.contains(&(shard, node)));
+        stepped.count() * 2 < voters.len()
+    }
+
     /// Kills a node. Panics if it has ended without a reason.
     pub fn kill(&mut self, shard: usize, ordinal: usize) {
         let node = &mut self.all.shards[shard].nodes[ordinal];
@@ -228,6 +238,7 @@ impl Rig {
             .await;
         }
         self.degraded.clear();
+        self.stepped.clear();
         self.assert_no_early_purge();
     }
 
