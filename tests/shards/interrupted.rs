@@ -148,6 +148,24 @@ async fn the_next_leader_of_the_source_finishes_the_move() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_move_ends_after_its_max_memory_was_lowered_below_the_copy() {
+    for restarts in [false, true] {
+        let mut all = half_copied(&[1, 1], &[]).await;
+        let (policy, cap_bytes) = (pb::Policy::AllKeys.into(), Some(1 << 20));
+        let lower = pb::SetKeyspaceRequest { name: "1".into(), cap_bytes, policy, evict: true };
+        all.at(0).send(within(PATIENCE, lower)).await.unwrap();
+        if restarts {
+            all.shards[0].nodes[0].kill();
+        }
+        all.set_wires(Way::Open);
+        all.start_all().await;
+        all.settled("1", 1).await;
+        let moved = keyspace(&all.at(1), "1").await;
+        assert!((1..=1 << 20).contains(&moved.bytes), "{moved:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_that_is_dropped_during_its_move_leaves_no_copy() {
     let all = half_copied(&[1, 1], &[]).await;
     let drop = pb::DropKeyspaceRequest { name: "1".into() };

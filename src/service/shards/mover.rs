@@ -212,15 +212,26 @@ impl Shards {
         throttle: &mut Throttle,
     ) -> Result<()> {
         self.check_target_disks(node, moved, target)?;
-        let (Moved { keyspace, partition }, run) = (moved, rand::random());
-        let copied = self.run_copy(node, (moved, run), target, throttle).await;
-        if partition.is_some() && matches!(copied, Err(Error::Rejected(Rejection::NoRoom { .. }))) {
-            // The copy takes memory from the clients of the target. The next run drops it, too.
-            drop(
-                self.step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP).await,
-            );
+        let copied = self.run_copy(node, (moved, rand::random()), target, throttle).await;
+        if let Err(Error::Rejected(
+            Rejection::NoRoom { .. }
+            | Rejection::CapBelowUsage { .. }
+            | Rejection::CapsTooLarge { .. },
+        )) = copied
+        {
+            // The copy takes memory from the clients of the target. It may also be what does not
+            // fit, if the keyspace's max memory was lowered since it began.
+            drop(self.drop_copy(moved, target).await);
         }
         copied
+    }
+
+    /// Has the target drop its copy, which an earlier leader may have made.
+    async fn drop_copy(&self, Moved { keyspace, partition }: Moved, target: u32) -> Result<()> {
+        let Some(run) = self.ask(target, false, STEP).await?.copy_run(keyspace, partition) else {
+            return Ok(());
+        };
+        self.step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP).await.map(drop)
     }
 
     async fn run_copy(
