@@ -130,11 +130,12 @@ async fn a_read_replica_never_votes_and_recovers_a_lost_region() {
 
     // Two voters and a learner would be three voters again.
     cluster.nodes[2].kill();
-    eventually("the removal of a voter", PATIENCE, async || {
+    let notes = eventually("the removal of a voter", PATIENCE, async || {
         let retired = cli(&cluster.nodes[0], &["member", "retire", "2"]).await;
-        retired.status.success().then_some(()).ok_or_else(|| said(&retired))
+        retired.status.success().then(|| said(&retired)).ok_or_else(|| said(&retired))
     })
     .await;
+    assert!(notes.contains("survives no failure"), "{notes}");
     cluster.converged().await;
     let members = replica.call(pb::MembersRequest {}).await.unwrap().members;
     assert_eq!(members.iter().filter(|member| member.voter).count(), 1, "{members:?}");

@@ -72,7 +72,14 @@ pub(crate) async fn run(
         MemberVerb::Retire { name } => {
             let client = shard_choice::one(client, args.shard).await?;
             changed(client.retire_member(&name).await)?;
-            done(printer, "retired", &name, "has left the cluster")
+            done(printer, "retired", &name, "has left the cluster")?;
+            if !printer.is_json() && has_one_voter(&client, &name).await {
+                printer.note(
+                    "fewer than three nodes can vote now, so only one does, and the cluster \
+                     survives no failure; add a node",
+                );
+            }
+            Ok(())
         }
         MemberVerb::Promote { name } => {
             let client = shard_choice::one(client, args.shard).await?;
@@ -80,6 +87,12 @@ pub(crate) async fn run(
             done(printer, "promoted", &name, "is now a voter")
         }
     }
+}
+
+/// Whether too few members remain for three voters. Two would tolerate no more failures than one.
+async fn has_one_voter(client: &Client, retired: &str) -> bool {
+    let may_vote = |member: &&Member| !member.read_replica && member.node.name != retired;
+    client.members().await.is_ok_and(|all| all.members.iter().filter(may_vote).count() < 3)
 }
 
 /// Checks the result of a change. For an unknown outcome, suggests listing the members, because
