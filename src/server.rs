@@ -246,7 +246,7 @@ fn check_kind(config: &ServeConfig, identity: &store::Identity, seeds: &[String]
         )),
         (MemberKind::ReadReplica, true) if seeds.contains(name) => refuse(format!(
             "node {name} is a seed, which a read replica cannot be; give it another name, or name \
-             the voters with --seeds"
+             one voter or three with --seeds"
         )),
         (MemberKind::RecoveredReplica, true) => {
             tracing::warn!("this read replica was recovered and votes now; remove --read-replica");
@@ -302,10 +302,12 @@ fn open_data(
     if let Binding::Superseded { cluster } = identity.identity().binding {
         return Err(storage(store::StoreError::Superseded { dir: dir.to_owned(), cluster }));
     }
+    // A node that belongs to a cluster does not need the seeds.
+    let is_bound = matches!(identity.identity().binding, Binding::Bound { .. });
     let seeds = match config.seeds() {
+        Ok(seeds) if is_bound && is_replica && seeds.contains(&config.name) => Vec::new(),
         Ok(seeds) => seeds,
-        // A node that belongs to a cluster does not need them.
-        Err(error) if matches!(identity.identity().binding, Binding::Bound { .. }) => {
+        Err(error) if is_bound => {
             tracing::warn!(
                 %error,
                 "cannot determine the seeds; starting without them, because this node belongs to a \

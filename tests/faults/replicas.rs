@@ -190,6 +190,20 @@ async fn a_read_replica_never_votes_and_recovers_a_lost_region() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_read_replica_that_has_joined_ignores_the_seeds() {
+    let mut cluster = Cluster::prepare(&Options::default());
+    cluster.nodes[2].args.push(FLAG.into());
+    cluster.nodes.iter_mut().for_each(|node| node.args.push("--seeds=0".into()));
+    cluster.start_all();
+    let node = &mut cluster.nodes[2];
+    node.wait_ready(PATIENCE).await;
+    node.kill();
+    node.args.pop();
+    node.start();
+    node.wait_ready(PATIENCE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refused_start_leaves_a_new_data_directory_usable() {
     let mut cluster = Cluster::prepare(&Options::default());
     cluster.nodes[2].args.push(FLAG.into());
