@@ -143,6 +143,7 @@ impl Lifecycle {
             background.spawn(keep_declared(node.clone(), frontend, self.config.keyspaces.clone()));
         }
         background.spawn(maintenance::compact_log(node.clone()));
+        background.spawn(maintenance::evict_old_entries(node.clone()));
         background.spawn(crate::service::defragment(node.clone()));
         background.spawn(crate::service::trim_history(node.clone()));
         background.spawn(maintenance::advance_clock(node.clone()));

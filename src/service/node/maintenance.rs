@@ -19,6 +19,10 @@ const LOW_DISK_TICK: Duration = Duration::from_secs(1);
 /// A snapshot is due at the end of a move, because the state has become smaller than its log. It
 /// waits so long, until the clients are served and the keyspace is freed.
 const SETTLING: Duration = Duration::from_secs(2);
+/// Applied entries stay in memory for one or two of these rounds.
+const TAIL_ROUND: Duration = Duration::from_secs(10);
+/// Fewer bytes of them are not worth reading from the disk.
+const LEAST_TAIL_BYTES: u64 = 1 << 20;
 /// How often members with an unknown client address are asked.
 const LEARN_ROUND: Duration = Duration::from_millis(500);
 
@@ -32,6 +36,23 @@ pub async fn compact_log(node: Arc<Node>) {
         rounds.tick().await;
         load_boot_records(&node);
         compact(&node, &mut compaction).await;
+    }
+}
+
+/// Frees log entries that were applied some time ago. A leader keeps those that a member lacks, so
+/// that replication does not depend on its disk. Runs until the task is aborted.
+pub async fn evict_old_entries(node: Arc<Node>) {
+    let mut evicted = 0;
+    loop {
+        let applied = node.state().read().last_applied().map_or(0, |position| position.index);
+        tokio::time::sleep(TAIL_ROUND).await;
+        let followers = node.members().into_iter().filter(|one| node.is_leader() && !one.leader);
+        let below = followers.map(|one| one.matched_index.unwrap_or(0)).fold(applied, u64::min);
+        let log = node.log();
+        if log.bytes_since(evicted).saturating_sub(log.bytes_since(below)) >= LEAST_TAIL_BYTES {
+            log.evict_below(below);
+            evicted = below;
+        }
     }
 }
 

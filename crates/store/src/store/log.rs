@@ -373,6 +373,11 @@ impl Log {
         self.inner.shared.memory.lock().bytes_since(index)
     }
 
+    /// Frees the memory of the written entries below `index`. Reads of them then use the disk.
+    pub fn evict_below(&self, index: u64) {
+        self.inner.shared.memory.lock().evict_below(index);
+    }
+
     /// The size of the log's files in bytes, including spare files.
     pub fn disk_bytes(&self) -> u64 {
         self.inner.shared.segments.bytes() + self.inner.shared.spares.bytes()

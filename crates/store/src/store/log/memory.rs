@@ -139,6 +139,15 @@ impl Memory {
         }
     }
 
+    /// Frees the written entries below `index`.
+    pub(super) fn evict_below(&mut self, index: u64) {
+        while self.tail.front().is_some_and(|r| r.index < index.min(self.written)) {
+            self.pop_front();
+        }
+        self.tail.shrink_to(2 * self.tail.len());
+        self.assert_bounds();
+    }
+
     fn pop_front(&mut self) {
         if let Some(record) = self.tail.pop_front() {
             self.tail_bytes -= cost(&record);
@@ -310,6 +319,11 @@ mod tests {
         assert_eq!(memory.tail_from(), 50);
         memory.written(epoch, 100);
         assert_eq!(memory.tail_from(), 90);
+        memory.append(&records(100..105, 1)).unwrap();
+        for (below, from) in [(95, 95), (200, 100)] {
+            memory.evict_below(below);
+            assert_eq!(memory.tail_from(), from);
+        }
         memory.check_invariants();
     }
 
