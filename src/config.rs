@@ -44,7 +44,7 @@ mod shards;
 mod suggest;
 mod units;
 
-pub use machine::{Machine, hostname};
+pub use machine::{Machine, cgroup, hostname};
 pub use settings::{Given, MIN_HISTORY_BYTES, Settings};
 pub use units::{ByteSize, TimeSpan};
 

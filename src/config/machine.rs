@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::MIN_MEMORY_LIMIT_BYTES;
+use crate::memory::Cgroup;
 
 /// Values from the machine for settings that are not given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct Machine {
 impl Machine {
     /// Reads the values of the current machine.
     pub fn this() -> Self {
-        Self { hostname: hostname(), memory_limit_bytes: memory_limit_bytes(Path::new("/")) }
+        Self { hostname: hostname(), memory_limit_bytes: cgroup().map(|group| group.limit) }
     }
 }
 
@@ -28,22 +29,26 @@ pub fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The memory limit of this process's control group (cgroup v1 or v2) in bytes: the lowest of its
-/// own and those above it. `memory.high` counts too: above it, the kernel slows the process down
-/// until it hardly runs.
+/// The control group (v1 or v2) with the lowest memory limit: that of this process, or one above
+/// it. `memory.high` counts too: above it, the kernel slows the process down until it hardly runs.
 ///
 /// `None` without a limit, or if the limit is not below the machine's memory: cgroup v1 writes "no
 /// limit" as a very large number.
-fn memory_limit_bytes(root: &Path) -> Option<u64> {
+pub fn cgroup() -> Option<Cgroup> {
+    cgroup_below(Path::new("/"))
+}
+
+fn cgroup_below(root: &Path) -> Option<Cgroup> {
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    let limit = groups.lines().filter_map(|line| lowest_limit(root, line)).min()?;
+    let groups = groups.lines().filter_map(|line| lowest_limit(root, line));
+    let group = groups.min_by_key(|group| group.limit)?;
     let physical =
         fs::read_to_string(root.join("proc/meminfo")).ok().and_then(|text| total_bytes(&text));
-    Some(limit).filter(|limit| physical.is_none_or(|physical| *limit < physical))
+    Some(group).filter(|group| physical.is_none_or(|physical| group.limit < physical))
 }
 
 /// The lowest limit for one line of `/proc/self/cgroup`: `hierarchy:controllers:path`.
-fn lowest_limit(root: &Path, line: &str) -> Option<u64> {
+fn lowest_limit(root: &Path, line: &str) -> Option<Cgroup> {
     let mut parts = line.splitn(3, ':');
     let (_, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
     let (is_v2, mount) = if controllers.is_empty() {
@@ -60,9 +65,10 @@ fn lowest_limit(root: &Path, line: &str) -> Option<u64> {
     loop {
         let place = root.join(mount).join(&group);
         let found = if is_v2 { limits_v2(&place) } else { limits_v1(&place) };
-        limits.extend(found.into_iter().flatten());
+        limits.extend(found.into_iter().flatten().min().map(|limit| Cgroup { limit, path: place }));
         if !group.pop() {
-            return limits.into_iter().min();
+            // Of groups with the same limit, the outer one has more in it.
+            return limits.into_iter().rev().min_by_key(|group| group.limit);
         }
     }
 }
@@ -106,7 +112,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        memory_limit_bytes(root.path())
+        cgroup_below(root.path()).map(|group| group.limit)
     }
 
     #[test]

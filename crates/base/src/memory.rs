@@ -15,6 +15,7 @@
 //!
 //! Nothing here has an effect before [`set_limit`]. Several nodes in one process have no limit.
 
+mod cgroup;
 mod meter;
 
 use std::{
@@ -32,7 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::meter::Meter;
-pub use self::meter::Usage;
+pub use self::{cgroup::Cgroup, meter::Usage};
 
 const MIB: u64 = 1 << 20;
 /// What a hold may retain in any case.
@@ -111,9 +112,9 @@ struct Process {
 
 static PROCESS: OnceLock<Process> = OnceLock::new();
 
-/// Sets the memory limit of this process, once.
-pub fn set_limit(limit: u64) {
-    let (marks, meter) = (Watermarks::of(limit), Meter::new());
+/// Sets the memory limit of this process, once. The limit of its control group applies too.
+pub fn set_limit(limit: u64, group: Option<Cgroup>) {
+    let (marks, meter) = (Watermarks::of(limit), Meter::within(limit, group));
     let (holds, waited_us) = Default::default();
     PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us });
 }

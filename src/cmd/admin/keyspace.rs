@@ -404,7 +404,7 @@ fn memory_table(limits: &Limits) -> String {
             "watch_history" => "the latest changes, with the values before them",
             "sessions" => "outcomes of exactly-once writes",
             "locks" => "locks and fill leases",
-            "buffers" => "log, connections, requests, and what snapshots and scans retain",
+            "buffers" => "log, clients, snapshots, scans, and others in the cgroup",
             "gaps" => "free space between allocations",
             "program" => "code and the allocator's tables",
             "resident" => "all of the above, on the node that answered",

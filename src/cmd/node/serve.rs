@@ -2,7 +2,7 @@
 
 use crate::{
     cmd::{Failure, Global, node},
-    config::{Given, Machine, ServeConfig, Settings},
+    config::{Given, Machine, ServeConfig, Settings, cgroup},
     error::Error,
     observe::tracing,
 };
@@ -42,7 +42,9 @@ pub async fn run(given: &Given, global: &Global) -> Result<(), Failure> {
     settings.keys_dir = global.keys_dir.clone().or(settings.keys_dir);
     settings.tls_name = global.tls_name.clone().or(settings.tls_name);
     let config = ServeConfig::new(settings, &Machine::this())?;
-    config.memory_limit_bytes.into_iter().for_each(crate::memory::set_limit);
+    if let Some(limit) = config.memory_limit_bytes {
+        crate::memory::set_limit(limit, cgroup());
+    }
     node::run(config).await
 }
 

@@ -11,15 +11,20 @@ use parking_lot::Mutex;
 use tikv_jemalloc_ctl::{epoch, stats};
 use tokio::time::Instant;
 
+use super::cgroup::{Cgroup, Foreign};
+
 /// For how long a reading is used again. That of the kernel takes some microseconds, and that of
 /// the allocator some tens.
 const KERNEL_AGE: Duration = Duration::from_millis(1);
 const HEAP_AGE: Duration = Duration::from_millis(4);
+/// The same for the control group. The kernel adds up its figures over all CPUs.
+const GROUP_AGE: Duration = Duration::from_millis(200);
 
 /// The memory of a process, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// All that is in RAM, with the full queues of sockets. The other figures are parts of it.
+    /// All that is in RAM, with the queues of sockets, and with what else the control group cannot
+    /// reclaim. The other figures are parts of it.
     pub resident: u64,
     /// The code, and the allocator's tables.
     pub program: u64,
@@ -48,26 +53,28 @@ impl<T: Copy> Recent<T> {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Meter {
     /// `None` on a system without it.
     statm: Option<File>,
     /// The resident bytes, and those of them that belong to files.
     kernel: Recent<Option<[u64; 2]>>,
     heap: Recent<Usage>,
+    /// The control group, and the limit of this process.
+    group: Option<(Cgroup, u64)>,
+    foreign: Recent<Foreign>,
     /// Memory in the kernel, which the cgroup counts too.
     pub(super) socket_bytes: AtomicU64,
 }
 
 impl Meter {
     pub(super) fn new() -> Self {
-        let statm = File::open("/proc/self/statm").ok();
-        Self {
-            statm,
-            kernel: Recent::default(),
-            heap: Recent::default(),
-            socket_bytes: AtomicU64::new(0),
-        }
+        Self { statm: File::open("/proc/self/statm").ok(), ..Self::default() }
+    }
+
+    /// The meter of a process with a limit.
+    pub(super) fn within(limit: u64, group: Option<Cgroup>) -> Self {
+        Self { group: group.map(|group| (group, limit)), ..Self::new() }
     }
 
     pub(super) fn resident(&self) -> u64 {
@@ -88,7 +95,10 @@ impl Meter {
             let mut numbers = str::from_utf8(&text[..length]).ok()?.split(' ').skip(1);
             let pages: [u64; 2] = [numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?];
             let [resident, code] = pages.map(|pages| pages * rustix::param::page_size() as u64);
-            Some([resident + self.socket_bytes.load(Relaxed), code])
+            let foreign = self.group.as_ref().map_or_else(Foreign::default, |(group, limit)| {
+                self.foreign.get(GROUP_AGE, || group.foreign(*limit, resident.saturating_sub(code)))
+            });
+            Some([resident + foreign.bytes(self.socket_bytes.load(Relaxed)), code])
         })
     }
 
