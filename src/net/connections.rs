@@ -3,21 +3,24 @@
 //! # Purpose
 //! A client may connect and say nothing, or ask and never read the answers. Neither is an error:
 //! a pool keeps idle connections, and a person reads a scan page by page. So there is no time
-//! limit. But when another client needs the place, the client that was inactive for the longest
-//! loses its connection. [`stalls`] and [`footprint`] decide the same for memory.
+//! limit, until another client or the node needs what it holds:
 //!
-//! # Invariants
-//! - A connection that is closing still counts, so a flood of new ones exceeds the limit by an
-//!   eighth at most.
-//! - An address that holds fewer connections than another one loses none to a newcomer.
+//! | module | what it decides |
+//! |---|---|
+//! | [`places`] | who stays on a port that is at its limit |
+//! | [`budget`] | who may borrow free memory |
+//! | [`stalls`] | who gives way to a client that waits for memory |
+//! | [`pressure`] | who gives way when the node nears its memory limit |
 
+mod budget;
 mod files;
 mod footprint;
 mod isolation;
+mod places;
+mod pressure;
 mod stalls;
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
     sync::{
@@ -29,27 +32,29 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use self::stalls::Looks;
+use self::{
+    budget::Budget,
+    places::{Chosen, Place},
+    stalls::Looks,
+};
 pub use self::{
+    budget::Loan,
     files::FileShare,
     footprint::Footprint,
-    stalls::{ClientsTurn, HeldRequest, Shortage},
+    stalls::{ClientsTurn, HeldReply, HeldRequest, Shortage},
 };
 use super::log_rate::LogRate;
-use crate::memory::SocketCharge;
+use crate::memory::{Level, SocketCharge};
 
 /// A connection ends after this many wrong tokens.
 const MAX_WRONG_TOKENS: usize = 10;
 /// The time between two looks at all connections.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
-/// How long a new connection may be silent before it counts as an idle one.
-const NEW: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(100);
 
-/// Ports whose clients share the node's memory. When it runs out, the least active client of all of
-/// them loses its connection.
+/// Ports whose clients share the node's memory.
 #[derive(Debug, Clone, Default)]
 pub struct PortGroup(Arc<GroupState>);
 
@@ -63,13 +68,16 @@ struct GroupState {
     /// The coarse clock of [`isolation`].
     intervals: AtomicU64,
     files: OnceLock<FileShare>,
+    budget: Budget,
+    /// Sent at each measurement of the memory.
+    level: watch::Sender<Level>,
 }
 
 /// The open connections of one port.
 pub(super) struct Connections {
     limit: usize,
-    /// The memory of each connection; 0 if the port is not for clients.
-    idle_bytes: usize,
+    /// `None` if the port is not for clients.
+    footprint: Option<Footprint>,
     open: Mutex<Open>,
     group: Arc<GroupState>,
     /// The number of all [`Connection::turns`].
@@ -85,17 +93,11 @@ struct Open {
     next: u64,
     connections: HashMap<u64, Arc<Connection>>,
     clients: HashMap<IpAddr, Arc<Client>>,
+    /// Those without a place. Some may have got one, or have ended.
+    surplus: Vec<Arc<Connection>>,
     /// Those that end next for new ones, and those that are cut off next.
     next_to_end: Chosen,
     next_to_cut: Chosen,
-}
-
-/// Connections that give way. A look at all connections takes long, so it chooses several.
-#[derive(Default)]
-struct Chosen {
-    /// The next one is the last. With each, its last activity.
-    connections: Vec<(u64, Arc<Connection>)>,
-    at: Option<Instant>,
 }
 
 /// All connections from one address.
@@ -125,12 +127,12 @@ pub struct Connection {
     is_logged: AtomicBool,
     /// Cancelled when it must end at once.
     cut: CancellationToken,
-    /// Cancelled when it has reached its maximum age.
-    aged: CancellationToken,
+    /// Cancelled when it has reached its maximum age. Few connections need it.
+    aged: OnceLock<CancellationToken>,
     /// Calls with a stream.
     streams: AtomicUsize,
     opened: Instant,
-    has_spoken: AtomicBool,
+    place: Place,
     wrong_tokens: AtomicUsize,
     /// Requests in progress.
     requests: AtomicUsize,
@@ -142,6 +144,12 @@ pub struct Connection {
     /// The bytes that its socket has moved.
     transferred: AtomicUsize,
     held_requests: AtomicUsize,
+    held_replies: AtomicUsize,
+    /// Its turns that are for the rest of a request.
+    unfinished: AtomicUsize,
+    /// The bytes of its loans.
+    borrowed: AtomicUsize,
+    keeps_loan: AtomicBool,
     needs: isolation::Needs,
     /// Set while its send queue is full.
     backlog: Mutex<Option<SocketCharge>>,
@@ -156,29 +164,24 @@ impl GroupState {
     fn ports(&self) -> Vec<Arc<Connections>> {
         self.ports.lock().iter().filter_map(Weak::upgrade).collect()
     }
-}
 
-impl Open {
-    /// Asks the least active connection to end, because the port is at this limit.
-    fn end_one(&mut self, limit: usize) {
-        let all = || {
-            let open = self.connections.values().filter(|one| !one.is_ending());
-            let (new, others): (Vec<_>, Vec<_>) = open.partition(|one| one.is_new());
-            // A few may take their time to speak, or a new client would always go first.
-            let may_stay = new.len() <= limit / 4 && !others.is_empty();
-            if may_stay { others } else { new }
-        };
-        if let Some(one) = self.next_to_end.next(1 + limit / 64, |one| !one.is_ending(), all) {
-            one.end("the port is at its limit of connections, and this one is the least active");
+    /// The chosen connections of all ports, unless they are cut off already.
+    fn connections(&self, choose: impl Fn(&Connection) -> bool) -> Vec<Arc<Connection>> {
+        let mut chosen = Vec::new();
+        for port in self.ports() {
+            let open = port.lock();
+            let all = open.connections.values();
+            chosen.extend(all.filter(|one| choose(one) && !one.cut.is_cancelled()).cloned());
         }
+        chosen
     }
 }
 
 impl Connections {
-    pub(super) fn new(limit: usize, idle_bytes: usize, group: &PortGroup) -> Arc<Self> {
+    pub(super) fn new(limit: usize, footprint: Option<Footprint>, group: &PortGroup) -> Arc<Self> {
         let port = Arc::new(Self {
             limit,
-            idle_bytes,
+            footprint,
             open: Mutex::default(),
             group: Arc::clone(&group.0),
             turns: AtomicUsize::new(0),
@@ -195,29 +198,10 @@ impl Connections {
         self.closing.cancel();
     }
 
-    /// Adds a connection. At the limit, another one is asked to end. If too many of those that were
-    /// asked are still there, one of them is cut off.
+    /// Adds a connection.
     pub(super) fn open(self: &Arc<Self>, address: SocketAddr) -> Arc<Connection> {
-        let (is_crowded, limit) = (self.is_crowded(), self.present_limit());
-        let mut guard = self.lock();
-        let open = &mut *guard;
-        let (count, at_once) = (open.connections.len(), 1 + self.limit / 64);
-        let staying = count.saturating_sub(self.ending.load(Relaxed));
-        let lacks_files = count >= limit + limit / 8;
-        let limit = if is_crowded { staying.min(limit) } else { limit };
-        if staying >= limit {
-            open.end_one(limit);
-        }
-        if count >= limit + limit / 8 {
-            let may_go = |one: &Connection| {
-                one.is_ending() && !one.cut.is_cancelled() && (lacks_files || !one.is_sent_away())
-            };
-            let all = || open.connections.values().filter(|one| may_go(one)).collect();
-            if let Some(connection) = open.next_to_cut.next(at_once, may_go, all) {
-                connection
-                    .cut_off("the port is at its limit of connections, and this one does not end");
-            }
-        }
+        let room = self.room();
+        let mut open = self.lock();
         let id = open.next;
         open.next += 1;
         let client = Arc::clone(open.clients.entry(address.ip()).or_default());
@@ -235,10 +219,10 @@ impl Connections {
             is_link: AtomicBool::new(false),
             is_logged: AtomicBool::new(false),
             cut: CancellationToken::new(),
-            aged: CancellationToken::new(),
+            aged: OnceLock::new(),
             streams: AtomicUsize::new(0),
             opened: Instant::now(),
-            has_spoken: AtomicBool::new(false),
+            place: Place::default(),
             wrong_tokens: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             turns: Mutex::default(),
@@ -246,52 +230,20 @@ impl Connections {
             last_progress: AtomicU64::new(0),
             transferred: AtomicUsize::new(0),
             held_requests: AtomicUsize::new(0),
+            held_replies: AtomicUsize::new(0),
+            unfinished: AtomicUsize::new(0),
+            borrowed: AtomicUsize::new(0),
+            keeps_loan: AtomicBool::new(false),
             needs: isolation::Needs::default(),
             backlog: Mutex::default(),
         });
+        self.place(&mut open, &connection, room);
         open.connections.insert(id, Arc::clone(&connection));
         connection
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
         self.open.lock()
-    }
-}
-
-impl Chosen {
-    /// The next connection that gives way: of the address with the most connections, one without
-    /// requests if there is any, and then the least active. If none of those chosen before `may_go`
-    /// any more, chooses `count` of `all`.
-    fn next<'a>(
-        &mut self,
-        count: usize,
-        may_go: impl Fn(&Connection) -> bool,
-        all: impl FnOnce() -> Vec<&'a Arc<Connection>>,
-    ) -> Option<Arc<Connection>> {
-        if self.at.is_some_and(|at| at.elapsed() >= PAUSE) {
-            self.connections.clear();
-        }
-        while let Some((activity, connection)) = self.connections.pop() {
-            if connection.last_activity() == activity && may_go(&connection) {
-                return Some(connection);
-            }
-        }
-        // The keys change all the time, so each is read once.
-        let with_key = |connection: &'a Arc<Connection>| {
-            let of_client = connection.client.connections.load(Relaxed);
-            let is_busy = connection.requests.load(Relaxed) > 0;
-            ((Reverse(of_client), is_busy, connection.last_activity()), connection)
-        };
-        let mut all: Vec<_> = all().into_iter().map(with_key).collect();
-        if all.len() > count {
-            all.select_nth_unstable_by_key(count, |(key, _)| *key);
-            all.truncate(count);
-        }
-        all.sort_unstable_by_key(|(key, _)| Reverse(*key));
-        let chosen = all.into_iter().map(|((.., activity), one)| (activity, Arc::clone(one)));
-        self.connections.extend(chosen);
-        self.at = Some(Instant::now());
-        self.connections.pop().map(|(_, connection)| connection)
     }
 }
 
@@ -305,7 +257,13 @@ impl Connection {
     /// The only connection of a port, from this address, for tests.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn alone_from(address: [u8; 4]) -> Arc<Self> {
-        Connections::new(1, 0, &PortGroup::default()).open(SocketAddr::from((address, 1000)))
+        Self::alone_in(&PortGroup::default(), address)
+    }
+
+    /// The same on a port of this group.
+    #[cfg(any(test, fuzzing))]
+    pub(crate) fn alone_in(group: &PortGroup, address: [u8; 4]) -> Arc<Self> {
+        Connections::new(1, None, group).open(SocketAddr::from((address, 1000)))
     }
 
     /// The client's end of the connection.
@@ -378,6 +336,7 @@ impl Connection {
     /// clients, and may always have unread answers. So it is not cut off as long as it reads.
     pub fn mark_as_link(&self) {
         self.is_link.store(true, Relaxed);
+        self.admit_link();
     }
 
     pub(super) fn is_link(&self) -> bool {
@@ -388,14 +347,14 @@ impl Connection {
     pub(super) fn mark_as_aged(&self) -> bool {
         let ages = !self.is_link();
         if ages {
-            self.aged.cancel();
+            self.aged.get_or_init(CancellationToken::new).cancel();
         }
         ages
     }
 
     /// Returns once the connection accepts no new requests because of its age.
     pub async fn aged(&self) {
-        self.aged.cancelled().await;
+        self.aged.get_or_init(CancellationToken::new).cancelled().await;
     }
 
     /// Closes the connection if the node runs out of memory, and never returns. For a connection
@@ -435,13 +394,13 @@ impl Connection {
     pub fn request(self: &Arc<Self>) -> InProgress {
         self.record_activity();
         self.requests.fetch_add(1, Relaxed);
-        self.has_spoken.store(true, Relaxed);
+        self.record_use();
         InProgress(Arc::clone(self))
     }
 
     /// Returns when the connection must end.
-    pub(super) async fn ended(&self) {
-        self.ending.cancelled().await;
+    pub fn ended(&self) -> impl Future<Output = ()> {
+        self.ending.cancelled()
     }
 
     /// Returns when the connection must end without a word.
@@ -479,11 +438,6 @@ impl Connection {
         self.last_activity.store(self.port.group.next(), Relaxed);
     }
 
-    /// Whether it may still be about to send its first request.
-    fn is_new(&self) -> bool {
-        !self.has_spoken.load(Relaxed) && self.opened.elapsed() < NEW
-    }
-
     fn last_activity(&self) -> u64 {
         self.last_activity.load(Relaxed)
     }
@@ -501,6 +455,7 @@ impl InProgress {
 
 impl Drop for InProgress {
     fn drop(&mut self) {
+        self.0.record_use();
         self.0.requests.fetch_sub(1, Relaxed);
     }
 }
@@ -538,10 +493,10 @@ impl AsRef<[u8]> for Unread {
 
 #[cfg(test)]
 mod tests {
-    use super::{stalls::*, *};
+    use super::{places::NEW, stalls::*, *};
 
     fn port(limit: usize) -> Arc<Connections> {
-        Connections::new(limit, 0, &PortGroup::default())
+        Connections::new(limit, None, &PortGroup::default())
     }
 
     fn from(last: u8) -> SocketAddr {
@@ -591,7 +546,7 @@ mod tests {
     fn ports_share_the_files_beyond_their_reserves() {
         let group = PortGroup::default();
         group.share_files(FileShare { total: 100, reserved: 20 });
-        let staying = [(); 2].map(|()| Connections::new(90, 0, &group)).each_ref().map(|port| {
+        let staying = [(); 2].map(|()| Connections::new(90, None, &group)).each_ref().map(|port| {
             let all: Vec<_> = (0..90).map(|_| port.open(from(1))).collect();
             all.iter().filter(|one| !one.is_ending()).count()
         });
@@ -647,7 +602,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_close_only_stalled_holders_of_their_memory_on_any_port() {
         let group = PortGroup::default();
-        let [one, other] = [(); 2].map(|()| Connections::new(9, 0, &group));
+        let [one, other] = [(); 2].map(|()| Connections::new(9, None, &group));
         let [stalled, paused, running] = [1; 3].map(|last| one.open(from(last)));
         let waiting = other.open(from(2));
         let _turns = [stalled.wait(), paused.wait()];
@@ -656,6 +611,15 @@ mod tests {
         assert_eq!(cut([&stalled]), [false], "it has another address");
         look(1, Shortage::Requests(None), &waiting).await;
         assert_eq!(cut([&stalled, &paused, &running]), [true, false, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replies_close_the_holder_of_their_memory_first() {
+        let port = port(9);
+        let [earlier, holder, waiting] = [1, 2, 3].map(|last| port.open(from(last)));
+        let (_turns, _held) = ([earlier.wait(), holder.wait()], holder.hold_reply());
+        look(STALL_LOOKS + 1, Shortage::Replies, &waiting).await;
+        assert_eq!(cut([&earlier, &holder]), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -67,15 +67,19 @@ impl<H: Handler<RequestBody>> Protocol for ClientHttp2<H> {
     type Error = h2::Error;
     type Connection<'a> = OneTask<Session<'a, H>>;
 
-    const FOOTPRINT: Option<Footprint> =
-        Some(Footprint { idle_bytes: 32 * 1024, has_flow_control: true });
+    /// After GOAWAY, a client connects again without an error.
+    const FOOTPRINT: Option<Footprint> = Some(Footprint {
+        idle_bytes: 32 * 1024,
+        has_flow_control: true,
+        replaceable_after: Duration::ZERO,
+    });
 
     fn connection<'a>(
         &self,
         stream: &'a mut Stream,
         connection: &Arc<Connection>,
     ) -> Self::Connection<'a> {
-        let socket = CoalescingWriter::new(Socket { stream, connection: Arc::clone(connection) });
+        let socket = CoalescingWriter::new(Socket::new(stream, Arc::clone(connection)));
         let mut ticks = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         OneTask::new(Session {

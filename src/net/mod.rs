@@ -27,8 +27,8 @@ pub use larder_client::net::{
 };
 
 pub use connections::{
-    AddressPlace, ClientsTurn, Connection, FileShare, Footprint, HeldRequest, InProgress,
-    PortGroup, Shortage, StreamPlace,
+    AddressPlace, ClientsTurn, Connection, FileShare, Footprint, HeldReply, HeldRequest,
+    InProgress, Loan, PortGroup, Shortage, StreamPlace,
 };
 pub use http::{Handler, Http1, Http2, Protocol, http2_builder};
 pub use http2::{ClientHttp2, RequestBody};

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     Stream,
-    connections::{Connection, Connections, PAUSE, PortGroup},
+    connections::{Connection, Connections, PortGroup},
     http::Protocol,
     linger,
     tls::{self, PortTls},
@@ -40,15 +40,12 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// The pause after a failed accept, which usually means that the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Fewer connections are not worth a look at the memory.
-const MANY_CONNECTIONS: usize = 32;
-
 /// The rules of a port.
 #[derive(Clone)]
 pub struct Options {
     /// TLS; `None` for plain text only.
     pub tls: Option<PortTls>,
-    /// The most open connections. At the limit, a new one replaces one that is still.
+    /// The most open connections.
     pub connections: usize,
     /// How long a shutdown waits for requests in flight and for clients to read the answers.
     pub drain: Duration,
@@ -64,28 +61,22 @@ pub async fn serve<P: Protocol>(
     protocol: P,
     shutdown: impl Future<Output = ()>,
 ) {
-    let idle_bytes = P::FOOTPRINT.map_or(0, |footprint| footprint.bytes(options.tls.is_some()));
-    let sheds = idle_bytes > 0 && crate::memory::watermarks().is_some();
-    let mut looks = time::interval(PAUSE);
-    looks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
-    let port = Connections::new(options.connections, idle_bytes, &options.group);
+    let footprint = P::FOOTPRINT.map(|footprint| footprint.with_tls(options.tls.is_some()));
+    let port = Connections::new(options.connections, footprint, &options.group);
+    let options = Arc::new(options);
     let protocol = Arc::new(protocol);
     let mut tasks = JoinSet::new();
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            _ = looks.tick(), if sheds && tasks.len() >= MANY_CONNECTIONS => {
-                port.shed();
-                continue;
-            }
             Some(_) = tasks.join_next() => continue,
             () = &mut shutdown => break,
         };
         match accepted {
             Ok((stream, address)) => {
                 let connection = port.open(address);
-                let (protocol, options) = (Arc::clone(&protocol), options.clone());
+                let (protocol, options) = (Arc::clone(&protocol), Arc::clone(&options));
                 tasks.spawn(async move {
                     tokio::select! {
                         () = serve_connection(stream, &*protocol, &connection, &options) => {}
@@ -216,12 +207,12 @@ async fn speak(
     connection: &Arc<Connection>,
     options: &Options,
 ) -> Instant {
-    let refused = OptionFuture::from(options.tls.as_ref().map(|tls| tls.refused(stream)));
+    let refused = options.tls.as_ref().map(|tls| tls.refused(stream));
     let mut http = pin!(protocol.connection(stream, connection));
     // The connections of one moment must not all return together.
     let age = protocol.max_age().map(|age| time::sleep(age.mul_f64(rand::random_range(0.9..1.1))));
-    let (mut refused, mut age) =
-        (pin!(refused), pin!(OptionFuture::from(age.map(FutureExt::fuse))));
+    let age = age.map(|age| Box::pin(age).fuse());
+    let (mut refused, mut age) = (OptionFuture::from(refused), OptionFuture::from(age));
     let mut ended = loop {
         tokio::select! {
             ended = &mut http => break Some(ended),

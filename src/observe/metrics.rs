@@ -152,10 +152,12 @@ pub enum Limit {
     ClaimBytes,
     /// Streams and waiting calls of one connection.
     ConnectionStreams,
+    /// Connections of a port, or their memory.
+    Connections,
 }
 
 impl Limit {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::InFlightRequests,
         Self::InFlightBytes,
         Self::ClientBytes,
@@ -171,6 +173,7 @@ impl Limit {
         Self::Keyspaces,
         Self::ClaimBytes,
         Self::ConnectionStreams,
+        Self::Connections,
     ];
 
     /// The value of the label `limit`.
@@ -191,6 +194,7 @@ impl Limit {
             Self::Keyspaces => "keyspaces",
             Self::ClaimBytes => "claims_bytes",
             Self::ConnectionStreams => "streams_per_connection",
+            Self::Connections => "connections",
         }
     }
 }

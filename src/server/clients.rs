@@ -47,6 +47,7 @@ pub(super) fn serve(
     let group = admission.ports.clone();
     group.share_files(share);
     let view = cluster.clone();
+    let pressure = group.clone().follow_memory();
     let isolation = group.clone().disconnect_while(move || view.is_cut_off());
     let of_redis = api::redis::Deps {
         cache: cache.clone(),
@@ -68,6 +69,7 @@ pub(super) fn serve(
         tokio::select! {
             (served, _) = join(grpc, OptionFuture::from(redis)) => served,
             never = isolation => match never {},
+            never = pressure => match never {},
         }
     }
 }

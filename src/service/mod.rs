@@ -53,7 +53,7 @@ pub use auth::audit::{Refusal, record_command};
 pub use auth::guard::Guard;
 pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
 pub use limits::admission::{
-    Admission, BACKUPS, EVENT_STREAMS, Limits, MAX_OPERATIONS, Permit, RequestPermit,
+    Admission, BACKUPS, EVENT_STREAMS, Kept, Limits, MAX_OPERATIONS, Permit, RequestPermit,
 };
 pub use limits::collection::Collection;
 pub use limits::heartbeat::Heartbeat;

@@ -51,6 +51,9 @@ impl Crowd {
             }
         }
         all.retain(|crowd| !crowd.kind.is_idle() || crowd.manner == Manner::Prompt);
+        all.retain(|crowd| {
+            crowd.kind != Kind::RedisOpenTransaction || crowd.manner == Manner::Stalled
+        });
         // In a spread keyspace, the present keys of a watch must be in one hash slot.
         all.retain(|crowd| crowd.kind != Kind::Watch || !crowd.setup.is_spread);
         all
@@ -79,12 +82,25 @@ impl Crowd {
                 | (RedisBulkLoad, Prompt, 2.., Setup::SMALLEST)
                 | (RedisHugeMget, Stalled, 1, Setup::SMALLEST)
                 | (RedisMget, Stalled, 17.., Setup::SMALLEST | Setup::SPREAD)
+                | (RedisOpenTransaction | Pipeline, Stalled, 17.., Setup::EMPTY)
+                | (RedisSet, Prompt | Stalled, 17.., Setup::SMALLEST)
+                | (RedisPing, Prompt, 17.., Setup::TLS)
         )
     }
 
     /// A slow client may lose its connection only if others need its memory.
     fn must_not_fail(self) -> bool {
         matches!((self.manner, self.count), (Manner::Prompt, _) | (Manner::Slow, 1))
+    }
+
+    /// Idle clients do not notice it. Those of gRPC may be sent GOAWAY, and then connect again.
+    fn assert_none_closed(self, log: &str) {
+        let harmless = |line: &&str| {
+            line.contains(clients::REFUSAL)
+                || self.kind == Kind::GrpcPing && line.contains("least active")
+        };
+        let mut closed = log.lines().filter(|line| line.contains("closing a connection"));
+        assert_eq!(closed.find(|line| !harmless(line)), None);
     }
 
     pub async fn run(self) {
@@ -107,6 +123,11 @@ impl Crowd {
             samples.reset();
             samples.tick().await;
         }
+        if !self.setup.is_full && self.manner == Manner::Stalled {
+            // The data need what the clients have borrowed.
+            self.setup.fill(all, true).await;
+            most = most.max(all.node(0).resident_bytes() + queued_bytes(all.node(0)));
+        }
         let errors = done.iter().filter_map(|one| one.as_ref().err());
         let (refused, failures): (Vec<_>, Vec<_>) = errors.partition(|one| one.is::<RefusedRead>());
         println!(
@@ -120,6 +141,7 @@ impl Crowd {
         if self.must_not_fail() {
             assert!(failures.is_empty(), "{:#}", failures[0]);
             assert!(refused.len() < self.count, "all reads were refused: {}", refused[0]);
+            self.assert_none_closed(&all.node(0).output());
         }
         only(all.node(0)).set("newcomer", "served").await.unwrap();
         only(all.node(0)).status().await.unwrap();

@@ -12,6 +12,7 @@
 
 mod cgroup;
 mod crowds;
+mod footprint;
 mod full_disk;
 mod full_memory;
 mod memory_limit;
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
     let one = process_one::missing();
     let hostname = process_one::hostname_missing();
     let (memory_one, memory_two) = (cgroup::missing(Version::One), cgroup::missing(Version::Two));
+    let any_memory = memory_one.clone().and(memory_two.clone());
     let mut trials = vec![
         trial("power_cut::a_cut_loses_unsynced_data", &power, power_cut::a_cut_loses_unsynced_data),
         trial("power_cut::one_node", &power, || block_on(power_cut::one_node(3))),
@@ -76,6 +78,18 @@ fn main() -> ExitCode {
         }),
         trial("full_memory::huge_replies_and_clients_that_never_read", &None, || {
             block_on(full_memory::huge_replies_and_clients_that_never_read())
+        }),
+        trial("footprint::files_in_ram_count_and_the_page_cache_does_not", &any_memory, || {
+            block_on(footprint::files_in_ram_count_and_the_page_cache_does_not())
+        }),
+        trial("footprint::an_idle_redis_connection_is_small", &None, || {
+            block_on(footprint::an_idle_redis_connection_is_small())
+        }),
+        trial("footprint::an_idle_grpc_connection_is_small", &None, || {
+            block_on(footprint::an_idle_grpc_connection_is_small())
+        }),
+        trial("footprint::an_idle_node_frees_its_log", &None, || {
+            block_on(footprint::an_idle_node_frees_its_log())
         }),
         trial("process_one::sigterm_stops_it_cleanly", &one, || {
             block_on(process_one::sigterm_stops_it_cleanly())

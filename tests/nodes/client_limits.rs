@@ -1,8 +1,15 @@
-//! The limits on connections and watches follow the memory limit, unless they are set.
+//! The limits on connections and watches, and who gets through at them.
 
-use larder::proto::v1 as pb;
+use larder::proto::v1::{self as pb, cache_client::CacheClient};
+use tonic::Code;
 
-use crate::harness::{Cluster, Options, PATIENCE, within};
+use crate::harness::{Cluster, Options, PATIENCE, Redis, eventually, only, within};
+
+const CONNECTIONS: usize = 128;
+
+async fn start() -> Cluster {
+    Cluster::start(&Options { nodes: 1, ..Options::with("--max-connections", CONNECTIONS) }).await
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limits_of_clients_follow_memory_and_settings() {
@@ -19,5 +26,47 @@ async fn the_limits_of_clients_follow_memory_and_settings() {
         let limits = cluster.client(0).keyspaces().get_limits(request).await.unwrap().into_inner();
         let limit = limits.fixed.iter().find(|limit| limit.name == name).unwrap();
         assert_eq!(limit.value, expected, "{flag}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_redis_client_is_refused_and_the_others_stay() {
+    let cluster = start().await;
+    let (address, mut clients) = (cluster.nodes[0].socket(3), Vec::new());
+    for _ in 0..CONNECTIONS {
+        clients.push(Redis::connect(&address).await.unwrap());
+    }
+    let refused = Redis::connect(&address).await.err();
+    assert_eq!(refused.as_deref(), Some("PING: ERR max number of clients reached"));
+    for client in &mut clients {
+        client.ask(&["PING"]).await.unwrap();
+    }
+    clients.pop();
+    eventually("a free place", PATIENCE, async || Redis::connect(&address).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_grpc_client_is_refused_but_admins_and_probes_get_through() {
+    let cluster = start().await;
+    let node = &cluster.nodes[0];
+    let connect =
+        async || CacheClient::connect(format!("http://{}", node.endpoint())).await.unwrap();
+    let mut watches = Vec::new();
+    for _ in 0..CONNECTIONS {
+        let ranges = vec![pb::WatchRange { prefix: "key".into(), ..Default::default() }];
+        let mut client = connect().await;
+        let watch = client.watch(pb::WatchRequest { ranges, ..Default::default() }).await.unwrap();
+        watches.push((client, watch.into_inner()));
+    }
+    let set = pb::SetRequest { key: "key".into(), ..Default::default() };
+    let refused = connect().await.set(set.clone()).await.err().map(|status| status.code());
+    assert_eq!(refused, Some(Code::ResourceExhausted));
+    only(node).status().await.unwrap();
+    only(node).call(pb::GetLimitsRequest::default()).await.unwrap();
+    node.ready().await.unwrap();
+
+    watches[0].0.set(set).await.unwrap();
+    for (_, watch) in &mut watches {
+        while watch.message().await.unwrap().unwrap().changes.is_empty() {}
     }
 }

@@ -8,7 +8,7 @@
 //! # Rules
 //! - While memory [is short](is_short), background work does not rest, and scans lose their views.
 //! - Writes wait ([`backpressure`]) while memory is short and a hold is in the way.
-//! - Clients can also fill the reserve, with replies that they do not read. While memory is short,
+//! - Clients may borrow free memory, and give it back under [`Pressure`]. While memory is short,
 //!   their connections buffer little, and once it is [exhausted](exhaustion), they are closed.
 //! - The owner of a hold never waits for a write or for a client. So the wait always ends.
 //! - Each hold may retain 4 MiB. So a series of holds cannot stop all writes.
@@ -38,6 +38,8 @@ pub use self::{cgroup::Cgroup, meter::Usage};
 const MIB: u64 = 1 << 20;
 /// What a hold may retain in any case.
 const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
+/// Idle caches are freed so many bytes before memory is short.
+const TRIM_BYTES: u64 = 8 * MIB;
 /// For how long a client that waits may keep memory that is exhausted.
 const PATIENCE_MS: Range<u64> = 50..250;
 /// How often waiting work looks at the memory again.
@@ -71,6 +73,54 @@ impl Watermarks {
     fn has_room_for(&self, resident: u64, bytes: u64) -> bool {
         resident.saturating_add(bytes) <= self.resident.midpoint(self.limit)
     }
+
+    /// The pressure at this usage.
+    pub fn pressure(&self, usage: Usage) -> Pressure {
+        let (resident, used) = (usage.resident, usage.used());
+        let level = match resident > self.resident {
+            true if !self.has_room_for(resident, 0) => Level::Critical,
+            true => Level::Exhausted,
+            false if used > self.used => Level::Short,
+            false if used + TRIM_BYTES > self.used => Level::Tight,
+            false => Level::Ample,
+        };
+        // Raft and snapshots keep as much below the marks as there is above them.
+        let reserve = self.limit - self.resident;
+        let free = self.used.saturating_sub(reserve).saturating_sub(resident);
+        let excess = used.saturating_sub(self.used).max(resident.saturating_sub(self.resident));
+        Pressure { level, lendable: free / 2, tolerated: reserve / 4, excess }
+    }
+}
+
+/// How near the process is to its limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Far from it.
+    #[default]
+    Ample,
+    /// Just below the watermark of the memory in use.
+    Tight,
+    /// Above it.
+    Short,
+    /// Above the watermark of the resident memory.
+    Exhausted,
+    /// More than halfway from there to the limit.
+    Critical,
+}
+
+/// What the memory of the process means for its clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Pressure {
+    /// How near the limit is.
+    pub level: Level,
+    /// The bytes that all clients together may borrow: half of what is free. The other half lets
+    /// the data grow while loans come back.
+    pub lendable: u64,
+    /// The bytes of loans that may stay while memory is short. Without loans, their holders would
+    /// have that much of a buffer.
+    pub tolerated: u64,
+    /// The bytes above the watermarks.
+    pub excess: u64,
 }
 
 /// The holds of a process.
@@ -135,6 +185,16 @@ pub fn is_short() -> bool {
         // The first reading is cheap, and enough for a node that is not full.
         meter.resident() > marks.used && marks.is_short(meter.usage())
     })
+}
+
+/// The present pressure, if this process has a limit.
+pub fn pressure() -> Option<Pressure> {
+    let Process { marks, meter, .. } = PROCESS.get()?;
+    let usage = match meter.resident() {
+        resident if resident + TRIM_BYTES <= marks.used => Usage { resident, ..Usage::default() },
+        _ => meter.usage(),
+    };
+    Some(marks.pressure(usage))
 }
 
 /// Whether a request may allocate so many more bytes.
@@ -264,6 +324,20 @@ mod tests {
         assert!(holds.retain_much(|_| true) && !holds.retain_much(|number| number != first));
         holds.begin(0);
         assert!(holds.retain_much(|number| number != first), "garbage is in the way at once");
+    }
+
+    #[test]
+    fn loans_end_before_pressure_begins() {
+        let at = |mib| {
+            let usage = Usage { resident: mib * MIB, ..Usage::default() };
+            let Pressure { level, lendable, excess, .. } =
+                Watermarks::of(512 * MIB).pressure(usage);
+            (level, lendable / MIB, excess / MIB)
+        };
+        use Level::*;
+        assert_eq!([40, 398, 420].map(at), [(Ample, 189, 0), (Ample, 10, 0), (Ample, 0, 0)]);
+        assert_eq!([445, 460].map(at), [(Tight, 0, 0), (Short, 0, 9)]);
+        assert_eq!([481, 497].map(at), [(Exhausted, 0, 30), (Critical, 0, 46)]);
     }
 
     #[test]

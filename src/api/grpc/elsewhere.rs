@@ -171,7 +171,7 @@ impl Caller {
                     Err(status) => return Some((Err(status), None)),
                 };
                 let Self { api, connection, permits, .. } = &caller;
-                let admit = |bytes| api.admission.relayed.reserve(bytes, Some(connection));
+                let admit = |bytes| api.admission.relayed.reserve_for(bytes, connection);
                 let next = tokio::select! {
                     next = stream.message_after(admit) => next.transpose()?,
                     error = &mut ended => Err(api.status(&error)),

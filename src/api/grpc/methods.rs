@@ -216,6 +216,11 @@ impl Method {
         }
     }
 
+    /// Whether only applications need it. Others also work on a port that is at its limit.
+    pub(super) fn needs_place(self) -> bool {
+        ["larder.v1.Cache/", "larder.v1.Locks/"].iter().any(|start| self.path().starts_with(start))
+    }
+
     /// Whether it needs the role of an administrator.
     pub(super) fn needs_admin(self) -> bool {
         self.row().callers == Callers::Admins

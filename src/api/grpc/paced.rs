@@ -86,7 +86,7 @@ impl Caller {
 
     /// Waits until the response budget has this many bytes. A small answer needs no permit.
     pub(super) async fn reserve(&self, bytes: usize) -> Option<ResponsePermit> {
-        self.api.admission.responses.reserve(bytes, Some(&self.connection)).await
+        self.api.admission.responses.reserve_for(bytes, &self.connection).await
     }
 
     /// Lets each answer of a stream wait for its permit.

@@ -289,7 +289,9 @@ impl State {
             }
             self.queue.push_back((ticket, operation));
         }
-        self.ahead_permit = None;
+        if self.ahead_permit.take().is_some() {
+            self.received.shrink_to(1);
+        }
         true
     }
 

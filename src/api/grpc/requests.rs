@@ -1,7 +1,7 @@
 //! Reads the messages of a request.
 //!
-//! A large message waits for its memory as soon as its prefix has arrived. Each message has its own
-//! buffer, so an idle stream has none.
+//! A large message arrives in borrowed memory, or else waits for its memory as soon as its prefix
+//! has arrived. Each message has its own buffer, so an idle stream has none.
 
 use std::{future::poll_fn, io::Read, time::Duration};
 
@@ -18,13 +18,14 @@ use tonic::metadata::MetadataMap;
 use super::{MAX_REQUEST_BYTES, errors, paced::Caller};
 use crate::{
     error::{Error, Result},
-    net::{ClientsTurn, RequestBody},
-    service::{REQUEST_PATIENCE, RequestMemory},
+    net::{ClientsTurn, Loan, RequestBody},
+    service::{REQUEST_PATIENCE, RequestBudget, RequestMemory},
 };
 
 /// The bytes before a message: one flag for compression, and the length in four bytes.
 pub(super) const PREFIX_BYTES: usize = 5;
 /// How long a single request may take to arrive, and a message of a stream may make no progress.
+/// A request on loan delays nobody, and may share its link with many. So it only needs progress.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A message that is not decoded yet.
@@ -39,6 +40,8 @@ pub(super) struct Requests {
     data: Bytes,
     is_gzip: bool,
     is_stream: bool,
+    /// The memory in which the message arrives, if it is borrowed.
+    loan: Option<Loan>,
     /// How much longer the message may wait for memory.
     patience: Duration,
     /// Set while the client must go on, with the time since when.
@@ -50,7 +53,7 @@ impl Requests {
     pub(super) fn new(body: RequestBody, metadata: &MetadataMap) -> Self {
         let is_gzip = metadata.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         let (data, patience) = (Bytes::new(), REQUEST_PATIENCE);
-        Self { body, data, is_gzip, is_stream: true, patience, turn: None }
+        Self { body, data, is_gzip, is_stream: true, loan: None, patience, turn: None }
     }
 
     /// The only message. A wait for memory takes up to half of `timeout`, and is deducted from it.
@@ -73,7 +76,7 @@ impl Requests {
     /// The next message of a stream; `None` at its end.
     pub(super) async fn next(&mut self, caller: &Caller) -> Result<Option<Received>> {
         let received = self.read(caller).await;
-        (self.turn, self.patience) = (None, REQUEST_PATIENCE);
+        (self.turn, self.loan, self.patience) = (None, None, REQUEST_PATIENCE);
         received
     }
 
@@ -91,8 +94,15 @@ impl Requests {
             return Err(not_gzip());
         }
         let mut memory = None;
-        self.reserve(caller, &mut memory, length).await?;
+        if !RequestBudget::is_needed(length)
+            || !caller.connection.resize_loan(&mut self.loan, length)
+        {
+            self.reserve(caller, &mut memory, length).await?;
+        }
         let mut message = self.take(caller, length).await?;
+        if let Some(_loan) = self.loan.take() {
+            self.reserve(caller, &mut memory, length).await?;
+        }
         if is_compressed {
             self.turn = None;
             message = Box::pin(self.gunzip(caller, &message, &mut memory)).await?;
@@ -107,7 +117,9 @@ impl Requests {
         bytes: usize,
     ) -> Result<()> {
         let (budget, connection) = (&caller.api.admission.request_bytes, &caller.connection);
-        if !budget.try_reserve(memory, bytes, connection) {
+        if RequestBudget::counts_arrival(bytes)
+            && !budget.try_reserve_any(memory, bytes, connection)
+        {
             self.turn = None;
             // A stream with unread responses is not polled, but its place in the queue gets memory.
             let _held = connection.hold_request();
@@ -146,8 +158,9 @@ impl Requests {
                 Some(data) => data,
                 None if are_due => {
                     let now = Instant::now();
-                    let (since, _) =
-                        self.turn.get_or_insert_with(|| (now, caller.connection.wait()));
+                    let (since, _) = self
+                        .turn
+                        .get_or_insert_with(|| (now, caller.connection.wait_for_request()));
                     let deadline = if self.is_stream { now } else { *since } + ARRIVAL_TIMEOUT;
                     Box::pin(timeout_at(deadline, next)).await.map_err(|_| late())?
                 }
@@ -155,6 +168,7 @@ impl Requests {
             };
             let Some(data) = data.map_err(|error| self.broken(&error))? else { return Ok(false) };
             self.data = data;
+            self.turn.take_if(|_| self.loan.is_some());
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     error::{Error, Result},
     net::Connection,
-    observe::Denial,
+    observe::{Denial, Limit},
     service::{Login, Refusal},
 };
 
@@ -55,6 +55,9 @@ impl Caller {
     /// # Errors
     /// `PermissionDenied`.
     pub(super) fn authorize(&self, method: Method) -> Result<()> {
+        if method.needs_place() && !self.is_node() && !self.connection.is_admitted() {
+            return Err(self.turn_away());
+        }
         let (access, role) = (&self.api.access, self.login.role);
         if !method.needs_admin() || access.is_admin(role) {
             return Ok(());
@@ -66,5 +69,15 @@ impl Caller {
             "the role {} may not call {what}; use a token of an administrator",
             access.name(role)
         )))
+    }
+
+    fn turn_away(&self) -> Error {
+        self.connection.turn_away();
+        self.api.metrics.refused_at(Limit::Connections);
+        Error::ResourceExhausted(
+            "this node is at its limit of connections; nothing was applied; try again later, or \
+             on another node"
+                .into(),
+        )
     }
 }

@@ -5,6 +5,7 @@ use std::{
     pin::Pin,
     sync::{Arc, atomic::AtomicBool},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -14,7 +15,6 @@ use futures::{
     join,
 };
 use tokio::{net::TcpListener, time::Instant};
-use tokio_util::sync::CancellationToken;
 
 use super::{
     commands::client_command::{self, CLIENT},
@@ -158,6 +158,7 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         _ = async { join!(serve(usual, Port::Usual), serve(of_cluster, Port::CLUSTER)) } => {}
         Some(()) = OptionFuture::from(topology) => {}
         () = node.measure() => {}
+        () = node.trim() => {}
         () = node.channels.all_subscriptions.tell(&*node.cluster) => {}
     }
 }
@@ -169,18 +170,19 @@ impl Protocol for Redis {
     type Error = io::Error;
     type Connection<'a> = ServedConnection<'a>;
 
-    const FOOTPRINT: Option<Footprint> =
-        Some(Footprint { idle_bytes: 17 * 1024, has_flow_control: false });
+    const FOOTPRINT: Option<Footprint> = Some(Footprint {
+        idle_bytes: 10 * 1024,
+        has_flow_control: false,
+        replaceable_after: Duration::from_secs(60),
+    });
 
     fn connection<'a>(
         &self,
         stream: &'a mut Stream,
         connection: &Arc<Connection>,
     ) -> ServedConnection<'a> {
-        let ending = CancellationToken::new();
         let (node, connection) = (Arc::clone(&self.0), Arc::clone(connection));
-        let served = connection::serve(stream, node, connection, self.1, ending.clone());
-        ServedConnection { served: served.boxed(), ending }
+        ServedConnection(connection::serve(stream, node, connection, self.1).boxed())
     }
 
     fn needs_tls(&self) -> &'static [u8] {
@@ -188,24 +190,19 @@ impl Protocol for Redis {
           --pass TOKEN; see docs/redis.md\r\n"
     }
 
-    fn finish(&self, connection: Pin<&mut ServedConnection<'_>>) {
-        connection.ending.cancel();
-    }
+    /// It has no maximum age, and notices all other ends itself.
+    fn finish(&self, _: Pin<&mut ServedConnection<'_>>) {}
 }
 
 /// A connection in progress.
-struct ServedConnection<'a> {
-    served: BoxFuture<'a, io::Result<()>>,
-    /// Cancelled when no more commands may be read.
-    ending: CancellationToken,
-}
+struct ServedConnection<'a>(BoxFuture<'a, io::Result<()>>);
 
 impl Future for ServedConnection<'_> {
     type Output = io::Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         pacing::begin_poll();
-        self.served.poll_unpin(cx)
+        self.0.poll_unpin(cx)
     }
 }
 

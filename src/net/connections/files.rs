@@ -1,7 +1,5 @@
 //! The open files that the ports of a group share.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use super::{Connections, PortGroup};
 
 /// For how many connections the process has files.
@@ -31,8 +29,8 @@ impl Connections {
         total.saturating_sub(taken).max(reserved).min(self.limit)
     }
 
-    /// The number of connections that were not asked to end.
+    /// The number of connections that have a place.
     pub(super) fn staying(&self) -> usize {
-        self.lock().connections.len().saturating_sub(self.ending.load(Relaxed))
+        self.placed(&mut self.lock())
     }
 }

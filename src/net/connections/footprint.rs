@@ -7,12 +7,13 @@ use std::{
     io,
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use socket2::SockRef;
 use tokio::{io::AsyncWrite, net::TcpStream};
 
-use super::{Connection, Connections, Shortage, stalls::PROGRESS_BYTES};
+use super::{Connection, Connections, stalls::PROGRESS_BYTES};
 use crate::{
     memory::{self, SocketCharge},
     net::{Stream, socket},
@@ -27,8 +28,6 @@ const TLS_BYTES: usize = 13 * 1024;
 const UNSENT_BYTES: u32 = 32 * 1024;
 /// The kernel still fills its last segment.
 const BACKLOG_BYTES: u64 = UNSENT_BYTES as u64 + 64 * 1024;
-/// With less free memory, stalled clients lose their send queues.
-const SOCKET_MARGIN: u64 = 16 << 20;
 /// A receive queue has this part of the memory limit.
 const RECEIVE_PART: u64 = 2048;
 /// Linux doubles the size that is set, and by default allows no more than this: see socket(7).
@@ -39,16 +38,18 @@ const AMPLE_LIMIT: u64 = 4 << 30;
 /// What a connection of a client port costs.
 #[derive(Debug, Clone, Copy)]
 pub struct Footprint {
-    /// The memory of an idle connection without TLS.
+    /// The memory of an idle connection, with its socket.
     pub idle_bytes: usize,
     /// Whether the protocol can make a client wait while the node reads on. Otherwise, a request
     /// that waits for memory fills the receive queue.
     pub has_flow_control: bool,
+    /// After so long without a request, a connection may end for a new one.
+    pub replaceable_after: Duration,
 }
 
 impl Footprint {
-    pub(in crate::net) fn bytes(self, has_tls: bool) -> usize {
-        self.idle_bytes + if has_tls { TLS_BYTES } else { 0 }
+    pub(in crate::net) fn with_tls(self, has_tls: bool) -> Self {
+        Self { idle_bytes: self.idle_bytes + if has_tls { TLS_BYTES } else { 0 }, ..self }
     }
 
     pub(in crate::net) fn bound_queues(self, stream: &TcpStream) -> io::Result<()> {
@@ -65,36 +66,23 @@ impl Footprint {
 }
 
 impl Connections {
-    /// Whether this port has more connections than the node's memory allows. They need as much free
-    /// memory as they take, because those that are still silent have allocated nothing.
-    pub(super) fn is_crowded(&self) -> bool {
-        let Some(marks) = memory::watermarks().filter(|_| self.idle_bytes > 0) else {
+    /// Whether this port would have more connections than the node's memory allows, with so many
+    /// more. They need as much free memory as they take, because those that are still silent have
+    /// allocated nothing.
+    pub(super) fn is_crowded(&self, more: usize) -> bool {
+        let Some(marks) = memory::watermarks().filter(|_| self.footprint.is_some()) else {
             return false;
         };
         let ports = self.group.ports();
-        let all: u64 = ports.iter().map(|port| port.bytes()).sum();
+        let present: u64 = ports.iter().map(|port| port.bytes_of(port.staying())).sum();
+        let all = present + self.bytes_of(more);
         all > marks.limit / GUARANTEED_PART
-            && self.bytes() * ports.len() as u64 >= all
+            && self.bytes_of(self.staying() + more) * ports.len() as u64 >= all
             && !memory::has_room_for(all)
     }
 
-    fn bytes(&self) -> u64 {
-        (self.staying() * self.idle_bytes) as u64
-    }
-
-    /// Closes connections whose memory the node needs by now.
-    pub(in crate::net) fn shed(&self) {
-        if !memory::has_room_for(SOCKET_MARGIN) {
-            self.group.cut_stalled(Shortage::Sockets);
-        }
-        for _ in 0..self.limit / 16 {
-            if !self.is_crowded() {
-                return;
-            }
-            let mut open = self.lock();
-            let count = open.connections.len();
-            open.end_one(count);
-        }
+    fn bytes_of(&self, count: usize) -> u64 {
+        self.footprint.map_or(0, |footprint| (count * footprint.idle_bytes) as u64)
     }
 }
 
@@ -129,5 +117,9 @@ impl Connection {
     /// Whether the send queue is full, and counts as memory in use.
     pub(in crate::net) fn has_backlog(&self) -> bool {
         self.backlog.lock().is_some()
+    }
+
+    pub(super) fn backlog_bytes(&self) -> u64 {
+        if self.has_backlog() { BACKLOG_BYTES } else { 0 }
     }
 }

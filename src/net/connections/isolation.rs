@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Connection, PortGroup};
 
-const INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// For so many intervals the node must be cut off. After a pause of its own process, it needs a
 /// moment to hear the leader.
 const CONFIRMATIONS: usize = 4;

@@ -1,8 +1,8 @@
 //! Finds the clients that stall, and closes their connections when others wait for their memory.
 //!
 //! It is a client's *turn* while it must read a reply or finish a request. A client that waits for
-//! the node has no turn, so it never stalls. Time counts in *looks*, which the waiting requests
-//! take: a pause of the node itself is then a single look, and blames no client.
+//! the node has no turn, so it never stalls. Time counts in *looks* at all connections:
+//! a pause of the node itself is then a single look, and blames no client.
 
 use std::{
     collections::VecDeque,
@@ -37,8 +37,10 @@ pub enum Shortage {
     Replies,
     /// The memory of requests, or one address's share of it.
     Requests(Option<IpAddr>),
+    /// The free memory that clients have borrowed.
+    Loans,
     /// The memory of the process, which includes the send queues.
-    Sockets,
+    Memory,
 }
 
 #[derive(Debug, Default)]
@@ -63,34 +65,47 @@ impl Looks {
 }
 
 impl GroupState {
+    /// Begins the next look, if it is due.
+    pub(super) fn begin_look(&self) {
+        self.looks.lock().advance(self.activities.load(Relaxed));
+    }
+
     /// The activities before which progress and turns are old; `None` if it has looked just now.
     fn look(&self, shortage: Shortage) -> Option<[u64; 2]> {
         let mut looks = self.looks.lock();
         looks.advance(self.activities.load(Relaxed));
-        if looks.handled.contains(&shortage) {
-            return None;
+        // Many requests wait for these, but only one task for the others.
+        if matches!(shortage, Shortage::Replies | Shortage::Requests(_)) {
+            if looks.handled.contains(&shortage) {
+                return None;
+            }
+            looks.handled.push(shortage);
         }
-        looks.handled.push(shortage);
         let is_crowd = looks.last_cut.is_some_and(|at| at.elapsed() < PAUSE * STALL_LOOKS as u32);
         let still = match shortage {
             Shortage::Requests(_) if !is_crowd => REQUEST_LOOKS,
             Shortage::Replies if !is_crowd => STALL_LOOKS,
+            Shortage::Loans => STALL_LOOKS,
             _ => CROWD_LOOKS,
         };
         Some([still, TURN_LOOKS].map(|ago| looks.activities.get(ago).map_or(0, |at| *at)))
     }
 
+    /// The stalled connections that hold this memory; none if it has looked just now.
+    pub(super) fn stalled(&self, shortage: Shortage) -> Vec<Arc<Connection>> {
+        let Some(marks) = self.look(shortage) else { return Vec::new() };
+        self.connections(|one| one.holds(shortage) && one.stalls(marks))
+    }
+
     pub(super) fn cut_stalled(&self, shortage: Shortage) {
-        let Some(marks) = self.look(shortage) else { return };
-        let mut stalled = Vec::new();
-        for port in self.ports() {
-            let open = port.lock();
-            let holders = open.connections.values().filter(|one| one.holds(shortage));
-            stalled.extend(holders.filter(|one| one.stalls(marks)).cloned());
-        }
-        // One reply may take all of that memory, so one connection may be enough.
+        let mut stalled = self.stalled(shortage);
+        // One reply may take all of that memory, so one connection may be enough. The memory of
+        // long work has no known holder, but a borrower probably has none of it.
         if shortage == Shortage::Replies {
-            stalled = Vec::from_iter(stalled.into_iter().min_by_key(|one| one.last_activity()));
+            let rank = |one: &Arc<Connection>| {
+                (one.held_replies.load(Relaxed) == 0, one.borrowed_bytes() > 0, one.last_activity())
+            };
+            stalled = Vec::from_iter(stalled.into_iter().min_by_key(rank));
         }
         for connection in stalled {
             self.looks.lock().last_cut = Some(Instant::now());
@@ -107,7 +122,7 @@ impl Connection {
     pub async fn make_room(&self, shortage: Shortage) -> Infallible {
         let group = &self.port.group;
         for _ in 0..QUIET_LOOKS {
-            group.looks.lock().advance(group.activities.load(Relaxed));
+            group.begin_look();
             sleep(PAUSE).await;
         }
         loop {
@@ -123,13 +138,27 @@ impl Connection {
         if self.port.turns.fetch_add(1, Relaxed) >= MAX_TURNS {
             self.port.group.cut_stalled(Shortage::Replies);
         }
-        ClientsTurn { connection: Arc::clone(self), since }
+        ClientsTurn { connection: Arc::clone(self), since, is_request: false }
+    }
+
+    /// The same for the rest of a request, whose beginning takes memory however small it is.
+    pub fn wait_for_request(self: &Arc<Self>) -> ClientsTurn {
+        let mut turn = self.wait();
+        self.unfinished.fetch_add(1, Relaxed);
+        turn.is_request = true;
+        turn
     }
 
     /// Notes that the connection has memory for a request, until the result is dropped.
     pub fn hold_request(self: &Arc<Self>) -> HeldRequest {
         self.held_requests.fetch_add(1, Relaxed);
         HeldRequest(Arc::clone(self))
+    }
+
+    /// The same for the guaranteed memory of replies.
+    pub fn hold_reply(self: &Arc<Self>) -> HeldReply {
+        self.held_replies.fetch_add(1, Relaxed);
+        HeldReply(Arc::clone(self))
     }
 
     /// Records that the socket has received or taken so many bytes.
@@ -148,14 +177,20 @@ impl Connection {
                 self.held_requests.load(Relaxed) > 0
                     && address.is_none_or(|address| self.address.ip() == address)
             }
-            Shortage::Sockets => self.has_backlog(),
+            Shortage::Loans => self.borrowed_bytes() > 0,
+            Shortage::Memory => self.extra_bytes() > 0,
         }
     }
 
     fn stalls(&self, [recently, long_ago]: [u64; 2]) -> bool {
         let Some(oldest) = self.turns.lock().first().copied() else { return false };
         let is_still = oldest.max(self.last_progress.load(Relaxed)) < recently;
-        (is_still || oldest < long_ago && !self.is_link()) && !self.cut.is_cancelled()
+        is_still || oldest < long_ago && !self.is_link()
+    }
+
+    /// Whether it has requests in progress, and nothing to read or to send.
+    pub(super) fn waits_for_node(&self) -> bool {
+        self.requests.load(Relaxed) > 0 && self.turns.lock().is_empty()
     }
 }
 
@@ -163,6 +198,7 @@ impl Connection {
 pub struct ClientsTurn {
     connection: Arc<Connection>,
     since: u64,
+    is_request: bool,
 }
 
 impl Drop for ClientsTurn {
@@ -170,6 +206,16 @@ impl Drop for ClientsTurn {
         self.connection.record_activity();
         self.connection.turns.lock().remove(&self.since);
         self.connection.port.turns.fetch_sub(1, Relaxed);
+        self.connection.unfinished.fetch_sub(self.is_request.into(), Relaxed);
+    }
+}
+
+/// See [`Connection::hold_reply`].
+pub struct HeldReply(Arc<Connection>);
+
+impl Drop for HeldReply {
+    fn drop(&mut self) {
+        self.0.held_replies.fetch_sub(1, Relaxed);
     }
 }
 

@@ -9,11 +9,24 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::net::{Stream, connections::Connection};
+use crate::net::{ClientsTurn, Stream, connections::Connection};
 
 pub(super) struct Socket<'a> {
-    pub(super) stream: &'a mut Stream,
-    pub(super) connection: Arc<Connection>,
+    stream: &'a mut Stream,
+    connection: Arc<Connection>,
+    /// Set while TLS has buffered what the socket does not take. For HTTP/2, that is sent.
+    unflushed: Option<ClientsTurn>,
+}
+
+impl<'a> Socket<'a> {
+    pub(super) fn new(stream: &'a mut Stream, connection: Arc<Connection>) -> Self {
+        Self { stream, connection, unflushed: None }
+    }
+
+    fn record_write(&mut self, written: &Poll<io::Result<usize>>) {
+        self.connection.record_write(written);
+        self.unflushed.take_if(|_| written.is_ready());
+    }
 }
 
 impl AsyncRead for Socket<'_> {
@@ -35,7 +48,7 @@ impl AsyncWrite for Socket<'_> {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut *self.stream).poll_write(cx, data);
-        self.connection.record_write(&written);
+        self.record_write(&written);
         written
     }
 
@@ -45,13 +58,16 @@ impl AsyncWrite for Socket<'_> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut *self.stream).poll_write_vectored(cx, parts);
-        self.connection.record_write(&written);
+        self.record_write(&written);
         written
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, connection } = self.get_mut();
-        connection.poll_flush(stream, cx)
+        let Self { stream, connection, unflushed } = self.get_mut();
+        let flushed = connection.poll_flush(stream, cx);
+        *unflushed =
+            flushed.is_pending().then(|| unflushed.take().unwrap_or_else(|| connection.wait()));
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -3,14 +3,14 @@
 //! Every request counts. Bytes count only for large requests and answers, because the number of
 //! requests already bounds the small ones.
 //!
-//! # The account
-//! All memory that clients make the node hold is in one of these parts, each with its own limit. So
-//! none can starve the others:
+//! # The budget
+//! Clients share the node's free memory, as [`Loan`]s. So that none can starve another on a full
+//! node, each use also has a guaranteed part:
 //! - [`RequestBudget`]: what has arrived and has not run.
 //! - [`Admission::keep`]: what a client keeps for as long as it likes, such as the queue of
 //!   MULTI.
 //! - [`ResponseBudget`]: answers that clients have not read, and what is read ahead meanwhile.
-//! - An [`SoftLimit`] each for what the node can drop: messages, tracked keys, and invalidations.
+//! - A [`SoftLimit`] each for what the node can drop: messages, tracked keys, and invalidations.
 //!
 //! An address gets at most three quarters of what all clients share, so that none can keep others
 //! out.
@@ -36,7 +36,7 @@ use tokio::{
 
 use crate::{
     error::{Error, Result},
-    net::{AddressPlace, Connection, PortGroup},
+    net::{AddressPlace, Connection, Loan, PortGroup},
     observe::{Limit, Metrics, step},
     service::{Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner},
 };
@@ -68,13 +68,13 @@ pub struct Limits {
     /// Bytes of keys and values in flight, of requests with 16 KiB or more.
     pub in_flight_bytes: usize,
     /// Bytes of answers that clients have not read, of answers with 16 KiB or more. Further ones
-    /// wait.
+    /// borrow free memory, or wait.
     pub answer_bytes: usize,
     /// Bytes that one request may allocate while it runs. One request at a time may need more than
     /// `answer_bytes`.
     pub work_bytes: usize,
     /// Bytes that clients keep as long as they are connected: queues of MULTI, watched keys, names,
-    /// subscriptions, and the keys of waiting commands.
+    /// subscriptions, and the keys of waiting commands. Further ones borrow free memory.
     pub client_bytes: usize,
     /// Running scans. Each keeps a frozen view of the state.
     pub scans: usize,
@@ -84,7 +84,7 @@ pub struct Limits {
     pub pipelines: usize,
     /// Ranges of all watches. Each change is compared with every one of them.
     pub watches: usize,
-    /// Connections. Beyond it, the one that was still for the longest is closed.
+    /// Connections. Beyond it, a new one replaces an idle one, or is refused.
     pub connections: usize,
     /// Concurrent streams of one connection. HTTP/2 makes the client wait. Fifteen sixteenths of
     /// them may be calls that stay open: streams of messages, and waits for a lock or a fill.
@@ -217,6 +217,7 @@ impl Admission {
     /// Nothing is in progress.
     pub fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<Self> {
         let responses = ResponseBudget::with_reserve(limits.answer_bytes);
+        let ports = PortGroup::default();
         Arc::new(Self {
             request_bytes: RequestBudget::new(
                 limits.in_flight_bytes,
@@ -235,10 +236,10 @@ impl Admission {
             work: WorkPool::new(responses.clone(), limits.work_bytes),
             responses,
             relayed: ResponseBudget::new(limits.answer_bytes / 2),
-            messages: Arc::new(SoftLimit::new(limits.answer_bytes / 2)),
-            tracked_keys: Arc::new(SoftLimit::new(limits.answer_bytes / 2)),
+            messages: Arc::new(SoftLimit::borrowing(limits.answer_bytes / 2, &ports)),
+            tracked_keys: Arc::new(SoftLimit::borrowing(limits.answer_bytes / 2, &ports)),
             invalidations: Arc::new(SoftLimit::new(limits.answer_bytes / 8)),
-            ports: PortGroup::default(),
+            ports,
         })
     }
 
@@ -290,13 +291,24 @@ impl Admission {
         }
     }
 
-    /// Changes what a client keeps while it is connected to this many bytes. `permit` is `None`
-    /// for few bytes. If there is no room, the permit stays as it was.
+    /// Changes what a client keeps while it is connected to this many bytes. It borrows only what
+    /// the guaranteed part lacks, because a loan may cost it its connection. If there is no room,
+    /// `kept` stays as it was.
     pub fn keep(
         self: &Arc<Self>,
-        permit: &mut Option<Permit>,
+        kept: &mut Kept,
         bytes: usize,
-        connection: &Connection,
+        connection: &Arc<Connection>,
+    ) -> Result<()> {
+        self.resize(kept, bytes, connection)
+            .map(|()| connection.set_keeps_loan(kept.loan.is_some()))
+    }
+
+    fn resize(
+        self: &Arc<Self>,
+        Kept { permit, loan }: &mut Kept,
+        bytes: usize,
+        connection: &Arc<Connection>,
     ) -> Result<()> {
         let bytes = if bytes < 2 * UNIT { 0 } else { bytes.div_ceil(UNIT).saturating_mul(UNIT) };
         let held = permit.as_ref().map_or(0, |permit| permit.amount);
@@ -305,14 +317,18 @@ impl Admission {
                 Some(permit) if bytes > 0 => drop(permit.split(held - bytes)),
                 _ => *permit = None,
             }
+            *loan = None;
             return Ok(());
         }
         let ctx = Ctx { from: Some(connection.address()), ..Ctx::default() };
         let address = Owner::of(ctx).map(|owner| owner.address);
         let what = "bytes for transactions, watched keys, subscriptions and waiting commands";
-        let more = self
-            .enter(|a| &a.clients, bytes - held, address, held)
-            .map_err(|full| self.refuse(full, |a| &a.clients, what, Limit::ClientBytes))?;
+        let more = match self.enter(|a| &a.clients, bytes - held, address, held) {
+            Ok(more) => more,
+            Err(_) if connection.resize_loan(loan, bytes - held) => return Ok(()),
+            Err(full) => return Err(self.refuse(full, |a| &a.clients, what, Limit::ClientBytes)),
+        };
+        *loan = None;
         match permit {
             Some(permit) => permit.merge(more),
             None => *permit = Some(more),
@@ -415,6 +431,13 @@ impl Admission {
     }
 }
 
+/// Memory for what a client keeps while it is connected. Few bytes need none.
+#[derive(Default)]
+pub struct Kept {
+    permit: Option<Permit>,
+    loan: Option<Loan>,
+}
+
 /// Permission for one request, until it is dropped.
 pub struct RequestPermit {
     _permit: Permit,
@@ -477,15 +500,15 @@ mod tests {
         drop(first);
         let _third = admission.request(&client).unwrap();
 
-        let (mut first, mut second) = (None, None);
+        let (mut first, mut second) = (Kept::default(), Kept::default());
         let resize = |permit: &mut _, bytes| admission.keep(permit, bytes, &client).is_ok();
-        assert!(resize(&mut first, 100) && first.is_none(), "a small one needs no permit");
+        assert!(resize(&mut first, 100) && first.permit.is_none(), "a small one needs no permit");
         assert!(resize(&mut first, 90 * 1024) && !resize(&mut second, 20 * 1024));
         assert!(resize(&mut first, 40 * 1024) && resize(&mut second, 20 * 1024));
         assert!(!resize(&mut first, 60 * 1024), "an address gets three quarters");
         drop(second);
         assert!(resize(&mut first, 75 * 1024) && !resize(&mut first, usize::MAX));
-        assert!(resize(&mut first, 0) && first.is_none());
+        assert!(resize(&mut first, 0) && first.permit.is_none());
         assert_eq!(admission.clients.used.load(Ordering::Relaxed), 0);
         let refused: Vec<_> = metrics.refusals().filter(|(_, count)| *count > 0).collect();
         assert_eq!(refused, [(Limit::InFlightRequests, 1), (Limit::ClientBytes, 3)]);

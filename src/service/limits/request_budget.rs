@@ -1,4 +1,7 @@
-//! Limits the memory of large requests, from their first bytes until they have run.
+//! Limits the memory of large requests that run, and of those that arrive without a loan.
+//!
+//! A request arrives in borrowed memory if there is any, so a slow client delays nobody. It never
+//! runs on a loan: a longer queue before the log would only make requests time out.
 //!
 //! A request asks for its whole size, and waits in order: first for its address's share, then for
 //! the node's budget. Meanwhile the node does not read it. Smaller requests pass that queue while
@@ -92,6 +95,9 @@ impl RequestMemory {
 }
 
 impl RequestBudget {
+    /// A smaller request is part of what its connection costs.
+    pub const TINY_BYTES: usize = 2 * 1024;
+
     pub(super) fn new(bytes: usize, responses: ResponseBudget, metrics: Arc<Metrics>) -> Self {
         let bytes = bytes.min(u32::MAX as usize);
         let [free, reserve, overdraft] =
@@ -103,6 +109,12 @@ impl RequestBudget {
     /// Whether a request of this size needs memory. The number of requests bounds the small ones.
     pub fn is_needed(bytes: usize) -> bool {
         bytes >= SMALL_BYTES
+    }
+
+    /// Whether a request needs memory while it arrives. Thousands of small ones that are not
+    /// finished would also exceed the memory limit.
+    pub fn counts_arrival(bytes: usize) -> bool {
+        Self::is_needed(bytes) || bytes >= Self::TINY_BYTES && memory::is_short()
     }
 
     /// Whether less than half is in use. The rest is for clients that cannot do with less.

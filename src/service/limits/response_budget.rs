@@ -1,8 +1,8 @@
 //! Limits the memory of responses that clients have not read.
 //!
-//! Only large responses take a part of the budget, because the number of requests already bounds
-//! the small ones. A response that does not fit waits. If it waits for long, the client that has
-//! not read its own for the longest loses its connection.
+//! Only large responses count, because the number of requests already bounds the small ones. A
+//! client's response borrows free memory. If there is none, it takes from the guaranteed part, and
+//! waits if that is full. If it waits for long, a client that does not read loses its connection.
 //!
 //! Responses wait in their order, so one that needs the whole budget makes all later ones wait.
 //! Small responses therefore have a reserve besides the budget.
@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::admission::SMALL_BYTES;
 use crate::{
-    net::{Connection, Shortage},
+    net::{Connection, HeldReply, Loan, Shortage},
     observe::step,
 };
 
@@ -27,7 +27,7 @@ pub const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest response that may use the reserve. It has room for any single value.
 pub(crate) const SMALL_RESPONSE_BYTES: usize = 1280 * 1024;
 
-/// The bytes that the unread responses of all clients may take.
+/// The bytes that are guaranteed to the unread responses of all clients.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
     free: Arc<Semaphore>,
@@ -71,8 +71,22 @@ impl ResponseBudget {
         self.units * UNIT
     }
 
-    /// Waits until a response of this many bytes fits; `None` for a small one, which needs no
-    /// permit. `connection` is one of the port whose clients may have to give way.
+    /// Waits until a client's response of this many bytes fits; `None` for a small one, which needs
+    /// no permit.
+    pub async fn reserve_for(
+        &self,
+        bytes: usize,
+        connection: &Arc<Connection>,
+    ) -> Option<ResponsePermit> {
+        let mut loan = None;
+        if ResponsePermit::is_needed(bytes) && connection.resize_loan(&mut loan, bytes) {
+            return Some(ResponsePermit { loan, ..ResponsePermit::default() });
+        }
+        let permit = self.reserve(bytes, Some(connection)).await?;
+        Some(ResponsePermit { holder: Some(connection.hold_reply()), ..permit })
+    }
+
+    /// The same without a loan. `connection` is one of the port whose clients may have to give way.
     pub async fn reserve(
         &self,
         bytes: usize,
@@ -103,24 +117,27 @@ impl ResponseBudget {
         tokio::select! {
             Some((never, _)) = OptionFuture::from(pressure) => match never {},
             // The semaphores are never closed.
-            permit = shared => Some(ResponsePermit([permit.ok(), None])),
-            permit = reserved, if is_small => Some(ResponsePermit([None, permit.ok()])),
+            permit = shared => Some(ResponsePermit::of([permit.ok(), None])),
+            permit = reserved, if is_small => Some(ResponsePermit::of([None, permit.ok()])),
         }
     }
 
     fn try_take(&self, units: usize, is_small: bool) -> Option<ResponsePermit> {
         let take = |pool: &Arc<Semaphore>| Arc::clone(pool).try_acquire_many_owned(units as u32);
         match take(&self.free) {
-            Ok(shared) => Some(ResponsePermit([Some(shared), None])),
-            Err(_) if is_small => Some(ResponsePermit([None, Some(take(&self.reserve).ok()?)])),
+            Ok(shared) => Some(ResponsePermit::of([Some(shared), None])),
+            Err(_) if is_small => Some(ResponsePermit::of([None, Some(take(&self.reserve).ok()?)])),
             Err(_) => None,
         }
     }
 
     /// Adds a permit to another one.
     pub fn merge(permit: &mut Option<ResponsePermit>, more: Option<ResponsePermit>) {
-        let Some(ResponsePermit(parts)) = permit else { return *permit = more };
-        for (part, more) in parts.iter_mut().zip(more.into_iter().flat_map(|more| more.0)) {
+        let Some(ResponsePermit { parts, loan, holder }) = permit else { return *permit = more };
+        let more = more.unwrap_or_default();
+        Loan::merge(loan, more.loan);
+        *holder = holder.take().or(more.holder);
+        for (part, more) in parts.iter_mut().zip(more.parts) {
             match (part.as_mut(), more) {
                 (Some(part), Some(more)) => part.merge(more),
                 (None, more) => *part = more,
@@ -129,16 +146,38 @@ impl ResponseBudget {
         }
     }
 
-    /// Changes a permit to this many bytes. Returns false if the budget has no more: then the
-    /// permit stays as it was.
+    /// Changes a client's permit to this many bytes, on loan as far as possible. Returns false if
+    /// the node has no more: then the permit stays as it was.
+    pub fn resize_for(
+        &self,
+        permit: &mut Option<ResponsePermit>,
+        bytes: usize,
+        connection: &Arc<Connection>,
+    ) -> bool {
+        let mut loan = permit.as_mut().and_then(|permit| permit.loan.take());
+        connection.resize_loan(&mut loan, if ResponsePermit::is_needed(bytes) { bytes } else { 0 });
+        let fits = self.resize(permit, bytes - Loan::bytes_of(&loan));
+        if loan.is_some() {
+            permit.get_or_insert_default().loan = loan;
+        }
+        if let Some(permit) = permit {
+            let holder = permit.holder.take();
+            permit.holder =
+                (permit.units() > 0).then(|| holder.unwrap_or_else(|| connection.hold_reply()));
+        }
+        fits
+    }
+
+    /// The same for the guaranteed part of a permit.
     pub fn resize(&self, permit: &mut Option<ResponsePermit>, bytes: usize) -> bool {
         let needed = if ResponsePermit::is_needed(bytes) { bytes.div_ceil(UNIT) } else { 0 };
         let needed = needed.min(self.units);
-        let has = permit.as_ref().map_or(0, ResponsePermit::bytes) / UNIT;
+        let has = permit.as_ref().map_or(0, ResponsePermit::units);
         if needed <= has {
             // The reserve gets its part back first.
             let mut excess = has - needed;
-            for part in permit.iter_mut().flat_map(|permit| permit.0.iter_mut().rev().flatten()) {
+            for part in permit.iter_mut().flat_map(|permit| permit.parts.iter_mut().rev().flatten())
+            {
                 let units = excess.min(part.num_permits());
                 drop(part.split(units));
                 excess -= units;
@@ -150,10 +189,20 @@ impl ResponseBudget {
     }
 }
 
-/// A part of the budget, and one of the reserve, until it is dropped.
-pub struct ResponsePermit([Option<OwnedSemaphorePermit>; 2]);
+/// Memory for a response, until it is dropped.
+#[derive(Default)]
+pub struct ResponsePermit {
+    /// Of the guaranteed part, and of its reserve.
+    parts: [Option<OwnedSemaphorePermit>; 2],
+    loan: Option<Loan>,
+    holder: Option<HeldReply>,
+}
 
 impl ResponsePermit {
+    fn of(parts: [Option<OwnedSemaphorePermit>; 2]) -> Self {
+        Self { parts, ..Self::default() }
+    }
+
     /// Whether a response of this many bytes needs one.
     pub fn is_needed(bytes: usize) -> bool {
         bytes >= SMALL_BYTES
@@ -161,7 +210,16 @@ impl ResponsePermit {
 
     /// How many bytes it is for.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.iter().flatten().map(OwnedSemaphorePermit::num_permits).sum::<usize>() * UNIT
+        self.units() * UNIT + self.borrowed_bytes()
+    }
+
+    /// How many of them are borrowed.
+    pub(crate) fn borrowed_bytes(&self) -> usize {
+        Loan::bytes_of(&self.loan)
+    }
+
+    fn units(&self) -> usize {
+        self.parts.iter().flatten().map(OwnedSemaphorePermit::num_permits).sum()
     }
 
     /// The response, which keeps its permit until it is written to the socket.
@@ -191,6 +249,7 @@ mod tests {
     use std::pin::pin;
 
     use super::*;
+    use crate::net::PortGroup;
 
     #[tokio::test(start_paused = true)]
     async fn large_responses_wait_for_those_that_are_not_read() {
@@ -204,5 +263,22 @@ mod tests {
         assert!(futures::poll!(next.as_mut()).is_pending());
         drop(response);
         assert!(next.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn an_unread_response_moves_to_free_memory_as_far_as_there_is_any() {
+        const PART: usize = SMALL_BYTES;
+        let budget = ResponseBudget::new(4 * PART);
+        let client = Connection::alone_in(&PortGroup::lending(16 * PART), [10, 0, 0, 1]);
+        let mut permit = budget.reserve(4 * PART, None).await;
+        let mut resize = |parts| {
+            let fits = budget.resize_for(&mut permit, parts * PART, &client);
+            let permit = permit.as_ref().unwrap();
+            (fits, permit.borrowed_bytes() / PART, permit.bytes() / PART)
+        };
+        assert_eq!([4, 12, 14].map(&mut resize), [(true, 4, 4), (true, 12, 12), (true, 12, 14)]);
+        let _other = budget.reserve_for(2 * PART, &client).await;
+        assert!(budget.is_exhausted());
+        assert_eq!([15, 5, 0].map(&mut resize), [(false, 12, 14), (true, 5, 5), (true, 0, 0)]);
     }
 }

@@ -7,17 +7,27 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::net::PortGroup;
+
 /// The bytes that are held, and the most of them.
 #[derive(Debug, Default)]
 pub struct SoftLimit {
     held: AtomicUsize,
     most: usize,
+    /// Lends what exceeds that.
+    lender: Option<PortGroup>,
 }
 
 impl SoftLimit {
     /// Nothing is held yet.
     pub fn new(most: usize) -> Self {
-        Self { held: AtomicUsize::new(0), most }
+        Self { held: AtomicUsize::new(0), most, lender: None }
+    }
+
+    /// The same, but more may be held while memory is free. The owner must then also drop it
+    /// [when that changes](PortGroup::memory_level).
+    pub fn borrowing(most: usize, lender: &PortGroup) -> Self {
+        Self { lender: Some(lender.clone()), ..Self::new(most) }
     }
 
     /// Adds some bytes, even if they are too many.
@@ -32,7 +42,8 @@ impl SoftLimit {
 
     /// Whether something must be dropped.
     pub fn is_exceeded(&self) -> bool {
-        self.held() > self.most
+        let excess = self.held().saturating_sub(self.most);
+        excess > 0 && !self.lender.as_ref().is_some_and(|lender| lender.can_lend(excess))
     }
 
     /// The bytes that are held.

@@ -30,6 +30,9 @@ use crate::{
 pub const SMALL_KEYS: usize = 15_000;
 pub const LARGE_KEYS: usize = 10;
 
+/// What a Redis client gets that is not admitted.
+pub const REFUSAL: &str = "ERR max number of clients reached";
+
 static LARGE: LazyLock<Bytes> = LazyLock::new(|| noise(1_000_000));
 /// Keeps a crowd within the node's limits on requests and scans.
 static STARTS: Semaphore = Semaphore::const_new(16);
@@ -52,10 +55,14 @@ impl Manner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     RedisPing,
+    /// A value just below the size of a large request.
+    RedisSet,
     /// 1,000 values of 1 kB.
     RedisMset,
     /// The same `MSET` between `MULTI` and `EXEC`.
     RedisTransaction,
+    /// It queues 900 values of 1 kB, and sends no `EXEC`.
+    RedisOpenTransaction,
     /// Small arguments and then large ones, so that the node underestimates the command.
     RedisUnevenMset,
     /// It sends a pipeline of 15 MB before it reads.
@@ -85,7 +92,7 @@ pub enum Kind {
     Subscriber,
 }
 
-/// A long read has reached its limit of time or memory, and says so.
+/// A long read has reached its limit of time or memory, or the port its limit of connections.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct RefusedRead(String);
@@ -95,9 +102,11 @@ type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 19] = [
+    pub const ALL: [(Self, usize); 21] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
+        (Self::RedisSet, 4000),
+        (Self::RedisOpenTransaction, 300),
         (Self::RedisMset, 128),
         (Self::RedisUnevenMset, 128),
         (Self::RedisTransaction, 128),
@@ -158,6 +167,15 @@ impl Kind {
             Self::RedisPing => {
                 let _start = STARTS.acquire().await;
                 ask(command("PING", [])).await
+            }
+            Self::RedisSet => {
+                let mut request = command("SET", ["medium".into(), LARGE.slice(..15_000)]);
+                request.truncate(request.len() - usize::from(!manner.reads()));
+                ask(request).await
+            }
+            Self::RedisOpenTransaction => {
+                let one = command("SET", ["queued".into(), LARGE.slice(..1000)]);
+                redis(&ports, [command("MULTI", []), one.repeat(900)].concat(), 901, manner).await
             }
             Self::RedisMset => ask(mset(&[1000; 1000])).await,
             Self::RedisUnevenMset => ask(mset(&[vec![1000; 100], vec![500_000; 2]].concat())).await,
@@ -299,7 +317,8 @@ async fn read_replies(
             ("*", Ok(count)) => replies += count,
             ("$", Ok(bytes)) => drop(stream.read_exact(&mut vec![0; bytes + 2]).await?),
             ("-", _) => {
-                let is_at_limit = line.starts_with("-TRYAGAIN") || line.contains("ask for less");
+                let is_at_limit =
+                    ["TRYAGAIN", "ask for less", REFUSAL].iter().any(|it| line.contains(it));
                 ensure!(is_at_limit && !must_succeed, "{line}");
                 bail!(RefusedRead(line));
             }

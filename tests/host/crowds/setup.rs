@@ -15,7 +15,7 @@ use crate::{
 pub struct Setup {
     limit_mib: u64,
     /// Otherwise, it has only the keys that clients read.
-    is_full: bool,
+    pub is_full: bool,
     has_tls: bool,
     /// The keyspace is spread over two shards.
     pub is_spread: bool,
@@ -66,7 +66,7 @@ impl Setup {
             all.at(0).send(request).await.unwrap();
             all.balanced("default").await;
         }
-        self.fill(&all).await;
+        self.fill(&all, self.is_full).await;
         Nodes { all, keys, _groups: groups }
     }
 
@@ -74,10 +74,10 @@ impl Setup {
         1 + usize::from(self.is_spread)
     }
 
-    /// Writes values of 4 kB until each full node evicts. The keys that clients read come last.
-    async fn fill(self, all: &Installation) {
+    /// Writes values of 4 kB, if `wholly` until each node evicts. Those that clients read are last.
+    pub async fn fill(self, all: &Installation, wholly: bool) {
         let (client, small, large) = (all.at(0), noise(4000), noise(1_000_000));
-        let bytes = if self.is_full { MemoryBudget::of(self.limit()).entries as usize } else { 0 };
+        let bytes = if wholly { MemoryBudget::of(self.limit()).entries as usize } else { 0 };
         let count = (self.shards() * bytes / small.len()).max(SMALL_KEYS);
         for part in Vec::from_iter((0..count).rev()).chunks(250) {
             let sets = part.iter().map(|n| set("", format!("small-{n:05}"), small.clone()));

@@ -5,6 +5,7 @@ mod full_cache;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod libraries;
+mod loans;
 mod lower_limit;
 mod rounding;
 

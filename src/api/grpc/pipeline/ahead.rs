@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Input, Received, State};
-use crate::error::Error;
+use crate::{error::Error, service::ResponsePermit};
 
 /// How often to check whether the transport still asks for responses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,8 +101,9 @@ impl State {
     fn grow_permit(&mut self) -> bool {
         let budget = &self.api.admission.responses;
         let needed = (self.received_bytes + 1).next_multiple_of(PERMIT_BYTES);
-        let most = budget.bytes() / 4 * 3;
-        needed <= most && budget.resize(&mut self.ahead_permit, needed)
+        let borrowed = self.ahead_permit.as_ref().map_or(0, ResponsePermit::borrowed_bytes);
+        needed <= borrowed + budget.bytes() / 4 * 3
+            && budget.resize_for(&mut self.ahead_permit, needed, &self.connection)
     }
 
     fn give_up(&mut self) {

@@ -44,7 +44,7 @@ pub(crate) fn tracking<'a>(
             }
             _ => return Err(Reply::error(SYNTAX)),
         }
-        let options = check(client.caching.as_ref(), options, reads)?;
+        let options = check(client.caching.as_deref(), options, reads)?;
         // From here on no change is missed.
         let notified = client.node.notifications.begin(client.ctx().timeout).await?;
         let tracking = Arc::clone(&client.node.tracking);
@@ -55,7 +55,7 @@ pub(crate) fn tracking<'a>(
             }
             None => {
                 let caching = Caching::new(tracking, client.peer.id, (options, reads), notified);
-                client.caching = Some(caching);
+                client.caching = Some(Box::new(caching));
             }
         }
         Ok(Reply::OK)

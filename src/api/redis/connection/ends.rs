@@ -16,9 +16,9 @@
 
 use std::{future::pending, io, sync::Arc};
 
-use tokio_util::sync::CancellationToken;
-
-use crate::{api::redis::node::clients::ClientHandle, service::CredentialLifetime};
+use crate::{
+    api::redis::node::clients::ClientHandle, net::Connection, service::CredentialLifetime,
+};
 
 /// Why a connection ends.
 #[derive(Debug)]
@@ -41,12 +41,11 @@ impl From<io::Error> for End {
     }
 }
 
-/// Returns once a connection must end while its client waits. A stranger has no `term`. `ending` is
-/// cancelled when the port asks the connection to end.
+/// Returns once a connection must end while its client waits. A stranger has no `term`.
 pub(crate) async fn ended(
     peer: Arc<ClientHandle>,
     term: Option<Arc<CredentialLifetime>>,
-    ending: CancellationToken,
+    connection: Arc<Connection>,
 ) -> End {
     let over = async {
         match term {
@@ -55,9 +54,9 @@ pub(crate) async fn ended(
         }
     };
     tokio::select! {
-        end = peer.killed() => end,
+        () = peer.gone() => End::Killed,
         () = over => End::Dismissed,
-        () = ending.cancelled() => End::Dismissed,
+        () = connection.ended() => End::Dismissed,
     }
 }
 

@@ -31,7 +31,6 @@ use std::{convert::Infallible, future::pending, io, net::SocketAddr, sync::Arc};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use self::{
     command_timer::CommandTimer,
@@ -51,18 +50,17 @@ use super::{
 };
 use crate::{
     net::{Connection, Stream, socket},
-    observe::Step,
+    observe::{Limit, Step},
     service::{ITEM_BYTES, ResponsePermit, is_large, offload_polls},
 };
 
-/// Serves a client until it leaves, its proof is gone, or `ending` is cancelled and its commands
+/// Serves a client until it leaves, its proof is gone, or the connection must end and its commands
 /// are done.
 pub(crate) async fn serve(
     stream: &mut Stream,
     node: Arc<Node>,
     connection: Arc<Connection>,
     port: Port,
-    ending: CancellationToken,
 ) -> io::Result<()> {
     let _open = node.metrics.redis.connected();
     let peer = node.clients.add(&connection, local_address(stream));
@@ -81,10 +79,14 @@ pub(crate) async fn serve(
         has_slow_network: false,
         is_large: false,
         permit: None,
-        ending,
     };
+    if !handler.connection.is_admitted() {
+        handler.node.metrics.refused_at(Limit::Connections);
+        // Libraries know this error by its exact text, and connect again.
+        handler.dismiss(Reply::Error("ERR max number of clients reached".into()));
+    }
     let Err(end) = handler.serve().await;
-    let finished = handler.wire.finish().await;
+    let finished = Box::pin(handler.wire.finish()).await;
     let why = match end {
         End::Lost(error) => return Err(error),
         End::Killed => "another client has sent CLIENT KILL",
@@ -114,7 +116,8 @@ async fn arrived(inbox: Option<&Inbox>) {
 /// Returns at this time; never if there is none.
 async fn passed(time: Option<Instant>) {
     match time {
-        Some(time) => sleep_until(time).await,
+        // Boxed, so that an idle connection does not keep its size.
+        Some(time) => Box::pin(sleep_until(time)).await,
         None => pending().await,
     }
 }
@@ -141,8 +144,6 @@ struct Handler<'a> {
     is_large: bool,
     /// The permit for the next reply, if its work has got one.
     permit: Option<ResponsePermit>,
-    /// Cancelled when the node stops.
-    ending: CancellationToken,
 }
 
 impl Drop for Handler<'_> {
@@ -157,12 +158,12 @@ impl Handler<'_> {
         let mut due = None;
         // The set polls its future only when that is woken. Otherwise each request would take the
         // locks of three tokens several times.
-        let mut ended = FuturesUnordered::from_iter([self.ended()]);
+        let mut ended = FuturesUnordered::from_iter([Box::pin(self.ended())]);
         let mut login = self.client.term().cloned();
         while !self.client.is_leaving() {
             if login.as_ref().map(Arc::as_ptr) != self.client.term().map(Arc::as_ptr) {
                 login = self.client.term().cloned();
-                ended = FuturesUnordered::from_iter([self.ended()]);
+                ended = FuturesUnordered::from_iter([Box::pin(self.ended())]);
             }
             let inbox = self.client.subscriber.as_ref().map(|subscriber| subscriber.inbox.clone());
             // Messages wait in the inbox, which has its own limit.
@@ -208,7 +209,7 @@ impl Handler<'_> {
     /// Returns once the connection must end while its client waits.
     fn ended(&self) -> impl Future<Output = End> + use<> {
         let (peer, term) = (Arc::clone(&self.client.peer), self.client.term().cloned());
-        ends::ended(peer, term, self.ending.clone())
+        ends::ended(peer, term, Arc::clone(&self.connection))
     }
 
     /// The commands that were read together are one trace.
@@ -230,6 +231,7 @@ impl Handler<'_> {
     async fn run_commands(&mut self) -> Result<u64, End> {
         let _busy = self.connection.request();
         let before = self.commands;
+        self.pipeline.take_spare();
         // The lines of MONITOR were no replies.
         self.timer.settled(&self.client);
         self.has_executed = false;
@@ -237,7 +239,12 @@ impl Handler<'_> {
         while !self.client.is_leaving() {
             match self.parser.next(&mut self.wire.input, self.client.is_stranger()) {
                 Ok(Some(Request::Command(arguments))) => {
-                    self.wire.has_arrived();
+                    if !self.wire.has_arrived()
+                        && let Err(error) = Box::pin(self.wire.admit()).await?
+                    {
+                        self.skip(error.into()).await?;
+                        continue;
+                    }
                     self.commands += 1;
                     let (count, weight) = (arguments.len(), self.weight_of(&arguments));
                     if is_large(weight) {
@@ -249,13 +256,7 @@ impl Handler<'_> {
                         self.throttle().await;
                     }
                 }
-                Ok(Some(Request::Skipped(error))) => {
-                    self.wire.release();
-                    self.settle_leader().await?;
-                    self.client.transactions.queue.iter_mut().for_each(Queue::break_off);
-                    self.pipeline.push_reply(error);
-                    self.timer.add(&self.client, None, true);
-                }
+                Ok(Some(Request::Skipped(error))) => self.skip(error).await?,
                 Ok(None) => break,
                 Err(Broken(why)) => {
                     self.settle_leader().await?;
@@ -270,7 +271,9 @@ impl Handler<'_> {
         }
         self.settle().await?;
         self.timer.settled(&self.client);
+        self.pipeline.give_back();
         self.client.libraries = None;
+        self.connection.set_listening(self.client.is_listening());
         self.connection
             .set_reads_locally(self.client.has_local_reads() && self.client.subscriber.is_none());
         if let Err(error) = self.client.settle_reservation() {
@@ -281,6 +284,16 @@ impl Handler<'_> {
             self.wire.release();
         }
         self.reserve().await.map(|()| self.commands - before)
+    }
+
+    /// Answers a request that does not run.
+    async fn skip(&mut self, error: Reply) -> Result<(), End> {
+        self.wire.release();
+        self.settle_leader().await?;
+        self.client.transactions.queue.iter_mut().for_each(Queue::break_off);
+        self.pipeline.push_reply(error);
+        self.timer.add(&self.client, None, true);
+        Ok(())
     }
 
     /// What planning and encoding a command costs, as bytes to copy. After MULTI, a command without

@@ -4,7 +4,7 @@
 //! after the one before is done, so the commands of a client take effect in their order. All
 //! reads of a command are one request, an [`AtomicRead`], so they see one state.
 
-use std::{collections::VecDeque, iter::repeat_n};
+use std::{cell::Cell, collections::VecDeque, iter::repeat_n};
 
 use tokio::time::Instant;
 
@@ -32,11 +32,16 @@ threshold! {
 }
 /// The same while the node's memory is short.
 const FEW_COMMANDS: usize = 32;
-/// An idle client keeps room for so many operations.
+/// An empty pipeline keeps room for so many operations.
 const KEPT_REQUESTS: usize = 32;
 threshold! {
     /// The most bytes of values that one group of reads returns. A single command always fits.
     const MAX_READ_BYTES = MAX_BATCH_BYTES, at least 1;
+}
+
+thread_local! {
+    /// The pipeline that a connection gave back last. An idle connection has none.
+    static SPARE: Cell<Pipeline> = Cell::default();
 }
 
 #[derive(Default)]
@@ -61,6 +66,26 @@ struct UnansweredCommand {
 }
 
 impl Pipeline {
+    /// Saves the allocations of a pipeline that is empty.
+    pub(crate) fn take_spare(&mut self) {
+        if self.holds_nothing() {
+            *self = SPARE.take();
+        }
+    }
+
+    /// Leaves its memory to the next connection, if it is empty.
+    pub(crate) fn give_back(&mut self) {
+        if self.holds_nothing() {
+            SPARE.set(std::mem::take(self));
+        }
+    }
+
+    /// All fields are here, so that no connection gets anything of another one.
+    fn holds_nothing(&self) -> bool {
+        let Self { commands, requests, outcomes, bytes, deferred } = self;
+        commands.len() + requests.len() + outcomes.len() + deferred.len() + bytes == 0
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }

@@ -7,8 +7,8 @@
 //! # Invariants
 //! * The node executes commands while few bytes of replies are pending, or while replies are
 //!   smaller than their commands. Otherwise it only reads commands ahead.
-//! * Pending replies and commands that were read ahead count towards the node's response budget,
-//!   and take at most three quarters of it. At that limit, commands are refused
+//! * Pending replies and commands that were read ahead borrow free memory, and then take at most
+//!   three quarters of what is guaranteed to responses. At that limit, commands are refused
 //!   ([`Wire::is_over`]).
 //! * Large requests count from their announcement on, and so does a large buffer for many small
 //!   ones. A client that neither sends nor gets anything has no buffers of more than a few KiB.
@@ -27,7 +27,6 @@ use std::{
 
 use bytes::BytesMut;
 use futures::FutureExt;
-use rustix::io::ioctl_fionread;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, Interest, Ready},
@@ -42,7 +41,7 @@ use crate::{
     },
     error,
     memory::{self, SocketCharge},
-    net::{ClientsTurn, Connection, Shortage, Stream, socket},
+    net::{ClientsTurn, Connection, Loan, Shortage, Stream, socket},
     service::{
         PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget, RequestMemory, ResponseBudget,
         ResponsePermit,
@@ -55,6 +54,8 @@ pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_READ_AHEAD: usize = 256 * 1024;
 /// A client that waits keeps no buffer with more room than this.
 pub(crate) const IDLE_BYTES: usize = 8 * 1024;
+/// The same for its replies.
+const IDLE_OUTPUT_BYTES: usize = 256;
 
 /// What a quiet connection reads at once. An idle one has no buffer.
 const LEAST_READ_BYTES: usize = 4 * 1024;
@@ -62,10 +63,6 @@ const LEAST_READ_BYTES: usize = 4 * 1024;
 const MOST_READ_BYTES: usize = 64 * 1024;
 /// The node executes commands while fewer bytes of replies are pending.
 pub(crate) const FEW_BYTES: usize = 256 * 1024;
-/// What a client that is blocked in its write may buffer beyond the response budget, and how much
-/// memory must be free for that. Without a memory limit, the queues of its socket are that large.
-const LOAN_BYTES: usize = 8 << 20;
-const LOAN_MARGIN: u64 = 64 << 20;
 
 thread_local! {
     /// The buffer that a connection gave back last. Otherwise each request would allocate one.
@@ -81,6 +78,7 @@ pub(crate) struct Wire<'a> {
     pub(crate) input: BytesMut,
     /// What was read ahead and follows `input`. The parts are joined once they are needed.
     ahead: VecDeque<BytesMut>,
+    ahead_bytes: usize,
     /// Whether the client has sent its last command. It may still read replies.
     has_ended: bool,
     /// How much to read at once.
@@ -94,12 +92,12 @@ pub(crate) struct Wire<'a> {
     pub(crate) unwritten: usize,
     /// The part of the node's response budget that the buffers take. Small ones take none.
     budget: Option<ResponsePermit>,
-    /// Set while the buffers have [`LOAN_BYTES`] besides.
-    loan: Option<SocketCharge>,
     /// Set while the client leaves replies unread.
     unread: Option<ClientsTurn>,
     /// For a large request, until it has run.
     request: Option<RequestMemory>,
+    /// In its place while the request arrives, if memory is free.
+    request_loan: Option<Loan>,
     unfinished: Option<ClientsTurn>,
     /// For a large buffer to read many commands at once.
     many: Option<RequestMemory>,
@@ -122,6 +120,7 @@ impl<'a> Wire<'a> {
             peer,
             input: BytesMut::new(),
             ahead: VecDeque::new(),
+            ahead_bytes: 0,
             has_ended: false,
             read_bytes: LEAST_READ_BYTES,
             arrivals: 0,
@@ -129,9 +128,9 @@ impl<'a> Wire<'a> {
             output: Output::default(),
             unwritten: 0,
             budget: None,
-            loan: None,
             unread: None,
             request: None,
+            request_loan: None,
             unfinished: None,
             many: None,
             is_stuck: false,
@@ -144,6 +143,7 @@ impl<'a> Wire<'a> {
     /// Nothing is lost if the result is dropped before it is ready.
     pub(crate) async fn read(&mut self, expected: usize) -> io::Result<bool> {
         while let Some(next) = self.ahead.pop_front() {
+            self.ahead_bytes -= next.len();
             if self.input.is_empty() {
                 self.input = next;
             } else {
@@ -192,6 +192,7 @@ impl<'a> Wire<'a> {
         let may_read_usual = rest >= usual
             || usual <= IDLE_BYTES
             || self.request.is_some()
+            || self.request_loan.is_some()
             || budget.has_spare()
                 && !memory::is_short()
                 && budget.try_reserve(many, usual, connection);
@@ -211,8 +212,10 @@ impl<'a> Wire<'a> {
                 SPARE.set(buffer);
             }
         }
-        self.output.shrink(IDLE_BYTES);
-        self.loan.take_if(|_| self.output.is_empty() && self.ahead.is_empty());
+        self.output.shrink(IDLE_OUTPUT_BYTES);
+        if self.output.is_empty() && self.ahead.is_empty() {
+            (self.ahead, self.budget) = (VecDeque::new(), None);
+        }
     }
 
     /// Gives back the memory of a command that begins to wait. What the client has sent after it
@@ -248,36 +251,61 @@ impl<'a> Wire<'a> {
 
     /// Gives back the memory of a request that has run, or is skipped.
     pub(crate) fn release(&mut self) {
-        (self.request, self.unfinished) = (None, None);
+        (self.request, self.request_loan, self.unfinished) = (None, None, None);
     }
 
     /// Takes memory for an incomplete request, which needs `bytes` now and probably `estimate` in
     /// all. Returns false if it must wait.
     pub(crate) fn may_hold(&mut self, bytes: usize, estimate: usize) -> bool {
-        if !RequestBudget::is_needed(bytes) {
+        if !RequestBudget::counts_arrival(bytes) {
+            let turn = self.unfinished.take();
             self.release();
+            self.unfinished = (bytes >= RequestBudget::TINY_BYTES)
+                .then(|| turn.unwrap_or_else(|| self.connection.wait_for_request()));
             return true;
         }
-        let Self { node, connection, request, unfinished, .. } = self;
-        let may = request.as_ref().is_some_and(|memory| memory.covers(bytes))
-            || node.admission.request_bytes.try_reserve(request, estimate, connection);
-        *unfinished = may.then(|| unfinished.take().unwrap_or_else(|| connection.wait()));
+        let Self { node, connection, request, request_loan: loan, unfinished, .. } = self;
+        let may = match request {
+            Some(memory) => memory.covers(bytes),
+            None => bytes <= Loan::bytes_of(loan) || connection.resize_loan(loan, estimate),
+        } || node.admission.request_bytes.try_reserve_any(request, estimate, connection);
+        loan.take_if(|_| request.is_some());
+        *unfinished =
+            may.then(|| unfinished.take().unwrap_or_else(|| connection.wait_for_request()));
         may
     }
 
     /// Notes that a request has arrived as a whole. From now on the client waits for the node, so
-    /// it must not lose its connection for being slow.
-    pub(crate) fn has_arrived(&mut self) {
+    /// it must not lose its connection for being slow. Returns false if the request is in borrowed
+    /// memory, and so must [wait for its turn](Self::admit).
+    pub(crate) fn has_arrived(&mut self) -> bool {
         self.unfinished = None;
+        self.request_loan.is_none()
+    }
+
+    /// Waits until a request that has arrived in borrowed memory may run.
+    pub(crate) async fn admit(&mut self) -> io::Result<error::Result<()>> {
+        let (loan, budget) = (self.request_loan.take(), &self.node.admission.request_bytes);
+        let bytes = Loan::bytes_of(&loan);
+        if budget.try_reserve(&mut self.request, bytes, &self.connection) {
+            return Ok(Ok(()));
+        }
+        self.reserve(bytes).await
     }
 
     /// Waits for the memory of an incomplete request, and sends replies meanwhile.
     pub(crate) async fn hold(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
+        let queue = SockRef::from(socket(self.stream)).recv_buffer_size().unwrap_or(0);
+        let _queue = SocketCharge::new(queue.min(bytes) as u64);
+        let held = self.reserve(bytes).await?;
+        self.request_loan = None;
+        Ok(held.map(|()| self.unfinished = Some(self.connection.wait_for_request())))
+    }
+
+    async fn reserve(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
         self.many = None;
         // A client that is blocked in its write cannot read.
         self.unread.take_if(|_| self.output.len() < FEW_BYTES);
-        let queue = SockRef::from(socket(self.stream)).recv_buffer_size().unwrap_or(0);
-        let _queue = SocketCharge::new(queue.min(bytes) as u64);
         let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
         let (budget, mut memory) = (&node.admission.request_bytes, self.request.take());
         let held = {
@@ -288,7 +316,7 @@ impl<'a> Wire<'a> {
             })
             .await?
         };
-        Ok(held.map(|()| (self.request, self.unfinished) = (memory, Some(connection.wait()))))
+        Ok(held.map(|()| self.request = memory))
     }
 
     /// Waits until the node has room for a reply of this many bytes. Meanwhile the client may read
@@ -299,18 +327,12 @@ impl<'a> Wire<'a> {
         }
         let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
         let peer = Arc::clone(&self.peer);
-        let mut room = pin!(node.admission.responses.reserve(bytes, Some(&connection)));
+        let mut room = pin!(node.admission.responses.reserve_for(bytes, &connection));
         let room = loop {
             if let Some(room) = room.as_mut().now_or_never() {
                 break room;
             }
             let is_unread = !self.output.is_empty();
-            if is_unread && self.borrow() {
-                self.take_budget();
-            }
-            if self.buffered_bytes() + bytes <= self.loan_bytes() {
-                return Ok(());
-            }
             if is_unread {
                 self.unread.get_or_insert_with(|| connection.wait());
             }
@@ -342,17 +364,20 @@ impl<'a> Wire<'a> {
         if poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await?.is_ready() {
             return Ok(());
         }
+        // Boxed, so that an idle connection does not keep its size.
+        Box::pin(self.wait_for_reader(most)).await
+    }
+
+    async fn wait_for_reader(&mut self, most: usize) -> Result<(), End> {
         let (peer, connection) = (Arc::clone(&self.peer), Arc::clone(&self.connection));
-        let mut give_way = Box::pin(connection.give_way());
-        let mut make_room = Box::pin(connection.make_room(Shortage::Replies));
+        let mut give_way = pin!(connection.give_way());
+        let mut make_room = pin!(connection.make_room(Shortage::Replies));
         loop {
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
-            if (!has_budget || is_full) && self.borrow() {
-                continue;
-            }
             // Without any budget, the client may be blocked in its write: it waits for the node.
             let is_its_turn = has_budget
                 || self.request.is_some()
+                || self.request_loan.is_some()
                 || self.budget.as_ref().is_some_and(|budget| budget.bytes() > 0);
             self.unread =
                 is_its_turn.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
@@ -381,7 +406,7 @@ impl<'a> Wire<'a> {
     pub(crate) async fn finish(&mut self) -> io::Result<()> {
         let peer = Arc::clone(&self.peer);
         while !self.output.is_empty() {
-            self.ahead.clear();
+            (self.ahead, self.ahead_bytes) = (VecDeque::new(), 0);
             tokio::select! {
                 biased;
                 is_sent = self.progress(!self.has_ended) => if is_sent? { break },
@@ -420,7 +445,7 @@ impl<'a> Wire<'a> {
 
     /// Whether so many replies are pending that commands must be refused.
     pub(crate) fn is_over(&self) -> bool {
-        self.output.len() >= self.limit()
+        self.output.len() >= self.limit() - self.borrowed_bytes().min(self.ahead_bytes)
     }
 
     /// Whether nothing more may be read ahead.
@@ -428,33 +453,28 @@ impl<'a> Wire<'a> {
         self.buffered_bytes() + MOST_READ_BYTES > self.limit()
     }
 
+    /// The most bytes of the buffers: what they have borrowed, and their share of the rest.
     fn limit(&self) -> usize {
+        self.guaranteed_bytes() + self.borrowed_bytes()
+    }
+
+    fn guaranteed_bytes(&self) -> usize {
         let all = self.node.admission.responses.bytes();
-        (all - all / 4).max(FEW_BYTES) + self.loan_bytes()
+        (all - all / 4).max(FEW_BYTES)
     }
 
-    fn loan_bytes(&self) -> usize {
-        if self.loan.is_some() { LOAN_BYTES } else { 0 }
-    }
-
-    /// Borrows free memory if the client has sent more than the node has read.
-    fn borrow(&mut self) -> bool {
-        let is_sending = || ioctl_fionread(socket(self.stream)).is_ok_and(|bytes| bytes > 0);
-        if self.loan.is_some() || !memory::has_room_for(LOAN_MARGIN) || !is_sending() {
-            return false;
-        }
-        self.loan = SocketCharge::new(LOAN_BYTES as u64);
-        self.loan.is_some()
+    fn borrowed_bytes(&self) -> usize {
+        self.budget.as_ref().map_or(0, ResponsePermit::borrowed_bytes)
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.output.len() + self.unwritten + self.ahead.iter().map(BytesMut::len).sum::<usize>()
+        self.output.len() + self.unwritten + self.ahead_bytes
     }
 
-    /// Takes as much of the response budget as is needed. Returns false if the rest is too small.
+    /// Takes as much memory as the buffers need. Returns false if the node has too little.
     fn take_budget(&mut self) -> bool {
-        let bytes = self.buffered_bytes().saturating_sub(self.loan_bytes());
-        self.node.admission.responses.resize(&mut self.budget, bytes)
+        let bytes = self.buffered_bytes();
+        self.node.admission.responses.resize_for(&mut self.budget, bytes, &self.connection)
     }
 
     /// Waits until something was sent, or read ahead. Returns whether all was sent.
@@ -490,9 +510,20 @@ impl<'a> Wire<'a> {
         }
         ready!(self.connection.poll_flush(self.stream, cx))?;
         self.output.flushed();
-        (self.budget, self.unread, self.received) = (None, None, 0);
-        self.loan.take_if(|_| self.ahead.is_empty());
+        (self.unread, self.received) = (None, 0);
+        self.keep_loan_for_ahead();
         Poll::Ready(Ok(()))
+    }
+
+    /// All replies are sent. Commands that were read ahead keep only borrowed memory, because they
+    /// may wait for the guaranteed part when they run.
+    fn keep_loan_for_ahead(&mut self) {
+        let bytes = self.borrowed_bytes().min(self.ahead_bytes);
+        if bytes == 0 {
+            self.budget = None;
+        } else {
+            self.node.admission.responses.resize_for(&mut self.budget, bytes, &self.connection);
+        }
     }
 
     fn poll_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -501,6 +532,7 @@ impl<'a> Wire<'a> {
         }
         let Some(last) = self.ahead.back_mut() else { return Poll::Pending };
         let read = ready!(pin!(self.stream.read_buf(last)).poll(cx))?;
+        self.ahead_bytes += read;
         self.has_read(read);
         Poll::Ready(Ok(()))
     }

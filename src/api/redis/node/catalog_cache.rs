@@ -21,6 +21,8 @@ struct CacheEntries {
     by_key: HashMap<Bytes, CacheEntry>,
     /// How often any entry was used.
     uses: u64,
+    /// The same at the last trim.
+    uses_at_trim: u64,
 }
 
 struct CacheEntry {
@@ -31,7 +33,7 @@ struct CacheEntry {
 
 impl CatalogCache {
     pub(crate) fn get(&self, key: &Bytes, version: u64) -> Option<Arc<StoredLibraries>> {
-        let CacheEntries { by_key, uses } = &mut *self.0.lock();
+        let CacheEntries { by_key, uses, .. } = &mut *self.0.lock();
         let entry = by_key.get_mut(key).filter(|entry| entry.value.version == version)?;
         *uses += 1;
         entry.last_use = *uses;
@@ -40,7 +42,7 @@ impl CatalogCache {
 
     pub(crate) fn insert(&self, value: Arc<StoredLibraries>) {
         let libraries: usize = value.libraries.iter().map(|library| library.bytes()).sum();
-        let CacheEntries { by_key, uses } = &mut *self.0.lock();
+        let CacheEntries { by_key, uses, .. } = &mut *self.0.lock();
         by_key.remove(&value.key);
         let bytes = ENTRY_BYTES + libraries;
         let mut total = bytes + by_key.values().map(|entry| entry.bytes).sum::<usize>();
@@ -53,6 +55,13 @@ impl CatalogCache {
         }
         *uses += 1;
         by_key.insert(value.key.clone(), CacheEntry { value, bytes, last_use: *uses });
+    }
+
+    /// Drops the entries that were not used since the last call.
+    pub(crate) fn trim(&self) {
+        let CacheEntries { by_key, uses, uses_at_trim } = &mut *self.0.lock();
+        let before = std::mem::replace(uses_at_trim, *uses);
+        by_key.retain(|_, entry| entry.last_use > before);
     }
 }
 
@@ -71,5 +80,9 @@ mod tests {
             assert!(cache.get(&key(0), 1).is_some() && cache.get(&key(role), 2).is_none());
         }
         assert_eq!((0..40).filter_map(|role| cache.get(&key(role), 1)).count(), 8);
+        cache.trim();
+        assert!(cache.get(&key(39), 1).is_some());
+        cache.trim();
+        assert_eq!((0..40).filter_map(|role| cache.get(&key(role), 1)).count(), 1, "it is in use");
     }
 }

@@ -41,6 +41,7 @@ use self::{
     wait_queues::WaitQueues,
 };
 use crate::{
+    memory::Level,
     observe::Metrics,
     service::{Access, Admission, ClusterView, Consistency, Frontend},
 };
@@ -105,6 +106,22 @@ impl Node {
     /// Whether this node believes that it leads.
     pub(crate) fn leads(&self) -> bool {
         self.cluster.leader().is_some_and(|leader| leader.id == self.cluster.node().id)
+    }
+
+    /// Frees what the node has no memory for any more, and idle caches near its limit.
+    pub(crate) async fn trim(&self) {
+        /// A library is idle after so long.
+        const IDLE: Duration = Duration::from_secs(1);
+        let (mut level, mut trimmed) = (self.admission.ports.memory_level(), Instant::now());
+        // The ports outlive this.
+        while level.changed().await.is_ok() {
+            self.tracking.trim();
+            self.channels.trim();
+            if *level.borrow() >= Level::Tight && trimmed.elapsed() >= IDLE {
+                self.libraries.trim();
+                trimmed = Instant::now();
+            }
+        }
     }
 
     /// Measures the `rates` for ever.

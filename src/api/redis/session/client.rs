@@ -26,7 +26,7 @@ use crate::{
     net::Connection,
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Permit, Refusal, RoleId,
+        Consistency, CredentialLifetime, Ctx, Kept, KeyspaceName, Login, Refusal, RoleId,
         WorkBudget, record_command, wrong_answer,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, Found, KeyspaceInfo, Query, Right},
@@ -53,9 +53,9 @@ pub(crate) struct Client {
     pub(crate) libraries: Option<Arc<Catalog>>,
     pub(crate) replies: Replies,
     /// Set once it has subscribed to anything.
-    pub(crate) subscriber: Option<Subscriber>,
+    pub(crate) subscriber: Option<Box<Subscriber>>,
     /// Set while it caches what it reads.
-    pub(crate) caching: Option<Caching>,
+    pub(crate) caching: Option<Box<Caching>>,
     /// What it has proved, and for how long. `None` for a stranger, who has not shown a token yet.
     login: Option<(Login, Arc<CredentialLifetime>)>,
     /// The name of the last command that it was allowed to run.
@@ -101,7 +101,7 @@ pub(crate) enum ReadIndex {
 /// What a client has taken of the node's account for all that it keeps.
 #[derive(Default)]
 struct Reservation {
-    permit: Option<Permit>,
+    kept: Kept,
     bytes: usize,
 }
 
@@ -198,10 +198,10 @@ impl Client {
             database: self.database,
             command,
             active: Some(Instant::now()),
-            subscriptions: self.subscriber.as_ref().map_or([0, 0], Subscriber::counts),
+            subscriptions: self.subscriber.as_deref().map_or([0, 0], Subscriber::counts),
             queued: self.transactions.queued(),
             reads_locally: self.reads_locally,
-            tracking: self.caching.as_ref().map(Caching::profile),
+            tracking: self.caching.as_deref().map(Caching::profile),
         });
     }
 
@@ -343,6 +343,11 @@ impl Client {
         *self = Self { written: self.written, ..fresh };
     }
 
+    /// Whether it would lose messages or a transaction with its connection.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.subscriber.is_some() || self.caching.is_some() || self.transactions.queue.is_some()
+    }
+
     /// Reserves more memory for what the client keeps between its commands.
     pub(crate) fn grow_reservation(&mut self, bytes: usize) -> Result<()> {
         self.resize_reservation(self.reservation.bytes + bytes)
@@ -361,9 +366,9 @@ impl Client {
     }
 
     fn resize_reservation(&mut self, bytes: usize) -> Result<()> {
-        let Reservation { permit, bytes: before } = &mut self.reservation;
+        let Reservation { kept, bytes: before } = &mut self.reservation;
         if bytes != *before {
-            self.node.admission.keep(permit, bytes, &self.connection)?;
+            self.node.admission.keep(kept, bytes, &self.connection)?;
             *before = bytes;
         }
         Ok(())
@@ -406,8 +411,8 @@ impl Client {
             + library.len()
             + library_version.len()
             + transactions.kept_bytes()
-            + subscriber.as_ref().map_or(0, Subscriber::kept_bytes)
-            + caching.as_ref().map_or(0, Caching::kept_bytes)
+            + subscriber.as_deref().map_or(0, Subscriber::kept_bytes)
+            + caching.as_deref().map_or(0, Caching::kept_bytes)
     }
 
     /// Tells the clients of this node that this one has written these keys.

@@ -38,7 +38,7 @@ impl Client {
         self.subscriber.get_or_insert_with(|| {
             let inbox = Inbox::new(self.peer.id, role, connection.clone());
             inbox.hears_one_shard.store(self.port != Port::Usual, Relaxed);
-            Subscriber::new(node.channels.clone(), inbox)
+            Box::new(Subscriber::new(node.channels.clone(), inbox))
         })
     }
 }

@@ -354,6 +354,10 @@ impl Channels {
     }
 
     /// Ends the connections of the slowest subscribers, if all together leave too much unread.
+    pub(crate) fn trim(&self) {
+        self.make_room(&self.topics.lock());
+    }
+
     fn make_room(&self, topics: &Topics) {
         let has_free_memory = || {
             memory::watermarks()

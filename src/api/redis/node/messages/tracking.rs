@@ -252,6 +252,13 @@ impl Tracking {
         self.table.lock()
     }
 
+    /// Forgets some keys, if the table has more than the node has memory for.
+    pub(crate) fn trim(&self) {
+        /// Writes wait meanwhile, for some 5 ms.
+        const KEYS: usize = 10_000;
+        self.lock().make_room(&self.access, KEYS);
+    }
+
     /// Whether any client tracks keys.
     pub(crate) fn is_active(&self) -> bool {
         self.clients.load(Relaxed) > 0

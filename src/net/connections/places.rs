@@ -1,0 +1,301 @@
+//! Who gets a place on a port that is at its limit of connections, or of their memory.
+//!
+//! A new connection replaces one that loses nothing by it, or one of an address that has more.
+//! Otherwise it is *surplus*: its requests on data are refused, but admins and probes get through.
+//!
+//! # Invariants
+//! - An address that holds fewer connections than another one loses none to a newcomer.
+//! - A client that is in use loses its connection to no newcomer of its own address.
+//! - Surplus and closing connections exceed the limit by an eighth at most.
+
+use std::{
+    cmp::Reverse,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{Connection, Connections, Open, PAUSE, isolation::INTERVAL};
+
+/// How long a new connection may be silent before it counts as an idle one.
+pub(super) const NEW: Duration = Duration::from_secs(5);
+/// The most surplus connections of a port.
+const MAX_SURPLUS: usize = 64;
+const AT_LIMIT: &str = "the port is at its limit of connections, and this one is the least active";
+
+/// What decides whether a connection keeps its place.
+#[derive(Default)]
+pub(super) struct Place {
+    has_spoken: AtomicBool,
+    /// The interval of the coarse clock in which its last request began or ended.
+    last_used: AtomicU64,
+    is_listening: AtomicBool,
+    is_surplus: AtomicBool,
+}
+
+/// What a client loses with its connection, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Loss {
+    Nothing,
+    /// It may be about to send its next request.
+    NextRequest,
+    /// It waits for a reply or for messages.
+    Replies,
+}
+
+/// Connections that give way. A look at all connections takes long, so it chooses several.
+#[derive(Default)]
+pub(super) struct Chosen {
+    /// The next one is the last. With each, its last activity.
+    connections: Vec<(u64, Arc<Connection>)>,
+    at: Option<Instant>,
+}
+
+impl Chosen {
+    /// The next connection that gives way: of the address with the most connections, the one that
+    /// loses least, and then the least active. If none of those chosen before `may_go` any more,
+    /// chooses `count` of `all`.
+    fn next<'a>(
+        &mut self,
+        count: usize,
+        may_go: impl Fn(&Connection) -> bool,
+        all: impl FnOnce() -> Vec<&'a Arc<Connection>>,
+    ) -> Option<Arc<Connection>> {
+        if self.at.is_some_and(|at| at.elapsed() >= PAUSE) {
+            self.connections.clear();
+        }
+        while let Some((activity, connection)) = self.connections.last() {
+            if connection.last_activity() == *activity && may_go(connection) {
+                return Some(Arc::clone(connection));
+            }
+            self.connections.pop();
+        }
+        // The keys change all the time, so each is read once.
+        let with_key = |one: &'a Arc<Connection>| {
+            ((Reverse(one.of_its_address()), one.loss(), one.last_activity()), one)
+        };
+        let mut all: Vec<_> = all().into_iter().map(with_key).collect();
+        if all.len() > count {
+            all.select_nth_unstable_by_key(count, |(key, _)| *key);
+            all.truncate(count);
+        }
+        all.sort_unstable_by_key(|(key, _)| Reverse(*key));
+        let chosen = all.into_iter().map(|((.., activity), one)| (activity, Arc::clone(one)));
+        self.connections.extend(chosen);
+        self.at = Some(Instant::now());
+        self.connections.last().map(|(_, connection)| Arc::clone(connection))
+    }
+}
+
+impl Open {
+    /// Asks the least active connection to end if it `may_go`, because the port is at this limit.
+    fn end_one(&mut self, limit: usize, may_go: impl FnOnce(&Connection) -> bool) -> bool {
+        let all = || {
+            let open = self.connections.values().filter(|one| one.has_place());
+            let (new, others): (Vec<_>, Vec<_>) = open.partition(|one| one.is_new());
+            // A few may take their time to speak, or a new client would always go first.
+            let may_stay = new.len() <= limit / 4 && !others.is_empty();
+            if may_stay { others } else { new }
+        };
+        let next = self.next_to_end.next(1 + limit / 64, Connection::has_place, all);
+        next.filter(|one| may_go(one)).map(|one| one.end(AT_LIMIT)).is_some()
+    }
+
+    /// Adds a surplus connection. Beyond `most`, another one is asked to end.
+    fn add_surplus(&mut self, connection: &Arc<Connection>, most: usize) {
+        if self.surplus.len() >= most {
+            let rank = |one: &&Arc<Connection>| {
+                (Reverse(one.of_its_address()), one.loss() == Loss::Replies, one.last_activity())
+            };
+            self.surplus.iter().min_by_key(rank).into_iter().for_each(|one| one.end(AT_LIMIT));
+        }
+        connection.place.is_surplus.store(true, Relaxed);
+        self.surplus.push(Arc::clone(connection));
+    }
+}
+
+impl Connections {
+    /// The present limit, and whether it is that of memory. The port must not be locked.
+    pub(super) fn room(&self) -> (usize, bool) {
+        (self.present_limit(), self.is_crowded(1))
+    }
+
+    /// Gives a new connection a place, or makes it surplus. If too many of those that were asked to
+    /// end are still there, one of them is cut off.
+    pub(super) fn place(&self, open: &mut Open, new: &Arc<Connection>, room: (usize, bool)) {
+        let (count, (limit, is_crowded)) = (open.connections.len(), room);
+        let lacks_files = count >= limit + limit / 8;
+        let placed = self.placed(open);
+        let limit = if is_crowded { placed.min(limit) } else { limit };
+        if placed >= limit && !self.replace(open, limit, new.address.ip()) {
+            open.add_surplus(new, (limit / 16).clamp(1, MAX_SURPLUS));
+        }
+        if count >= limit + limit / 8 {
+            let may_go = |one: &Connection| {
+                one.is_ending() && !one.cut.is_cancelled() && (lacks_files || !one.is_sent_away())
+            };
+            let all = || open.connections.values().filter(|one| may_go(one)).collect();
+            if let Some(one) = open.next_to_cut.next(1 + self.limit / 64, may_go, all) {
+                one.cut_off("the port is at its limit of connections, and this one does not end");
+            }
+        }
+    }
+
+    /// Frees a place for a connection from this address, which already counts for it.
+    fn replace(&self, open: &mut Open, limit: usize, address: IpAddr) -> bool {
+        let own = open.clients.get(&address).map_or(0, |client| client.connections.load(Relaxed));
+        open.end_one(limit, |one| {
+            self.footprint.is_none() || one.loss() == Loss::Nothing || one.of_its_address() > own
+        })
+    }
+
+    /// The number of connections that have a place.
+    pub(super) fn placed(&self, open: &mut Open) -> usize {
+        open.surplus.retain(|one| one.is_surplus() && !one.is_ending());
+        open.connections.len().saturating_sub(self.ending.load(Relaxed) + open.surplus.len())
+    }
+
+    /// Ends connections whose memory the node needs by now.
+    pub(super) fn shed(&self) {
+        for _ in 0..self.limit / 16 {
+            if !self.is_crowded(0) {
+                return;
+            }
+            let mut open = self.lock();
+            let count = open.connections.len();
+            open.end_one(count, |_| true);
+        }
+    }
+}
+
+impl Connection {
+    /// Whether its requests on data are served. A surplus connection gets a place if there is one
+    /// by now.
+    pub fn is_admitted(&self) -> bool {
+        if !self.is_surplus() {
+            return true;
+        }
+        let (port, (limit, is_crowded)) = (&self.port, self.port.room());
+        let mut open = port.lock();
+        let placed = port.placed(&mut open);
+        let has_place = !self.is_ending()
+            && (placed < limit && !is_crowded
+                || port.replace(&mut open, placed.min(limit), self.address.ip()));
+        self.place.is_surplus.store(!has_place, Relaxed);
+        has_place
+    }
+
+    /// Ends a connection that was not admitted, after its requests in progress.
+    pub fn turn_away(&self) {
+        self.end("it is new, and the port is at its limit of connections that are in use");
+    }
+
+    /// Notes whether the client waits for messages, or has begun a transaction.
+    pub fn set_listening(&self, is_listening: bool) {
+        self.place.is_listening.store(is_listening, Relaxed);
+    }
+
+    /// Notes that a request begins or ends.
+    pub(super) fn record_use(&self) {
+        self.place.has_spoken.store(true, Relaxed);
+        self.place.last_used.store(self.port.group.intervals.load(Relaxed), Relaxed);
+    }
+
+    /// A link carries the calls of many clients, so it may exceed the limit.
+    pub(super) fn admit_link(&self) {
+        self.place.is_surplus.store(false, Relaxed);
+    }
+
+    fn is_surplus(&self) -> bool {
+        self.place.is_surplus.load(Relaxed)
+    }
+
+    fn has_place(&self) -> bool {
+        !self.is_ending() && !self.is_surplus()
+    }
+
+    /// Whether it may still be about to send its first request.
+    fn is_new(&self) -> bool {
+        !self.place.has_spoken.load(Relaxed) && self.opened.elapsed() < NEW
+    }
+
+    fn of_its_address(&self) -> usize {
+        self.client.connections.load(Relaxed)
+    }
+
+    fn loss(&self) -> Loss {
+        let Place { has_spoken, last_used, is_listening, .. } = &self.place;
+        let intervals =
+            self.port.group.intervals.load(Relaxed).saturating_sub(last_used.load(Relaxed));
+        let idle = INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);
+        if self.requests.load(Relaxed) > 0 || is_listening.load(Relaxed) {
+            Loss::Replies
+        } else if has_spoken.load(Relaxed)
+            && self.port.footprint.is_some_and(|footprint| idle < footprint.replaceable_after)
+        {
+            Loss::NextRequest
+        } else {
+            Loss::Nothing
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Footprint, PortGroup},
+        *,
+    };
+
+    /// A full port of 32 clients of one address, who have all sent a request.
+    fn full_port(replaceable_after: Duration) -> (Arc<Connections>, Vec<Arc<Connection>>) {
+        let footprint = Footprint { idle_bytes: 1, has_flow_control: false, replaceable_after };
+        let port = Connections::new(32, Some(footprint), &PortGroup::default());
+        let all: Vec<_> = (0..32).map(|_| open(&port, 1)).collect();
+        all.iter().for_each(|one| drop(one.request()));
+        (port, all)
+    }
+
+    fn open(port: &Arc<Connections>, last: u8) -> Arc<Connection> {
+        port.open(([127, 0, 0, last], 1).into())
+    }
+
+    fn ending(all: &[Arc<Connection>]) -> Vec<usize> {
+        (0..all.len()).filter(|at| all[*at].is_ending()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_in_use_stay_and_newcomers_of_their_address_are_refused() {
+        let (port, all) = full_port(10 * INTERVAL);
+        let refused = [(); 3].map(|()| open(&port, 1));
+        assert!(!refused.iter().any(|one| one.is_admitted()));
+        assert_eq!((ending(&all), ending(&refused)), (vec![], vec![0]));
+        all[9].closed();
+        assert!(refused[1].is_admitted() && !refused[2].is_admitted(), "one place is free");
+        drop(refused[1].request());
+
+        assert!(open(&port, 2).is_admitted(), "another address has fewer");
+        assert_eq!(ending(&all), [0, 9]);
+
+        all[1].set_listening(true);
+        port.group.intervals.fetch_add(10, Relaxed);
+        tokio::time::advance(PAUSE).await;
+        assert!(refused[2].is_admitted(), "it replaces an idle one");
+        assert_eq!(ending(&all), [0, 2, 9]);
+    }
+
+    #[test]
+    fn only_requests_in_progress_count_if_a_connection_can_end_without_an_error() {
+        let (port, all) = full_port(Duration::ZERO);
+        let _streams: Vec<_> = all[1..].iter().map(Connection::request).collect();
+        let first = open(&port, 1);
+        let _stream = first.request();
+        assert!(first.is_admitted() && !open(&port, 1).is_admitted());
+        assert_eq!(ending(&all), [0]);
+    }
+}
