@@ -8,7 +8,8 @@ import sys
 import traceback
 from pathlib import Path
 
-from . import examples, faults, planted, roles, shards, spread, steps  # noqa: F401  (for the steps)
+# Most of these only register their steps.
+from . import examples, faults, memory, planted, roles, shards, spread, steps  # noqa: F401
 from .kube import Failed, command
 from .load import Load
 from .run import STEPS, Run

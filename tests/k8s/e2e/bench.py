@@ -24,6 +24,18 @@ class Second:
     errors: int
 
 
+def example_pod(run: Run, fleet: Fleet, load: str) -> dict:
+    """The pod of the chart's example, with these arguments."""
+    example = run.chart / "examples" / "bench-job.yaml"
+    job = fleet.kube("create", "--dry-run=client", "--output", "json", "--filename", example)
+    pod = json.loads(job)["spec"]["template"]
+    pod["metadata"]["name"] = NAME
+    (container,) = pod["spec"]["containers"]
+    container.update(image=run.options.image, args=load.split())
+    container["resources"]["requests"]["cpu"] = "50m"
+    return {"apiVersion": "v1", "kind": "Pod", **pod}
+
+
 class Bench:
     """One run. It writes all its keys first and deletes none, so a miss is a lost key."""
 
@@ -31,13 +43,7 @@ class Bench:
         self.kube = fleet.kube
         # How many seconds `lap` has returned.
         self.counted = 0
-        example = run.chart / "examples" / "bench-job.yaml"
-        job = self.kube("create", "--dry-run=client", "--output", "json", "--filename", example)
-        pod = json.loads(job)["spec"]["template"]
-        pod["metadata"]["name"] = NAME
-        (container,) = pod["spec"]["containers"]
-        container.update(image=run.options.image, args=LOAD.split())
-        container["resources"]["requests"]["cpu"] = "50m"
+        pod = example_pod(run, fleet, LOAD)
         # Not beside a pod of this shard, whose machine may lose power.
         labels = dict(label.split("=") for label in fleet.selector.split(","))
         apart = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": labels}}
@@ -45,7 +51,7 @@ class Bench:
             "podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [apart]}
         }
         run.afterwards(self.kube, "delete", "pod", NAME, "--ignore-not-found")
-        self.kube.apply({"apiVersion": "v1", "kind": "Pod", **pod})
+        self.kube.apply(pod)
         eventually("`larder bench` to begin", self.seconds, 180, every=1)
 
     def ended(self) -> bool:
