@@ -36,13 +36,15 @@ impl Setup {
     /// The chart's memory limit.
     const CHART: Self = Self { limit_mib: 512, ..Self::SMALLEST };
     pub const EMPTY: Self = Self { is_full: false, ..Self::CHART };
+    pub const SMALLEST_EMPTY: Self = Self { is_full: false, ..Self::SMALLEST };
     /// Any two fields occur here in all their combinations.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::SMALLEST,
         Self::SPREAD,
         Self::TLS,
         Self::CHART,
         Self::EMPTY,
+        Self::SMALLEST_EMPTY,
         Self { has_tls: true, is_spread: true, ..Self::CHART },
         Self { has_tls: true, is_full: false, ..Self::SPREAD },
     ];
