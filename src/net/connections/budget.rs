@@ -86,7 +86,7 @@ impl PortGroup {
 
 impl Connection {
     /// Changes a loan to so many bytes. If the budget has no more, returns false, and the loan
-    /// stays as it was. A link gets none, because it is not closed under pressure.
+    /// stays as it was. A link gets none, because a recall would fail many clients.
     pub fn resize_loan(self: &Arc<Self>, loan: &mut Option<Loan>, bytes: usize) -> bool {
         let has = Loan::bytes_of(loan);
         if bytes == 0 {

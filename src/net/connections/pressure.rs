@@ -103,8 +103,8 @@ impl GroupState {
 impl Connection {
     /// What it holds beyond the guaranteed parts.
     pub(super) fn extra_bytes(&self) -> u64 {
-        let unfinished = self.unfinished.load(Relaxed) as u64 * UNFINISHED_BYTES;
-        self.borrowed_bytes() as u64 + self.backlog_bytes() + unfinished
+        let unfinished = if self.is_link() { 0 } else { self.unfinished.load(Relaxed) as u64 };
+        self.borrowed_bytes() as u64 + self.backlog_bytes() + unfinished * UNFINISHED_BYTES
     }
 }
 

@@ -75,6 +75,11 @@ impl RequestMemory {
         self.overdraft.is_some() || permits.any(|permit| bytes <= permit.num_permits())
     }
 
+    /// Whether it is for a request that always needs memory.
+    pub fn is_large(&self) -> bool {
+        self.covers(SMALL_BYTES)
+    }
+
     /// Gives back all beyond this size.
     pub fn shrink(&mut self, bytes: usize) {
         self.overdraft = None;

@@ -376,9 +376,13 @@ impl<'a> Wire<'a> {
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
             // Without any budget, the client may be blocked in its write: it waits for the node.
             let is_its_turn = has_budget
-                || self.request.is_some()
+                || self.request.as_ref().is_some_and(RequestMemory::is_large)
                 || self.request_loan.is_some()
                 || self.budget.as_ref().is_some_and(|budget| budget.bytes() > 0);
+            if !is_its_turn {
+                // Nor can it finish a small request meanwhile.
+                self.release();
+            }
             self.unread =
                 is_its_turn.then(|| self.unread.take().unwrap_or_else(|| connection.wait()));
             let saves_memory =
