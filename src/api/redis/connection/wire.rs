@@ -98,7 +98,8 @@ pub(crate) struct Wire<'a> {
     request: Option<RequestMemory>,
     /// In its place while the request arrives, if memory is free.
     request_loan: Option<Loan>,
-    unfinished: Option<ClientsTurn>,
+    /// Set while the client must finish a request. Boxed, to keep an idle connection small.
+    unfinished: Option<Box<ClientsTurn>>,
     /// For a large buffer to read many commands at once.
     many: Option<RequestMemory>,
     /// Whether neither side reads: the client leaves its replies, and the node has no room to read
@@ -244,7 +245,7 @@ impl<'a> Wire<'a> {
             && node.admission.request_bytes.has_spare()
             && node.admission.request_bytes.try_reserve(request, bytes, connection);
         if request.is_some() && unfinished.is_none() {
-            *unfinished = Some(connection.wait());
+            *unfinished = Some(connection.wait().into());
         }
         may
     }
@@ -261,7 +262,7 @@ impl<'a> Wire<'a> {
             let turn = self.unfinished.take();
             self.release();
             self.unfinished = (bytes >= RequestBudget::TINY_BYTES)
-                .then(|| turn.unwrap_or_else(|| self.connection.wait_for_request()));
+                .then(|| turn.unwrap_or_else(|| self.connection.wait_for_request().into()));
             return true;
         }
         let Self { node, connection, request, request_loan: loan, unfinished, .. } = self;
@@ -271,7 +272,7 @@ impl<'a> Wire<'a> {
         } || node.admission.request_bytes.try_reserve_any(request, estimate, connection);
         loan.take_if(|_| request.is_some());
         *unfinished =
-            may.then(|| unfinished.take().unwrap_or_else(|| connection.wait_for_request()));
+            may.then(|| unfinished.take().unwrap_or_else(|| connection.wait_for_request().into()));
         may
     }
 
@@ -299,7 +300,7 @@ impl<'a> Wire<'a> {
         let _queue = SocketCharge::new(queue.min(bytes) as u64);
         let held = self.reserve(bytes).await?;
         self.request_loan = None;
-        Ok(held.map(|()| self.unfinished = Some(self.connection.wait_for_request())))
+        Ok(held.map(|()| self.unfinished = Some(self.connection.wait_for_request().into())))
     }
 
     async fn reserve(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
