@@ -171,7 +171,13 @@ impl Kind {
             Self::RedisSet => {
                 let mut request = command("SET", ["medium".into(), LARGE.slice(..15_000)]);
                 request.truncate(request.len() - usize::from(!manner.reads()));
-                ask(request).await
+                // All connect first: under this load, a connect may miss its timeout.
+                let stream = ports.redis().await;
+                together.wait().await;
+                let mut stream = stream?;
+                send(&mut stream, &request).await?;
+                read_replies(&mut stream, manner.reads().into(), false).await?;
+                Ok(Box::new(stream))
             }
             Self::RedisOpenTransaction => {
                 let one = command("SET", ["queued".into(), LARGE.slice(..1000)]);
