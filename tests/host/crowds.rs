@@ -83,7 +83,6 @@ impl Crowd {
                 | (RedisHugeMget, Stalled, 1, Setup::SMALLEST)
                 | (RedisMget, Stalled, 17.., Setup::SMALLEST | Setup::SPREAD)
                 | (RedisOpenTransaction | Pipeline, Stalled, 17.., Setup::EMPTY)
-                | (RedisSet, Prompt, 17.., Setup::SMALLEST)
                 | (RedisSet, Stalled, 17.., Setup::SMALLEST_EMPTY)
                 | (RedisPing, Prompt, 17.., Setup::TLS)
         )
