@@ -171,7 +171,7 @@ impl Protocol for Redis {
     type Connection<'a> = ServedConnection<'a>;
 
     const FOOTPRINT: Option<Footprint> = Some(Footprint {
-        idle_bytes: 10 * 1024,
+        idle_bytes: 17 * 1024,
         has_flow_control: false,
         replaceable_after: Duration::from_secs(60),
     });

@@ -38,7 +38,7 @@ const AMPLE_LIMIT: u64 = 4 << 30;
 /// What a connection of a client port costs.
 #[derive(Debug, Clone, Copy)]
 pub struct Footprint {
-    /// The memory of an idle connection, with its socket.
+    /// The memory of a connection without large messages, with its socket.
     pub idle_bytes: usize,
     /// Whether the protocol can make a client wait while the node reads on. Otherwise, a request
     /// that waits for memory fills the receive queue.
