@@ -84,6 +84,11 @@ pub trait Protocol: Send + Sync + 'static {
         b""
     }
 
+    /// Counts a client that is refused before its first byte, and returns what it reads.
+    fn refuse(&self) -> &'static [u8] {
+        b""
+    }
+
     /// How long a connection accepts new requests.
     fn max_age(&self) -> Option<Duration> {
         None

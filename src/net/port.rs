@@ -76,14 +76,7 @@ pub async fn serve<P: Protocol>(
         match accepted {
             Ok((stream, address)) => {
                 let connection = port.open(address);
-                let (protocol, options) = (Arc::clone(&protocol), Arc::clone(&options));
-                tasks.spawn(async move {
-                    tokio::select! {
-                        () = serve_connection(stream, &*protocol, &connection, &options) => {}
-                        () = connection.cut() => {}
-                    }
-                    connection.closed();
-                });
+                tasks.spawn(run(stream, connection, Arc::clone(&protocol), Arc::clone(&options)));
             }
             Err(error) => accept_failed(&error).await,
         }
@@ -93,20 +86,62 @@ pub async fn serve<P: Protocol>(
     while tasks.join_next().await.is_some() {}
 }
 
+/// The task of a connection.
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would keep each argument twice")]
+fn run(
+    stream: TcpStream,
+    connection: Arc<Connection>,
+    protocol: Arc<impl Protocol>,
+    options: Arc<Options>,
+) -> impl Future<Output = ()> {
+    async move {
+        if let Some(first) = first_byte(&stream, &*protocol, &connection).await {
+            tokio::select! {
+                () = serve_connection(stream, first, &*protocol, &connection, &options) => {}
+                () = connection.cut() => {}
+            }
+        }
+        connection.closed();
+    }
+}
+
+/// Waits for the client's first byte, which stays unread. `None` if the connection ends before.
+async fn first_byte<P: Protocol>(
+    stream: &TcpStream,
+    protocol: &P,
+    connection: &Connection,
+) -> Option<u8> {
+    let bounded = P::FOOTPRINT.map_or(Ok(()), |footprint| footprint.bound_queues(stream));
+    if let Err(error) = prepare(stream).and(bounded) {
+        tracing::debug!(%error, "cannot set the options of a connection");
+    }
+    let mut first = [0];
+    tokio::select! {
+        // In a flood, a refused connection is also cut off before its task runs.
+        biased;
+        () = connection.ended() => {}
+        () = connection.cut() => {}
+        peeked = stream.peek(&mut first) => return (peeked.ok()? > 0).then_some(first[0]),
+    }
+    if connection.is_refused() {
+        // The send queue is empty, so this need not wait.
+        let _ = SockRef::from(stream).send(protocol.refuse());
+    }
+    None
+}
+
 /// Speaks the port's protocol on a connection, and closes it. What happens only once is boxed,
 /// because an idle connection keeps the size of this future.
-async fn serve_connection<P: Protocol>(
+async fn serve_connection(
     stream: TcpStream,
-    protocol: &P,
+    first_byte: u8,
+    protocol: &impl Protocol,
     connection: &Arc<Connection>,
     options: &Options,
 ) {
-    let bounded = P::FOOTPRINT.map_or(Ok(()), |footprint| footprint.bound_queues(&stream));
-    if let Err(error) = prepare(&stream).and(bounded) {
-        tracing::debug!(%error, "cannot set the options of a connection");
-    }
     let begun = tokio::select! {
-        begun = begin(stream, connection, options) => begun,
+        biased;
+        begun = begin(stream, first_byte, connection, options) => begun,
         () = connection.ended() => return,
     };
     match begun {
@@ -179,18 +214,15 @@ impl<E: Into<io::Error>> From<E> for Refused {
     }
 }
 
-/// Waits for the client's first byte, and speaks TLS if the client does.
+/// Speaks TLS if the client does.
 async fn begin(
     stream: TcpStream,
+    first_byte: u8,
     connection: &Connection,
     options: &Options,
 ) -> Result<Stream, Refused> {
-    let mut first = [0];
-    if stream.peek(&mut first).await? == 0 {
-        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-    }
     match &options.tls {
-        Some(tls) if PortTls::is_spoken(first[0]) => {
+        Some(tls) if PortTls::is_spoken(first_byte) => {
             let stream = Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await??;
             connection.uses_tls(tls::names(&stream), tls.is_of_node(&stream));
             Ok(stream)

@@ -46,6 +46,24 @@ async fn a_new_redis_client_is_refused_and_the_others_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_redis_client_that_loses_its_place_before_its_first_command_is_told_so() {
+    let cluster = start().await;
+    let (address, mut clients) = (cluster.nodes[0].socket(3), Vec::new());
+    for _ in 0..3 * CONNECTIONS {
+        clients.push(Redis::open(&address).await.unwrap());
+    }
+    // The node accepts connections in order, so the last reply means that all have their verdict.
+    let mut served = 0;
+    for client in clients.iter_mut().rev() {
+        match client.ask(&["PING"]).await {
+            Ok(_) => served += 1,
+            Err(error) => assert_eq!(error, "PING: ERR max number of clients reached"),
+        }
+    }
+    assert_eq!(served, CONNECTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_grpc_client_is_refused_but_admins_and_probes_get_through() {
     let cluster = start().await;
     let node = &cluster.nodes[0];

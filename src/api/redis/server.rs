@@ -41,7 +41,7 @@ use super::{
 use crate::{
     error::Error,
     net::{self, Connection, Footprint, HostPort, PortOptions, Protocol, Stream},
-    observe::Metrics,
+    observe::{Limit, Metrics},
     service::{Access, Admission, Cache, ClusterView, Consistency, Frontend, Guard},
 };
 
@@ -188,6 +188,11 @@ impl Protocol for Redis {
     fn needs_tls(&self) -> &'static [u8] {
         b"-ERR this port needs TLS, and a token as the password: redis-cli --tls --cacert KEYS/ca.crt \
           --pass TOKEN; see docs/redis.md\r\n"
+    }
+
+    fn refuse(&self) -> &'static [u8] {
+        self.0.metrics.refused_at(Limit::Connections);
+        connection::REFUSAL.as_bytes()
     }
 
     /// It has no maximum age, and notices all other ends itself.

@@ -6,6 +6,7 @@
 //! # Invariants
 //! - An address that holds fewer connections than another one loses none to a newcomer.
 //! - A client that is in use loses its connection to no newcomer of its own address.
+//! - A client that loses its place before its first request counts as refused.
 //! - Surplus and closing connections exceed the limit by an eighth at most.
 
 use std::{
@@ -27,6 +28,7 @@ pub(super) const NEW: Duration = Duration::from_secs(5);
 /// The most surplus connections of a port.
 const MAX_SURPLUS: usize = 64;
 const AT_LIMIT: &str = "the port is at its limit of connections, and this one is the least active";
+const SILENT: &str = "the port is at its limit of connections, and this one has sent no request";
 
 /// What decides whether a connection keeps its place.
 #[derive(Default)]
@@ -36,6 +38,7 @@ pub(super) struct Place {
     last_used: AtomicU64,
     is_listening: AtomicBool,
     is_surplus: AtomicBool,
+    is_refused: AtomicBool,
 }
 
 /// What a client loses with its connection, from least to most.
@@ -103,7 +106,25 @@ impl Open {
             if may_stay { others } else { new }
         };
         let next = self.next_to_end.next(1 + limit / 64, Connection::has_place, all);
-        next.filter(|one| may_go(one)).map(|one| one.end(AT_LIMIT)).is_some()
+        next.filter(|one| may_go(one)).map(|one| one.lose_place()).is_some()
+    }
+
+    /// The connections that end if the data need their memory, in that order. Those that are in use
+    /// are the last resort.
+    fn expendable(&self, level: Level) -> Vec<Arc<Connection>> {
+        let may_go = |one: &&Arc<Connection>| {
+            one.has_place() && (level >= Level::Exhausted || one.loss() == Loss::Nothing)
+        };
+        let mut all: Vec<_> = self.connections.values().filter(may_go).cloned().collect();
+        all.sort_by_cached_key(|one| {
+            (
+                one.loss() != Loss::Nothing,
+                Reverse(one.of_its_address()),
+                one.loss(),
+                one.last_activity(),
+            )
+        });
+        all
     }
 
     /// Adds a surplus connection. Beyond `most`, another one is asked to end.
@@ -112,7 +133,7 @@ impl Open {
             let rank = |one: &&Arc<Connection>| {
                 (Reverse(one.of_its_address()), one.loss() == Loss::Replies, one.last_activity())
             };
-            self.surplus.iter().min_by_key(rank).into_iter().for_each(|one| one.end(AT_LIMIT));
+            self.surplus.iter().min_by_key(rank).into_iter().for_each(|one| one.lose_place());
         }
         connection.place.is_surplus.store(true, Relaxed);
         self.surplus.push(Arc::clone(connection));
@@ -193,6 +214,17 @@ impl Connection {
     /// Ends a connection that was not admitted, after its requests in progress.
     pub fn turn_away(&self) {
         self.end("it is new, and the port is at its limit of connections that are in use");
+    }
+
+    fn lose_place(&self) {
+        let is_silent = !self.place.has_spoken.load(Relaxed);
+        self.place.is_refused.store(is_silent, Relaxed);
+        self.end(if is_silent { SILENT } else { AT_LIMIT });
+    }
+
+    /// Whether it has lost its place before its first request.
+    pub fn is_refused(&self) -> bool {
+        self.place.is_refused.load(Relaxed)
     }
 
     /// Notes whether the client waits for messages, or has begun a transaction.

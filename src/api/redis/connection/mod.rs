@@ -54,6 +54,9 @@ use crate::{
     service::{ITEM_BYTES, ResponsePermit, is_large, offload_polls},
 };
 
+/// Libraries know this error by its exact text, and connect again.
+pub(super) const REFUSAL: &str = "-ERR max number of clients reached\r\n";
+
 /// Serves a client until it leaves, its proof is gone, or the connection must end and its commands
 /// are done.
 pub(crate) async fn serve(
@@ -80,12 +83,13 @@ pub(crate) async fn serve(
         is_large: false,
         permit: None,
     };
-    if !handler.connection.is_admitted() {
-        handler.node.metrics.refused_at(Limit::Connections);
-        // Libraries know this error by its exact text, and connect again.
-        handler.dismiss(Reply::Error("ERR max number of clients reached".into()));
+    if !handler.connection.is_admitted() || handler.connection.is_refused() {
+        handler.refuse();
     }
     let Err(end) = handler.serve().await;
+    if matches!(end, End::Dismissed) && handler.commands == 0 && handler.connection.is_refused() {
+        handler.refuse();
+    }
     let finished = Box::pin(handler.wire.finish()).await;
     let why = match end {
         End::Lost(error) => return Err(error),
@@ -318,6 +322,12 @@ impl Handler<'_> {
     fn throttle(&self) -> BoxFuture<'static, ()> {
         let pool = Arc::clone(&self.node.admission.work);
         async move { pool.throttle().await }.boxed()
+    }
+
+    /// Ends a connection for which the port has no place.
+    fn refuse(&mut self) {
+        self.node.metrics.refused_at(Limit::Connections);
+        self.dismiss(Reply::Error(REFUSAL[1..].trim_end().into()));
     }
 
     /// Ends the connection with an error.
