@@ -5,6 +5,7 @@
 mod backup;
 mod bench;
 mod commands;
+mod connections;
 mod credentials;
 mod dev;
 mod disk;

@@ -345,7 +345,7 @@ impl Client {
 
     /// Whether it would lose messages or a transaction with its connection.
     pub(crate) fn is_listening(&self) -> bool {
-        self.subscriber.is_some() || self.caching.is_some() || self.transactions.queue.is_some()
+        self.subscriber.is_some() || self.caching.is_some() || self.transactions.has_begun()
     }
 
     /// Reserves more memory for what the client keeps between its commands.

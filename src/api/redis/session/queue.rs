@@ -45,6 +45,11 @@ impl Transactions {
         self.queue.is_some()
     }
 
+    /// Whether the client has sent WATCH or MULTI.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.is_watching() || self.is_open()
+    }
+
     /// The number of commands since MULTI.
     pub(crate) fn queued(&self) -> Option<usize> {
         self.queue.as_ref().map(|queue| queue.commands.len())
