@@ -19,7 +19,7 @@ use crate::{
     net::{Stream, socket},
 };
 
-/// All client connections may take this part of the memory limit, and more while memory is free.
+/// All client connections may take this part of the memory limit, and more of an emptier node.
 const GUARANTEED_PART: u64 = 6;
 /// What TLS adds to an idle connection.
 const TLS_BYTES: usize = 13 * 1024;
@@ -67,8 +67,8 @@ impl Footprint {
 
 impl Connections {
     /// Whether this port would have more connections than the node's memory allows, with so many
-    /// more. They need as much free memory as they take, because those that are still silent have
-    /// allocated nothing.
+    /// more. Memory must not become short if they take as much again, because those that are still
+    /// silent have allocated nothing.
     pub(super) fn is_crowded(&self, more: usize) -> bool {
         let Some(marks) = memory::watermarks().filter(|_| self.footprint.is_some()) else {
             return false;
@@ -78,7 +78,7 @@ impl Connections {
         let all = present + self.bytes_of(more);
         all > marks.limit / GUARANTEED_PART
             && self.bytes_of(self.staying() + more) * ports.len() as u64 >= all
-            && !memory::has_room_for(all)
+            && memory::usage().used() + all > marks.used
     }
 
     fn bytes_of(&self, count: usize) -> u64 {

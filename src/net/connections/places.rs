@@ -22,6 +22,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::{Connection, Connections, Open, PAUSE, isolation::INTERVAL};
+use crate::memory::Level;
 
 /// How long a new connection may be silent before it counts as an idle one.
 pub(super) const NEW: Duration = Duration::from_secs(5);
@@ -182,14 +183,11 @@ impl Connections {
     }
 
     /// Ends connections whose memory the node needs by now.
-    pub(super) fn shed(&self) {
-        for _ in 0..self.limit / 16 {
-            if !self.is_crowded(0) {
-                return;
-            }
-            let mut open = self.lock();
-            let count = open.connections.len();
-            open.end_one(count, |_| true);
+    pub(super) fn shed(&self, level: Level) {
+        if self.is_crowded(0) {
+            let all = self.lock().expendable(level);
+            let needed = all.iter().take(self.limit / 16).take_while(|_| self.is_crowded(0));
+            needed.for_each(|one| one.lose_place());
         }
     }
 }
@@ -319,6 +317,19 @@ mod tests {
         tokio::time::advance(PAUSE).await;
         assert!(refused[2].is_admitted(), "it replaces an idle one");
         assert_eq!(ending(&all), [0, 2, 9]);
+    }
+
+    #[test]
+    fn clients_in_use_stay_until_memory_is_exhausted() {
+        let (port, all) = full_port(10 * INTERVAL);
+        all[0].closed();
+        let of_another_address = open(&port, 2);
+        let first = |level| {
+            let expendable = port.lock().expendable(level);
+            Vec::from_iter(expendable.iter().take(2).map(|one| one.id))
+        };
+        assert_eq!(first(Level::Short), [of_another_address.id]);
+        assert_eq!(first(Level::Exhausted), [of_another_address.id, all[1].id]);
     }
 
     #[test]

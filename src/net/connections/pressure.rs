@@ -3,8 +3,8 @@
 //! | from | the node |
 //! |---|---|
 //! | [`Level::Tight`] | has stopped lending, and frees idle caches |
-//! | [`Level::Short`] | reads less, ends connections beyond their part, and recalls loans |
-//! | [`Level::Exhausted`] | closes clients that stall, and borrowers that do not wait for it |
+//! | [`Level::Short`] | reads less, ends idle connections beyond their part, and recalls loans |
+//! | [`Level::Exhausted`] | ends any beyond it, stalled clients, and borrowers that do not wait |
 //! | [`Level::Critical`] | closes any borrower |
 //!
 //! To recall loans, it closes borrowers that stall or [keep](Connection::set_keeps_loan) theirs.
@@ -57,7 +57,7 @@ impl GroupState {
         if level < Level::Short {
             return;
         }
-        self.ports().iter().for_each(|port| port.shed());
+        self.ports().iter().for_each(|port| port.shed(level));
         let recalled =
             self.budget.lent_bytes().saturating_sub(tolerated).min(excess + MARGIN_BYTES);
         let (shortage, wanted) = match level {
