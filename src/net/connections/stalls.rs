@@ -91,7 +91,8 @@ impl GroupState {
         Some([still, TURN_LOOKS].map(|ago| looks.activities.get(ago).map_or(0, |at| *at)))
     }
 
-    /// The stalled connections that hold this memory; none if it has looked just now.
+    /// The stalled connections that hold this memory. Of the waiters for replies or requests, only
+    /// the first in each look gets any.
     pub(super) fn stalled(&self, shortage: Shortage) -> Vec<Arc<Connection>> {
         let Some(marks) = self.look(shortage) else { return Vec::new() };
         self.connections(|one| one.holds(shortage) && one.stalls(marks))

@@ -147,7 +147,7 @@ impl ResponseBudget {
     }
 
     /// Changes a client's permit to this many bytes, on loan as far as possible. Returns false if
-    /// the node has no more: then the permit stays as it was.
+    /// the node has no more: then only its loan may have changed.
     pub fn resize_for(
         &self,
         permit: &mut Option<ResponsePermit>,
