@@ -313,6 +313,7 @@ impl<'a> Wire<'a> {
             let mut held = pin!(budget.reserve(&mut memory, bytes, &connection, REQUEST_PATIENCE));
             poll_fn(|cx| {
                 let _ = self.poll_send(cx)?;
+                self.output.shrink(IDLE_OUTPUT_BYTES);
                 held.as_mut().poll(cx).map(io::Result::Ok)
             })
             .await?
@@ -333,6 +334,8 @@ impl<'a> Wire<'a> {
             if let Some(room) = room.as_mut().now_or_never() {
                 break room;
             }
+            // Replies that were sent count no longer, but their buffer may be large.
+            self.output.shrink(IDLE_OUTPUT_BYTES);
             let is_unread = !self.output.is_empty();
             if is_unread {
                 self.unread.get_or_insert_with(|| connection.wait());
