@@ -38,8 +38,7 @@ use crate::{
 /// What a key takes in the table besides its bytes, and what each of its readers takes.
 const KEY_BYTES: usize = 192;
 const READER_BYTES: usize = size_of::<u64>();
-/// The most keys that the table looks at to make room for a new one. Those of replies on their way
-/// stay.
+/// The most keys that the table looks at to make room for a new one.
 const MAX_TRIES: usize = 64;
 /// The most changes that are remembered until they have come a second time.
 const MAX_NOTIFIED: usize = 2000;
@@ -225,17 +224,19 @@ impl Table {
         }
     }
 
-    /// Forgets keys until the table has room. Their readers drop them.
-    fn make_room(&mut self, access: &Access, tries: usize) {
+    /// Forgets keys until the table has room. Their readers drop them. The keys of replies on their
+    /// way stay, and may be all, so it passes at most `passes` of them.
+    fn make_room(&mut self, access: &Access, tries: usize, mut passes: usize) {
         for _ in 0..tries {
-            if !self.held.is_exceeded() {
+            if passes == 0 || !self.held.is_exceeded() {
                 return;
             }
             let after = self.hand.take().map_or(Bound::Unbounded, Bound::Excluded);
             let next = self.readers.range((after, Bound::Unbounded)).next();
             let Some((key, _)) = next else { continue };
-            let key = key.clone();
+            let (key, before) = (key.clone(), self.readers.len());
             self.notify(access, &key, u64::MAX, Author::Table);
+            passes -= usize::from(self.readers.len() == before);
             self.hand = Some(key);
         }
     }
@@ -256,7 +257,7 @@ impl Tracking {
     pub(crate) fn trim(&self) {
         /// Writes wait meanwhile, for some 5 ms.
         const KEYS: usize = 10_000;
-        self.lock().make_room(&self.access, KEYS);
+        self.lock().make_room(&self.access, KEYS, KEYS);
     }
 
     /// Whether any client tracks keys.
@@ -323,13 +324,13 @@ impl Tracking {
         let mut table = self.lock();
         let Table { clients, readers, held, databases, .. } = &mut *table;
         let Some(tracker) = clients.get_mut(&peer.id) else { return };
-        let (followed, mut tries) = (databases.get(&database).copied().unwrap_or_default(), 0);
+        let (followed, mut count) = (databases.get(&database).copied().unwrap_or_default(), 0);
         for key in keys {
             if !is_in(followed, &key) {
                 tracker.uncacheable.push(key);
                 continue;
             }
-            tries += MAX_TRIES;
+            count += 1;
             let (length, key) = (key.len(), (database, key));
             tracker.reading.insert(key.clone());
             let all = readers.entry(key).or_default();
@@ -341,7 +342,7 @@ impl Tracking {
                 held.take(READER_BYTES);
             }
         }
-        table.make_room(&self.access, tries);
+        table.make_room(&self.access, count * MAX_TRIES, count + MAX_TRIES);
     }
 
     /// Notes that a client has been sent all that it has read.
@@ -525,6 +526,19 @@ mod tests {
         assert_eq!(tracking.lock().notified.len(), 1);
         (0..2).for_each(|_| tracking.follow(&[0], PartitionSet::ALL - of_a, 5));
         assert!(tracking.lock().notified.is_empty());
+    }
+
+    #[test]
+    fn a_read_looks_at_few_keys_whose_replies_are_on_their_way() {
+        let (clients, tracking) = both();
+        tracking.follow(&[0], PartitionSet::ALL, 1);
+        let [waiting, next] = [(); 2].map(|()| client(&clients, &tracking, Default::default()));
+        let keys = |name, count| Vec::from_iter((0..count).map(|n| format!("{name}{n:05}").into()));
+        tracking.reads(&waiting, 0, &keys("a", 20_000));
+        tracking.lock().hand = None;
+        tracking.reads(&next, 0, &keys("b", 100));
+        let last_seen = tracking.lock().hand.clone().unwrap().1;
+        assert!(last_seen < "a00200", "{last_seen:?}");
     }
 
     #[test]
