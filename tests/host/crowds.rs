@@ -3,7 +3,9 @@
 
 mod clients;
 mod ports;
+mod redis;
 mod setup;
+mod waiters;
 
 use std::{collections::BTreeSet, fs, net::SocketAddrV4, sync::Arc, time::Duration};
 
@@ -13,9 +15,11 @@ use prost_types::FileDescriptorSet;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{sync::Barrier, task::JoinSet, time::interval};
 
+pub use self::waiters::every_waiting_command_has_a_crowd;
 use self::{
-    clients::{Kind, Manner, RefusedRead},
+    clients::{Kind, Manner},
     ports::Ports,
+    redis::{REFUSAL, Refused},
     setup::Setup,
 };
 use super::{
@@ -56,6 +60,8 @@ impl Crowd {
         });
         // In a spread keyspace, the present keys of a watch must be in one hash slot.
         all.retain(|crowd| crowd.kind != Kind::Watch || !crowd.setup.is_spread);
+        let (kind, manner) = (Kind::RedisPing, Manner::Prompt);
+        all.push(Self { kind, manner, count: 10_000, setup: Setup::GIBIBYTE });
         all
     }
 
@@ -70,7 +76,7 @@ impl Crowd {
         matches!(
             (self.kind, self.manner, self.count, self.setup),
             (
-                Subscriber | GrpcPing | Pipeline | SharedPipelines | Watch,
+                Subscriber | RedisSet | GrpcPing | Pipeline | SharedPipelines | Watch,
                 Prompt,
                 17..,
                 Setup::SMALLEST
@@ -96,7 +102,8 @@ impl Crowd {
     /// Idle clients do not notice it. Those of gRPC may be sent GOAWAY, and then connect again.
     fn assert_none_closed(self, log: &str) {
         let harmless = |line: &&str| {
-            line.contains(clients::REFUSAL)
+            line.contains(REFUSAL)
+                || line.contains("has sent no request")
                 || self.kind == Kind::GrpcPing && line.contains("least active")
         };
         let mut closed = log.lines().filter(|line| line.contains("closing a connection"));
@@ -129,9 +136,9 @@ impl Crowd {
             most = most.max(all.node(0).resident_bytes() + queued_bytes(all.node(0)));
         }
         let errors = done.iter().filter_map(|one| one.as_ref().err());
-        let (refused, failures): (Vec<_>, Vec<_>) = errors.partition(|one| one.is::<RefusedRead>());
+        let (refused, failures): (Vec<_>, Vec<_>) = errors.partition(|one| one.is::<Refused>());
         println!(
-            "{} MiB with sockets; {} clients failed, {} reads refused",
+            "{} MiB with sockets; {} clients failed, {} were refused",
             most >> 20,
             failures.len(),
             refused.len()
@@ -140,7 +147,9 @@ impl Crowd {
         assert!(most < self.setup.limit(), "the node had {most} bytes with its sockets");
         if self.must_not_fail() {
             assert!(failures.is_empty(), "{:#}", failures[0]);
-            assert!(refused.len() < self.count, "all reads were refused: {}", refused[0]);
+            assert!(refused.len() < self.count, "all clients were refused: {}", refused[0]);
+            // This node has a place for each.
+            assert!(self.setup != Setup::GIBIBYTE || refused.is_empty(), "{}", refused[0]);
             self.assert_none_closed(&all.node(0).output());
         }
         only(all.node(0)).set("newcomer", "served").await.unwrap();

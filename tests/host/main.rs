@@ -112,6 +112,11 @@ fn main() -> ExitCode {
         }));
     }
     trials.push(trial("crowds::every_stream_has_a_crowd", &None, crowds::every_stream_has_a_crowd));
+    trials.push(trial(
+        "crowds::every_waiting_command_has_a_crowd",
+        &None,
+        crowds::every_waiting_command_has_a_crowd,
+    ));
     for crowd in crowds::Crowd::all().into_iter().filter(|crowd| wants_all || crowd.is_sampled()) {
         trials.push(trial(&crowd.name(), &None, move || block_on(crowd.run())));
     }

@@ -1,10 +1,10 @@
-//! The tables of commands in docs/redis-commands.md.
+//! Lists of commands: the tables in docs/redis-commands.md, and what generated tests must cover.
 
 use bytes::Bytes;
 
 use super::{
     commands::{table::FAMILIES, transactions},
-    planning::command::Command,
+    planning::command::{Command, Run},
     protocol::arguments::Arguments,
     scripting::lua,
 };
@@ -33,6 +33,13 @@ fn refusal(command: &Command, is_refused: fn(&Command, &Arguments) -> bool) -> O
         all if all == forms.len() => Some(quoted_name(command)),
         _ => Some(format!("{} ({})", quoted_name(command), refused.join(", "))),
     }
+}
+
+/// The names of the commands after which a client may wait for elements or messages.
+pub fn waiting_commands() -> Vec<&'static str> {
+    let all = FAMILIES.iter().flat_map(|(_, commands)| *commands);
+    let waiting = all.filter(|one| matches!(one.run, Run::Waiting(_) | Run::Subscribe(_)));
+    waiting.map(|command| command.name).collect()
 }
 
 /// The two tables at the end of docs/redis-commands.md: all commands by group, then the commands

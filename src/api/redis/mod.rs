@@ -44,7 +44,7 @@ mod server;
 mod session;
 mod values;
 
-pub use documentation::documentation;
+pub use documentation::{documentation, waiting_commands};
 pub(crate) use protocol::databases::{database_of_keyspace, keyspace_of_database};
 pub(crate) use scripting::{
     stored::SCRIPTS_KEYSPACE,

@@ -5,22 +5,19 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, future::try_join_all, stream};
-use larder::{
-    net::{Stream, redis_request},
-    proto::v1::{self as pb, cache_client::CacheClient, cluster_client::ClusterClient},
-};
+use larder::proto::v1::{self as pb, cache_client::CacheClient, cluster_client::ClusterClient};
 use pb::{pipeline_request::Operation, pipeline_response::Result as Outcome};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    sync::{Barrier, Semaphore},
-    time::timeout,
-};
+use tokio::sync::{Barrier, Semaphore};
 use tonic::transport::Channel;
 
-use super::ports::Ports;
+use super::{
+    ports::Ports,
+    redis::{command, read_replies, redis, send},
+    waiters::{Broadcast, listener, worker},
+};
 use crate::{
     full_memory::{PATIENCE, noise},
     harness::within,
@@ -30,12 +27,9 @@ use crate::{
 pub const SMALL_KEYS: usize = 15_000;
 pub const LARGE_KEYS: usize = 10;
 
-/// What a Redis client gets that is not admitted.
-pub const REFUSAL: &str = "ERR max number of clients reached";
-
-static LARGE: LazyLock<Bytes> = LazyLock::new(|| noise(1_000_000));
+pub static LARGE: LazyLock<Bytes> = LazyLock::new(|| noise(1_000_000));
 /// Keeps a crowd within the node's limits on requests and scans.
-static STARTS: Semaphore = Semaphore::const_new(16);
+pub static STARTS: Semaphore = Semaphore::const_new(16);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
@@ -47,7 +41,7 @@ pub enum Manner {
 }
 
 impl Manner {
-    fn reads(self) -> bool {
+    pub fn reads(self) -> bool {
         self != Self::Stalled
     }
 }
@@ -72,7 +66,7 @@ pub enum Kind {
     RedisHugeMget,
     /// A script that returns 4 MB.
     RedisScript,
-    /// It blocks until it gets a job of 200 kB.
+    /// It waits for a job of 200 kB, with one of all blocking commands.
     RedisWorker,
     GrpcPing,
     GrpcSet,
@@ -88,21 +82,22 @@ pub enum Kind {
     Scan,
     Events,
     Backup,
-    /// It gets two messages of 200 kB.
+    /// It gets two messages of 200 kB, by one of all kinds of subscription.
     Subscriber,
+    /// It waits for an entry of 200 kB in a stream.
+    StreamReader,
+    /// It is shown 200 kB of commands.
+    Monitor,
+    /// It tracks 1,000 keys of its own.
+    Tracker,
 }
 
-/// A long read has reached its limit of time or memory, or the port its limit of connections.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct RefusedRead(String);
-
 /// Keeps a connection open.
-type Open = Box<dyn Any + Send>;
+pub type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 21] = [
+    pub const ALL: [(Self, usize); 24] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisSet, 4000),
@@ -124,6 +119,9 @@ impl Kind {
         (Self::Events, 16),
         (Self::Backup, 1),
         (Self::Subscriber, 900),
+        (Self::StreamReader, 900),
+        (Self::Monitor, 900),
+        (Self::Tracker, 900),
     ];
 
     /// The streaming method that it calls.
@@ -159,6 +157,7 @@ impl Kind {
         };
         let mget = |count| command("MGET", (0..count).map(|n| format!("small-{n:05}").into()));
         let ask = async |request| redis(&ports, request, 1, manner).await;
+        let listen = |broadcast| listener(broadcast, ports.clone(), number, &together, manner);
         let cache = async || {
             let channel = ports.grpc().await?;
             anyhow::Ok(CacheClient::new(channel).max_decoding_message_size(16 << 20))
@@ -239,100 +238,17 @@ impl Kind {
                 while manner.reads() && chunks.message().await?.is_some() {}
                 Ok(Box::new(chunks))
             }
-            Self::Subscriber => subscriber(ports, &together, manner).await,
-        }
-    }
-}
-
-fn command(name: &'static str, arguments: impl IntoIterator<Item = Bytes>) -> Vec<u8> {
-    let words: Vec<Bytes> = [name.into()].into_iter().chain(arguments).collect();
-    let mut request = Vec::new();
-    redis_request(&mut request, &Vec::from_iter(words.iter().map(|word| &**word)));
-    request
-}
-
-async fn redis(
-    ports: &Ports,
-    mut request: Vec<u8>,
-    commands: usize,
-    manner: Manner,
-) -> Result<Open> {
-    let mut stream = ports.redis().await?;
-    let is_write = request.len() > LARGE.len();
-    if manner == Manner::Stalled && is_write {
-        request.pop();
-    }
-    send(&mut stream, &request).await?;
-    if manner.reads() {
-        read_replies(&mut stream, commands, is_write).await?;
-    }
-    Ok(Box::new(stream))
-}
-
-async fn send(stream: &mut BufReader<Stream>, request: &[u8]) -> Result<()> {
-    stream.write_all(request).await?;
-    Ok(stream.flush().await?)
-}
-
-/// Opens a connection, and sends commands of which the first must succeed.
-async fn begin(ports: &Ports, commands: &[Vec<u8>]) -> Result<BufReader<Stream>> {
-    let mut stream = ports.redis().await?;
-    send(&mut stream, &commands.concat()).await?;
-    read_replies(&mut stream, 1, true).await.map(|()| stream)
-}
-
-/// Each worker also produces one job, once all have connected.
-async fn worker(ports: &Ports, number: usize, together: &Barrier, manner: Manner) -> Result<Open> {
-    let queue = || Bytes::from(format!("queue-{}", number % 10));
-    let stream =
-        begin(ports, &[command("PING", []), command("BLPOP", [queue(), "0".into()])]).await;
-    together.wait().await;
-    let mut stream = stream?;
-    let produce = async {
-        let _start = STARTS.acquire().await;
-        begin(ports, &[command("RPUSH", [queue(), LARGE.slice(..200_000)])]).await.map(drop)
-    };
-    let consume = timeout(PATIENCE, read_replies(&mut stream, manner.reads().into(), true));
-    tokio::try_join!(produce, async { consume.await? })?;
-    Ok(Box::new(stream))
-}
-
-async fn subscriber(ports: Arc<Ports>, together: &Barrier, manner: Manner) -> Result<Open> {
-    let stream = begin(&ports, &[command("SUBSCRIBE", ["news".into()])]).await;
-    if together.wait().await.is_leader() {
-        let publish = command("PUBLISH", ["news".into(), LARGE.slice(..200_000)]);
-        tokio::spawn(async move { redis(&ports, publish.repeat(2), 2, Manner::Prompt).await });
-    }
-    let mut stream = stream?;
-    if manner.reads() {
-        timeout(PATIENCE, read_replies(&mut stream, 2, true)).await??;
-    }
-    Ok(Box::new(stream))
-}
-
-async fn read_replies(
-    stream: &mut BufReader<Stream>,
-    mut replies: usize,
-    must_succeed: bool,
-) -> Result<()> {
-    while replies > 0 {
-        let mut line = String::new();
-        ensure!(stream.read_line(&mut line).await? > 0, "the node has closed the connection");
-        let (mark, length) = line.trim_end().split_at(1);
-        match (mark, length.parse::<usize>()) {
-            ("*", Ok(count)) => replies += count,
-            ("$", Ok(bytes)) => drop(stream.read_exact(&mut vec![0; bytes + 2]).await?),
-            ("-", _) => {
-                let is_at_limit =
-                    ["TRYAGAIN", "ask for less", REFUSAL].iter().any(|it| line.contains(it));
-                ensure!(is_at_limit && !must_succeed, "{line}");
-                bail!(RefusedRead(line));
+            Self::Subscriber => listen(Broadcast::Messages).await,
+            Self::StreamReader => listen(Broadcast::Entry).await,
+            Self::Monitor => listen(Broadcast::Commands).await,
+            Self::Tracker => {
+                let keys = (0..1000).map(|n| format!("{{{number}}}tracked-{n}").into());
+                let tracking = command("CLIENT", ["TRACKING".into(), "ON".into()]);
+                let all = [command("HELLO", ["3".into()]), tracking, command("MGET", keys)];
+                redis(&ports, all.concat(), all.len(), manner).await
             }
-            _ => {}
         }
-        replies -= 1;
     }
-    Ok(())
 }
 
 fn get(key: Bytes) -> pb::GetRequest {

@@ -37,6 +37,7 @@ impl Setup {
     const CHART: Self = Self { limit_mib: 512, ..Self::SMALLEST };
     pub const EMPTY: Self = Self { is_full: false, ..Self::CHART };
     pub const SMALLEST_EMPTY: Self = Self { is_full: false, ..Self::SMALLEST };
+    pub const GIBIBYTE: Self = Self { limit_mib: 1024, ..Self::SMALLEST };
     /// Any two fields occur here in all their combinations.
     pub const ALL: [Self; 8] = [
         Self::SMALLEST,
