@@ -243,17 +243,16 @@ impl Route {
         match placed.and_then(|place| Ok((place, caller.api.stay_open(&caller.connection)?))) {
             Ok((place, stream)) => {
                 let step = Step::request(method.path(), Some(request.headers()));
-                let permits = StreamPermits::of_stream();
-                let caller = Caller { permits: permits.clone(), ..caller.clone() };
-                let (api, (head, body)) = (Arc::clone(&caller.api), request.into_parts());
+                let caller = Caller { permits: StreamPermits::of_stream(), ..caller.clone() };
+                let (head, body) = request.into_parts();
                 let metadata = MetadataMap::from_headers(head.headers);
                 let requests = Requests::new(body, &metadata);
                 let request = tonic::Request::from_parts(metadata, head.extensions, requests);
-                let call = start(caller, request).map(move |started| match started {
-                    Ok(answers) => unary::response(Body::new(Encoded::Messages(Box::pin(answers)))),
-                    Err(error) => api.status(&error).into_http(),
+                let call = start(caller.clone(), request).map(move |started| match started {
+                    Ok(answers) => unary::response(Body::new(Encoded::new(answers, caller))),
+                    Err(error) => caller.api.status(&error).into_http(),
                 });
-                self.traced(method, self.tonic(call, (place, Some(stream)), permits), step)
+                self.traced(method, self.tonic(call, (place, Some(stream))), step)
             }
             Err(error) => self.refuse(method, &error),
         }
@@ -266,11 +265,8 @@ impl Route {
         match admitted.and_then(|_| api.admission.place(connection)) {
             Ok(place) => {
                 let response = link.serve(request.map(Body::new), Arc::clone(connection));
-                let response = response.map(|body| Reply::Tonic {
-                    body,
-                    permits: StreamPermits::default(),
-                    _place: Some((place, None)),
-                });
+                let response =
+                    response.map(|body| Reply::Tonic { body, _place: Some((place, None)) });
                 let pending = Box::pin(ready((Code::Ok, response)));
                 Call { caller: self.caller.clone(), pending, counted: None }
             }
@@ -288,7 +284,7 @@ impl Route {
             Ok(place) => {
                 let call =
                     call(request).map(|answer| answer.unwrap_or_else(|never| match never {}));
-                let pending = self.tonic(call, (place, None), StreamPermits::default());
+                let pending = self.tonic(call, (place, None));
                 Call { caller: self.caller.clone(), pending, counted: None }
             }
             Err(error) => self.refuse(Method::Unknown, &error),
@@ -301,7 +297,6 @@ impl Route {
         &self,
         call: impl Future<Output = Response<Body>> + Send + 'static,
         place: (AddressPlace, Option<StreamPlace>),
-        permits: StreamPermits,
     ) -> Pending {
         let api = Arc::clone(&self.caller.api);
         Box::pin(async move {
@@ -311,7 +306,7 @@ impl Route {
                 (_, Some(error)) => (errors::code(&error), api.status(&error).into_http()),
                 (code, None) => (code, response),
             };
-            (code, response.map(|body| Reply::Tonic { body, permits, _place: Some(place) }))
+            (code, response.map(|body| Reply::Tonic { body, _place: Some(place) }))
         })
     }
 

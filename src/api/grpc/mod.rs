@@ -4,7 +4,8 @@
 //! 1. `server` opens the port. [`net`](crate::net) accepts connections and speaks HTTP/2.
 //! 2. `dispatch` routes each request by its path to a method of the table in `methods`.
 //!    [`Admission`] refuses it if the node is at a limit.
-//! 3. `requests` reads the messages. `unary` and `streams` write the responses.
+//! 3. `requests` reads the messages. `unary` and `streams` write the responses, large ones in
+//!    `pieces`.
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
 //! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
 //!    `pipeline`, `events` and `backup`. `context` is what they share. `elsewhere` has
@@ -40,6 +41,7 @@ mod methods;
 mod paced;
 mod page_token;
 mod parts;
+mod pieces;
 mod pipeline;
 mod remote_stream;
 mod requests;

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
 use parking_lot::Mutex;
 use prost::Message;
@@ -45,12 +44,10 @@ impl StreamPermits {
         permits.lock().extend(permit);
     }
 
-    /// Data with all answers since the last call. It keeps their permits until it is written to the
-    /// socket: the transport takes the next answer before that.
-    pub(super) fn hold(&self, data: Bytes) -> Bytes {
-        let Some(permits) = &self.0 else { return data };
-        let permits = std::mem::take(&mut *permits.lock());
-        permits.into_iter().fold(data, |data, permit| permit.hold(data))
+    /// The permits of all answers since the last call. Their data must keep them until they are
+    /// written to the socket: the transport takes the next answer before that.
+    pub(super) fn take(&self) -> Vec<ResponsePermit> {
+        self.0.as_ref().map(|permits| std::mem::take(&mut *permits.lock())).unwrap_or_default()
     }
 }
 

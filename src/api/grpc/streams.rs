@@ -5,7 +5,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures::{
     Stream, StreamExt,
     stream::{BoxStream, unfold},
@@ -17,8 +17,11 @@ use hyper::{
 use prost::Message;
 use tonic::{Request, Status};
 
-use super::{paced::Caller, requests::PREFIX_BYTES};
-use crate::error::Result;
+use super::{
+    paced::Caller,
+    pieces::{self, Pieces},
+};
+use crate::{error::Result, service::ResponsePermit};
 
 /// Messages that are ready share a frame until it has this size.
 const FRAME_BYTES: usize = 16 * 1024;
@@ -27,13 +30,52 @@ const FRAME_BYTES: usize = 16 * 1024;
 pub(super) type Start<Q, F> = fn(Caller, Request<Q>) -> F;
 
 /// The body of a stream. Unlike tonic's, it keeps no buffer between two frames.
-pub(super) enum Encoded<S> {
-    Messages(S),
+pub(super) struct Encoded<S> {
+    phase: Phase<S>,
+    /// The rest of a large message.
+    pieces: Option<Box<Pieces>>,
+    caller: Caller,
+}
+
+enum Phase<S> {
+    Messages(Pin<Box<S>>),
     Trailers(Status),
     End,
 }
 
-impl<A: Message, S: Stream<Item = Result<A, Status>> + Unpin> Body for Encoded<S> {
+impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Encoded<S> {
+    pub(super) fn new(messages: S, caller: Caller) -> Self {
+        Self { phase: Phase::Messages(Box::pin(messages)), pieces: None, caller }
+    }
+
+    /// The next data that are ready.
+    fn next_data(&mut self, cx: &mut Context<'_>) -> Option<Bytes> {
+        let (Self { phase, pieces, caller }, mut data) = (self, BytesMut::new());
+        while pieces.is_none()
+            && data.len() < FRAME_BYTES
+            && let Phase::Messages(messages) = phase
+            && let Poll::Ready(next) = messages.poll_next_unpin(cx)
+        {
+            let next = next.unwrap_or_else(|| Err(Status::ok("")));
+            match next.map(|message| (message.encoded_len(), message)) {
+                Ok((length, message)) if ResponsePermit::is_needed(length) => {
+                    let (permits, turn) = (caller.permits.take(), caller.connection.wait());
+                    *pieces = Some(Pieces::new(data.split(), message, permits, turn));
+                }
+                Ok((length, message)) => pieces::append(&mut data, &message, length),
+                Err(status) => *phase = Phase::Trailers(status),
+            }
+        }
+        if let Some(frame) = pieces.as_mut().map(|pieces| pieces.next_frame()) {
+            pieces.take_if(|pieces| pieces.is_empty());
+            return Some(frame);
+        }
+        let hold = |data, permit: ResponsePermit| permit.hold(data);
+        (!data.is_empty()).then(|| caller.permits.take().into_iter().fold(data.freeze(), hold))
+    }
+}
+
+impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Body for Encoded<S> {
     type Data = Bytes;
     type Error = Status;
 
@@ -41,32 +83,19 @@ impl<A: Message, S: Stream<Item = Result<A, Status>> + Unpin> Body for Encoded<S
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let (this, mut data) = (self.get_mut(), BytesMut::new());
-        while data.len() < FRAME_BYTES
-            && let Self::Messages(messages) = this
-            && let Poll::Ready(next) = messages.poll_next_unpin(cx)
-        {
-            match next.unwrap_or_else(|| Err(Status::ok(""))) {
-                Ok(message) => {
-                    let length = message.encoded_len();
-                    data.reserve(PREFIX_BYTES + length);
-                    data.put_u8(0);
-                    data.put_u32(length as u32);
-                    message.encode(&mut data).expect("the buffer has room for the message");
-                }
-                Err(status) => *this = Self::Trailers(status),
-            }
+        let this = self.get_mut();
+        if let Some(data) = this.next_data(cx) {
+            return Poll::Ready(Some(Ok(Frame::data(data))));
         }
-        match this {
-            _ if !data.is_empty() => Poll::Ready(Some(Ok(Frame::data(data.freeze())))),
-            Self::Messages(_) => Poll::Pending,
-            Self::Trailers(status) => {
+        match &this.phase {
+            Phase::Messages(_) => Poll::Pending,
+            Phase::Trailers(status) => {
                 let mut trailers = HeaderMap::new();
                 status.add_header(&mut trailers)?;
-                *this = Self::End;
+                this.phase = Phase::End;
                 Poll::Ready(Some(Ok(Frame::trailers(trailers))))
             }
-            Self::End => Poll::Ready(None),
+            Phase::End => Poll::Ready(None),
         }
     }
 }

@@ -2,15 +2,15 @@
 //!
 //! tonic treats every call as a stream, with a decoder and an encoder that have buffers of 8 KiB
 //! each, and several layers of futures. A unary call needs none of that: this module reads the
-//! message straight from the body, and answers with one data frame and the trailers.
+//! message straight from the body, and answers with its data and the trailers.
 
 use std::{
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use hyper::{
     HeaderMap, Request, Response,
     body::Frame,
@@ -22,14 +22,15 @@ use tonic::{Code, Status, body::Body, metadata::MetadataMap};
 use super::{
     context::Api,
     errors,
-    paced::{Caller, StreamPermits},
+    paced::Caller,
     parts,
-    requests::{PREFIX_BYTES, Received, Requests},
+    pieces::{self, Pieces},
+    requests::{Received, Requests},
 };
 use crate::{
     error::{Error, Result},
     net::{AddressPlace, RequestBody, StreamPlace},
-    service::{Ctx, RequestMemory, RequestPermit, ResponsePermit},
+    service::{Ctx, RequestMemory, RequestPermit},
 };
 
 /// The status code of a response, and the response.
@@ -47,7 +48,7 @@ pub(super) async fn call<Q, A, F>(
 ) -> Answer
 where
     Q: Name + Default,
-    A: Message,
+    A: Message + 'static,
     F: Future<Output = Result<A>>,
 {
     let done = async {
@@ -57,9 +58,16 @@ where
     match done.await {
         Ok(answer) => {
             let length = answer.encoded_len();
-            let mut frame = AnswerFrame::new(&caller, length).await;
-            answer.encode(&mut frame.bytes).expect("the buffer has room for the message");
-            frame.respond()
+            // A client that does not read its answers gets no more large ones.
+            let reply = if let Some(permit) = caller.reserve(length).await {
+                let turn = caller.connection.wait();
+                Reply::Pieces(Pieces::new(BytesMut::new(), answer, vec![permit], turn))
+            } else {
+                let mut data = BytesMut::new();
+                pieces::append(&mut data, &answer, length);
+                Reply::Message(data.freeze())
+            };
+            (Code::Ok, response(reply))
         }
         Err(error) => refuse(&caller.api, &error),
     }
@@ -100,53 +108,23 @@ pub(super) fn response<B>(body: B) -> Response<B> {
     response
 }
 
-/// An answer while it is encoded.
-struct AnswerFrame {
-    bytes: BytesMut,
-    /// Held until the answer is sent.
-    permit: Option<ResponsePermit>,
-}
-
-impl AnswerFrame {
-    /// Waits until the response budget has `length` bytes: a client that does not read its answers
-    /// gets no more large ones.
-    async fn new(caller: &Caller, length: usize) -> Self {
-        let permit = caller.reserve(length).await;
-        let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
-        bytes.put_u8(0);
-        bytes.put_u32(length as u32);
-        Self { bytes, permit }
-    }
-
-    fn respond(self) -> Answer {
-        let bytes = self.bytes.freeze();
-        let bytes = match self.permit {
-            Some(permit) => permit.hold(bytes),
-            None => bytes,
-        };
-        (Code::Ok, response(Reply::Message(bytes)))
-    }
-}
-
 /// The body of a response.
 pub(super) enum Reply {
     /// Send this message, then the trailers.
     Message(Bytes),
+    /// The same for a large one.
+    Pieces(Box<Pieces>),
     /// Send the trailers.
     Trailers,
     /// Everything has been sent.
     End,
     /// A stream, with the place that it takes, or an error.
-    Tonic {
-        body: Body,
-        permits: StreamPermits,
-        _place: Option<(AddressPlace, Option<StreamPlace>)>,
-    },
+    Tonic { body: Body, _place: Option<(AddressPlace, Option<StreamPlace>)> },
 }
 
 impl Reply {
     pub(super) fn tonic(body: Body) -> Self {
-        Self::Tonic { body, permits: StreamPermits::default(), _place: None }
+        Self::Tonic { body, _place: None }
     }
 }
 
@@ -161,18 +139,20 @@ impl hyper::body::Body for Reply {
         let this = self.get_mut();
         let (next, frame) = match this {
             Self::Message(message) => (Self::Trailers, Frame::data(std::mem::take(message))),
+            Self::Pieces(pieces) => {
+                let frame = Frame::data(pieces.next_frame());
+                if !pieces.is_empty() {
+                    return Poll::Ready(Some(Ok(frame)));
+                }
+                (Self::Trailers, frame)
+            }
             Self::Trailers => {
                 let mut trailers = HeaderMap::with_capacity(1);
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 (Self::End, Frame::trailers(trailers))
             }
             Self::End => return Poll::Ready(None),
-            Self::Tonic { body, permits, .. } => {
-                let frame = ready!(Pin::new(body).poll_frame(cx));
-                return Poll::Ready(
-                    frame.map(|frame| Ok(frame?.map_data(|data| permits.hold(data)))),
-                );
-            }
+            Self::Tonic { body, .. } => return Pin::new(body).poll_frame(cx),
         };
         *this = next;
         Poll::Ready(Some(Ok(frame)))
@@ -180,7 +160,7 @@ impl hyper::body::Body for Reply {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Message(_) | Self::Trailers => false,
+            Self::Message(_) | Self::Pieces(_) | Self::Trailers => false,
             Self::End => true,
             Self::Tonic { body, .. } => body.is_end_stream(),
         }

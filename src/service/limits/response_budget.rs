@@ -227,8 +227,8 @@ impl ResponsePermit {
         Bytes::from_owner(Held { response, _permits: self })
     }
 
-    /// The same for several permits.
-    pub(crate) fn hold_all(permits: Vec<Self>, response: Bytes) -> Bytes {
+    /// The same for several permits, or whatever else must last as long.
+    pub(crate) fn hold_all(permits: impl Send + 'static, response: Bytes) -> Bytes {
         Bytes::from_owner(Held { response, _permits: permits })
     }
 }

@@ -78,7 +78,7 @@ impl Outbox {
         match large {
             _ if waiting.is_gone => return,
             Some(large) => {
-                let large = ResponsePermit::hold_all(permits.into_iter().collect(), large);
+                let large = ResponsePermit::hold_all(Vec::from_iter(permits), large);
                 let parts = [waiting.take_last(), large];
                 waiting.parts.extend(parts.into_iter().filter(|part| !part.is_empty()));
             }

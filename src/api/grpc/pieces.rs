@@ -1,0 +1,274 @@
+//! A large response, which is framed while it is sent.
+//!
+//! prost encodes a message into one buffer, and so copies its values. Here the values stay in the
+//! memory of the state. Each follows the other fields of its message, which protobuf allows.
+
+use std::{any::Any, collections::VecDeque, mem::take};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::{
+    Message,
+    encoding::{WireType, encode_key, encode_varint},
+};
+
+use super::requests::PREFIX_BYTES;
+use crate::{
+    net::ClientsTurn,
+    proto::v1::{self as pb, batch_result, pipeline_response},
+    service::ResponsePermit,
+};
+
+/// A shorter value is copied at once, because its piece would take nearly as much memory.
+const SHARED_BYTES: usize = 256;
+/// Pieces are joined to frames of up to this size.
+const FRAME_BYTES: usize = 32 * 1024;
+
+/// Appends a whole message with its prefix. `length` is its encoded length.
+pub(super) fn append(data: &mut BytesMut, message: &impl Message, length: usize) {
+    data.reserve(PREFIX_BYTES + length);
+    put_prefix(data, length);
+    put_fields(data, message);
+}
+
+fn put_prefix(data: &mut BytesMut, length: usize) {
+    data.put_u8(0);
+    data.put_u32(length as u32);
+}
+
+fn put_fields(data: &mut BytesMut, message: &impl Message) {
+    message.encode(data).expect("the buffer grows");
+}
+
+/// The frames of a message.
+pub(super) struct Pieces {
+    rest: VecDeque<Bytes>,
+    /// The last frame keeps these until it is written to the socket. So the client has one turn for
+    /// the whole message.
+    held: Option<(Vec<ResponsePermit>, ClientsTurn)>,
+}
+
+impl Pieces {
+    /// A message that follows the data in `before`.
+    pub(super) fn new(
+        before: BytesMut,
+        mut message: impl Message + 'static,
+        permits: Vec<ResponsePermit>,
+        turn: ClientsTurn,
+    ) -> Box<Self> {
+        let (mut out, length) = (Encoder { done: Vec::new(), tail: before }, message.encoded_len());
+        put_prefix(&mut out.tail, length);
+        if !out.share_any(&mut message) {
+            out.tail.reserve(length);
+            put_fields(&mut out.tail, &message);
+        }
+        out.end_piece();
+        Box::new(Self { rest: out.done.into(), held: Some((permits, turn)) })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    pub(super) fn next_frame(&mut self) -> Bytes {
+        let (mut count, mut bytes) = (0, 0);
+        while let Some(piece) = self.rest.get(count).filter(|one| bytes + one.len() <= FRAME_BYTES)
+        {
+            (count, bytes) = (count + 1, bytes + piece.len());
+        }
+        let frame = if count > 1 {
+            let mut joined = BytesMut::with_capacity(bytes);
+            self.rest.drain(..count).for_each(|piece| joined.put_slice(&piece));
+            joined.freeze()
+        } else {
+            self.rest.pop_front().unwrap_or_default()
+        };
+        match self.held.take_if(|_| self.rest.is_empty()) {
+            Some(held) => ResponsePermit::hold_all(held, frame),
+            None => frame,
+        }
+    }
+}
+
+struct Encoder {
+    done: Vec<Bytes>,
+    tail: BytesMut,
+}
+
+impl Encoder {
+    /// Encodes a message of a type that has values. Returns false for any other.
+    fn share_any(&mut self, message: &mut dyn Any) -> bool {
+        self.share::<pb::GetResponse>(message)
+            || self.share::<pb::PipelineResponse>(message)
+            || self.share::<pb::BatchResponse>(message)
+            || self.share::<pb::TxnResponse>(message)
+            || self.share::<pb::ScanResponse>(message)
+            || self.share::<pb::WatchResponse>(message)
+    }
+
+    fn share<M: HasValues + Default + 'static>(&mut self, message: &mut dyn Any) -> bool {
+        message.downcast_mut::<M>().map(|message| take(message).put(self)).is_some()
+    }
+
+    fn end_piece(&mut self) {
+        if !self.tail.is_empty() {
+            self.done.push(self.tail.split().freeze());
+        }
+    }
+
+    fn begin_field(&mut self, number: u32, length: usize) {
+        encode_key(number, WireType::LengthDelimited, &mut self.tail);
+        encode_varint(length as u64, &mut self.tail);
+    }
+
+    /// Encodes the other fields of a message, and then its value.
+    fn value(&mut self, others: &impl Message, number: u32, value: Bytes) {
+        put_fields(&mut self.tail, others);
+        if value.is_empty() {
+            return;
+        }
+        self.begin_field(number, value.len());
+        if value.len() < SHARED_BYTES {
+            return self.tail.put_slice(&value);
+        }
+        self.end_piece();
+        self.done.push(value);
+    }
+
+    /// The same for the messages of a field.
+    fn nested<M: HasValues>(
+        &mut self,
+        others: &impl Message,
+        number: u32,
+        messages: impl IntoIterator<Item = M>,
+    ) {
+        put_fields(&mut self.tail, others);
+        for message in messages {
+            self.begin_field(number, message.encoded_len());
+            message.put(self);
+        }
+    }
+}
+
+/// A message that contains stored values. The numbers are those of their fields in the protos.
+trait HasValues: Message {
+    fn put(self, out: &mut Encoder);
+}
+
+macro_rules! has_values {
+    ($($message:ident.$field:ident = $number:literal: $how:ident;)+) => {$(
+        impl HasValues for pb::$message {
+            fn put(mut self, out: &mut Encoder) {
+                let field = take(&mut self.$field);
+                out.$how(&self, $number, field);
+            }
+        }
+    )+};
+}
+
+has_values! {
+    GetResponse.value = 3: value;
+    Entry.value = 2: value;
+    BatchResponse.results = 2: nested;
+    TxnResponse.results = 3: nested;
+    ScanResponse.entries = 2: nested;
+    WatchResponse.changes = 2: nested;
+}
+
+impl HasValues for pb::WatchedChange {
+    fn put(mut self, out: &mut Encoder) {
+        let (entry, previous) = (self.entry.take(), self.previous.take());
+        out.nested(&self, 3, entry);
+        out.nested(&(), 4, previous);
+    }
+}
+
+impl HasValues for pb::BatchResult {
+    fn put(self, out: &mut Encoder) {
+        match self.result {
+            Some(batch_result::Result::Get(get)) => out.nested(&(), 1, [get]),
+            _ => put_fields(&mut out.tail, &self),
+        }
+    }
+}
+
+impl HasValues for pb::PipelineResponse {
+    fn put(self, out: &mut Encoder) {
+        use pipeline_response::Result::{Batch, Get, Txn};
+        let others = Self { id: self.id, result: None };
+        match self.result {
+            Some(Get(get)) => out.nested(&others, 2, [get]),
+            Some(Txn(txn)) => out.nested(&others, 7, [txn]),
+            Some(Batch(batch)) => out.nested(&others, 8, [batch]),
+            _ => put_fields(&mut out.tail, &self),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::Connection;
+
+    /// Checks the frames of a message that has this value so often.
+    fn check<M: Message + Default + Clone + PartialEq + std::fmt::Debug + 'static>(
+        message: M,
+        (value, copies): (&Bytes, usize),
+    ) {
+        let (before, turn) = (BytesMut::from("before"), Connection::alone().wait());
+        let mut pieces = Pieces::new(before, message.clone(), Vec::new(), turn);
+        let frames = std::iter::from_fn(|| (!pieces.is_empty()).then(|| pieces.next_frame()));
+        let frames: Vec<Bytes> = frames.collect();
+        let shared = frames.iter().filter(|frame| frame.as_ptr() == value.as_ptr()).count();
+        assert!(value.len() < FRAME_BYTES || shared == copies, "{shared} of {copies} are shared");
+        assert!(frames.iter().all(|frame| frame.len() <= FRAME_BYTES.max(value.len())));
+        let (whole, mut expected) = (frames.concat(), BytesMut::from("before"));
+        put_prefix(&mut expected, message.encoded_len());
+        let (prefix, rest) = whole.split_at(expected.len());
+        assert_eq!((prefix, rest.len()), (&expected[..], message.encoded_len()));
+        assert!(M::decode(rest).unwrap() == message, "{}", std::any::type_name::<M>());
+    }
+
+    #[test]
+    fn values_are_sent_from_where_they_are() {
+        use pipeline_response::Result as Outcome;
+        for length in [0, 1, SHARED_BYTES - 1, SHARED_BYTES, 20_000, FRAME_BYTES, 1 << 20] {
+            let value = Bytes::from_iter((0..length).map(|n| n as u8));
+            let header = Some(pb::ResponseHeader { revision: 7, ..Default::default() });
+            let get = pb::GetResponse { value: value.clone(), version: 3, ..Default::default() };
+            let entry = pb::Entry { key: "key".into(), value: value.clone(), ..Default::default() };
+            let results = Vec::from(
+                [
+                    batch_result::Result::Get(get.clone()),
+                    batch_result::Result::Set(pb::SetResponse::default()),
+                    batch_result::Result::Get(pb::GetResponse::default()),
+                    batch_result::Result::Get(get.clone()),
+                ]
+                .map(|result| pb::BatchResult { result: Some(result) }),
+            );
+            let batch = pb::BatchResponse { header: header.clone(), results: results.clone() };
+            let txn = pb::TxnResponse { header, succeeded: true, results };
+            let entries = vec![entry.clone(); 5];
+            let change = pb::WatchedChange {
+                entry: Some(entry.clone()),
+                previous: Some(pb::Entry { version: 1, ..entry }),
+                is_collection: true,
+                ..Default::default()
+            };
+            check(get.clone(), (&value, 1));
+            check(batch.clone(), (&value, 2));
+            check(txn.clone(), (&value, 2));
+            check(pb::ScanResponse { entries, done: true, ..Default::default() }, (&value, 5));
+            check(pb::WatchResponse { changes: vec![change], ..Default::default() }, (&value, 2));
+            let set = Outcome::Set(pb::SetResponse { version: 1, ..Default::default() });
+            for (result, copies) in [
+                (Outcome::Get(get), 1),
+                (Outcome::Txn(txn), 2),
+                (Outcome::Batch(batch), 2),
+                (set, 0),
+            ] {
+                check(pb::PipelineResponse { id: 9, result: Some(result) }, (&value, copies));
+            }
+            check(pb::SetResponse { version: 1, ..Default::default() }, (&value, 0));
+        }
+    }
+}
