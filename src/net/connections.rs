@@ -11,10 +11,12 @@
 //! | [`budget`] | who may borrow free memory |
 //! | [`stalls`] | who gives way to a client that waits for memory |
 //! | [`pressure`] | who gives way when the node nears its memory limit |
+//! | [`grown`] | who ends then, because its buffers cannot shrink |
 
 mod budget;
 mod files;
 mod footprint;
+mod grown;
 mod isolation;
 mod places;
 mod pressure;
@@ -32,7 +34,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -71,6 +76,8 @@ struct GroupState {
     budget: Budget,
     /// Sent at each measurement of the memory.
     level: watch::Sender<Level>,
+    /// Notified at each measurement that finds nothing to lend.
+    spent: Notify,
 }
 
 /// The open connections of one port.
@@ -84,6 +91,8 @@ pub(super) struct Connections {
     turns: AtomicUsize,
     /// The number of open connections that were asked to end.
     ending: AtomicUsize,
+    /// The number of those that have [`grown`].
+    grown: AtomicUsize,
     /// Cancelled when the port closes.
     closing: CancellationToken,
 }
@@ -150,6 +159,8 @@ pub struct Connection {
     /// The bytes of its loans.
     borrowed: AtomicUsize,
     keeps_loan: AtomicBool,
+    is_grown: AtomicBool,
+    is_retired: AtomicBool,
     needs: isolation::Needs,
     /// Set while its send queue is full.
     backlog: Mutex<Option<SocketCharge>>,
@@ -186,6 +197,7 @@ impl Connections {
             group: Arc::clone(&group.0),
             turns: AtomicUsize::new(0),
             ending: AtomicUsize::new(0),
+            grown: AtomicUsize::new(0),
             closing: CancellationToken::new(),
         });
         let mut ports = group.0.ports.lock();
@@ -234,6 +246,8 @@ impl Connections {
             unfinished: AtomicUsize::new(0),
             borrowed: AtomicUsize::new(0),
             keeps_loan: AtomicBool::new(false),
+            is_grown: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
             needs: isolation::Needs::default(),
             backlog: Mutex::default(),
         });
@@ -264,6 +278,11 @@ impl Connection {
     #[cfg(any(test, fuzzing))]
     pub(crate) fn alone_in(group: &PortGroup, address: [u8; 4]) -> Arc<Self> {
         Connections::new(1, None, group).open(SocketAddr::from((address, 1000)))
+    }
+
+    /// How many connections its port has.
+    pub fn port_connections(&self) -> usize {
+        self.port.lock().connections.len()
     }
 
     /// The client's end of the connection.
@@ -361,6 +380,8 @@ impl Connection {
     /// whose replies wait: they may retain values that writes have replaced.
     pub async fn give_way(&self) -> std::convert::Infallible {
         if !self.is_link() {
+            // Until then, a waiter needs no timer.
+            self.port.group.spent.notified().await;
             crate::memory::exhaustion().await;
             // Clients that only wait for the node go last.
             while self.turns.lock().is_empty()
@@ -425,6 +446,7 @@ impl Connection {
         if self.is_ending.swap(true, Relaxed) {
             self.port.ending.fetch_sub(1, Relaxed);
         }
+        self.forget_growth();
         *self.backlog.lock() = None;
         // Nothing is left to cut, if it was chosen for that.
         self.cut.cancel();
@@ -620,6 +642,28 @@ mod tests {
         let (_turns, _held) = ([earlier.wait(), holder.wait()], holder.hold_reply());
         look(STALL_LOOKS + 1, Shortage::Replies, &waiting).await;
         assert_eq!(cut([&earlier, &holder]), [false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn thousands_of_waiters_rarely_wake_and_still_close_who_stalls() {
+        const WAITERS: usize = 4000;
+        let port = port(9);
+        let [stalled, waiting] = [1, 2].map(|last| port.open(from(last)));
+        let (_turn, begun, polls) = (stalled.wait(), Instant::now(), AtomicUsize::new(0));
+        let waiters = (0..WAITERS).map(|_| {
+            let (mut waiter, polls) = (Box::pin(waiting.make_room(Shortage::Replies)), &polls);
+            std::future::poll_fn(move |cx| {
+                polls.fetch_add(1, Relaxed);
+                waiter.as_mut().poll(cx)
+            })
+        });
+        let mut waiters = futures::stream::FuturesUnordered::from_iter(waiters);
+        tokio::select! {
+            () = stalled.cut() => {}
+            _ = futures::StreamExt::next(&mut waiters) => {}
+        }
+        assert!(begun.elapsed() < PAUSE * 2 * STALL_LOOKS as u32, "{:?}", begun.elapsed());
+        assert!(polls.load(Relaxed) < 6 * WAITERS, "{polls:?}");
     }
 
     #[tokio::test(start_paused = true)]

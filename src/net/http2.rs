@@ -53,12 +53,15 @@ impl<H> ClientHttp2<H> {
     pub fn new(handler: H, streams: u32) -> Self {
         let mut builder = Builder::new();
         builder
-            .initial_window_size(windows::initial_bytes())
             .initial_connection_window_size(windows::CONNECTION_BYTES)
             .max_concurrent_streams(streams)
             .max_header_list_size(MAX_HEADER_BYTES)
             .max_send_buffer_size(SEND_BUFFER_BYTES)
-            .max_pending_accept_reset_streams(CANCELLED_REQUESTS);
+            .max_pending_accept_reset_streams(CANCELLED_REQUESTS)
+            // Data of a refused request may still arrive. If h2 has forgotten the request, it
+            // counts them as errors of the client, and at some number ends the whole connection.
+            .max_concurrent_reset_streams(2 * streams as usize)
+            .max_local_error_reset_streams(Some(CANCELLED_REQUESTS));
         Self { builder, handler: Arc::new(handler), grants: windows::Grants::default() }
     }
 }
@@ -82,13 +85,17 @@ impl<H: Handler<RequestBody>> Protocol for ClientHttp2<H> {
         let socket = CoalescingWriter::new(Socket::new(stream, Arc::clone(connection)));
         let mut ticks = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let windows = Windows::new(self.grants.clone(), connection);
+        let handshake =
+            self.builder.clone().initial_window_size(windows.announced()).handshake(socket);
         OneTask::new(Session {
-            phase: Phase::Handshake(Box::new(self.builder.handshake(socket))),
+            phase: Phase::Handshake(Box::new(handshake)),
             handler: Arc::clone(&self.handler),
             connection: Arc::clone(connection),
-            windows: Windows::new(self.grants.clone()),
+            windows,
             ticks,
             must_finish: false,
+            has_ended: false,
             _opened: self.handler.opened(),
         })
     }
@@ -111,6 +118,8 @@ pub struct Session<'a, H> {
     ticks: Interval,
     /// Whether GOAWAY is due.
     must_finish: bool,
+    /// Whether its last GOAWAY is on its way.
+    has_ended: bool,
     _opened: Box<dyn Send + Sync>,
 }
 
@@ -138,7 +147,7 @@ impl<H: Handler<RequestBody>> Future for Session<'_, H> {
             h2.graceful_shutdown();
         }
         while this.ticks.poll_tick(cx).is_ready() {
-            this.windows.expire();
+            this.windows.expire(&this.connection);
             if let Some(pings) = pings {
                 // h2 refuses a ping while the previous one has no reply.
                 let _ = pings.poll_pong(cx);
@@ -153,7 +162,10 @@ impl<H: Handler<RequestBody>> Future for Session<'_, H> {
                 let answer = this.handler.answer(request, &this.connection);
                 InPlace.execute(respond(answer, sender, progress).map(drop));
             }
-            if !this.windows.adjust(h2, this.connection.is_link(), cx) {
+            if !this.has_ended && this.connection.must_free_buffers() {
+                this.has_ended = true;
+                h2.abrupt_shutdown(Reason::NO_ERROR);
+            } else if !this.windows.adjust(h2, this.connection.is_link(), cx) {
                 return Poll::Pending;
             }
         }

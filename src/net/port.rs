@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     Stream,
-    connections::{Connection, Connections, PortGroup},
+    connections::{Connection, Connections, Footprint, PortGroup},
     http::Protocol,
     linger,
     tls::{self, PortTls},
@@ -28,8 +28,8 @@ use super::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection that gives way to another one may take to finish its requests.
 const GIVE_WAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same on a node that is cut off. Its requests end at their deadlines, and a Redis client that
-/// gets no reply may repeat a write.
+/// The same on a node that is cut off, and for a connection that is retired. Its requests end at
+/// their deadlines, and a Redis client that gets no reply may repeat a write.
 const SENT_AWAY_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this time without data, the kernel asks whether the client is still there. Load balancers
 /// forget connections that are silent for longer than some four minutes.
@@ -132,10 +132,10 @@ async fn first_byte<P: Protocol>(
 
 /// Speaks the port's protocol on a connection, and closes it. What happens only once is boxed,
 /// because an idle connection keeps the size of this future.
-async fn serve_connection(
+async fn serve_connection<P: Protocol>(
     stream: TcpStream,
     first_byte: u8,
-    protocol: &impl Protocol,
+    protocol: &P,
     connection: &Arc<Connection>,
     options: &Options,
 ) {
@@ -146,6 +146,9 @@ async fn serve_connection(
     };
     match begun {
         Ok(mut stream) => {
+            if P::FOOTPRINT.is_some() {
+                Footprint::bound_tls(&mut stream);
+            }
             let plaintext = options.tls.as_ref().and_then(|tls| tls.plaintext.as_ref());
             let _counted = plaintext.filter(|_| !connection.has_tls()).map(|count| count());
             let mut open = Open { stream: &mut stream, connection, is_done: false };
@@ -263,7 +266,7 @@ async fn speak(
     };
     let patience = match connection.port_closes() {
         true => options.drain,
-        false if connection.is_sent_away() => SENT_AWAY_TIMEOUT,
+        false if connection.is_sent_away() || connection.is_retired() => SENT_AWAY_TIMEOUT,
         false => GIVE_WAY_TIMEOUT,
     };
     let deadline = Instant::now() + patience;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use larder::{
     api::grpc::Limits,
     proto::v1::{self as pb, batch_operation::Operation as Op},
@@ -167,6 +168,23 @@ async fn keyspaces_are_bounded() {
     let status = create(most).await.unwrap_err();
     assert_eq!(verdict(&status), (Code::ResourceExhausted, "TOO_MANY".into(), "NO".into()));
     assert!(status.message().contains(&most.to_string()), "{status:?}");
+    server.stop().await;
+}
+
+/// The node refuses them by their prefix, while the rest is on its way.
+#[tokio::test]
+async fn thousands_of_refused_requests_leave_their_connection_open() {
+    let server = Server::start_with(MachineCache::open(), Limits::default()).await;
+    let too_long = set("k".into(), bytes(fixed(&server).await["request_bytes"]));
+    let client = server.cache_client();
+    let refused = stream::repeat(too_long).take(3000).map(|request| {
+        let mut client = client.clone();
+        async move { client.set(request).await.unwrap_err() }
+    });
+    let mut refused = refused.buffer_unordered(100);
+    while let Some(status) = refused.next().await {
+        assert_eq!(status.code(), Code::InvalidArgument, "{status}");
+    }
     server.stop().await;
 }
 

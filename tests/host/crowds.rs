@@ -58,6 +58,10 @@ impl Crowd {
         all.retain(|crowd| {
             crowd.kind != Kind::RedisOpenTransaction || crowd.manner == Manner::Stalled
         });
+        all.retain(|crowd| {
+            !matches!(crowd.kind, Kind::GrpcSet | Kind::GrpcSmallSets | Kind::GrpcLargeSets)
+                || crowd.manner.reads()
+        });
         // In a spread keyspace, the present keys of a watch must be in one hash slot.
         all.retain(|crowd| crowd.kind != Kind::Watch || !crowd.setup.is_spread);
         let (kind, manner) = (Kind::RedisPing, Manner::Prompt);
@@ -81,10 +85,11 @@ impl Crowd {
                 17..,
                 Setup::SMALLEST
             ) | (RedisMset, Prompt, 17.., Setup::SMALLEST | Setup::EMPTY)
-                | (GrpcSet | RedisTransaction, Prompt, 17.., Setup::TLS)
+                | (GrpcSet | RedisTransaction | Monitor, Prompt, 17.., Setup::TLS)
+                | (BlockedSubscriber | GrpcLargeSets, Prompt, 17.., Setup::SMALLEST)
                 | (RedisMset, Slow, 17.., Setup::TLS)
                 | (RedisWorker, Stalled, 17.., Setup::TLS)
-                | (SlotWatch, Prompt, 17.., Setup::SPREAD)
+                | (SlotWatch | RedisSet, Prompt, 17.., Setup::SPREAD)
                 | (RedisBulkLoad, Prompt, 2.., Setup::SMALLEST)
                 | (RedisHugeMget, Stalled, 1, Setup::SMALLEST)
                 | (RedisMget, Stalled, 17.., Setup::SMALLEST | Setup::SPREAD)
@@ -104,7 +109,8 @@ impl Crowd {
         let harmless = |line: &&str| {
             line.contains(REFUSAL)
                 || line.contains("has sent no request")
-                || self.kind == Kind::GrpcPing && line.contains("least active")
+                || matches!(self.kind, Kind::GrpcPing | Kind::GrpcLargeSets)
+                    && (line.contains("least active") || line.contains("it is idle"))
         };
         let mut closed = log.lines().filter(|line| line.contains("closing a connection"));
         assert_eq!(closed.find(|line| !harmless(line)), None);
@@ -146,11 +152,11 @@ impl Crowd {
         assert_below(self.setup.limit(), &self.name(), all.nodes_mut());
         assert!(most < self.setup.limit(), "the node had {most} bytes with its sockets");
         if self.must_not_fail() {
+            self.assert_none_closed(&all.node(0).output());
             assert!(failures.is_empty(), "{:#}", failures[0]);
             assert!(refused.len() < self.count, "all clients were refused: {}", refused[0]);
             // This node has a place for each.
             assert!(self.setup != Setup::GIBIBYTE || refused.is_empty(), "{}", refused[0]);
-            self.assert_none_closed(&all.node(0).output());
         }
         only(all.node(0)).set("newcomer", "served").await.unwrap();
         only(all.node(0)).status().await.unwrap();

@@ -19,7 +19,7 @@ use super::{MAX_REQUEST_BYTES, errors, paced::Caller};
 use crate::{
     error::{Error, Result},
     net::{ClientsTurn, Loan, RequestBody},
-    service::{REQUEST_PATIENCE, RequestBudget, RequestMemory},
+    service::{Admission, REQUEST_PATIENCE, RequestBudget, RequestMemory},
 };
 
 /// The bytes before a message: one flag for compression, and the length in four bytes.
@@ -93,15 +93,28 @@ impl Requests {
         if is_compressed && !self.is_gzip {
             return Err(not_gzip());
         }
-        let mut memory = None;
-        if !RequestBudget::is_needed(length)
-            || !caller.connection.resize_loan(&mut self.loan, length)
+        let Admission { request_bytes: budget, backlog, .. } = &*caller.api.admission;
+        let (connection, address) = (&caller.connection, caller.connection.address().ip());
+        let (is_large, mut memory) = (RequestBudget::is_needed(length), None);
+        let has_deadline = is_large && !self.is_stream;
+        if has_deadline
+            && budget.has_queue()
+            && backlog.is_longer_than(self.patience / 2, address)
+            && !budget.try_reserve(&mut memory, length, connection)
         {
+            self.body.record_refusal();
+            return Err(budget.refusal());
+        }
+        let pending = has_deadline.then(|| backlog.join(length, address));
+        if memory.is_none() && !(is_large && connection.resize_loan(&mut self.loan, length)) {
             self.reserve(caller, &mut memory, length).await?;
         }
         let mut message = self.take(caller, length).await?;
         if let Some(_loan) = self.loan.take() {
             self.reserve(caller, &mut memory, length).await?;
+        }
+        if let Some(pending) = pending {
+            pending.runs();
         }
         if is_compressed {
             self.turn = None;
@@ -117,7 +130,7 @@ impl Requests {
         bytes: usize,
     ) -> Result<()> {
         let (budget, connection) = (&caller.api.admission.request_bytes, &caller.connection);
-        if RequestBudget::counts_arrival(bytes)
+        if caller.api.admission.counts_request(bytes, connection)
             && !budget.try_reserve_any(memory, bytes, connection)
         {
             self.turn = None;

@@ -12,6 +12,7 @@ use std::{
 
 use socket2::SockRef;
 use tokio::{io::AsyncWrite, net::TcpStream};
+use tokio_rustls::TlsStream;
 
 use super::{Connection, Connections, stalls::PROGRESS_BYTES};
 use crate::{
@@ -23,6 +24,8 @@ use crate::{
 const GUARANTEED_PART: u64 = 6;
 /// What TLS adds to an idle connection.
 const TLS_BYTES: usize = 13 * 1024;
+/// The largest record of TLS. By default, rustls buffers four.
+const TLS_RECORD_BYTES: usize = 16 * 1024;
 /// A socket takes no more data while it has this much that it cannot send. Data in flight do not
 /// count, so a distant client is no slower.
 const UNSENT_BYTES: u32 = 32 * 1024;
@@ -62,6 +65,16 @@ impl Footprint {
         #[cfg(target_os = "linux")]
         socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
         Ok(())
+    }
+
+    /// Bounds what TLS buffers while the send queue is full.
+    pub(in crate::net) fn bound_tls(stream: &mut Stream) {
+        if let Stream::Right(tls) = stream
+            && let TlsStream::Server(tls) = &mut **tls
+            && memory::watermarks().is_some_and(|marks| marks.limit <= AMPLE_LIMIT)
+        {
+            tls.get_mut().1.set_buffer_limit(Some(TLS_RECORD_BYTES));
+        }
     }
 }
 
@@ -119,7 +132,8 @@ impl Connection {
         self.backlog.lock().is_some()
     }
 
-    pub(super) fn backlog_bytes(&self) -> u64 {
+    /// The memory of the send queue, if it is full.
+    pub fn backlog_bytes(&self) -> u64 {
         if self.has_backlog() { BACKLOG_BYTES } else { 0 }
     }
 }

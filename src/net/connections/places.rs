@@ -184,6 +184,7 @@ impl Connections {
 
     /// Ends connections whose memory the node needs by now.
     pub(super) fn shed(&self, level: Level) {
+        self.shed_grown(level);
         if self.is_crowded(0) {
             let all = self.lock().expendable(level);
             let needed = all.iter().take(self.limit / 16).take_while(|_| self.is_crowded(0));

@@ -51,6 +51,9 @@ impl PortGroup {
 impl GroupState {
     fn relieve(&self, Pressure { level, lendable, tolerated, excess }: Pressure) {
         self.budget.resize(lendable);
+        if lendable == 0 {
+            self.spent.notify_waiters();
+        }
         // Always, so that it is known who stalls once memory is short.
         self.begin_look();
         self.level.send_replace(level);

@@ -9,11 +9,13 @@ use std::{
     convert::Infallible,
     net::IpAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use tokio::time::{Instant, sleep};
 
 use super::{Connection, GroupState, PAUSE};
+use crate::memory;
 
 /// The most turns of all clients of a port.
 pub(super) const MAX_TURNS: usize = 16 * 1024;
@@ -25,10 +27,12 @@ pub(super) const REQUEST_LOOKS: usize = 30;
 pub(super) const STALL_LOOKS: usize = 15;
 /// Their number soon after another client has stalled. A crowd of them may be in the queue.
 const CROWD_LOOKS: usize = 4;
-/// A request closes no connection before it has waited so many looks.
-const QUIET_LOOKS: usize = 10;
 /// It also stalls if one turn lasts so many looks. Its progress may be on other streams.
 pub(super) const TURN_LOOKS: usize = 80;
+/// A request closes no connection before it has waited so long.
+const QUIET: Duration = Duration::from_secs(1);
+/// So many waiters take part in each look. The timers of thousands would take a whole CPU.
+const FEW_WAITERS: usize = 32;
 
 /// What has run out. It decides which connections are worth closing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +54,8 @@ pub(super) struct Looks {
     newest: Option<Instant>,
     /// The shortages that the newest look has handled.
     handled: Vec<Shortage>,
+    /// The waiters that have taken part in it: for the memory of requests, and of replies.
+    waiters: [usize; 2],
     last_cut: Option<Instant>,
 }
 
@@ -60,14 +66,36 @@ impl Looks {
             self.activities.truncate(TURN_LOOKS);
             self.activities.push_front(activities);
             self.handled.clear();
+            self.waiters = [0; 2];
         }
     }
+}
+
+/// Whether the memory in use is too much. If only the resident memory is, buffers that were just
+/// freed have left gaps, and new ones fill these.
+fn is_urgent() -> bool {
+    !memory::has_room_for(0)
+        || memory::watermarks().is_some_and(|marks| memory::usage().used() > marks.resident)
 }
 
 impl GroupState {
     /// Begins the next look, if it is due.
     pub(super) fn begin_look(&self) {
         self.looks.lock().advance(self.activities.load(Relaxed));
+    }
+
+    /// The same for a waiter. Returns when it should look again.
+    fn join_look(&self, shortage: Shortage) -> Duration {
+        let mut looks = self.looks.lock();
+        looks.advance(self.activities.load(Relaxed));
+        let waiters = &mut looks.waiters[usize::from(shortage == Shortage::Replies)];
+        *waiters += 1;
+        if *waiters <= FEW_WAITERS { PAUSE } else { rand::random_range(PAUSE..2 * QUIET) }
+    }
+
+    /// The number of activities so many looks ago.
+    pub(super) fn activities_before(&self, looks: usize) -> u64 {
+        self.looks.lock().activities.get(looks).map_or(0, |count| *count)
     }
 
     /// The activities before which progress and turns are old; `None` if it has looked just now.
@@ -86,6 +114,7 @@ impl GroupState {
             Shortage::Requests(_) if !is_crowd => REQUEST_LOOKS,
             Shortage::Replies if !is_crowd => STALL_LOOKS,
             Shortage::Loans => STALL_LOOKS,
+            Shortage::Memory if !is_urgent() => STALL_LOOKS,
             _ => CROWD_LOOKS,
         };
         Some([still, TURN_LOOKS].map(|ago| looks.activities.get(ago).map_or(0, |at| *at)))
@@ -121,14 +150,12 @@ impl GroupState {
 impl Connection {
     /// Closes stalled connections, perhaps this one, for as long as the caller waits for memory.
     pub async fn make_room(&self, shortage: Shortage) -> Infallible {
-        let group = &self.port.group;
-        for _ in 0..QUIET_LOOKS {
-            group.begin_look();
-            sleep(PAUSE).await;
-        }
+        let (group, begun) = (&self.port.group, Instant::now());
         loop {
-            group.cut_stalled(shortage);
-            sleep(PAUSE).await;
+            sleep(group.join_look(shortage)).await;
+            if begun.elapsed() >= QUIET {
+                group.cut_stalled(shortage);
+            }
         }
     }
 

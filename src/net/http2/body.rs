@@ -9,7 +9,7 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream};
 use hyper::body::{Body, Frame};
 
-use super::windows::{BULK_BYTES, Demand};
+use super::windows::Demand;
 
 /// The data of a request. Its trailers are ignored.
 pub struct RequestBody {
@@ -29,6 +29,11 @@ impl RequestBody {
         self.demand.pause()
     }
 
+    /// Notes that the node has no time for this request, so that the next ones send less.
+    pub fn record_refusal(&self) {
+        self.demand.record_refusal();
+    }
+
     /// The next data; `None` at the end.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, h2::Error>> {
         let data = match ready!(self.stream.poll_data(cx)) {
@@ -41,9 +46,7 @@ impl RequestBody {
         let flow = self.stream.flow_control();
         // A stream that was reset has released everything.
         let _ = flow.release_capacity(data.len());
-        if self.received % BULK_BYTES + data.len() >= BULK_BYTES {
-            self.demand.add_bulk(flow);
-        }
+        self.demand.record_read(flow, self.received..self.received + data.len());
         self.received += data.len();
         Poll::Ready(Ok(Some(data)))
     }
@@ -51,9 +54,7 @@ impl RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if self.received >= BULK_BYTES {
-            self.demand.remove_bulk(self.stream.stream_id());
-        }
+        self.demand.record_end(|| self.stream.stream_id(), self.received);
     }
 }
 

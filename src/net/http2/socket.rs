@@ -11,6 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::{ClientsTurn, Stream, connections::Connection};
 
+/// The buffer into which h2 reads at first.
+const FIRST_BUFFER_BYTES: usize = 8 * 1024;
+
 pub(super) struct Socket<'a> {
     stream: &'a mut Stream,
     connection: Arc<Connection>,
@@ -37,6 +40,9 @@ impl AsyncRead for Socket<'_> {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let read = Pin::new(&mut *self.stream).poll_read(cx, into);
+        if into.capacity() > FIRST_BUFFER_BYTES {
+            self.connection.mark_as_grown();
+        }
         read.map_ok(|()| self.connection.record_transfer(into.filled().len() - before))
     }
 }

@@ -1,8 +1,14 @@
 //! The receive windows of a connection, which follow the node's free memory.
 //!
-//! h2 buffers all that a window allows, even if the stream is not read. So with a memory limit,
-//! streams begin with narrow windows. A connection that sends much gets wide ones while memory is
-//! free. It loses them when it is idle, or when one of its requests waits for memory.
+//! h2 buffers all that a window allows, even if the stream is not read. So the streams of a
+//! connection have these windows:
+//!
+//! | window | when |
+//! |---|---|
+//! | wide | without a memory limit; or it sends much, and has grants for its waiting requests |
+//! | narrow | usually |
+//! | one frame | its requests are refused, and reading them would delay those that run |
+//! | least | the node could not buffer narrow windows for all connections, and it is quiet |
 //!
 //! # Invariants
 //! - Streams that wait for memory cannot fill the connection's window. So the streams that have
@@ -10,20 +16,21 @@
 
 use std::{
     collections::HashMap,
+    ops::Range,
     sync::Arc,
     task::{Context, Waker},
     time::Duration,
 };
 
 use bytes::Bytes;
-use h2::{FlowControl, StreamId, server::Connection};
+use h2::{FlowControl, StreamId, server};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::Instant,
 };
 
-use crate::memory;
+use crate::{memory, net::Connection};
 
 /// The default of HTTP/2. A client may send that much before it knows the settings.
 const NARROW_BYTES: u32 = 65_535;
@@ -31,16 +38,25 @@ const NARROW_BYTES: u32 = 65_535;
 const WIDE_BYTES: u32 = 1024 * 1024 + 64 * 1024;
 /// The window of all streams of a connection.
 pub(super) const CONNECTION_BYTES: u32 = 4 * 1024 * 1024;
+/// The largest frame.
+const FRAME_BYTES: u32 = 16 * 1024;
+/// Two frames of this size fit the first buffer of h2, which therefore does not grow.
+const LEAST_BYTES: u32 = 4000;
+/// A port is crowded unless the node has so much free memory for each connection.
+const CROWDED_BYTES: u64 = 4 * NARROW_BYTES as u64;
 /// A stream asks for a wide window after each so many bytes.
-pub(super) const BULK_BYTES: usize = 32 * 1024;
+const BULK_BYTES: usize = 32 * 1024;
+/// A stream that has received so much would need too many round trips below the narrow window.
+const LONG_BYTES: usize = 8 * BULK_BYTES;
 /// The connections with wide windows may fill this part of the free memory.
 const FREE_PART: u64 = 4;
-/// For how long windows stay narrow after a request has waited.
+/// The most grants of a connection for requests that wait.
+const MOST_QUEUE_GRANTS: u32 = 5;
+/// For how long windows stay small after a request has waited, or was refused.
 const CALM: Duration = Duration::from_secs(1);
 
-/// The window of a new connection's streams.
-pub(super) fn initial_bytes() -> u32 {
-    if memory::watermarks().is_some() { NARROW_BYTES } else { WIDE_BYTES }
+fn is_crowded(connection: &Connection) -> bool {
+    !memory::has_room_for(connection.port_connections() as u64 * CROWDED_BYTES)
 }
 
 /// Counts the connections of a port that may have wide windows.
@@ -64,12 +80,17 @@ pub(super) struct Demand(Arc<Mutex<Streams>>);
 
 #[derive(Default)]
 struct Streams {
-    /// Those that have received [`BULK_BYTES`].
-    bulk: HashMap<StreamId, FlowControl>,
+    /// Those that have received [`LEAST_BYTES`], so that a smaller window can become negative.
+    sending: HashMap<StreamId, FlowControl>,
+    /// How many of them have received [`LONG_BYTES`].
+    long: usize,
+    /// Whether there was any since [`Windows::expire`].
+    has_sent: bool,
     wants_wide: bool,
     /// How many wait for memory, and when one last did.
     paused: u32,
     resumed: Option<Instant>,
+    refused: Option<Instant>,
     connection: Option<Waker>,
 }
 
@@ -80,15 +101,34 @@ impl Demand {
         streams.connection.take().into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn add_bulk(&self, flow: &FlowControl) {
-        self.change(|streams| {
-            streams.bulk.entry(flow.stream_id()).or_insert_with(|| flow.clone());
-            streams.wants_wide = true;
-        });
+    /// Notes that a stream has read its bytes in this range.
+    pub(super) fn record_read(&self, flow: &FlowControl, read: Range<usize>) {
+        let passes = |mark: usize| read.start < mark && mark <= read.end;
+        let is_first = passes(LEAST_BYTES as usize);
+        let is_bulk = read.start / BULK_BYTES < read.end / BULK_BYTES;
+        if is_first || is_bulk {
+            self.change(|streams| {
+                if is_first {
+                    streams.sending.insert(flow.stream_id(), flow.clone());
+                }
+                streams.long += usize::from(passes(LONG_BYTES));
+                streams.has_sent = true;
+                streams.wants_wide |= is_bulk;
+            });
+        }
     }
 
-    pub(super) fn remove_bulk(&self, id: StreamId) {
-        self.0.lock().bulk.remove(&id);
+    /// Notes the end of a stream that has read so many bytes.
+    pub(super) fn record_end(&self, id: impl FnOnce() -> StreamId, read: usize) {
+        if read >= LEAST_BYTES as usize {
+            let (id, mut streams) = (id(), self.0.lock());
+            streams.sending.remove(&id);
+            streams.long -= usize::from(read >= LONG_BYTES);
+        }
+    }
+
+    pub(super) fn record_refusal(&self) {
+        self.change(|streams| streams.refused = Some(Instant::now()));
     }
 
     pub(super) fn pause(&self) -> Paused {
@@ -113,10 +153,15 @@ pub(super) struct Windows {
     grants: Grants,
     /// It outlasts the wide windows, because their data may still be buffered.
     grant: Option<Grant>,
+    /// For the data of requests that have waited with wide windows.
+    queue_grants: Vec<Grant>,
+    /// The most that it has had. The client keeps the connection's window that it once got.
+    most_granted: u32,
     /// Whether the grant was needed since [`Self::expire`].
     is_used: bool,
-    /// The window that streams should have, and the one that was announced.
-    wanted: u32,
+    is_wide: bool,
+    /// As of the last [`Self::expire`].
+    is_crowded: bool,
     announced: u32,
     /// Whether a smaller window waits for its acknowledgement.
     is_shrinking: bool,
@@ -124,69 +169,148 @@ pub(super) struct Windows {
 }
 
 impl Windows {
-    pub(super) fn new(grants: Grants) -> Self {
+    pub(super) fn new(grants: Grants, connection: &Connection) -> Self {
+        let (is_wide, is_crowded) = (memory::watermarks().is_none(), is_crowded(connection));
+        let limited = if is_crowded { LEAST_BYTES } else { NARROW_BYTES };
         Self {
             demand: Demand::default(),
             grants,
             grant: None,
+            queue_grants: Vec::new(),
+            most_granted: 0,
             is_used: false,
-            wanted: initial_bytes(),
-            announced: initial_bytes(),
-            is_shrinking: false,
+            is_wide,
+            is_crowded,
+            announced: if is_wide { WIDE_BYTES } else { limited },
+            is_shrinking: is_crowded,
             connection_bytes: CONNECTION_BYTES,
         }
+    }
+
+    /// The window of each stream.
+    pub(super) fn announced(&self) -> u32 {
+        self.announced
     }
 
     pub(super) fn demand(&self) -> Demand {
         self.demand.clone()
     }
 
-    /// Takes back wide windows that were not needed since the last call, or have lost their memory.
-    pub(super) fn expire(&mut self) {
+    /// Takes back windows that were not needed since the last call, or have lost their memory.
+    pub(super) fn expire(&mut self, connection: &Connection) {
         if !std::mem::take(&mut self.is_used) || memory::is_short() {
-            (self.grant, self.wanted) = (None, initial_bytes());
+            (self.grant, self.is_wide) = (None, memory::watermarks().is_none());
+        }
+        self.is_crowded = is_crowded(connection);
+        let mut streams = self.demand.0.lock();
+        streams.has_sent = !streams.sending.is_empty();
+        if streams.paused == 0 {
+            self.queue_grants = Vec::new();
+        }
+    }
+
+    /// The window that streams should have. Takes and returns the grants for it.
+    fn choose(&mut self, streams: &mut Streams) -> u32 {
+        let needed = (streams.paused * (WIDE_BYTES / 1024)).div_ceil(CONNECTION_BYTES / 1024);
+        if self.is_wide && needed <= MOST_QUEUE_GRANTS {
+            let missing = self.queue_grants.len()..needed as usize;
+            self.queue_grants.extend(missing.map_while(|_| self.grants.take()));
+        }
+        streams.refused.take_if(|at| at.elapsed() >= CALM);
+        let is_calm = || needed == 0 && streams.resumed.is_none_or(|at| at.elapsed() >= CALM);
+        if streams.refused.is_some() || needed as usize > self.queue_grants.len() {
+            self.is_wide = false;
+        } else if streams.wants_wide && (self.is_wide || is_calm()) {
+            self.grant = self.grant.take().or_else(|| self.grants.take());
+            self.is_used = self.grant.is_some();
+            self.is_wide = self.is_used;
+        }
+        streams.wants_wide = false;
+        if self.is_wide {
+            WIDE_BYTES
+        } else if streams.long > 0 {
+            NARROW_BYTES
+        } else if self.is_crowded && !streams.has_sent {
+            LEAST_BYTES
+        } else if streams.refused.is_some() {
+            FRAME_BYTES
+        } else {
+            NARROW_BYTES
         }
     }
 
     /// Follows the demand. Returns whether h2 has frames to send. A link has limits of its own.
     pub(super) fn adjust(
         &mut self,
-        h2: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        h2: &mut server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
         is_link: bool,
         cx: &Context<'_>,
     ) -> bool {
-        let mut streams = self.demand.0.lock();
+        let demand = self.demand();
+        let mut streams = demand.0.lock();
         streams.connection.get_or_insert_with(|| cx.waker().clone());
-        let wants_wide = std::mem::take(&mut streams.wants_wide);
-        if is_link {
-            self.wanted = WIDE_BYTES;
-        } else if streams.paused > 0 {
-            self.wanted = NARROW_BYTES;
-        } else if wants_wide && streams.resumed.is_none_or(|at| at.elapsed() >= CALM) {
-            self.grant = self.grant.take().or_else(|| self.grants.take());
-            self.is_used = self.grant.is_some();
-            self.wanted = if self.is_used { WIDE_BYTES } else { NARROW_BYTES };
-        }
+        let wanted = if is_link { WIDE_BYTES } else { self.choose(&mut streams) };
 
         // h2 refuses new settings until the previous ones are acknowledged.
-        let is_due = self.wanted != self.announced || self.is_shrinking;
-        let has_settings = is_due && h2.set_initial_window_size(self.wanted).is_ok();
+        let is_due = wanted != self.announced || self.is_shrinking;
+        let has_settings = is_due && h2.set_initial_window_size(wanted).is_ok();
         if has_settings {
             // A window may have become negative. h2 sends its update only after a release.
-            for flow in streams.bulk.values_mut() {
+            for flow in streams.sending.values_mut() {
                 let _ = flow.release_capacity(0);
             }
-            (self.is_shrinking, self.announced) = (self.wanted < self.announced, self.wanted);
+            (self.is_shrinking, self.announced) = (wanted < self.announced, wanted);
         }
 
+        let granted = self.queue_grants.len() as u32;
+        self.most_granted = self.most_granted.max(granted);
         let bytes = match (streams.paused, self.announced) {
-            (paused @ 1.., NARROW_BYTES) => 2 * CONNECTION_BYTES + paused * NARROW_BYTES,
-            _ => CONNECTION_BYTES,
+            (paused @ 1.., ..=NARROW_BYTES) => {
+                (2 + self.most_granted) * CONNECTION_BYTES + paused * NARROW_BYTES
+            }
+            _ => (1 + granted) * CONNECTION_BYTES,
         };
         let has_window = std::mem::replace(&mut self.connection_bytes, bytes) != bytes;
         if has_window {
             h2.set_target_window_size(bytes);
         }
         has_settings || has_window
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn choose(windows: &mut Windows) -> u32 {
+        windows.choose(&mut windows.demand().0.lock())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_queue_keeps_wide_windows() {
+        let mut windows = Windows::new(Grants::default(), &Connection::alone());
+        let demand = windows.demand();
+        let mut paused = Vec::from_iter((0..18).map(|_| demand.pause()));
+        assert_eq!(choose(&mut windows), WIDE_BYTES);
+        assert!(windows.queue_grants.len() as u32 * CONNECTION_BYTES >= 18 * WIDE_BYTES);
+        paused.push(demand.pause());
+        assert_eq!(choose(&mut windows), NARROW_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_windows_end_by_themselves_and_spare_long_requests() {
+        let mut windows = Windows::new(Grants::default(), &Connection::alone());
+        let demand = windows.demand();
+        demand.record_refusal();
+        assert_eq!(choose(&mut windows), FRAME_BYTES);
+        demand.change(|streams| streams.long = 1);
+        assert_eq!(choose(&mut windows), NARROW_BYTES);
+        demand.change(|streams| streams.long = 0);
+        tokio::time::advance(CALM).await;
+        assert_eq!(choose(&mut windows), NARROW_BYTES);
+        windows.is_crowded = true;
+        assert_eq!(choose(&mut windows), LEAST_BYTES);
+        demand.change(|streams| streams.has_sent = true);
+        assert_eq!(choose(&mut windows), NARROW_BYTES);
     }
 }

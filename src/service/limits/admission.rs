@@ -34,8 +34,10 @@ use tokio::{
     time::timeout,
 };
 
+use super::backlog::Backlog;
 use crate::{
     error::{Error, Result},
+    memory,
     net::{AddressPlace, Connection, Loan, PortGroup},
     observe::{Limit, Metrics, step},
     service::{Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner},
@@ -43,6 +45,8 @@ use crate::{
 
 /// Requests and answers below this size take no permit for their bytes.
 pub(crate) const SMALL_BYTES: usize = 16 * 1024;
+/// The most that a small request takes with its copies, if another shard runs it.
+const RUNNING_BYTES: u64 = 4 * SMALL_BYTES as u64;
 /// Permits for bytes grow in steps of this many.
 const UNIT: usize = 1024;
 /// Requests with fewer operations do not wait for larger ones.
@@ -133,6 +137,8 @@ pub struct Admission {
     watches: Counter,
     /// For large requests.
     pub request_bytes: RequestBudget,
+    /// Those of them that have a deadline, until they run.
+    pub backlog: Backlog,
     /// For responses that clients have not read.
     pub responses: ResponseBudget,
     /// The same for the streams of other shards. With one budget for both, two nodes that relay
@@ -224,6 +230,7 @@ impl Admission {
                 responses.clone(),
                 metrics.clone(),
             ),
+            backlog: Backlog::default(),
             metrics,
             requests: Counter::new(limits.in_flight_requests),
             clients: Counter::new(limits.client_bytes),
@@ -256,6 +263,15 @@ impl Admission {
                  one address; nothing was applied; send fewer at a time"
             ))
         })
+    }
+
+    /// Whether a single request of this size needs memory. A small one does if the node could not
+    /// run one for each connection and call: its copies are made later, too late to be measured.
+    pub fn counts_request(&self, bytes: usize, connection: &Connection) -> bool {
+        let crowd = || connection.port_connections() + self.requests.used.load(Ordering::Relaxed);
+        RequestBudget::is_needed(bytes)
+            || bytes >= RequestBudget::TINY_BYTES
+                && (memory::is_short() || !memory::has_room_for(crowd() as u64 * RUNNING_BYTES))
     }
 
     /// A permit for one request.

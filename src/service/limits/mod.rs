@@ -1,6 +1,7 @@
 //! Admission control: limits on the memory and the CPU time of requests.
 
 pub(super) mod admission;
+mod backlog;
 pub(super) mod collection;
 pub(super) mod heartbeat;
 pub(super) mod request_budget;

@@ -38,7 +38,7 @@ use crate::{
 
 /// How long a request without a deadline waits for memory.
 pub const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
-/// About what a request has buffered by the time that it waits.
+/// About the most that a request has buffered by the time that it waits.
 const WAITING_BYTES: usize = 64 * 1024;
 /// A request of up to this part of the budget may use the reserve.
 const SMALL_PART: usize = 32;
@@ -116,10 +116,9 @@ impl RequestBudget {
         bytes >= SMALL_BYTES
     }
 
-    /// Whether a request needs memory while it arrives. Thousands of small ones that are not
-    /// finished would also exceed the memory limit.
-    pub fn counts_arrival(bytes: usize) -> bool {
-        Self::is_needed(bytes) || bytes >= Self::TINY_BYTES && memory::is_short()
+    /// Whether any request waits for memory.
+    pub fn has_queue(&self) -> bool {
+        self.waiting.load(Relaxed) > 0
     }
 
     /// Whether less than half is in use. The rest is for clients that cannot do with less.
@@ -183,7 +182,8 @@ impl RequestBudget {
         patience: Duration,
     ) -> Result<()> {
         let (ahead, _waiting) = (self.waiting.fetch_add(1, Relaxed), Waiting(&self.waiting));
-        if ahead >= FEW_WAITING && !memory::has_room_for((ahead * WAITING_BYTES) as u64) {
+        let buffered = ahead * bytes.min(WAITING_BYTES);
+        if ahead >= FEW_WAITING && (memory::is_short() || !memory::has_room_for(buffered as u64)) {
             return Err(self.refusal());
         }
         let _step = step("admission");

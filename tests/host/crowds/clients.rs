@@ -7,15 +7,20 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use futures::{StreamExt, future::try_join_all, stream};
+use futures::{
+    StreamExt,
+    future::{join_all, try_join_all},
+    stream,
+};
 use larder::proto::v1::{self as pb, cache_client::CacheClient, cluster_client::ClusterClient};
 use pb::{pipeline_request::Operation, pipeline_response::Result as Outcome};
 use tokio::sync::{Barrier, Semaphore};
-use tonic::transport::Channel;
+use tonic::{Code, client::Grpc, transport::Channel};
+use tonic_prost::ProstCodec;
 
 use super::{
     ports::Ports,
-    redis::{command, read_replies, redis, send},
+    redis::{Refused, command, read_replies, redis, send},
     waiters::{Broadcast, listener, worker},
 };
 use crate::{
@@ -26,6 +31,8 @@ use crate::{
 /// The keys with values of 4 kB and of 1 MB that clients read.
 pub const SMALL_KEYS: usize = 15_000;
 pub const LARGE_KEYS: usize = 10;
+/// A value just below the size of a large request.
+const SMALL_BYTES: usize = 15_000;
 
 pub static LARGE: LazyLock<Bytes> = LazyLock::new(|| noise(1_000_000));
 /// Keeps a crowd within the node's limits on requests and scans.
@@ -49,8 +56,10 @@ impl Manner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     RedisPing,
-    /// A value just below the size of a large request.
+    /// A value of [`SMALL_BYTES`].
     RedisSet,
+    /// A value that fills the receive queue of a socket.
+    RedisLargeSet,
     /// 1,000 values of 1 kB.
     RedisMset,
     /// The same `MSET` between `MULTI` and `EXEC`.
@@ -70,6 +79,12 @@ pub enum Kind {
     RedisWorker,
     GrpcPing,
     GrpcSet,
+    /// 100 concurrent calls with a value of [`SMALL_BYTES`].
+    GrpcSmallSets,
+    /// Five concurrent calls with 100 kB, after which the buffers of its connection have grown.
+    GrpcLargeSets,
+    /// A reply of 4 MB.
+    GrpcBatch,
     /// Writes and reads values of 1 MB.
     Pipeline,
     /// Eight of them on one connection.
@@ -84,6 +99,8 @@ pub enum Kind {
     Backup,
     /// It gets two messages of 200 kB, by one of all kinds of subscription.
     Subscriber,
+    /// The same while it waits in a blocking command.
+    BlockedSubscriber,
     /// It waits for an entry of 200 kB in a stream.
     StreamReader,
     /// It is shown 200 kB of commands.
@@ -97,10 +114,11 @@ pub type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 24] = [
+    pub const ALL: [(Self, usize); 29] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisSet, 4000),
+        (Self::RedisLargeSet, 4000),
         (Self::RedisOpenTransaction, 300),
         (Self::RedisMset, 128),
         (Self::RedisUnevenMset, 128),
@@ -111,6 +129,9 @@ impl Kind {
         (Self::RedisWorker, 900),
         (Self::GrpcPing, 4000),
         (Self::GrpcSet, 128),
+        (Self::GrpcSmallSets, 30),
+        (Self::GrpcLargeSets, 900),
+        (Self::GrpcBatch, 300),
         (Self::Pipeline, 256),
         (Self::SharedPipelines, 20),
         (Self::Watch, 100),
@@ -119,6 +140,7 @@ impl Kind {
         (Self::Events, 16),
         (Self::Backup, 1),
         (Self::Subscriber, 900),
+        (Self::BlockedSubscriber, 900),
         (Self::StreamReader, 900),
         (Self::Monitor, 900),
         (Self::Tracker, 900),
@@ -167,16 +189,18 @@ impl Kind {
                 let _start = STARTS.acquire().await;
                 ask(command("PING", [])).await
             }
-            Self::RedisSet => {
-                let mut request = command("SET", ["medium".into(), LARGE.slice(..15_000)]);
+            Self::RedisSet | Self::RedisLargeSet => {
+                let bytes = if self == Self::RedisSet { SMALL_BYTES } else { 100_000 };
+                let mut request = command("SET", ["medium".into(), LARGE.slice(..bytes)]);
                 request.truncate(request.len() - usize::from(!manner.reads()));
                 // All connect first: under this load, a connect may miss its timeout.
                 let stream = ports.redis().await;
                 together.wait().await;
                 let mut stream = stream?;
-                send(&mut stream, &request).await?;
-                read_replies(&mut stream, manner.reads().into(), false).await?;
-                Ok(Box::new(stream))
+                // The write of a refused client can fail, as with Redis. It still reads why.
+                let sent = send(&mut stream, &request).await;
+                read_replies(&mut stream, (manner.reads() || sent.is_err()).into(), false).await?;
+                sent.map(|()| Box::new(stream) as Open)
             }
             Self::RedisOpenTransaction => {
                 let one = command("SET", ["queued".into(), LARGE.slice(..1000)]);
@@ -210,6 +234,34 @@ impl Kind {
                 cache.set(within(PATIENCE, set(number))).await?;
                 Ok(Box::new(cache))
             }
+            Self::GrpcSmallSets => {
+                let cache = cache().await?;
+                let one = pb::SetRequest { value: LARGE.slice(..SMALL_BYTES), ..set(number) };
+                let call = async |_| cache.clone().set(within(PATIENCE, one.clone())).await;
+                try_join_all((0..100).map(call)).await?;
+                Ok(Box::new(cache))
+            }
+            Self::GrpcLargeSets => {
+                let greeted = async {
+                    let (_start, mut cache) = (STARTS.acquire().await, cache().await?);
+                    cache.get(within(PATIENCE, get("absent".into()))).await?;
+                    anyhow::Ok(cache)
+                };
+                let cache = greeted.await;
+                together.wait().await;
+                let cache = cache?;
+                let one = pb::SetRequest { value: LARGE.slice(..100_000), ..set(number) };
+                let call = async |_| cache.clone().set(within(PATIENCE, one.clone())).await;
+                let errors = join_all((0..5).map(call)).await.into_iter().filter_map(Result::err);
+                let errors = Vec::from_iter(errors);
+                ensure!(
+                    errors.iter().all(|one| one.code() == Code::ResourceExhausted),
+                    "{errors:?}"
+                );
+                ensure!(errors.len() < 5, Refused(errors[0].to_string()));
+                Ok(Box::new(cache))
+            }
+            Self::GrpcBatch => batch(ports.grpc().await?, manner).await,
             Self::Pipeline => pipeline(cache().await?, number, manner).await,
             Self::SharedPipelines => {
                 let cache = cache().await?;
@@ -239,6 +291,7 @@ impl Kind {
                 Ok(Box::new(chunks))
             }
             Self::Subscriber => listen(Broadcast::Messages).await,
+            Self::BlockedSubscriber => listen(Broadcast::MessagesWhileBlocked).await,
             Self::StreamReader => listen(Broadcast::Entry).await,
             Self::Monitor => listen(Broadcast::Commands).await,
             Self::Tracker => {
@@ -258,6 +311,27 @@ fn get(key: Bytes) -> pb::GetRequest {
 fn set(number: usize) -> pb::SetRequest {
     let key = format!("{{{}}}large", number % LARGE_KEYS).into();
     pb::SetRequest { key, value: LARGE.clone(), ..Default::default() }
+}
+
+/// Calls it as a stream, whose message a client can leave unread.
+async fn batch(channel: Channel, manner: Manner) -> Result<Open> {
+    let get = |n| pb::batch_operation::Operation::Get(get(format!("small-{n:05}").into()));
+    let operations = (0..1000).map(|n| pb::BatchOperation { operation: Some(get(n)) }).collect();
+    let request = within(PATIENCE, pb::BatchRequest { operations, ..Default::default() });
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(16 << 20);
+    grpc.ready().await?;
+    let codec = ProstCodec::<_, pb::BatchResponse>::default();
+    let call = async move {
+        let path = "/larder.v1.Cache/Batch".parse()?;
+        anyhow::Ok(grpc.server_streaming(request, path, codec).await?.into_inner())
+    };
+    if !manner.reads() {
+        // The response may have to wait until another stalled client has gone.
+        return Ok(Box::new(tokio::spawn(call)));
+    }
+    let mut responses = call.await?;
+    responses.message().await?.context("the response is missing")?;
+    Ok(Box::new(responses))
 }
 
 async fn pipeline(mut cache: CacheClient<Channel>, number: usize, manner: Manner) -> Result<Open> {

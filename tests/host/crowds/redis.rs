@@ -17,7 +17,7 @@ pub const REFUSAL: &str = "ERR max number of clients reached";
 /// the port its limit of connections.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Refused(String);
+pub struct Refused(pub String);
 
 pub fn command(name: &str, arguments: impl IntoIterator<Item = Bytes>) -> Vec<u8> {
     let words: Vec<Bytes> = [name.to_owned().into()].into_iter().chain(arguments).collect();

@@ -3,12 +3,13 @@
 use std::{fmt, fs};
 
 use larder::{client::ClientKeys, cluster::memory_budget::MemoryBudget, proto::v1 as pb};
+use tonic::Code;
 
 use super::clients::{LARGE_KEYS, SMALL_KEYS};
 use crate::{
     cgroup::Group,
     full_memory::{PATIENCE, limit, noise, set},
-    harness::{Installation, larder, said, timed, with_token},
+    harness::{Installation, eventually, larder, said, timed, with_token},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,15 +81,22 @@ impl Setup {
     /// Writes values of 4 kB, if `wholly` until each node evicts. Those that clients read are last.
     pub async fn fill(self, all: &Installation, wholly: bool) {
         let (client, small, large) = (all.at(0), noise(4000), noise(1_000_000));
+        // A stalled crowd fills the queue of the test's own address, until the node has closed it.
+        let write = async |sets: Vec<_>| {
+            let attempt = async || match client.batch(sets.clone(), PATIENCE).await {
+                Err(error) if error.code == Code::ResourceExhausted => Err(format!("{error:?}")),
+                done => Ok(done.unwrap()),
+            };
+            eventually("a write to be admitted", 2 * PATIENCE, attempt).await
+        };
         let bytes = if wholly { MemoryBudget::of(self.limit()).entries as usize } else { 0 };
         let count = (self.shards() * bytes / small.len()).max(SMALL_KEYS);
         for part in Vec::from_iter((0..count).rev()).chunks(250) {
-            let sets = part.iter().map(|n| set("", format!("small-{n:05}"), small.clone()));
-            client.batch(sets.collect(), PATIENCE).await.unwrap();
+            write(part.iter().map(|n| set("", format!("small-{n:05}"), small.clone())).collect())
+                .await;
         }
         for n in 0..LARGE_KEYS {
-            let one = set("", format!("{{{n}}}large"), large.clone());
-            client.batch(vec![one], PATIENCE).await.unwrap();
+            write(vec![set("", format!("{{{n}}}large"), large.clone())]).await;
         }
     }
 }

@@ -85,6 +85,7 @@ pub async fn worker(
 #[derive(Clone, Copy)]
 pub enum Broadcast {
     Messages,
+    MessagesWhileBlocked,
     Entry,
     Commands,
 }
@@ -100,13 +101,18 @@ pub async fn listener(
     let expand = |lines: &[&str]| Vec::from_iter(lines.iter().map(|line| expand(line, number)));
     let first = match broadcast {
         Broadcast::Messages => expand(&[SUBSCRIBERS[number % SUBSCRIBERS.len()]]),
+        Broadcast::MessagesWhileBlocked => expand(&["HELLO 3", SUBSCRIBERS[0], "BLPOP KEY 0"]),
         Broadcast::Entry => expand(&["PING", "XREAD BLOCK 0 STREAMS news 0"]),
         Broadcast::Commands => expand(&["MONITOR"]),
     };
-    let stream = begin(&ports, &first).await;
+    let mut stream = begin(&ports, &first).await;
+    if let (Broadcast::MessagesWhileBlocked, Ok(stream)) = (broadcast, &mut stream) {
+        read_replies(stream, 1, true).await?;
+    }
     if together.wait().await.is_leader() {
         let all = match broadcast {
             Broadcast::Messages => expand(&["PUBLISH news VALUE", "SPUBLISH news VALUE"].repeat(2)),
+            Broadcast::MessagesWhileBlocked => expand(&["PUBLISH news VALUE"; 2]),
             Broadcast::Entry => expand(&["XADD news * message VALUE"]),
             Broadcast::Commands => {
                 vec![command("ECHO", [LARGE.slice(..SHOWN_BYTES)]); SHOWN_COMMANDS]
@@ -120,7 +126,9 @@ pub async fn listener(
     }
     let receive = async {
         match broadcast {
-            Broadcast::Messages => read_replies(&mut stream, 2, true).await,
+            Broadcast::Messages | Broadcast::MessagesWhileBlocked => {
+                read_replies(&mut stream, 2, true).await
+            }
             Broadcast::Entry => read_replies(&mut stream, 1, true).await,
             Broadcast::Commands => {
                 let mut shown = 0;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Handler, arrived, ends::End, wire::FEW_BYTES};
+use super::{Handler, arrived, ends::End};
 use crate::{
     api::redis::{
         execution::blocking::poll::PollResult,
@@ -176,8 +176,9 @@ impl Handler<'_> {
                 () = peer.invalidations.arrived(), if takes_messages => {}
                 end = over => return Err(end),
             }
-            let messages = inbox.map(|inbox| inbox.take(FEW_BYTES)).unwrap_or_default();
-            messages.into_iter().for_each(|message| self.reply(message.into()));
+            if let Some(inbox) = inbox {
+                Box::pin(self.write_messages(inbox)).await?;
+            }
             self.invalidate();
             self.wire.send().await?;
         }

@@ -69,6 +69,7 @@ impl Handler<'_> {
         if !memory::has_room_for(MESSAGE_MARGIN) {
             self.wire.make_room(messages.iter().map(|message| message.bytes()).sum()).await?;
         }
+        self.wire.has_messages |= !messages.is_empty();
         messages.into_iter().for_each(|message| self.reply(message.into()));
         Ok(())
     }

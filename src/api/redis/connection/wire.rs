@@ -90,6 +90,9 @@ pub(crate) struct Wire<'a> {
     pub(crate) output: Output,
     /// The bytes that were copied for replies which are not written yet.
     pub(crate) unwritten: usize,
+    /// Whether the output has published messages. Then a full send queue counts too, because one
+    /// publisher can fill those of thousands of subscribers.
+    pub(crate) has_messages: bool,
     /// The part of the node's response budget that the buffers take. Small ones take none.
     budget: Option<ResponsePermit>,
     /// Set while the client leaves replies unread.
@@ -128,6 +131,7 @@ impl<'a> Wire<'a> {
             received: 0,
             output: Output::default(),
             unwritten: 0,
+            has_messages: false,
             budget: None,
             unread: None,
             request: None,
@@ -258,7 +262,7 @@ impl<'a> Wire<'a> {
     /// Takes memory for an incomplete request, which needs `bytes` now and probably `estimate` in
     /// all. Returns false if it must wait.
     pub(crate) fn may_hold(&mut self, bytes: usize, estimate: usize) -> bool {
-        if !RequestBudget::counts_arrival(bytes) {
+        if !self.node.admission.counts_request(bytes, &self.connection) {
             let turn = self.unfinished.take();
             self.release();
             self.unfinished = (bytes >= RequestBudget::TINY_BYTES)
@@ -288,7 +292,7 @@ impl<'a> Wire<'a> {
     pub(crate) async fn admit(&mut self) -> io::Result<error::Result<()>> {
         let (loan, budget) = (self.request_loan.take(), &self.node.admission.request_bytes);
         let bytes = Loan::bytes_of(&loan);
-        if budget.try_reserve(&mut self.request, bytes, &self.connection) {
+        if budget.try_reserve_any(&mut self.request, bytes, &self.connection) {
             return Ok(Ok(()));
         }
         self.reserve(bytes).await
@@ -377,11 +381,12 @@ impl<'a> Wire<'a> {
         let mut give_way = pin!(connection.give_way());
         let mut make_room = pin!(connection.make_room(Shortage::Replies));
         loop {
+            self.output.shrink(IDLE_BYTES);
             let (has_budget, is_full) = (self.take_budget(), self.is_full());
             // Without any budget, the client may be blocked in its write: it waits for the node.
             let is_its_turn = has_budget
                 || self.request.as_ref().is_some_and(RequestMemory::is_large)
-                || self.request_loan.is_some()
+                || RequestBudget::is_needed(Loan::bytes_of(&self.request_loan))
                 || self.budget.as_ref().is_some_and(|budget| budget.bytes() > 0);
             if !is_its_turn {
                 // Nor can it finish a small request meanwhile.
@@ -481,7 +486,8 @@ impl<'a> Wire<'a> {
 
     /// Takes as much memory as the buffers need. Returns false if the node has too little.
     fn take_budget(&mut self) -> bool {
-        let bytes = self.buffered_bytes();
+        let queue = if self.has_messages { self.connection.backlog_bytes() as usize } else { 0 };
+        let bytes = self.buffered_bytes() + queue;
         self.node.admission.responses.resize_for(&mut self.budget, bytes, &self.connection)
     }
 
@@ -518,7 +524,7 @@ impl<'a> Wire<'a> {
         }
         ready!(self.connection.poll_flush(self.stream, cx))?;
         self.output.flushed();
-        (self.unread, self.received) = (None, 0);
+        (self.unread, self.received, self.has_messages) = (None, 0, false);
         self.keep_loan_for_ahead();
         Poll::Ready(Ok(()))
     }

@@ -181,10 +181,11 @@ impl Output {
         self.parts.is_empty() && self.tail.is_empty() && !self.is_held
     }
 
-    /// Gives back the memory of replies that were sent, if it is more than this.
+    /// Gives back the memory of replies that were sent, if it is more than this and than what is
+    /// left. Only the latter counts, so a few unsent bytes must not keep a large buffer.
     pub(crate) fn shrink(&mut self, most: usize) {
-        if self.is_empty() && self.tail.try_reclaim(most + 1) {
-            self.tail = BytesMut::new();
+        if self.tail.try_reclaim(self.tail.len() + most + 1) {
+            self.tail = BytesMut::from(&self.tail[..]);
         }
         self.parts.shrink_to(16);
     }
@@ -360,6 +361,20 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_few_unsent_bytes_keep_no_large_buffer() {
+        for left in [0, 1, 9000] {
+            let mut output = Output::default();
+            (0..1000).for_each(|_| output.write(Version::Two, Reply::bulk([b'x'; 200])));
+            let all = output.next().unwrap().to_vec();
+            output.advance(all.len() - left);
+            output.shrink(256);
+            assert_eq!(output.next().unwrap_or_default(), &all[all.len() - left..]);
+            output.advance(left);
+            assert!(!output.tail.try_reclaim(2 * left + 257), "{left} bytes keep their buffer");
+        }
+    }
 
     /// Sends everything, a few bytes at a time.
     fn sent(output: &mut Output) -> String {
