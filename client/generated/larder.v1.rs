@@ -253,7 +253,7 @@ impl ::prost::Name for Condition {
         "/larder.v1.Condition".into()
     }
 }
-/// An element of a set, a sorted set or a list, or a field of a hash. At most 1 MiB.
+/// An element of a set, a sorted set or a list, or a field of a hash. It has the limit of a value.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Element {
     #[prost(bytes = "bytes", tag = "1")]
@@ -567,7 +567,7 @@ pub struct SetRequest {
     /// 1 to 4,096 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// 0 to 1,048,576 bytes.
+    /// Up to the limit `value_bytes`.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
     /// "" is "default".

@@ -28,7 +28,7 @@ pub enum ElementsType {
 /// An element of a set, a sorted set or a list.
 #[derive(Debug, Clone)]
 pub struct Element {
-    /// Its bytes, at most 1 MiB.
+    /// Its bytes, at most as many as a value may have.
     pub value: Bytes,
     /// Its score in a sorted set. In a hash, the milliseconds until the field expires, or 0 if it
     /// does not.

@@ -55,7 +55,7 @@ use crate::{
 const MAX_IN_FLIGHT: usize = 1024;
 /// The most bytes in flight: a node reads no further ahead.
 const MAX_BYTES: usize = 2 * MAX_BATCH_BYTES;
-/// The longest message: a full batch and its framing. A node ends the stream if a message is
+/// The longest message: a full batch and its framing. A node may end the stream if a message is
 /// longer.
 const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + 512 * 1024;
 
@@ -321,7 +321,8 @@ impl Pipeline {
         let bytes = request.encoded_len();
         if bytes > MAX_MESSAGE_BYTES {
             return Err(ClientError::Invalid(format!(
-                "the operation has {bytes} bytes and the limit is {MAX_MESSAGE_BYTES}; split it"
+                "the operation has {bytes} bytes and the limit is {MAX_MESSAGE_BYTES}; split it, or \
+                 send it without a pipeline"
             )));
         }
         let shared = &self.shared;

@@ -33,6 +33,7 @@ use super::{
     Applied, ClientError, Endpoint, Options, Refusal,
     error::{Failure, chain, classify},
 };
+use crate::terms::LARGE_VALUES_HEADER;
 use crate::{
     credentials::ClientKeys,
     net::{Connector, DialTls, SystemResolver, UnaryCall},
@@ -45,8 +46,8 @@ use crate::{
 /// HTTP/2 window that fits the largest answers without stalling.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// The largest accepted answer: that of a full batch, with room to spare.
-pub(super) const MAX_ANSWER_BYTES: usize = 16 << 20;
+/// The largest accepted answer: four previous values of the largest size, with room to spare.
+pub(super) const MAX_ANSWER_BYTES: usize = 272 << 20;
 
 /// How often to probe a silent connection that has open calls, and how long to wait for the reply.
 /// Detects a peer that vanished.
@@ -86,6 +87,7 @@ impl Service<Request<Body>> for Channel {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
+        request.headers_mut().insert(LARGE_VALUES_HEADER, HeaderValue::from_static("1"));
         self.transport.call(request)
     }
 }

@@ -3,8 +3,10 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-/// The most bytes of keys and values in a batch or a transaction, and so in any command.
+/// The most bytes of keys and values in a batch or a transaction, unless it has a large value.
 pub const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
+/// A request with this header takes responses of any size.
+pub const LARGE_VALUES_HEADER: &str = "larder-large-values";
 /// The most outcomes kept per session, and so the most unacknowledged writes in flight.
 pub const MAX_SESSION_OUTCOMES: usize = 256;
 

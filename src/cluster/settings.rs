@@ -11,6 +11,7 @@
 //! - The budget is the [usable memory](MemoryBudget::usable) of the smallest memory limit. Members
 //!   without a limit do not count. While a member has not reported, the budget only falls: that
 //!   member may have the smallest limit. The surcharges of keyspaces (`rounding`) are added to it.
+//! - The limit for values follows the smallest memory limit in the same way.
 //! - A node does not join if its budget would evict keys, or shrink a keyspace that evicts nothing.
 //! - A new cluster has both settings before its activation, so before the first client write.
 //!
@@ -28,8 +29,8 @@ use crate::{
     history::{Kind, size},
     raft::{Node, handshake::MemberCapabilities},
     state::{
-        Command, LimitsInfo, Machine, Operation, Policy, codec::encode_command, highest_level,
-        most_given,
+        Command, LARGE_VALUES_LEVEL, LimitsInfo, Machine, Operation, Policy, ValueLimit,
+        codec::encode_command, highest_level, most_given,
     },
 };
 
@@ -64,8 +65,8 @@ pub async fn raise_level(node: &Node, level: u32) -> Result<()> {
     Ok(())
 }
 
-/// Proposes the memory budget if it needs to change. Returns an event if the memory limit of a
-/// member has lowered it.
+/// Proposes the memory budget and the limit for values if they need to change. Returns an event if
+/// the memory limit of a member has lowered the budget.
 ///
 /// # Errors
 /// As [`found`].
@@ -75,6 +76,14 @@ pub(super) async fn keep_budget(
 ) -> Result<Option<Kind>> {
     let reported = capabilities(node);
     let members: Vec<_> = reported.values().copied().collect();
+    let (level, present) = {
+        let machine = node.state().read();
+        (machine.feature_level(), machine.value_limit())
+    };
+    if let Some(limit) = value_limit_to_set(level, present, &members) {
+        propose(node, Operation::SetValueLimit(limit.bytes() as u64)).await?;
+        tracing::info!(bytes = limit.bytes(), "set the limit for values");
+    }
     let limits = reported.into_iter().filter_map(|(id, it)| Some((it?.memory_limit_bytes, id)));
     let smallest = limits.filter(|(limit, _)| *limit > 0).min();
     let (usage, budget, operations, next_baseline) = {
@@ -186,6 +195,19 @@ fn level_to_raise(present: u32, members: &[Option<MemberCapabilities>]) -> Optio
     let levels: Option<Vec<u32>> =
         members.iter().map(|capabilities| Some((*capabilities)?.feature_level)).collect();
     levels?.into_iter().min().filter(|level| *level > present)
+}
+
+/// The limit for values to set, if different from the present one.
+fn value_limit_to_set(
+    level: u32,
+    present: ValueLimit,
+    members: &[Option<MemberCapabilities>],
+) -> Option<ValueLimit> {
+    let of_member = |member: &Option<MemberCapabilities>| {
+        member.map_or(present, |reported| ValueLimit::of_memory(reported.memory_limit_bytes))
+    };
+    let smallest = members.iter().map(of_member).min()?;
+    (level >= LARGE_VALUES_LEVEL && smallest != present).then_some(smallest)
 }
 
 /// The budget to set, if different from the present one. 0 means no budget.

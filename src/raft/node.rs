@@ -79,6 +79,8 @@ pub struct Node {
     /// On the leader, the least data capacity among the disks of the other voters.
     pub(crate) voters_disk_capacity: AtomicU64,
     pub(crate) removal_allowance: RemovalAllowance,
+    /// Held while the pieces of a large command are proposed.
+    pub(crate) turn_of_pieces: tokio::sync::Mutex<()>,
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
     pub(crate) quorum_caught_up: Arc<AtomicBool>,
     pub(crate) lag: Mutex<LagDetector>,
@@ -221,6 +223,9 @@ impl Node {
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;
+        }
+        if self.needs_pieces(&command) {
+            return Box::pin(self.propose_in_pieces(command, deadline)).await;
         }
         self.proposer.propose(command, deadline).await
     }

@@ -219,6 +219,7 @@ impl Node {
             lag: Mutex::new(LagDetector::new()),
             voters_disk_capacity: u64::MAX.into(),
             removal_allowance: RemovalAllowance::default(),
+            turn_of_pieces: Default::default(),
             hung_disks: Mutex::default(),
             votes_withheld_until: Instant::now() + Duration::from_millis(quiet),
             stopping: AtomicBool::new(false),

@@ -26,7 +26,7 @@ use crate::{
     observe::{Limit, Metrics},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Found, Operation, Outcome, Query,
-        SessionId, Versioned,
+        SessionId, ValueLimit, Versioned,
     },
     time::UnixMillis,
 };
@@ -362,6 +362,11 @@ impl Frontend {
     /// The feature level of the cluster, or a lower one if it has just risen.
     pub fn feature_level(&self) -> u32 {
         self.cache.feature_level()
+    }
+
+    /// The limit for new values on this shard. It needs a lock, so only large requests ask.
+    pub fn value_limit(&self) -> ValueLimit {
+        self.cache.value_limit()
     }
 
     /// See [`Cache::has_slow_network`].

@@ -39,11 +39,12 @@ pub use node::maintenance;
 
 use crate::{
     error::{Error, Result},
-    state::{Answer, Applied, Command, Extent, FEATURE_LEVEL, Query, Right},
+    state::{Answer, Applied, Command, Extent, FEATURE_LEVEL, Query, Right, ValueLimit},
     time::UnixMillis,
 };
 
 pub use crate::raft::is_disk_full;
+pub use crate::raft::transfer_time;
 pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedTxn, Published, RaftStatus, Recovered, Role, RunTxns,
     TxnResult,
@@ -116,6 +117,10 @@ pub struct Ctx {
     pub role: RoleId,
     /// The caller's address; `None` for this node's own requests.
     pub from: Option<SocketAddr>,
+    /// False for a gRPC client that may refuse a response with a large value.
+    pub takes_large_values: bool,
+    /// Whether the write returns elements that were stored, and so are no new values.
+    pub puts_back: bool,
 }
 
 impl Ctx {
@@ -124,7 +129,7 @@ impl Ctx {
 
     /// The context of this node's own requests.
     pub const fn within(timeout: Duration) -> Self {
-        Self { timeout, role: RoleId::NODE, from: None }
+        Self { timeout, role: RoleId::NODE, from: None, takes_large_values: true, puts_back: false }
     }
 
     /// The context for the next step of a request that started at `begun`.
@@ -246,6 +251,11 @@ pub trait Cache: Send + Sync + 'static {
     /// The feature level of the cluster, or a lower one if it has just risen.
     fn feature_level(&self) -> u32 {
         FEATURE_LEVEL
+    }
+
+    /// The limit for new values on this shard. It needs a lock, so only large requests ask.
+    fn value_limit(&self) -> ValueLimit {
+        ValueLimit::LEAST
     }
 
     /// Whether a round trip to the other members costs more than the CPU time that avoids it.

@@ -410,7 +410,7 @@ fn txns() -> Vec<Case> {
         ),
         invalid(
             "large compare",
-            &["compare 0", "1048577"],
+            &["1048577", "1048576"],
             compare(Some(Test::Value(vec![0; MAX_VALUE_BYTES + 1].into())), 1),
         ),
         invalid(

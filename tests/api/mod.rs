@@ -8,6 +8,7 @@ mod hashes;
 mod http;
 mod interference;
 mod keyspaces;
+mod large_values;
 mod limits;
 mod long_reads;
 mod operations;

@@ -181,7 +181,7 @@ async fn a_command_that_is_too_large_aborts_its_transaction() {
     for (request, expected) in [
         ("MULTI\r\n", "+OK"),
         ("SET a 1\r\n", "+QUEUED"),
-        (&too_large, "-ERR the command has"),
+        (&too_large, "-ERR the value has"),
         ("EXEC\r\n", "-EXECABORT"),
         ("EXISTS a\r\n", ":0"),
     ] {

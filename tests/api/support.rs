@@ -224,7 +224,7 @@ impl Cache for MachineCache {
         let call = beginning(format_args!("write {:?}", command.operation));
         self.enter(call, ctx).await?;
         let command = stage(self, command, ctx).await?;
-        command.validate()?;
+        command.validate_within(self.machine.lock().unwrap().value_limit())?;
         Ok(self.apply(command))
     }
 
@@ -255,6 +255,10 @@ impl Cache for MachineCache {
 
     fn feature_level(&self) -> u32 {
         self.machine.lock().unwrap().feature_level()
+    }
+
+    fn value_limit(&self) -> larder::state::ValueLimit {
+        self.machine.lock().unwrap().value_limit()
     }
 
     fn changes(&self) -> Option<watch::Receiver<u64>> {

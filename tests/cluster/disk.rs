@@ -100,7 +100,7 @@ async fn values_at_the_limit_survive_a_kill_of_all() {
     for n in 0..48 {
         client.set(format!("big-{}", n % 6), big(n)).await.unwrap();
     }
-    let refused = client.set("too-big", vec![0; (1 << 20) + 1]).await.unwrap_err();
+    let refused = client.set("too-big", vec![0; (64 << 20) + 1]).await.unwrap_err();
     assert_eq!(refused.code, tonic::Code::InvalidArgument, "{refused}");
     cluster.converged().await;
     cluster.kill_all();

@@ -295,7 +295,7 @@ async fn limits_hold_and_refuse(cache: &dyn Cache, name: &str) {
 
     let mut too_long = longest;
     too_long.push(b'k');
-    let too_large = vec![0; MAX_VALUE_BYTES + 1];
+    let too_large = vec![0; larder::state::LARGEST_VALUE_BYTES + 1];
     for bad in [
         set(Bytes::new(), "v"),
         set(too_long, "v"),

@@ -199,7 +199,7 @@ def errors_carry_details(nodes: Nodes) -> None:
     bad = [
         (grpc.StatusCode.INVALID_ARGUMENT, lambda: client.set(b"", b"value")),
         (grpc.StatusCode.INVALID_ARGUMENT, lambda: client.set(b"k" * 4097, b"value")),
-        (grpc.StatusCode.INVALID_ARGUMENT, lambda: client.set(b"key", b"v" * (2**20 + 1))),
+        (grpc.StatusCode.INVALID_ARGUMENT, lambda: client.set(b"key", b"v" * (2**26 + 1))),
         (
             grpc.StatusCode.INVALID_ARGUMENT,
             lambda: client.set(b"never", b"value", ttl_ms=MAX_TTL_MS + 1),

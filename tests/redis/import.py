@@ -191,8 +191,8 @@ def look_first(source: Source, nodes: Nodes) -> None:
     client.xadd("log", {"b": 2}, "5-2"), client.xdel("log", "5-2")
     client.xreadgroup("workers", "ann", {"log": ">"}), client.rpush("queue", "b", "a"), client.sadd("tags", "x")
     client.zadd("points", {"ann": 1.5, "bob": float("inf")}), client.set("", "empty")
-    client.set("big", b"x" * (1 << 20) + b"x")
-    client.set("fits", b"x" * (1 << 20)), client.set("huge", b"x" * (20 << 20))
+    client.set("big", b"x" * (64 << 20) + b"x")
+    client.set("fits", b"x" * (9 << 20)), client.setrange("huge", 130 << 20, "x")
     client.hset("wide", mapping={number: "" for number in range(10_001)})
     client.hset("heavy", mapping={number: "x" * 200_000 for number in range(100)})
     client.hset("whole", mapping={number: "x" * 90 for number in range(10_000)})
@@ -209,7 +209,7 @@ def look_first(source: Source, nodes: Nodes) -> None:
     larder(nodes, "import", source.url, code=3)
     assert larder(nodes, "get", "fits") == "mine\n"
     larder(nodes, "import", "--replace", source.url, code=3)
-    assert len(larder(nodes, "get", "fits")) == (1 << 20) + 1
+    assert len(larder(nodes, "get", "fits")) == (9 << 20) + 1
     assert larder(nodes, "get", "queue", "tags", "points") == "b\na\nx\nann: 1.5\nbob: inf\n"
     ours = redis.Redis(host=nodes.address, port=nodes.port(0, 3))
     for one in (client, ours):

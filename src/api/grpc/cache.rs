@@ -5,16 +5,20 @@ use std::sync::Arc;
 use super::{
     context::Api,
     convert::{self, Batch},
+    large_values,
 };
 use crate::{
     error::{Error, Result},
     net::Connection,
     proto::v1 as pb,
     service::{
-        BatchDone, BulkDeleted, Ctx, Got, Overflow, Read, Request, RequestBatch, WorkBudget, Write,
-        wrong_answer, wrong_outcome,
+        BatchDone, BulkDeleted, Completed, Ctx, Got, Overflow, Read, Request, RequestBatch,
+        WorkBudget, Write, wrong_answer, wrong_outcome,
     },
-    state::{Applied, MAX_TXN_ANSWER_BYTES, Operation, Outcome},
+    state::{
+        ANY_ELEMENT_ROOM, Applied, LARGEST_ELEMENT_BYTES, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
+        Operation, Outcome,
+    },
     time::UnixMillis,
 };
 
@@ -32,7 +36,8 @@ impl Api {
         let read: Read = request.try_into()?;
         self.sample_read(&read.keyspace, &read.key);
         let Got { revision, clock, ttl_clock, found } = self.frontend.get(read, ctx).await?;
-        convert::get_response(self.header(revision, clock), found, ttl_clock)
+        let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
+        large_values::check_read(response.value.len(), ctx).map(|()| response)
     }
 
     pub(super) async fn set(
@@ -80,7 +85,12 @@ impl Api {
         request: pb::TakeRequest,
         ctx: Ctx,
     ) -> Result<pb::ElementsResponse> {
-        self.write(request.try_into(), ctx, convert::elements_response).await
+        let with_room = |write: Write| {
+            let takes_any = ctx.takes_large_values && write.session.is_none();
+            let wider = write.operation.with_room(ANY_ELEMENT_ROOM).filter(|_| takes_any);
+            Write { operation: wider.unwrap_or(write.operation), ..write }
+        };
+        self.write(request.try_into().map(with_room), ctx, convert::elements_response).await
     }
 
     /// `move` is a keyword.
@@ -100,7 +110,8 @@ impl Api {
         let request = Request::read(request.try_into()?);
         self.sample(&request);
         let group = RequestBatch::new(request);
-        let mut value_bytes = MAX_TXN_ANSWER_BYTES;
+        let large_bytes = if ctx.takes_large_values { LARGEST_ELEMENT_BYTES } else { 0 };
+        let mut value_bytes = MAX_TXN_ANSWER_BYTES + large_bytes;
         let (overflow, work) = (Overflow::Refuse, &mut WorkBudget::new(&self.admission.work));
         let done = self.frontend.execute_in_turn(group, &mut value_bytes, overflow, work, ctx);
         let done = done.await?;
@@ -129,6 +140,7 @@ impl Api {
         let _permit = self.admission.operations(write.operation.count(), ctx).await?;
         let session = write.session;
         let (_, Applied { revision, clock, outcome }) = self.frontend.write(write, ctx).await?;
+        large_values::check_write(outcome.value_bytes(), ctx)?;
         render(self.header(revision, clock), outcome, clock).map_err(|error| match error {
             // The session has kept the outcome of another operation with the same sequence number.
             Error::OutcomeUnknown(_) if session.is_some() => wrong_outcome(session),
@@ -147,8 +159,31 @@ impl Api {
     /// Executes a batch, on its own or in a pipeline.
     pub(super) async fn run_batch(&self, batch: Batch, ctx: Ctx) -> Result<BatchDone> {
         batch.requests.iter().for_each(|request| self.sample(request));
+        // An invalid batch changes nothing.
+        for request in &batch.requests {
+            if let Request::Write(write) = request
+                && write.operation.longest().is_large()
+            {
+                self.frontend.value_limit().check(write.operation.longest())?;
+            }
+        }
         let _permit = self.admission.operations(batch.operations, ctx).await?;
-        self.frontend.batch(batch.requests, &self.admission.work, ctx).await
+        let mut done = self.frontend.batch(batch.requests, &self.admission.work, ctx).await?;
+        // Only large previous values can exceed the response. They give way to the other results.
+        let bytes_of = |one: &Completed| one.outcome.as_ref().map_or(0, Outcome::value_bytes);
+        let writes = done.results.iter().zip(&done.are_reads).filter(|(_, is_read)| !**is_read);
+        let mut bytes: usize = writes.map(|(one, _)| bytes_of(one)).sum();
+        for one in &mut done.results {
+            let is_large = matches!(
+                &one.outcome,
+                Ok(Outcome::Set { .. } | Outcome::Deleted { .. } | Outcome::Touched { .. })
+            ) && bytes_of(one) > MAX_VALUE_BYTES;
+            if is_large && let Err(error) = large_values::check_write(bytes, ctx) {
+                bytes -= bytes_of(one);
+                one.outcome = Err(error);
+            }
+        }
+        Ok(done)
     }
 
     pub(super) fn batch_response(&self, done: BatchDone) -> pb::BatchResponse {

@@ -40,7 +40,7 @@ use crate::{
     error::{Error, Result},
     net::{AddressPlace, Connection, Handler, RequestBody, StreamPlace},
     observe::Step,
-    proto::v1::DESCRIPTORS,
+    proto::{LARGE_VALUES_HEADER, v1::DESCRIPTORS},
     service::{Answering, Ctx, LINK_PATH, Login, record_command},
 };
 
@@ -102,11 +102,13 @@ impl Dispatch {
     fn route(&self, request: Request<RequestBody>, connection: &Arc<Connection>) -> Call {
         let path = request.uri().path();
         let api = &self.api;
+        let takes_large_values = request.headers().contains_key(LARGE_VALUES_HEADER);
         let route = |login| Route {
             caller: Caller {
                 api: api.clone(),
                 connection: connection.clone(),
                 login,
+                takes_large_values,
                 permits: StreamPermits::default(),
             },
         };
@@ -216,7 +218,13 @@ impl Route {
             let (metadata, extensions, mut requests) = request.into_parts();
             let received = requests.only(&caller, &mut caller.ctx(&metadata)?.timeout).await?;
             let message = parts::decode(received.message)?;
-            start(caller, tonic::Request::from_parts(metadata, extensions, message)).await
+            let (api, ctx) = (Arc::clone(&caller.api), caller.ctx_within(Duration::ZERO));
+            let answers = start(caller, tonic::Request::from_parts(metadata, extensions, message));
+            Ok(futures::StreamExt::map(answers.await?, move |answer| {
+                let answer = answer?;
+                let checked = super::large_values::check_read(answer.encoded_len(), ctx);
+                checked.map(|()| answer).map_err(|error| api.status(&error))
+            }))
         })
     }
 

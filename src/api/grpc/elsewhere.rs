@@ -103,6 +103,8 @@ impl Api {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let mut headers = MetadataMap::new();
         headers.insert(SHARD_HEADER, shard.into());
+        // This node checks each response for its own client.
+        headers.insert(crate::proto::LARGE_VALUES_HEADER, 1.into());
         if let Some(cluster) = shards.admitted(shard).and_then(|id| id.to_string().parse().ok()) {
             headers.insert(CLUSTER_HEADER, cluster);
         }

@@ -6,9 +6,10 @@ use futures::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::{
-    Limits, MAX_REQUEST_BYTES, MAX_TIMEOUT,
+    Limits, MAX_TIMEOUT,
     context::Api,
     convert::{self, MAX_SCAN_PAGE},
+    large_values::most_request_bytes,
     methods::Method,
     parts::MAX_PARTS,
     pipeline,
@@ -25,7 +26,7 @@ use crate::{
         Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,
         MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_TTL_MS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
-        MAX_VALUE_BYTES, MAX_WATCHED_RANGES, Operation, Query, SESSION_IDLE_MS,
+        MAX_WATCHED_RANGES, Operation, Query, SESSION_IDLE_MS,
     },
 };
 
@@ -154,7 +155,7 @@ impl Api {
 fn fixed(limits: &Limits, info: &LimitsInfo) -> Vec<pb::Limit> {
     let fixed: [(&str, u64); 41] = [
         ("key_bytes", MAX_KEY_BYTES as u64),
-        ("value_bytes", MAX_VALUE_BYTES as u64),
+        ("value_bytes", info.value_limit.bytes() as u64),
         ("hash_fields", MAX_HASH_FIELDS as u64),
         ("ttl_ms", MAX_TTL_MS),
         ("batch_operations", MAX_BATCH_OPERATIONS as u64),
@@ -173,7 +174,7 @@ fn fixed(limits: &Limits, info: &LimitsInfo) -> Vec<pb::Limit> {
         ("sessions_bytes", info.session_bytes_limit),
         ("session_idle_least_ms", SESSION_IDLE_MS.0),
         ("session_idle_ms", SESSION_IDLE_MS.2),
-        ("request_bytes", MAX_REQUEST_BYTES as u64),
+        ("request_bytes", most_request_bytes(info.value_limit) as u64),
         ("request_parts", MAX_PARTS as u64),
         ("in_flight_requests", limits.in_flight_requests as u64),
         ("in_flight_bytes", limits.in_flight_bytes as u64),

@@ -35,6 +35,7 @@ impl Api {
         let filled = self.frontend.get_or_claim(read, fill, || self.stay_open(connection), ctx);
         let (Got { revision, clock, ttl_clock, found }, token) = self.until_stopped(filled).await?;
         let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
+        super::large_values::check_read(response.value.len(), ctx)?;
         Ok(pb::GetResponse { fill_token: token.unwrap_or(0), ..response })
     }
 

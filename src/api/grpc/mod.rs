@@ -36,6 +36,7 @@ mod events;
 mod health;
 mod key_samples;
 mod keyspaces;
+mod large_values;
 mod locks;
 mod merged_scan;
 mod methods;

@@ -25,6 +25,8 @@ pub(super) struct Caller {
     pub(super) api: Arc<Api>,
     pub(super) connection: Arc<Connection>,
     pub(super) login: Login,
+    /// See [`large_values`](super::large_values).
+    pub(super) takes_large_values: bool,
     pub(super) permits: StreamPermits,
 }
 
@@ -59,7 +61,8 @@ impl Caller {
 
     /// The context of a request that may take this long.
     pub(super) fn ctx_within(&self, timeout: Duration) -> Ctx {
-        Ctx { timeout, role: self.login.role, from: Some(self.connection.address()) }
+        let (role, from) = (self.login.role, Some(self.connection.address()));
+        Ctx { role, from, takes_large_values: self.takes_large_values, ..Ctx::within(timeout) }
     }
 
     /// Returns once a stream must end, with the reason: the server stops or is cut off, or the

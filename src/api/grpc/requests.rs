@@ -15,7 +15,7 @@ use tokio::{
 };
 use tonic::metadata::MetadataMap;
 
-use super::{MAX_REQUEST_BYTES, errors, paced::Caller};
+use super::{MAX_REQUEST_BYTES, errors, large_values::most_request_bytes, paced::Caller};
 use crate::{
     error::{Error, Result},
     net::{ClientsTurn, Loan, RequestBody},
@@ -40,6 +40,8 @@ pub(super) struct Requests {
     data: Bytes,
     is_gzip: bool,
     is_stream: bool,
+    /// Whether the message is so long that it only needs progress, as on a stream.
+    has_large_value: bool,
     /// The memory in which the message arrives, if it is borrowed.
     loan: Option<Loan>,
     /// How much longer the message may wait for memory.
@@ -53,7 +55,16 @@ impl Requests {
     pub(super) fn new(body: RequestBody, metadata: &MetadataMap) -> Self {
         let is_gzip = metadata.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         let (data, patience) = (Bytes::new(), REQUEST_PATIENCE);
-        Self { body, data, is_gzip, is_stream: true, loan: None, patience, turn: None }
+        Self {
+            body,
+            data,
+            is_gzip,
+            is_stream: true,
+            has_large_value: false,
+            loan: None,
+            patience,
+            turn: None,
+        }
     }
 
     /// The only message. A wait for memory takes up to half of `timeout`, and is deducted from it.
@@ -87,9 +98,8 @@ impl Requests {
         let mut prefix = self.take(caller, PREFIX_BYTES).await?;
         let (is_compressed, length) = (prefix.get_u8() != 0, prefix.get_u32() as usize);
         drop(prefix);
-        if length > MAX_REQUEST_BYTES {
-            return Err(errors::too_long());
-        }
+        check_length(caller, length)?;
+        self.has_large_value = length > MAX_REQUEST_BYTES;
         if is_compressed && !self.is_gzip {
             return Err(not_gzip());
         }
@@ -174,7 +184,8 @@ impl Requests {
                     let (since, _) = self
                         .turn
                         .get_or_insert_with(|| (now, caller.connection.wait_for_request()));
-                    let deadline = if self.is_stream { now } else { *since } + ARRIVAL_TIMEOUT;
+                    let from = if self.is_stream || self.has_large_value { now } else { *since };
+                    let deadline = from + ARRIVAL_TIMEOUT;
                     Box::pin(timeout_at(deadline, next)).await.map_err(|_| late())?
                 }
                 None => next.await,
@@ -208,9 +219,7 @@ impl Requests {
         loop {
             let read = decoder.by_ref().take(SLICE_BYTES as u64).read_to_end(&mut message);
             let read = read.map_err(|why| errors::unreadable(&format!("it is no gzip: {why}")))?;
-            if message.len() > MAX_REQUEST_BYTES {
-                return Err(errors::too_long());
-            }
+            check_length(caller, message.len())?;
             let is_whole = read < SLICE_BYTES;
             // The decoder has buffers of its own while it waits.
             let bytes = message.len() + if is_whole { 0 } else { compressed.len() + SLICE_BYTES };
@@ -221,6 +230,17 @@ impl Requests {
             }
             yield_now().await;
         }
+    }
+}
+
+fn check_length(caller: &Caller, bytes: usize) -> Result<()> {
+    if bytes <= MAX_REQUEST_BYTES {
+        return Ok(());
+    }
+    match caller.api.frontend.value_limit() {
+        limit if bytes <= most_request_bytes(limit) => Ok(()),
+        limit if limit.allows_large() => Err(limit.exceeded_by("the request", bytes)),
+        _ => Err(errors::too_long()),
     }
 }
 

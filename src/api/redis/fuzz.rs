@@ -44,7 +44,7 @@ fn parse(stream: &[u8], chunk: usize, is_stranger: bool) -> (Vec<Request>, Optio
     for bytes in stream.chunks(chunk) {
         buffer.extend_from_slice(bytes);
         loop {
-            match parser.next(&mut buffer, is_stranger) {
+            match parser.next(&mut buffer, is_stranger, Default::default) {
                 Ok(Some(request)) => found.push(request),
                 Ok(None) => break,
                 Err(broken) => return (found, Some(broken)),

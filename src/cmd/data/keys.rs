@@ -23,7 +23,7 @@ use crate::{
         flags::{self, InKeyspace, ReadFlags, shown_ttl, ttl_ms},
         output::{no_wildcard, parts_text, put_any, put_bytes, shown},
     },
-    state::MAX_VALUE_BYTES,
+    state::LARGEST_VALUE_BYTES,
 };
 
 /// How many keys of one command are read or deleted at the same time.
@@ -401,15 +401,15 @@ fn previous(previous: Versioned) -> Value {
 /// Reads a value from standard input, up to the size limit.
 fn read_value() -> Result<Bytes, Failure> {
     let mut value = Vec::new();
-    let most = MAX_VALUE_BYTES as u64;
+    let most = LARGEST_VALUE_BYTES as u64;
     io::stdin()
         .lock()
         .take(most + 1)
         .read_to_end(&mut value)
         .map_err(|error| Failure::Io { what: "cannot read standard input".into(), error })?;
-    if value.len() > MAX_VALUE_BYTES {
+    if value.len() > LARGEST_VALUE_BYTES {
         return Err(Failure::Input(format!(
-            "standard input exceeds the limit for values ({MAX_VALUE_BYTES} bytes); split it over \
+            "standard input exceeds the limit for values ({LARGEST_VALUE_BYTES} bytes); split it over \
              several keys"
         )));
     }

@@ -34,12 +34,12 @@ use crate::{
         Element, ElementsType, Hash, Operation, PlacedKeyspace, Refusal, SetOptions, Ttl,
     },
     state::{
-        ENTRY_OVERHEAD_BYTES, Fields, MAX_HASH_FIELDS, MAX_VALUE_BYTES, PartitionSet, partition,
-        validate_key, validate_value,
+        ENTRY_OVERHEAD_BYTES, Fields, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, MAX_HASH_FIELDS,
+        MAX_VALUE_BYTES, PartitionSet, partition, validate_key, validate_value,
     },
 };
 
-/// Send a batch at this size. Even with the longest value added, it stays below the limit of 4 MiB.
+/// Send a batch at this size. Even with the longest value added, it stays below the limit.
 const BATCH_BYTES: usize = 1024 * 1024;
 /// Send a batch at this number of keys.
 const BATCH_KEYS: usize = 512;
@@ -126,8 +126,10 @@ impl BulkKey {
 fn check_parts(what: &str, lengths: impl Iterator<Item = usize>) -> Result<(), String> {
     match lengths.max() {
         None => Err(format!("the key has no {what}; give it one, or leave it out")),
-        Some(..=MAX_VALUE_BYTES) => Ok(()),
-        Some(bytes) => Err(format!("one {what} has {bytes} bytes; the limit is {MAX_VALUE_BYTES}")),
+        Some(..=LARGEST_ELEMENT_BYTES) => Ok(()),
+        Some(bytes) => {
+            Err(format!("one {what} has {bytes} bytes; the limit is {LARGEST_VALUE_BYTES}"))
+        }
     }
 }
 
@@ -158,8 +160,8 @@ pub(crate) fn set(key: Bytes, value: AnyValue, options: SetOptions) -> Operation
 
 /// Whether a value has more elements than a request can have, and needs a [`Gathering`].
 pub(crate) fn is_large(value: &AnyValue) -> bool {
-    matches!(value, AnyValue::Elements(_, all) if all.len() > MAX_ELEMENTS)
-        || payload(value) > MAX_ELEMENTS_BYTES
+    let AnyValue::Elements(_, all) = value else { return false };
+    all.len() > MAX_ELEMENTS || payload(value) > MAX_ELEMENTS_BYTES
 }
 
 /// Bytes of a hash as a node stores it.
@@ -320,9 +322,16 @@ impl Bulk {
         self.reserve(&key).await?;
         let BulkKey { key, value, expires } = key;
         let AnyValue::Elements(kind, elements) = value else { return Ok(()) };
-        let large = Gathering::new(key, kind);
-        let version = large.write(self.client(), elements, expires, self.options.replace).await?;
-        self.wrote_apart(version);
+        let large = Gathering::new(key.clone(), kind);
+        match large.write(self.client(), elements, expires, self.options.replace).await {
+            // An element exceeds this cluster's limit.
+            Err(error) if error.code() == Code::InvalidArgument => {
+                self.acknowledged += 1;
+                let (keyspace, why) = (Arc::clone(keyspace), error.to_string());
+                self.refused.push(RefusedKey { keyspace, key, why });
+            }
+            version => self.wrote_apart(version?),
+        }
         Ok(())
     }
 

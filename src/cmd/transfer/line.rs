@@ -15,7 +15,7 @@ use crate::{
         flags::ttl_ms,
         output::{put_any, put_bytes},
     },
-    state::{EntryId, MAX_KEY_BYTES, MAX_VALUE_BYTES, StreamMetadata, compare_marks},
+    state::{EntryId, LARGEST_VALUE_BYTES, MAX_KEY_BYTES, StreamMetadata, compare_marks},
 };
 
 /// A parsed line.
@@ -133,10 +133,12 @@ pub(crate) fn parse(line: &[u8]) -> Result<Line, String> {
         return Err(format!("the key has {} bytes; keys have 1 to {MAX_KEY_BYTES}", key.len()));
     }
     if let AnyValue::String(value) = &value
-        && value.len() > MAX_VALUE_BYTES
+        && value.len() > LARGEST_VALUE_BYTES
     {
         let bytes = value.len();
-        return Err(format!("the value has {bytes} bytes; values have at most {MAX_VALUE_BYTES}"));
+        return Err(format!(
+            "the value has {bytes} bytes; values have at most {LARGEST_VALUE_BYTES}"
+        ));
     }
     let checked = BulkKey { key, value, expires: None };
     checked.check()?;

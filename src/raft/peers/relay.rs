@@ -28,6 +28,8 @@ use tokio::time::{Instant, sleep};
 use crate::{
     error::{NodeRef, Result},
     raft::node::Node,
+    raft::transfer_time,
+    state::MAX_VALUE_BYTES,
     threshold,
 };
 
@@ -86,6 +88,8 @@ struct Outboxes {
 struct Outbox {
     messages: VecDeque<Published>,
     bytes: usize,
+    /// The bytes of the largest message so far.
+    largest: usize,
 }
 
 impl Outboxes {
@@ -106,9 +110,11 @@ impl Outbox {
     /// Adds a message. Returns false if it has no room.
     fn push(&mut self, published: Published) -> bool {
         let bytes = self.bytes + published.bytes();
-        let fits = bytes <= MAX_WAITING_BYTES;
+        // One large message does not count.
+        let largest = self.largest.max(published.bytes());
+        let fits = bytes <= MAX_WAITING_BYTES + if largest > MAX_VALUE_BYTES { largest } else { 0 };
         if fits {
-            self.bytes = bytes;
+            (self.bytes, self.largest) = (bytes, largest);
             self.messages.push_back(published);
         }
         fits
@@ -125,7 +131,8 @@ impl Outbox {
         }
         self.bytes -= bytes;
         debug_assert!(
-            self.bytes <= MAX_WAITING_BYTES && self.messages.is_empty() == (self.bytes == 0),
+            self.bytes <= MAX_WAITING_BYTES + self.largest
+                && self.messages.is_empty() == (self.bytes == 0),
             "the queue of a member miscounts its bytes"
         );
         MAX_CALL_BYTES.note_if(|| !self.messages.is_empty());
@@ -152,7 +159,9 @@ impl Relay {
     ) {
         while let Some(messages) = self.next(to) {
             let lost = messages.len();
-            if let Some(error) = send(messages, Instant::now() + CALL_TIMEOUT).await.err() {
+            let bytes = messages.iter().map(Published::bytes).sum();
+            let deadline = Instant::now() + CALL_TIMEOUT + transfer_time(bytes);
+            if let Some(error) = send(messages, deadline).await.err() {
                 tracing::debug!(lost, %error, "a member did not accept Pub/Sub messages");
                 sleep(FAILURE_PAUSE).await;
             }

@@ -44,13 +44,17 @@ use crate::{
 
 /// The most commands in one forwarded message.
 pub const MAX_FORWARDED: usize = 1024;
+/// Why a forwarded command gets no outcome. Its sender finds it in the log.
+pub const OUTCOME_IN_LOG: &str = "it was applied, but this node has not got its large result yet";
 /// The longest that a call may wait, whatever its sender asks for.
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The tonic service for the peer port.
 pub(crate) fn service(host: Arc<PeerHost>) -> peer_server::PeerServer<PeerService> {
+    // A forwarded command may be as large as this node's own memory allows.
+    let largest = state::ValueLimit::of_memory(host.peers().local_node().memory_limit_bytes);
     peer_server::PeerServer::new(PeerService { host })
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES.max(largest.message_bytes()))
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
@@ -224,7 +228,14 @@ impl peer_server::Peer for PeerService {
                         .into(),
                 ));
             }
-            parents.scope(node.propose(command, deadline)).await
+            let most_bytes = decoded.operation.answer_bytes().max(state::MAX_VALUE_BYTES);
+            drop(decoded);
+            let applied = parents.scope(node.propose(command, deadline)).await?;
+            // The sender applies the command too, so it need not get a copy of large values.
+            match applied.outcome.value_bytes() > most_bytes {
+                true => Err(Error::OutcomeUnknown(OUTCOME_IN_LOG.into())),
+                false => Ok(applied),
+            }
         });
         let results =
             futures::future::join_all(proposals).await.iter().map(forward_result).collect();

@@ -26,7 +26,7 @@ use crate::state::{
 /// How long others wait for a change that does not come. A node needs some milliseconds to try
 /// again.
 const SHORTEST: Duration = Duration::from_millis(50);
-/// The time for a change that is staged, and for one that does not come in a shorter time.
+/// The time for a large change, and for one that does not come in a shorter time.
 const LONGEST: Duration = Duration::from_secs(1);
 /// For so long the keys of a change that has not come are remembered.
 const REMEMBERED: Duration = Duration::from_secs(3);
@@ -68,7 +68,7 @@ pub(crate) struct Dependent {
     place: usize,
     node: u64,
     keys: HashSet<u64>,
-    /// Whether it needs several entries.
+    /// Whether it takes long to run and to send again.
     is_large: bool,
 }
 
@@ -169,8 +169,9 @@ impl Dependent {
     pub(crate) fn among(commands: &[Command]) -> Vec<Self> {
         let dependent = |(place, command)| {
             let node = node_of_draft(command)?;
-            let is_large =
-                matches!(&command.operation, Operation::Txn(Txn { staged: Some(_), .. }));
+            let is_large = matches!(
+                &command.operation, Operation::Txn(txn) if txn.staged.is_some() || txn.is_large()
+            );
             Some(Self { place, node, keys: touched_keys(command), is_large })
         };
         commands.iter().enumerate().filter_map(dependent).collect()

@@ -7,6 +7,7 @@ pub(super) mod lag;
 pub(super) mod leader_runs;
 pub(super) mod network;
 pub(super) mod own_writes;
+pub(super) mod pieces;
 pub(super) mod proposal_queue;
 pub(super) mod proposer;
 pub(super) mod window;

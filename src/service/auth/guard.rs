@@ -32,6 +32,7 @@ use crate::{
     service::{CHECKED_LEVEL, Cache, Consistency, Ctx, Shards, TxnResult, frontend::NO_KEYSPACE},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
+        ValueLimit,
     },
     time::UnixMillis,
 };
@@ -244,6 +245,10 @@ impl Cache for Guard {
 
     fn feature_level(&self) -> u32 {
         self.cache.feature_level()
+    }
+
+    fn value_limit(&self) -> ValueLimit {
+        self.cache.value_limit()
     }
 
     fn has_slow_network(&self) -> bool {

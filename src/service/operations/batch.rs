@@ -256,7 +256,7 @@ impl RequestBatch {
     /// Lets a Take that would return more than `room` bytes take nothing.
     pub(crate) fn limit_takes(&mut self, room: usize) {
         if let Operations::Writes(writes) = &mut self.operations {
-            writes.take_room = room;
+            writes.take_room = room.min(writes.take_room);
         }
     }
 
@@ -465,10 +465,12 @@ fn searches(read: &AtomicRead) -> usize {
 
 /// Whether an operation may share a command with others.
 fn may_join(operation: &Operation) -> bool {
-    match operation {
+    let is_small = match operation {
         Operation::Txn(txn) => txn.may_join(),
         operation => operation.is_plain(),
-    }
+    };
+    // The cluster may refuse a large value, and with it the whole command.
+    is_small && !operation.longest().is_large()
 }
 
 fn is_txn(operation: &Operation) -> bool {

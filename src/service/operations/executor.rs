@@ -18,8 +18,8 @@ use crate::{
         request::{KeyspaceName, Request, Write},
     },
     state::{
-        Extent, Found, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation, Outcome, Query, Right,
-        Touched, Txn, TxnOperation,
+        ANY_ELEMENT_ROOM, Extent, Found, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation, Outcome,
+        Query, Right, Touched, Txn, TxnOperation,
     },
     time::UnixMillis,
 };
@@ -391,7 +391,7 @@ impl Frontend {
             results = merge(results, refused);
             let mut rest = writes.operations.split_off(results.len());
             // Only an operation that has not had all the room there is runs again.
-            match rest.first().and_then(|one| one.with_room(MAX_TXN_ANSWER_BYTES)) {
+            match rest.first().and_then(|one| one.with_room(ANY_ELEMENT_ROOM)) {
                 Some(wider) => rest[0] = wider,
                 None => {
                     let limit = MAX_TXN_ANSWER_BYTES.min(take_room) as u64;
@@ -454,7 +454,7 @@ impl Frontend {
         let (mut groups, mut used) = (groups(requests, self.has_slow_network()), 0);
         let promised: usize = groups.iter().map(RequestBatch::previous_bytes).sum();
         while let Some(mut group) = groups.pop_front() {
-            group.limit_takes(room.saturating_sub(used + promised));
+            group.limit_takes(room.saturating_sub(used + promised).min(MAX_TXN_ANSWER_BYTES));
             let (count, is_write) = (group.results(), group.is_write());
             let keyspace = group.keyspace.clone();
             let is_spread = || self.partition_map(&keyspace).is_some();

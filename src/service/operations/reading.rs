@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The most bytes of values that a read of several keys returns.
-pub(crate) const MAX_ATOMIC_READ_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_ATOMIC_READ_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;
 
 /// The most memory that the elements in the answer to one read take.
 const MAX_LOOK_BYTES: usize = 128 * 1024 * 1024;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::{
     error::{Error, Result},
     service::{Cache, Consistency, Ctx, TxnResult},
-    state::{Answer, Applied, Command, Query},
+    state::{Answer, Applied, Command, Query, ValueLimit},
     time::UnixMillis,
 };
 
@@ -105,6 +105,10 @@ impl Cache for DeferredCache {
 
     fn feature_level(&self) -> u32 {
         self.cache.get().map_or(1, |cache| cache.feature_level())
+    }
+
+    fn value_limit(&self) -> ValueLimit {
+        self.cache.get().map(|cache| cache.value_limit()).unwrap_or_default()
     }
 
     fn has_slow_network(&self) -> bool {

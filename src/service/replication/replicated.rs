@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::RwLockReadGuard;
 use tokio::{
-    sync::watch,
+    sync::{Mutex, watch},
     time::{Instant, timeout_at},
 };
 
@@ -32,16 +32,17 @@ use super::forwarding::Forwarder;
 use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
-    raft::{Node, NumberedTxn, OwnWrite, ReadIndex, TxnResult, WriteOutcome},
+    raft::{Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, TxnResult, WriteOutcome},
     service::{
         Cache, Consistency, Ctx, ITEM_BYTES,
         frontend::{wrong_answer, wrong_outcome},
         is_expensive, offload,
-        txn::large::{needs_stage, stage},
+        txn::large::stage,
     },
     state::{
-        Answer, Applied, Command, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_OPERATIONS,
-        MAX_VALUE_BYTES, Machine, Operation, Outcome, Query, TxnOperation, WriteNumber,
+        Answer, Applied, Command, FEATURE_LEVEL, Found, LARGEST_VALUE_BYTES, LoggedAnswer,
+        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, Machine, Operation, Outcome, Query, TxnOperation,
+        ValueLimit, WriteNumber,
         codec::{decode_command, encode_command},
     },
     time::UnixMillis,
@@ -71,6 +72,9 @@ pub struct ReplicatedCache {
     /// For [drafts](crate::state::Txn::is_draft). The leader may hold back other commands until one
     /// of these has arrived, so they need messages of their own.
     forward_drafts: Forwarder<(Bytes, Parents)>,
+    /// For commands that no message shares with others, and the turn to encode and send one.
+    forward_large: Forwarder<(Bytes, Parents)>,
+    turn_of_large: Mutex<()>,
     /// For cheap changes, and for expensive ones. A message is answered when its last change is.
     forward_changes: [Forwarder<NumberedTxn>; 2],
     /// Requests for the leader's read index, each shared by many reads.
@@ -116,6 +120,8 @@ impl ReplicatedCache {
         };
         let (remote_rounds, remote_leases) = (remote(false), remote(true));
         Arc::new(Self {
+            forward_large: Forwarder::start(node.clone()),
+            turn_of_large: Mutex::default(),
             node,
             forward,
             forward_drafts,
@@ -150,7 +156,11 @@ impl ReplicatedCache {
             return Err(Error::NotLeader { leader: None });
         }
         (self.on_forward)();
-        let queue = if command.is_draft { &self.forward_drafts } else { &self.forward };
+        let queue = match command.is_draft {
+            _ if command.bytes.len() > MAX_BATCH_BYTES => &self.forward_large,
+            true => &self.forward_drafts,
+            false => &self.forward,
+        };
         let step = step("forward");
         queue.send((command.bytes.clone(), step.parents()), command.answer_bytes, deadline).await
     }
@@ -172,6 +182,10 @@ impl ReplicatedCache {
                 Ok(applied) if applied.outcome == Outcome::Rejected(Rejection::TooLate) => {
                     return never();
                 }
+                Err(Error::OutcomeUnknown(why)) if why.contains(OUTCOME_IN_LOG) => {
+                    let in_log = timeout_at(deadline, write.outcome_in_log()).boxed().await;
+                    in_log.ok().flatten().ok_or(Error::OutcomeUnknown(why))?
+                }
                 Err(lost @ Error::OutcomeUnknown(_)) => {
                     self.outcome_in_log(write, deadline).boxed().await.ok_or(lost)?
                 }
@@ -180,8 +194,12 @@ impl ReplicatedCache {
             Some(outcome_in_log) = write.outcome_in_log() => outcome_in_log,
         };
         match outcome_in_log {
+            WriteOutcome::Applied(Applied {
+                outcome: Outcome::Rejected(Rejection::TooLate),
+                ..
+            })
+            | WriteOutcome::Never => never(),
             WriteOutcome::Applied(applied) => Ok(applied),
-            WriteOutcome::Never => never(),
             // Only parts of a transaction have one.
             WriteOutcome::Answered(_) => Err(wrong_outcome(None)),
         }
@@ -379,6 +397,14 @@ impl ReplicatedCache {
         true
     }
 
+    /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
+    fn validate(&self, command: &Command, ctx: Ctx) -> Result<()> {
+        match command.depends_on_value_limit() && !ctx.puts_back {
+            true => command.validate_within(self.value_limit()),
+            false => command.validate(),
+        }
+    }
+
     /// Refuses some commands that the state would reject, before they enter the log. Small commands
     /// need no lock for this.
     fn check(&self, command: &Command) -> Result<()> {
@@ -407,8 +433,10 @@ impl ReplicatedCache {
             }
         }
         // A draft has merged such writes.
+        let is_touch = |one: &&_| matches!(one, TxnOperation::Write(Operation::Touch { .. }));
         if let Operation::Txn(txn) = &command.operation
-            && txn.then.len().max(txn.otherwise.len()) > MAX_COPIED_BYTES / MAX_VALUE_BYTES
+            && let mut touches = txn.then.iter().chain(&txn.otherwise).filter(is_touch)
+            && touches.nth(MAX_COPIED_BYTES / LARGEST_VALUE_BYTES).is_some()
             && !txn.is_draft()
         {
             let copied = self.state().copied_bytes(command.keyspace, txn);
@@ -480,9 +508,7 @@ async fn pause(deadline: Instant, error: Error) -> Result<()> {
 #[async_trait]
 impl Cache for ReplicatedCache {
     async fn write(&self, mut command: Command, ctx: Ctx) -> Result<Applied> {
-        if !needs_stage(&command) {
-            command.validate()?;
-        }
+        self.validate(&command, ctx)?;
         self.check(&command)?;
         let deadline = Instant::now() + ctx.timeout;
         if let Operation::Txn(txn) = &command.operation
@@ -491,6 +517,17 @@ impl Cache for ReplicatedCache {
             self.evict_for(command.keyspace, txn, deadline).boxed().await;
         }
         command = stage(self, command, ctx).await?;
+        // Sending a command copies it several times.
+        let _turn = match command.operation.payload_bytes() > MAX_BATCH_BYTES {
+            true => Some(timeout_at(deadline, self.turn_of_large.lock()).boxed().await.map_err(
+                |_| {
+                    Error::DeadlineExceeded(
+                        "the write was still waiting for other large ones".into(),
+                    )
+                },
+            )?),
+            false => None,
+        };
         let answer_bytes = SMALL_ANSWER_BYTES + self.answer_bytes(&command);
         let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
         loop {
@@ -539,9 +576,7 @@ impl Cache for ReplicatedCache {
     }
 
     async fn commit_batch(&self, mut round: Command, term: u64, ctx: Ctx) -> Result<Applied> {
-        if !needs_stage(&round) {
-            round.validate()?;
-        }
+        self.validate(&round, ctx)?;
         let deadline = Instant::now() + ctx.timeout;
         if let Operation::Txn(txn) = &round.operation
             && txn.then.len() > MAX_BATCH_OPERATIONS
@@ -644,6 +679,10 @@ impl Cache for ReplicatedCache {
     fn feature_level(&self) -> u32 {
         self.has_level(FEATURE_LEVEL);
         self.level.load(Ordering::Relaxed)
+    }
+
+    fn value_limit(&self) -> ValueLimit {
+        self.state().value_limit()
     }
 
     fn has_slow_network(&self) -> bool {

@@ -13,13 +13,17 @@ use tonic::body::Body;
 use super::frames::Inbox;
 use crate::{
     error::{Error, Result},
+    memory,
     net::Connection,
     proto::{link::Call, parts::has_more_parts},
     service::{ResponseBudget, ResponsePermit},
+    state::ValueLimit,
 };
 
-/// The longest call. The largest transaction of a Redis client needs about a quarter of this.
-pub(super) const MAX_CALL_BYTES: usize = 32 * 1024 * 1024;
+/// The longest call: the largest write of any cluster, with room to spare.
+pub(super) const MAX_CALL_BYTES: usize = 192 * 1024 * 1024;
+/// Every node takes a call of this size, also those of earlier releases.
+pub(super) const USUAL_CALL_BYTES: usize = 32 * 1024 * 1024;
 /// The most parts of a call. Such a transaction has up to half as many arguments.
 const MAX_PARTS: usize = 512 * 1024;
 /// What a call counts besides its bytes. It includes a reply of this size.
@@ -84,11 +88,19 @@ impl Inbound {
 
     /// Waits for a call of this length, and for room if it is large.
     async fn await_call(&mut self, length: usize) -> Option<(u64, Result<Call>)> {
-        let room = timeout(ROOM_TIMEOUT, self.room.large.reserve(length, None)).await;
+        let own = ValueLimit::of_memory(memory::watermarks().map_or(0, |marks| marks.limit));
+        let is_too_large = length > own.message_bytes().max(USUAL_CALL_BYTES);
+        let room = match is_too_large {
+            true => None,
+            false => timeout(ROOM_TIMEOUT, self.room.large.reserve(length, None)).await.ok(),
+        };
         let _turn = self.connection.wait();
-        let Ok(permit) = room else {
+        let Some(permit) = room else {
             let id = id_of(&self.inbox.take(ID_BYTES).await?);
             self.inbox.skip(length - ID_BYTES).await?;
+            if is_too_large {
+                return Some((id, Err(own.exceeded_by("the request for another shard", length))));
+            }
             let why = "too many large requests of other shards are in progress; try again";
             return Some((id, Err(Error::Unavailable(why.into()))));
         };

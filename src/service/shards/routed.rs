@@ -14,9 +14,9 @@ use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     proto::link::call::Request,
-    service::{Cache, Consistency, Ctx, TxnResult, txn::large::needs_stage},
+    service::{Cache, Consistency, Ctx, TxnResult},
     state::{
-        Answer, Applied, Command, Found, Operation, Outcome, Query,
+        Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit,
         codec::{decode_applied, encode_command},
     },
     time::UnixMillis,
@@ -88,9 +88,7 @@ impl Routed {
     async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
         let (shards, begun) = (&self.shards, Instant::now());
         route!(self.write_here(command, ctx.remaining(begun)).await, shard if self.forwards => {
-            if !needs_stage(command) {
-                command.validate()?;
-            }
+            command.validate()?;
             let request = Request::Write(encode_command(command));
             let answer = shards.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
             answer.await?.map(|answer| decode_applied(answer).map_err(unreadable)).transpose()
@@ -322,6 +320,10 @@ impl Cache for Routed {
 
     fn feature_level(&self) -> u32 {
         self.shards.local.feature_level()
+    }
+
+    fn value_limit(&self) -> ValueLimit {
+        self.shards.local.value_limit()
     }
 
     fn has_slow_network(&self) -> bool {

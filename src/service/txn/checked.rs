@@ -144,6 +144,11 @@ impl<'a> CheckedTxn<'a> {
         self.txn.feature_level()
     }
 
+    /// See [`OptimisticTxn::used_keys`].
+    pub fn used_keys(&self) -> usize {
+        self.txn.used_keys()
+    }
+
     /// Runs several operations, and takes back their writes if `run` fails.
     ///
     /// # Errors

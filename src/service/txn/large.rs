@@ -1,24 +1,21 @@
-//! Sends transactions that are too large for one log entry in several.
+//! Sends transactions that are too large for one log entry in several, below feature level 5.
+//! From then on, the leader cuts any large command into pieces.
 
 use crate::{
     error::Result,
     service::{Cache, Ctx},
     state::{Command, MAX_TXN_OPERATIONS, Operation, Outcome, codec::encode_txn_operation},
-    threshold,
 };
 
-threshold! {
-    /// The most bytes of operations in an entry.
-    const MAX_BYTES = 2 * 1024 * 1024, at least 64;
-}
+/// The most bytes of operations in an entry.
+const MAX_BYTES: usize = 2 * 1024 * 1024;
 
 /// Whether a transaction is too large for one entry, and may come in several.
-pub(crate) fn needs_stage(command: &Command) -> bool {
+fn needs_stage(command: &Command) -> bool {
     let Operation::Txn(txn) = &command.operation else { return false };
     txn.hashed_reads.is_some()
         && txn.staged.is_none()
-        && (txn.then.len() > MAX_TXN_OPERATIONS
-            || MAX_BYTES.reached_if(command.operation.payload_bytes() > MAX_BYTES.get()))
+        && (txn.then.len() > MAX_TXN_OPERATIONS || command.operation.payload_bytes() > MAX_BYTES)
 }
 
 /// Stages the operations of a large transaction, and returns the command that lets them take
@@ -31,7 +28,7 @@ pub async fn stage<C: Cache + ?Sized>(
     mut command: Command,
     ctx: Ctx,
 ) -> Result<Command> {
-    if !needs_stage(&command) {
+    if !needs_stage(&command) || cache.value_limit().allows_large() {
         return Ok(command);
     }
     let Operation::Txn(txn) = &mut command.operation else { return Ok(command) };
@@ -41,7 +38,7 @@ pub async fn stage<C: Cache + ?Sized>(
         let operation = encode_txn_operation(&operation);
         bytes += operation.len();
         part.push(operation);
-        if rest.peek().is_none() || bytes > MAX_BYTES.get() || part.len() == MAX_TXN_OPERATIONS {
+        if rest.peek().is_none() || bytes > MAX_BYTES || part.len() == MAX_TXN_OPERATIONS {
             bytes = 0;
             let operations = std::mem::take(&mut part);
             let stage = Command {

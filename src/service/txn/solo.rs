@@ -3,12 +3,15 @@
 //! This is the fallback for long work, which would delay a whole [batch](super::batch), and the way
 //! of transactions that only read.
 
+use std::time::Duration;
+
 use tokio::time::{Instant, timeout};
 
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
     error::{Error, Result},
     planted::{self, Bug},
+    raft::transfer_time,
     service::{
         Consistency, Ctx, ITEM_BYTES, WorkBudget,
         frontend::{Frontend, wrong_answer, wrong_outcome},
@@ -17,8 +20,8 @@ use crate::{
         request::{KeyspaceName, Write},
     },
     state::{
-        Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, Operation, OptimisticTxn, Outcome,
-        PartitionSet, Query, View, partition,
+        Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, MAX_BATCH_BYTES, Operation, OptimisticTxn,
+        Outcome, PartitionSet, Query, View, partition,
     },
     time::UnixMillis,
 };
@@ -64,6 +67,7 @@ impl Frontend {
             Error::ResourceExhausted(why.into())
         };
         work.forget_attempt();
+        let ctx = work.extend(ctx);
         let queue = self.retry_queues.join(&key, &read_set);
         let head = timeout(ctx.remaining(begun).timeout, queue.head.lock());
         let _head = head.await.map_err(|_| contended())?;
@@ -120,7 +124,7 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<CommitResult<T>> {
-        let (begun, keyspace) = (Instant::now(), &group.0);
+        let (begun, keyspace, before) = (Instant::now(), &group.0, work.extend(ctx).timeout);
         let mut consistency =
             if is_head || work.is_long() { Consistency::Linearizable } else { Consistency::Lease };
         let (optimistic, done) = loop {
@@ -140,10 +144,13 @@ impl Frontend {
             }
             let only_reads = optimistic.written(0).next().is_none();
             let found: Vec<_> = if only_reads { optimistic.read().collect() } else { Vec::new() };
-            if !only_reads || self.is_present(keyspace, &found, ctx.remaining(begun)).await? {
+            let left = work.extend(ctx).remaining(begun);
+            if !only_reads || self.is_present(keyspace, &found, left).await? {
                 break (optimistic, done);
             }
         };
+        // Only the time that this attempt has earned is new.
+        let ctx = Ctx { timeout: ctx.timeout + (work.extend(ctx).timeout - before), ..ctx };
         // This frees the copies of what the change has written. Without writes, the result stands
         // even if the deadline has passed.
         let txn = work.enter(|| {
@@ -159,6 +166,10 @@ impl Frontend {
         }
         let found = txn.compares.clone();
         let operation = Operation::Txn(txn);
+        // A short command may write much. The node of another shard would not wait for that.
+        let waits = !work.is_for_caller() && operation.payload_bytes() > MAX_BATCH_BYTES;
+        let more = if waits { transfer_time(operation.payload_bytes()) } else { Duration::ZERO };
+        let ctx = Ctx { timeout: ctx.timeout + more, ..ctx };
         let write = Write { keyspace: keyspace.clone(), session: None, operation };
         let (_, applied) = self.write_in_any_slots(write, ctx.remaining(begun)).await?;
         match applied.outcome {

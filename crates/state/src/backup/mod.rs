@@ -68,7 +68,7 @@ const KEYS_HEAD_BYTES: usize = 12;
 /// A part with keys ends with the key that crosses this size.
 const PART_BYTES: usize = 256 * 1024;
 /// The longest payload. The longest key and value in one part need less.
-const MAX_PART_BYTES: usize = 4 * 1024 * 1024;
+const MAX_PART_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 4 * 1024 * 1024;
 
 const STRING: u8 = 0;
 const HASH: u8 = 1;

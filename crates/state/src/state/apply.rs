@@ -123,6 +123,7 @@ impl Machine {
             command.level(),
             self.feature_level,
         );
+        let command = self.assembled(command);
         let may_apply = |number: WriteNumber| {
             self.last_applied.is_some_and(|at| at.term == number.term)
                 || planted::has(Bug::LateWrites)
@@ -157,6 +158,13 @@ impl Machine {
             }
             Err(rejection) => self.applied(Outcome::Rejected(rejection)),
         }
+    }
+
+    /// The command whose pieces an [`Operation::Assemble`] joins. Any other command stays as it is.
+    fn assembled(&mut self, command: Command) -> Command {
+        let Operation::Assemble { id, length } = command.operation else { return command };
+        let whole = self.assembly.take().and_then(|pieces| pieces.into_command(id, length));
+        whole.filter(|whole| whole.level() <= self.feature_level).unwrap_or(command)
     }
 
     fn applied(&self, outcome: Outcome) -> Applied {

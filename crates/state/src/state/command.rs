@@ -15,9 +15,10 @@ use crate::{error::Rejection, time::UnixMillis};
 
 /// The longest key, in bytes. The shortest has one byte.
 pub const MAX_KEY_BYTES: usize = 4 * 1024;
-/// The longest value, in bytes (1 MiB).
+/// The longest value that every cluster takes, in bytes (1 MiB). A longer one is *large*, and needs
+/// a higher [`ValueLimit`](super::ValueLimit).
 pub const MAX_VALUE_BYTES: usize = 1024 * 1024;
-/// Room for any single element in an answer.
+/// Room in an answer for any single element that is not large.
 pub const ONE_ELEMENT_BYTES: usize = MAX_VALUE_BYTES + 64;
 /// The most fields of a hash. This bounds the time of an edit, which visits all of them.
 pub const MAX_HASH_FIELDS: usize = 10_000;
@@ -29,8 +30,6 @@ pub const MAX_EDIT_ELEMENTS: usize = 100_000;
 pub const MAX_STAGED_OPERATIONS: usize = 100_000;
 /// The most bytes of their keys and values. Small members stage less.
 pub const MAX_STAGED_BYTES: usize = 32 * 1024 * 1024;
-/// The most keys that a transaction depends on.
-pub const MAX_UNTOUCHED_KEYS: usize = 400_000;
 /// The most operations in a batch.
 pub const MAX_BATCH_OPERATIONS: usize = 1024;
 /// The most compares in a transaction, and the most operations in each branch.
@@ -549,4 +548,6 @@ pub struct LimitsInfo {
     pub claims_bytes_limit: u64,
     /// About the memory that all keyspaces really take, with the allocator's rounding.
     pub allocated_bytes: u64,
+    /// The limit for new values.
+    pub value_limit: super::ValueLimit,
 }

@@ -57,6 +57,9 @@ impl Operation {
             | Self::Copy(_)
             | Self::SetBudget(_)
             | Self::SetSurcharge { .. }
+            | Self::SetValueLimit(_)
+            | Self::Piece { .. }
+            | Self::Assemble { .. }
             | Self::Open
             | Self::RecordBoot { .. } => false,
         };

@@ -197,6 +197,7 @@ impl Machine {
     pub fn is_due(&self, now: UnixMillis) -> bool {
         self.sessions.is_due(now)
             || self.staged.is_due(now)
+            || self.assembly.as_ref().is_some_and(|pieces| pieces.deadline <= now)
             || self.claims.is_due(now)
             || self.has_keys_to_divide()
             || self.keyspaces.values().filter(|one| one.dropped || may_change(one)).any(
@@ -223,6 +224,7 @@ impl Machine {
             steps -= 1;
         }
         self.staged.expire(self.clock);
+        self.assembly.take_if(|pieces| pieces.deadline <= self.clock);
         while steps > 0 && self.claims.expire_first(self.clock) {
             steps -= 1;
         }

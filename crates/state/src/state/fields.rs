@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::{HashEdit, MAX_HASH_FIELDS, MAX_VALUE_BYTES, apply::parse_number, codec::wire::Writer};
 use crate::{error::Rejection, time::UnixMillis};
 
-/// Enough for the longest value.
-const MAX_LENGTH_BITS: usize = 21;
-const _: () = assert!(MAX_VALUE_BYTES < 1 << MAX_LENGTH_BITS);
+/// Enough for the largest write.
+const MAX_LENGTH_BITS: usize = 28;
+const _: () = assert!(super::ValueLimit::MOST.write_bytes() < 1 << MAX_LENGTH_BITS);
 
 /// The fields of a hash, in the order in which they were added.
 #[derive(Debug, Clone)]

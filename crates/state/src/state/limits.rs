@@ -5,9 +5,9 @@
 //! state, such as caps and dropped keyspaces, happen in apply.
 
 use super::{
-    Command, LoggedAnswer, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_EDIT_ELEMENTS, MAX_KEY_BYTES,
-    MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query, SessionId, WriteNumber,
-    highest_level,
+    Command, LoggedAnswer, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_EDIT_ELEMENTS,
+    MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query,
+    SessionId, ValueLimit, WriteNumber, highest_level,
 };
 use crate::{
     error::{Error, Result},
@@ -20,6 +20,9 @@ pub const MAX_BATCH_PREVIOUS: usize = MAX_BATCH_BYTES / MAX_VALUE_BYTES;
 /// The most bytes of values that a transaction may return. In a session, which keeps outcomes, the
 /// limit is [`MAX_VALUE_BYTES`].
 pub const MAX_TXN_ANSWER_BYTES: usize = MAX_BATCH_BYTES - 64 * 1024;
+/// A Take with so much room gets one large element besides. Its caller must take any size, or the
+/// element would be lost.
+pub const ANY_ELEMENT_ROOM: usize = MAX_TXN_ANSWER_BYTES + 1;
 /// The most keys in a query.
 pub const MAX_QUERY_KEYS: usize = MAX_BATCH_OPERATIONS;
 
@@ -38,18 +41,12 @@ pub fn validate_key(key: &[u8]) -> Result<()> {
     }
 }
 
-/// Checks a value's length.
+/// Checks a value's length where the cluster's limit is not known.
 ///
 /// # Errors
-/// [`Error::Invalid`] if it is longer than [`MAX_VALUE_BYTES`].
+/// [`Error::Invalid`] if no cluster takes it.
 pub fn validate_value(value: &[u8]) -> Result<()> {
-    if value.len() <= MAX_VALUE_BYTES {
-        return Ok(());
-    }
-    Err(Error::Invalid(format!(
-        "the value has {} bytes and the limit is {MAX_VALUE_BYTES}; split it over several keys",
-        value.len()
-    )))
+    ValueLimit::MOST.check(Longest::value(value.len()))
 }
 
 /// Checks the name of a keyspace: 1 to [`MAX_KEYSPACE_NAME_BYTES`] of `a-z`, `0-9`, `-`, `_` and
@@ -94,8 +91,8 @@ pub(super) fn validate_field_ttl(ttl_ms: u64) -> Result<()> {
 }
 
 impl Command {
-    /// Checks the command against the limits. Called for every command of a client before it is
-    /// proposed, but not for the leader's own commands.
+    /// Checks the command against the limits of any cluster. Called for every command of a client
+    /// before it is proposed, but not for the leader's own commands.
     ///
     /// Two checks are separate: whether a client may send the command
     /// ([`Operation::is_leaders_own`]) and whether all members support it ([`Command::level`]).
@@ -113,6 +110,29 @@ impl Command {
             self.operation.check_in_session()?;
         }
         self.operation.check(self)
+    }
+
+    /// Whether only some clusters take it, so that it needs [`Self::validate_within`].
+    pub fn depends_on_value_limit(&self) -> bool {
+        matches!(&self.operation, Operation::Txn(txn) if txn.is_large())
+            || self.operation.longest().is_large()
+    }
+
+    /// As [`Self::validate`], for a cluster with this limit.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the command is too large for this cluster, too.
+    pub fn validate_within(&self, limit: ValueLimit) -> Result<()> {
+        let longest = self.operation.longest();
+        limit.check(longest)?;
+        match &self.operation {
+            Operation::Txn(txn) if txn.is_large() => txn.check_large(limit)?,
+            operation if longest.is_large() => {
+                check_payload("command", operation.payload_bytes(), limit.write_bytes())?;
+            }
+            _ => {}
+        }
+        self.validate()
     }
 
     /// The feature level that this command needs. Members with an older release cannot apply it.
@@ -175,28 +195,29 @@ impl SessionId {
     }
 }
 
-pub(super) fn validate_payload(what: &str, bytes: usize) -> Result<()> {
-    if bytes <= MAX_BATCH_BYTES {
+/// Checks the bytes of keys and values. With a large value, there may be more.
+pub(super) fn validate_payload(what: &str, bytes: usize, longest: Longest) -> Result<()> {
+    let limit = if longest.is_large() { ValueLimit::MOST } else { ValueLimit::LEAST };
+    check_payload(what, bytes, limit.write_bytes())
+}
+
+fn check_payload(what: &str, bytes: usize, most: usize) -> Result<()> {
+    if bytes <= most {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "the keys and values of the {what} have {bytes} bytes and the limit is {MAX_BATCH_BYTES}; \
-         split it"
+        "the keys and values of the {what} have {bytes} bytes and the limit is {most}; split it"
     )))
 }
 
 /// Checks how many elements an operation names, and their bytes.
 pub(super) fn validate_elements(count: usize, longest: usize, bytes: usize) -> Result<()> {
-    if longest > MAX_VALUE_BYTES {
-        return Err(Error::Invalid(format!(
-            "an element has {longest} bytes and the limit is {MAX_VALUE_BYTES}; store it under a \
-             key of its own, and add the name of that key"
-        )));
-    }
+    let longest = Longest::element(longest);
+    ValueLimit::MOST.check(longest)?;
     if !(1..=MAX_EDIT_ELEMENTS).contains(&count) {
         return Err(Error::Invalid(format!(
             "the command names {count} elements and the limit is 1 to {MAX_EDIT_ELEMENTS}; split it"
         )));
     }
-    validate_payload("command", bytes)
+    validate_payload("command", bytes, longest)
 }

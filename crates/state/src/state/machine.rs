@@ -9,7 +9,9 @@ use super::{
     Answer, Applied, BootRecord, CLAIMS_PART, Command, DEFAULT_KEYSPACE_NAME, Found, Frozen,
     Garbage, HISTORY_PART, KeyspaceInfo, LOST_REVISIONS, LeaseKind, LimitsInfo, LogPosition,
     MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Operation,
-    Policy, Position, Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueType, View,
+    Policy, Position, Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueLimit, ValueType,
+    View,
+    assembly::Assembly,
     changes::Departure,
     codec::encode_membership,
     hash::{EntryHash, EntryKind},
@@ -62,6 +64,8 @@ pub struct Machine {
     pub(super) history: History,
     pub(super) claims: Leases,
     pub(super) staged: Staged,
+    pub(super) value_limit: ValueLimit,
+    pub(super) assembly: Option<Assembly>,
     /// `None` if this is the only shard, and always was.
     pub(super) shards: Option<Arc<ShardTable>>,
     /// Derived from that table, for each keyspace that is spread.
@@ -104,6 +108,8 @@ impl Machine {
             history: History::default(),
             claims: Leases::default(),
             staged: Staged::default(),
+            value_limit: ValueLimit::LEAST,
+            assembly: None,
             shards: None,
             partition_maps: BTreeMap::new(),
             retired: BTreeSet::new(),
@@ -288,6 +294,7 @@ impl Machine {
             slot_rule: self.partition_map(id).map(|map| map.has_slot_rule()),
             claims: self.claims.clone(),
             feature_level: self.feature_level,
+            value_limit: self.value_limit,
             revision: self.revision,
             clock: self.clock,
             ttl_clock: self.clock,
@@ -414,6 +421,7 @@ impl Machine {
             history_bytes_limit: self.history_limit(),
             claims_bytes: self.claims.bytes(),
             claims_bytes_limit: self.claims_limit(),
+            value_limit: self.value_limit,
             allocated_bytes: self.keyspaces.values().map(Keyspace::allocated_bytes).sum(),
         }
     }
@@ -539,6 +547,11 @@ impl Machine {
     /// The feature level. The log has no command above it.
     pub fn feature_level(&self) -> u32 {
         self.feature_level
+    }
+
+    /// The limit for new values.
+    pub fn value_limit(&self) -> ValueLimit {
+        self.value_limit
     }
 
     /// Raft ids that left the membership and may never return. Each takes 8 bytes for ever.

@@ -20,16 +20,17 @@
 //! `command` (the vocabulary), `operation` (the table of operations), `operations` (all about each
 //! of them), `machine` (the state and its invariants), `apply` (what operations have in common),
 //! `limits`, `sizes`, `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
-//! `staged` (large transactions), `eviction` (expiry and eviction), `keyspace`, `ghost` and `map`
-//! (keys and their eviction order), `sessions` (exactly-once writes), `leases` (locks), `history`
-//! and `changes` (for watches), `view`, `optimistic_txn`, `victims`, `partitions`, `shards`,
-//! `codec`, `snapshot`.
+//! `value_limit` and `assembly` (large writes), `staged` (the same below feature level 5),
+//! `eviction` (expiry and eviction), `keyspace`, `ghost` and `map` (keys and their eviction order),
+//! `sessions` (exactly-once writes), `leases` (locks), `history` and `changes` (for watches),
+//! `view`, `optimistic_txn`, `victims`, `partitions`, `shards`, `codec`, `snapshot`.
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf
 //! (`api`).
 
 mod apply;
+mod assembly;
 mod changes;
 pub mod codec;
 mod collections;
@@ -66,9 +67,11 @@ mod stream;
 mod surcharge;
 mod touches;
 mod trimmed;
+mod value_limit;
 mod victims;
 mod view;
 
+pub use assembly::in_pieces;
 pub use codec::DecodeError;
 pub use command::*;
 pub use disk_use::DiskUse;
@@ -85,8 +88,8 @@ pub use keyspace::{Defragmentation, ENTRY_OVERHEAD_BYTES, PACKED_LEVEL};
 pub use leases::{AllLeases, Lease, LeaseKind};
 pub use level::{FEATURE_LEVEL, first_release, highest_level};
 pub use limits::{
-    MAX_BATCH_PREVIOUS, MAX_QUERY_KEYS, MAX_TXN_ANSWER_BYTES, validate_key, validate_keyspace_name,
-    validate_ttl, validate_value,
+    ANY_ELEMENT_ROOM, MAX_BATCH_PREVIOUS, MAX_QUERY_KEYS, MAX_TXN_ANSWER_BYTES, validate_key,
+    validate_keyspace_name, validate_ttl, validate_value,
 };
 pub use machine::Machine;
 pub use membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
@@ -105,4 +108,7 @@ pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, Snapsho
 pub use stream::{EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry};
 pub use surcharge::KeyspaceRounding;
 pub use touches::{Extent, Right, Touched};
+pub use value_limit::{
+    LARGE_VALUES_LEVEL, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Longest, ValueLimit,
+};
 pub use view::{OwnedEntry, Range, ScanCursor, View, ViewEntry};

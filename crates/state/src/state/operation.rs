@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, marker::PhantomData};
 use bytes::Bytes;
 
 use super::{
-    BootRecord, Command, Condition, HashEdit, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
+    BootRecord, Command, Condition, HashEdit, Longest, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
     ONE_ELEMENT_BYTES, Outcome, Policy, TableChange, TouchCondition, Touched, Ttl, TtlChange,
     ValueType,
     apply::{Change, Context, Forecast},
@@ -436,6 +436,28 @@ operations! { $
         /// The bytes to take from its cap, in place of an earlier surcharge.
         bytes: u64,
     };
+    /// The most bytes of a new value, which follow from the smallest member's memory. Only the
+    /// leader proposes this.
+    Leaders, level 5, number 40: SetValueLimit(bytes: u64);
+    /// A piece of an encoded command that is too large for one entry of the log. Only the leader
+    /// proposes this.
+    Leaders, level 5, number 41: Piece {
+        /// A random number for the command.
+        id: u64,
+        /// The number of bytes before this piece.
+        at: u64,
+        /// The bytes of all pieces.
+        length: u64,
+        /// The piece.
+        bytes: Bytes,
+    };
+    /// Apply the command whose pieces have come. Only the leader proposes this.
+    Leaders, level 5, number 42: Assemble {
+        /// The number in its pieces.
+        id: u64,
+        /// The bytes of all of them.
+        length: u64,
+    };
     /// Raise the feature level, because every member now supports it. Only the leader proposes
     /// this.
     Leaders, level 1, number 17: RaiseLevel(level: u32);
@@ -528,6 +550,11 @@ impl Operation {
             groups: row.payload_bytes(),
             alone: row.facts().payload_bytes,
         )
+    }
+
+    /// The longest values that it writes or compares.
+    pub fn longest(&self) -> Longest {
+        ask!(self, row => keys: row.longest(), groups: row.longest(), alone: row.longest())
     }
 
     /// Calls `visit` with all that the operation touches, whatever its outcome.

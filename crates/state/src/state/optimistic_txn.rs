@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use super::{
     CollectionQuery, CollectionResult, Compare, Condition, Elements, HashedReadSet, LogPosition,
-    MAX_BATCH_BYTES, MAX_STAGED_BYTES, MAX_STAGED_OPERATIONS, MAX_TXN_OPERATIONS, Operation,
-    Outcome, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, Versioned, View,
+    MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, Operation, Outcome, Test, TouchCondition, Ttl, TtlChange,
+    Txn, TxnOperation, ValueType, Versioned, View,
     apply::{Change, Shared},
     hash::{EntryHash, EntryKind},
     hash_of_key,
@@ -53,6 +53,8 @@ pub struct OptimisticTxn {
     written_bytes: usize,
     /// For large strings: the bytes that apply copies, because each write makes a new record.
     copied: BTreeMap<Bytes, usize>,
+    /// The bytes of the last copy of each of them.
+    kept_copies_bytes: usize,
     /// Whether a write was refused because it did not fit.
     is_full: bool,
     /// The latest deadline of a key that has expired, and the earliest one of the others.
@@ -83,6 +85,7 @@ impl OptimisticTxn {
             write_set: Vec::new(),
             written_bytes: 0,
             copied: BTreeMap::new(),
+            kept_copies_bytes: 0,
             is_full: false,
             deadlines: (UnixMillis::default(), None),
         }
@@ -169,6 +172,7 @@ impl OptimisticTxn {
     /// The rejection that the state would return, or `Invalid` if the transaction would become too
     /// large.
     pub fn write(&mut self, operation: Operation) -> Result<Outcome> {
+        self.view.value_limit.check(operation.longest())?;
         let length = match &operation {
             Operation::Overwrite { key, .. } | Operation::Touch { key, .. } => self.string_len(key),
             _ => 0,
@@ -196,7 +200,9 @@ impl OptimisticTxn {
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         if has_changed || ignores_before {
             if let Some(key) = operation.key().filter(|_| length >= LARGE_BYTES) {
-                *self.copied.entry(key.clone()).or_default() += length;
+                let copied = self.copied.entry(key.clone()).or_default();
+                self.kept_copies_bytes += if *copied == 0 { length } else { 0 };
+                *copied += length;
             }
             self.written_bytes = written_bytes;
             self.write_set.push(TxnOperation::Write(operation));
@@ -208,7 +214,7 @@ impl OptimisticTxn {
     fn most_writes(&self) -> (usize, usize) {
         match self.view.feature_level {
             ..3 => (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES),
-            3.. => (MAX_STAGED_OPERATIONS, MAX_STAGED_BYTES),
+            3.. => (self.view.value_limit.txn_writes(), self.view.value_limit.txn_bytes()),
         }
     }
 
@@ -237,9 +243,11 @@ impl OptimisticTxn {
             let is_own = |one: &TxnOperation| one.keys().any(|own| *own == key);
             let is_shared = |one: &TxnOperation| is_own(one) && one.keys().count() > 1;
             let found = self.view.keyspace.live(&key, self.view.clock).map(versioned);
-            let bytes = self.written_bytes + found.as_ref().map_or(0, |found| found.value.len());
+            let length = found.as_ref().map_or(0, |found| found.value.len());
+            let bytes = self.written_bytes + length;
             if found.as_ref().is_some_and(|found| found.value_type != ValueType::String)
-                || bytes > MAX_STAGED_BYTES
+                || bytes > self.most_writes().1
+                || length > self.view.value_limit.bytes()
                 || self.view.feature_level < 3
                 || self.write_set.iter().any(is_shared)
             {
@@ -351,6 +359,11 @@ impl OptimisticTxn {
         self.write_set.len()
     }
 
+    /// The number of keys that were read or written so far.
+    pub fn used_keys(&self) -> usize {
+        self.read_set.len()
+    }
+
     /// The keys of all writes but the first ones.
     pub fn written(&self, but: usize) -> impl Iterator<Item = &Bytes> {
         self.write_set.iter().skip(but).flat_map(TxnOperation::keys)
@@ -358,7 +371,9 @@ impl OptimisticTxn {
 
     /// Whether other changes will probably fit.
     pub fn has_room(&self) -> bool {
-        self.writes() < MAX_TXN_OPERATIONS / 4 && self.written_bytes < MAX_BATCH_BYTES / 4
+        self.writes() < MAX_TXN_OPERATIONS / 4
+            && self.written_bytes < MAX_BATCH_BYTES / 4
+            && self.kept_copies_bytes < MANY_COPIED_BYTES
     }
 
     /// Whether a write was refused because it did not fit, and not taken back since.

@@ -1,6 +1,6 @@
 //! How many bytes the values of outcomes have.
 
-use super::{Fields, Outcome, ValueType, Versioned};
+use super::{Fields, Outcome, ValueType, Versioned, value_limit::one_large};
 
 /// What a field of a hash takes in an answer besides its bytes.
 const FIELD_BYTES: usize = 64;
@@ -14,6 +14,14 @@ impl Outcome {
     /// The most memory that these values take in an answer.
     pub fn memory_bytes(&self) -> usize {
         self.sum(Versioned::memory_bytes)
+    }
+
+    /// The bytes of its largest value or element, if that is a large one.
+    pub(super) fn large_bytes(&self) -> usize {
+        match self {
+            Self::Collection(picked) => one_large(picked.elements.iter().map(|(one, _)| one.len())),
+            other => one_large([other.value_bytes()].into_iter()),
+        }
     }
 
     fn sum(&self, bytes: fn(&Versioned) -> usize) -> usize {

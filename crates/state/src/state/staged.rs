@@ -1,4 +1,4 @@
-//! The operations of transactions that are too large for one log entry.
+//! The operations of transactions that are too large for one log entry, below feature level 5.
 //!
 //! They arrive in several entries ([`Operation::Stage`](super::Operation::Stage)), and change
 //! nothing yet. The last entry has the conditions of the transaction, and then all of them take

@@ -17,7 +17,8 @@ impl View {
     pub fn victims_of(mut self, txn: &Txn) -> Vec<Compare> {
         let Some(cap) = self.keyspace.effective_cap else { return Vec::new() };
         let (writes, before) = (txn.then.len().max(txn.otherwise.len()), self.keyspace.bytes());
-        let most_added = (MAX_BATCH_BYTES as u64) + writes as u64 * ENTRY_OVERHEAD_BYTES;
+        let most_added =
+            txn.payload_bytes().max(MAX_BATCH_BYTES) as u64 + writes as u64 * ENTRY_OVERHEAD_BYTES;
         if writes <= SURELY_SPARED || before + most_added <= cap {
             return Vec::new();
         }

@@ -20,6 +20,7 @@ pub struct View {
     pub(super) slot_rule: Option<bool>,
     pub(super) claims: Leases,
     pub(super) feature_level: u32,
+    pub(super) value_limit: super::ValueLimit,
     pub(super) revision: u64,
     /// Decides which keys exist.
     pub(super) clock: UnixMillis,

@@ -28,7 +28,7 @@ fn set_of(key: usize, value: usize) -> Operation {
 }
 
 fn check(operation: Operation) -> Result<(), Error> {
-    Command::new(operation).validate()
+    Command::new(operation).validate_within(larder_state::state::ValueLimit::LEAST)
 }
 
 /// The error must be `Invalid` and name all these numbers.

@@ -14,6 +14,7 @@ mod golden;
 mod hashes;
 mod idle_watches;
 mod joined;
+mod large_values;
 mod limits;
 mod model;
 mod moves;

@@ -46,18 +46,20 @@ impl TryFrom<pb::BatchRequest> for Batch {
         let consistency = consistency(request.read)?;
         let session = session(request.session)?;
         let mut operations = Vec::with_capacity(count);
-        let (mut bytes, mut returning) = (0, 0);
+        let (mut bytes, mut returning, mut has_large_value) = (0, 0, false);
         for (i, operation) in request.operations.into_iter().enumerate() {
             let operation = batch_operation(operation, "batch").map_err(|error| {
                 prefixed(error, &format!("operation {i} of the batch (counted from 0): "))
             })?;
             bytes += operation.1.payload_bytes();
+            has_large_value |= operation.1.longest().is_large();
             if let TxnOperation::Write(write) = &operation.1 {
                 returning += usize::from(write.returns_value());
             }
             operations.push(operation);
         }
-        if bytes > MAX_BATCH_BYTES {
+        // With a large value, only the size of the request limits them.
+        if bytes > MAX_BATCH_BYTES && !has_large_value {
             return Err(Error::Invalid(format!(
                 "the keys and values of the batch have {bytes} bytes and the limit is \
                  {MAX_BATCH_BYTES}; split it"

@@ -5,6 +5,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use crate::api::grpc::large_values;
 use crate::{
     api::grpc::{
         context::Api,
@@ -17,7 +18,7 @@ use crate::{
         self as pb, pipeline_request::Operation as Message, pipeline_response::Result as Wire,
     },
     service::{Completed, Ctx, Overflow, Request, RequestBatch, WorkBudget, Write, wrong_outcome},
-    state::{MAX_BATCH_BYTES, Outcome},
+    state::{MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Outcome},
     threshold,
     time::UnixMillis,
 };
@@ -113,7 +114,10 @@ impl RunDone {
 }
 
 /// Runs a group.
-pub(super) async fn run_group(api: Arc<Api>, group: RequestBatch, ctx: Ctx) -> RunDone {
+pub(super) async fn run_group(api: Arc<Api>, mut group: RequestBatch, ctx: Ctx) -> RunDone {
+    if !ctx.takes_large_values {
+        group.limit_takes(MAX_TXN_ANSWER_BYTES);
+    }
     let (count, is_write) = (group.results(), group.is_write());
     let mut bytes_left = MAX_READ_BYTES.get();
     let (overflow, work) = (Overflow::Defer, &mut WorkBudget::new(&api.admission.work));
@@ -127,7 +131,12 @@ pub(super) async fn run_group(api: Arc<Api>, group: RequestBatch, ctx: Ctx) -> R
     let answer = |(place, Completed { outcome, ttl_clock })| {
         let value_bytes = outcome.as_ref().map_or(0, Outcome::memory_bytes);
         let header = api.header(done.revision_at(place), done.clock);
-        let result = outcome.and_then(|outcome| result(header, outcome, ttl_clock));
+        let result = outcome.and_then(|outcome| {
+            let is_read = !is_write || matches!(outcome, Outcome::Got(_));
+            let check = if is_read { large_values::check_read } else { large_values::check_write };
+            check(outcome.value_bytes(), ctx)?;
+            result(header, outcome, ttl_clock)
+        });
         let result = result.unwrap_or_else(|error| Wire::Error(errors::in_pipeline(&error)));
         Answer { result, value_bytes }
     };

@@ -24,7 +24,7 @@ use crate::{
     },
     observe::{Limit, ReadCount, cpus},
     service::ReadinessCheck,
-    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, MAX_VALUE_BYTES, Policy},
+    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, Policy},
     time::UnixMillis,
 };
 
@@ -313,7 +313,7 @@ fn settings(client: &Client) -> Vec<(&'static str, String)> {
         // All events of all keys. They cost nothing without subscribers.
         ("notify-keyspace-events", "AKE".into()),
         ("port", port(client).to_string()),
-        ("proto-max-bulk-len", MAX_VALUE_BYTES.to_string()),
+        ("proto-max-bulk-len", node.frontend.value_limit().bytes().to_string()),
         ("replica-read-only", "yes".into()),
         ("save", String::new()),
         threshold,

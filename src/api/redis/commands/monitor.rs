@@ -36,8 +36,8 @@ pub(crate) fn show(client: &Client, command: &Command, arguments: &Arguments) {
     }
     // Queued commands run now.
     let queue = client.transactions.queue.iter();
-    let queued = queue.filter(|_| matches!(command.run, Run::Exec)).flat_map(|all| &all.commands);
-    for words in queued.map(Vec::as_slice).chain([arguments]) {
-        show_text(client, &client.peer.address, &quoted(words));
+    let queued = queue.filter(|_| matches!(command.run, Run::Exec)).flat_map(|queue| queue.all());
+    for words in queued.chain([arguments.into()]) {
+        show_text(client, &client.peer.address, &quoted(&words));
     }
 }

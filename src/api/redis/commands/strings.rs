@@ -23,8 +23,8 @@ use crate::{
     },
     service::{CheckedTxn, ValuePart},
     state::{
-        Condition, MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl,
-        TtlChange, TxnOperation, ValueType, validate_value,
+        Condition, LARGEST_VALUE_BYTES, MAX_TXN_OPERATIONS, Operation, Outcome, TouchCondition,
+        Ttl, TtlChange, TxnOperation, ValueType, validate_value,
     },
 };
 
@@ -134,7 +134,7 @@ fn strlen(arguments: &Arguments) -> Result<Plan, Reply> {
 fn getrange(arguments: &Arguments) -> Result<Plan, Reply> {
     let (start, end) = (integer(&arguments[2])?, integer(&arguments[3])?);
     if start >= 0 && end >= 0 {
-        let bytes = range(start, end, MAX_VALUE_BYTES);
+        let bytes = range(start, end, LARGEST_VALUE_BYTES);
         return Plan::read_bytes(&arguments[1], bytes, |bytes, _| Reply::Bulk(bytes));
     }
     Plan::read_string(&arguments[1], move |value| {
@@ -415,9 +415,9 @@ pub(crate) fn overwrite(
     part: &Bytes,
 ) -> Result<Reply, Reply> {
     let end = offset.saturating_add(part.len());
-    if end > MAX_VALUE_BYTES {
+    if end > LARGEST_VALUE_BYTES {
         return Err(Reply::error(
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len), which is 1 MiB",
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len), which is at most 64 MiB",
         ));
     }
     let length = old.len().max(end);

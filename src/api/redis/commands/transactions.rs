@@ -5,25 +5,21 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
-use super::scripts;
+use super::{scripts, table};
 use crate::{
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
             plan::Plan,
         },
-        protocol::{
-            arguments::Arguments,
-            reply::Reply,
-            request::{bytes_of_copy, copied},
-        },
+        protocol::{arguments::Arguments, reply::Reply, request::bytes_of_copy},
         session::{
             client::Client,
             queue::{Queue, Transactions},
         },
         values::operations::Operations,
     },
-    state::{Compare, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, validate_key},
+    state::{Compare, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, ValueLimit, validate_key},
 };
 
 /// The commands of this file.
@@ -45,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("unwatch", 1, Keys::None, Run::Client(unwatch), "Stops watching all keys"),
 ];
 
-/// The most memory that the commands of a transaction take: enough for as many as it may have.
+/// The most memory of the commands that are not packed: enough for all of a usual transaction.
 const MAX_QUEUED_BYTES: usize = 2 * MAX_BATCH_BYTES;
 
 /// Whether the command must be queued.
@@ -67,6 +63,7 @@ pub(crate) fn queue(
     transactions: &mut Transactions,
     command: &Command,
     arguments: &Arguments,
+    limit: impl FnOnce() -> ValueLimit,
 ) -> Reply {
     let Some(queue) = &mut transactions.queue else {
         return Reply::error("ERR EXEC without MULTI");
@@ -75,25 +72,54 @@ pub(crate) fn queue(
         queue.break_off();
         return Reply::error("ERR Command not allowed inside a transaction");
     }
-    queue.bytes += bytes_of_copy(arguments);
+    if queue.is_broken {
+        return Reply::Simple("QUEUED");
+    }
     queue.steps += command.keys.count(arguments);
     queue.payload += payload(command, arguments);
     queue.writes |= command.may_write();
     // Reads alone are no entry of the log.
     let is_logged = queue.writes || !transactions.watched.is_empty();
-    let is_too_large = queue.steps > MAX_TXN_OPERATIONS || queue.payload > MAX_BATCH_BYTES;
-    if queue.bytes > MAX_QUEUED_BYTES || is_logged && is_too_large {
-        queue.break_off();
-        return Reply::Error(format!(
-            "ERR a transaction may have {MAX_TXN_OPERATIONS} keys, and {MAX_BATCH_BYTES} bytes \
-             of keys and values; split it"
-        ));
+    let exceeds = |queue: &Queue, (keys, bytes): (usize, usize)| {
+        is_logged && (queue.steps > keys || queue.payload > bytes)
+    };
+    let usual = (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES);
+    if !queue.is_large()
+        && (exceeds(queue, usual) || queue.bytes + bytes_of_copy(arguments) > MAX_QUEUED_BYTES)
+    {
+        match limit() {
+            limit if limit.allows_large() => queue.pack(limit, is_on_data),
+            _ => return refuse(queue, usual),
+        }
     }
-    if !queue.is_broken {
-        // The arguments share a buffer with everything that was read beside them.
-        queue.commands.push(copied(arguments));
+    queue.push(arguments, queue.is_large() && is_on_data(arguments));
+    if let Some(packed) = &queue.packed {
+        let most = (packed.limit.txn_writes(), packed.limit.txn_bytes());
+        if queue.bytes - packed.bytes > MAX_QUEUED_BYTES {
+            queue.break_off();
+            return Reply::Error(format!(
+                "ERR the scripts of a transaction, and its commands that use no data, may take \
+                 {MAX_QUEUED_BYTES} bytes of memory; split it"
+            ));
+        }
+        if exceeds(queue, most) || packed.bytes > 2 * most.1 {
+            return refuse(queue, most);
+        }
     }
     Reply::Simple("QUEUED")
+}
+
+fn refuse(queue: &mut Queue, (keys, bytes): (usize, usize)) -> Reply {
+    queue.break_off();
+    Reply::Error(format!(
+        "ERR a transaction may have {keys} keys, and {bytes} bytes of keys and values; split it"
+    ))
+}
+
+/// Whether a queued command needs nothing but its words until it runs.
+fn is_on_data(arguments: &Arguments) -> bool {
+    let run = table::find(&arguments[0]).map(|command| command.run_for(arguments));
+    matches!(run, Some(Run::Data(_) | Run::Waiting(_) | Run::Publish(_)))
 }
 
 /// The bytes of a command's keys and values.

@@ -36,7 +36,8 @@ impl Client {
         });
         match found {
             Ok(command) if takes(&self.transactions, command) => {
-                Err(queue(&mut self.transactions, command, arguments))
+                let limit = || self.node.frontend.value_limit();
+                Err(queue(&mut self.transactions, command, arguments, limit))
             }
             Ok(command) => Ok(command),
             Err(error) => {

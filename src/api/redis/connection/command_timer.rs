@@ -8,6 +8,7 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::api::redis::session::queue::Queue;
 use crate::{
     api::redis::{
         commands::table::{self, FAMILIES},
@@ -63,10 +64,10 @@ pub(super) fn count_rejected(stats: &CommandStats, arguments: &Arguments) {
 }
 
 /// Counts the commands of a transaction. EXEC has their time.
-pub(super) fn count_queued(stats: &CommandStats, queued: &[Vec<Bytes>]) {
-    for arguments in queued {
+pub(super) fn count_queued(stats: &CommandStats, queue: &Queue) {
+    for arguments in queue.all() {
         if let Some(command) = table::find(&arguments[0]) {
-            stats.add(Sums { name: name_of(command, arguments), calls: 1, ..Sums::default() });
+            stats.add(Sums { name: name_of(command, &arguments), calls: 1, ..Sums::default() });
         }
     }
 }

@@ -78,8 +78,9 @@ impl Handler<'_> {
     fn sample(&self, command: &Command, arguments: &Arguments) {
         let queue = self.client.transactions.queue.iter();
         let queued =
-            queue.filter(|_| matches!(command.run, Run::Exec)).flat_map(|all| &all.commands);
-        for words in queued.map(Vec::as_slice).chain([arguments]) {
+            queue.filter(|_| matches!(command.run, Run::Exec)).flat_map(|queue| queue.all());
+        for words in queued.chain([arguments.into()]) {
+            let words = &*words;
             let (keyspace, is_write) = (self.client.keyspace().other(), table::may_write(words));
             let mut keys = table::keys_of(words).unwrap_or_default();
             // Its destination may be in another keyspace, whose readers are others.
@@ -153,7 +154,7 @@ impl Handler<'_> {
             },
             Ok(Run::Exec) => {
                 let queue = self.client.transactions.queue.iter();
-                queue.for_each(|queue| count_queued(&self.node.command_stats, &queue.commands));
+                queue.for_each(|queue| count_queued(&self.node.command_stats, queue));
                 exec::prepare(&mut self.client).await;
                 writes = self.client.transactions.writes();
                 if exec::needs_earlier_replies(&self.client.transactions) {

@@ -117,6 +117,11 @@ async fn arrived(inbox: Option<&Inbox>) {
     }
 }
 
+/// The bytes of the large values among some arguments.
+fn large_bytes(arguments: &Arguments) -> usize {
+    arguments.iter().map(Bytes::len).filter(|bytes| *bytes > crate::state::MAX_VALUE_BYTES).sum()
+}
+
 /// Returns at this time; never if there is none.
 async fn passed(time: Option<Instant>) {
     match time {
@@ -244,7 +249,8 @@ impl Handler<'_> {
         self.has_executed = false;
         self.has_slow_network = self.node.frontend.has_slow_network();
         while !self.client.is_leaving() {
-            match self.parser.next(&mut self.wire.input, self.client.is_stranger()) {
+            let limit = || self.node.frontend.value_limit();
+            match self.parser.next(&mut self.wire.input, self.client.is_stranger(), limit) {
                 Ok(Some(Request::Command(arguments))) => {
                     if !self.wire.has_arrived()
                         && let Err(error) = Box::pin(self.wire.admit()).await?
@@ -306,19 +312,28 @@ impl Handler<'_> {
     /// What planning and encoding a command costs, as bytes to copy. After MULTI, a command without
     /// arguments is most likely EXEC.
     fn weight_of(&self, arguments: &Arguments) -> usize {
-        let queue = self.client.transactions.queue.as_ref().filter(|_| arguments.len() == 1);
+        let queue = self.queue_before(arguments);
         let queued = queue.map_or(0, |queue| queue.bytes / ARGUMENT_BYTES);
-        (arguments.len() + queued) * ITEM_BYTES
+        (arguments.len() + queued) * ITEM_BYTES + large_bytes(arguments)
     }
 
-    /// Runs a command with thousands of arguments. The leader would not take it.
+    fn queue_before(&self, arguments: &Arguments) -> Option<&Queue> {
+        self.client.transactions.queue.as_ref().filter(|_| arguments.len() == 1)
+    }
+
+    /// Runs a command with thousands of arguments, or a large one. The leader would not take it.
     async fn run_large(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         self.settle().await?;
+        let packed = self.queue_before(&arguments).filter(|queue| queue.is_large());
+        let (bytes, commands) = packed.map_or((0, 0), |queue| (queue.bytes, queue.len()));
+        self.client.allow_time_for(bytes + large_bytes(&arguments), commands);
         self.is_large = true;
         let done = self.run(arguments).await;
         self.is_large = false;
         done?;
-        self.settle().await
+        let done = self.settle().await;
+        self.client.allow_time_for(0, 0);
+        done
     }
 
     /// Lets other connections run.

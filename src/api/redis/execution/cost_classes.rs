@@ -22,6 +22,7 @@ impl CostClass {
             RemoteStep::Script(script) => {
                 Self { hash: xxh3_64_with_seed(&script.text, class.hash), has_script: true }
             }
+            RemoteStep::Packed(_) => class.and(&[Bytes::from_static(b"many")]),
             RemoteStep::Replied(_) => class,
         })
     }

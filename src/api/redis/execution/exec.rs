@@ -3,6 +3,8 @@
 //! As in Redis, a command that fails does not undo the others. If a command must read before it
 //! writes, all commands first run on a copy of the keyspace ([`Plan::Change`]).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{
@@ -22,6 +24,7 @@ use crate::{
             arguments::Arguments,
             errors::{self, is_of_cluster},
             reply::{MAX_REPLY_BYTES, Reply, TOO_MANY_VALUES},
+            words::unpack_words,
         },
         scripting::lua,
         session::{
@@ -31,13 +34,13 @@ use crate::{
         values::operations::{Answer, Operations, Transaction},
     },
     service::{ValuePart, offload},
-    state::{Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_ANSWER_BYTES, TxnOperation},
+    state::{ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, TxnOperation},
 };
 
 /// The keys that the commands since MULTI read.
 pub(crate) fn read_keys(transactions: &Transactions) -> Vec<Bytes> {
-    let queued = transactions.queue.iter().flat_map(|queue| &queue.commands);
-    queued.flat_map(|arguments| table::read_keys(arguments)).collect()
+    let queued = transactions.queue.iter().flat_map(Queue::all);
+    queued.flat_map(|arguments| table::read_keys(&arguments)).collect()
 }
 
 /// Runs what the commands since MULTI need of the cluster, apart from their keyspace.
@@ -72,7 +75,8 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
         return Err(Reply::error("ERR EXEC without MULTI"));
     }
     let Transactions { watched, fields, queue } = std::mem::take(&mut client.transactions);
-    let Queue { commands, is_broken, payload, early_replies, .. } = queue.unwrap_or_default();
+    let Queue { commands, packed, is_broken, payload, early_replies, .. } =
+        queue.unwrap_or_default();
     let capacity = MAX_BATCH_BYTES.saturating_sub(payload);
     let watched = fields.conditions(watched, capacity, || client.node.frontend.feature_level());
     if is_broken {
@@ -89,7 +93,17 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
         true => RemoteStep::Words(words),
         false => step.clone().into(),
     });
-    let remote = RemoteCommand::Transaction { steps: remote.collect(), watched: watched.clone() };
+    let remote: Vec<_> = remote.collect();
+    if let Some(packed) = packed {
+        let runs: Vec<(_, Arc<[Bytes]>)> =
+            packed.runs.into_iter().map(|(place, run)| (place, run.into())).collect();
+        let remote = interleave(remote, &runs, RemoteStep::Packed);
+        let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
+        client.check_transaction(&remote, false)?;
+        *origin = Origin::Remote(remote);
+        return Ok(as_change(watched, interleave(steps, &runs, Step::Packed)));
+    }
+    let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
     let planned = |step: &Step| match step.plan() {
         Plan::Operations(planned) => Some(planned),
         Plan::Change(_) | Plan::Publish(_) => None,
@@ -105,6 +119,22 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
         return Ok(as_change(watched, steps));
     }
     Ok(as_operations(watched, operations, splits))
+}
+
+/// Puts each run of packed commands before the step at its place.
+fn interleave<T>(
+    steps: Vec<T>,
+    runs: &[(usize, Arc<[Bytes]>)],
+    packed: fn(Arc<[Bytes]>) -> T,
+) -> Vec<T> {
+    let (mut all, mut steps, mut done) = (Vec::new(), steps.into_iter(), 0);
+    for (place, run) in runs {
+        all.extend(steps.by_ref().take(place - done));
+        all.push(packed(Arc::clone(run)));
+        done = *place;
+    }
+    all.extend(steps);
+    all
 }
 
 /// Commands that use no data run here, outside the budget, because they cannot begin again. So
@@ -150,6 +180,8 @@ pub(crate) enum Step {
     Data(Run, Vec<Bytes>),
     Script(Script),
     Replied(Reply),
+    /// Many commands on data, in a large transaction. Each has its own reply.
+    Packed(Arc<[Bytes]>),
 }
 
 impl Step {
@@ -186,7 +218,19 @@ impl Step {
             }
             Self::Script(script) => lua::plan(script, table::find),
             Self::Replied(reply) => replied(reply.clone()),
+            Self::Packed(_) => as_change(Vec::new(), vec![self.clone()]),
         }
+    }
+
+    /// The plan of each of its commands.
+    fn plans(&self) -> impl Iterator<Item = Plan> {
+        let packed = if let Self::Packed(all) = self { Some(all) } else { None };
+        let unpacked = packed.into_iter().flat_map(|all| all.iter()).map(unpack_words);
+        let step = |words: Vec<Bytes>| match table::find(&words[0]) {
+            Some(command) => Self::Data(command.run_for(&words), words),
+            None => Self::Replied(errors::unknown_command(&words)),
+        };
+        unpacked.map(move |words| step(words).plan()).chain(packed.is_none().then(|| self.plan()))
     }
 }
 
@@ -196,6 +240,7 @@ impl From<Step> for RemoteStep {
             Step::Data(_, words) => Self::Words(words),
             Step::Script(script) => Self::Script(script),
             Step::Replied(reply) => Self::Replied(reply),
+            Step::Packed(all) => Self::Packed(all),
         }
     }
 }
@@ -223,7 +268,7 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>, splits: bool)
     }
     // Nothing of a transaction runs again, so it needs all its room at once.
     for one in &mut list {
-        if let Some(wider) = one.with_room(MAX_TXN_ANSWER_BYTES) {
+        if let Some(wider) = one.with_room(ANY_ELEMENT_ROOM) {
             *one = wider;
         }
     }
@@ -268,8 +313,8 @@ pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> Plan {
         }
         txn.attempt(|txn| {
             let (mut replies, mut bytes) = (Vec::with_capacity(steps.len()), 0);
-            for step in &steps {
-                let reply = step.plan().run(txn, caller);
+            for plan in steps.iter().flat_map(Step::plans) {
+                let reply = plan.run(txn, caller);
                 bytes += reply.value_bytes();
                 if bytes > MAX_REPLY_BYTES {
                     return Err(Reply::error(TOO_MANY_VALUES));

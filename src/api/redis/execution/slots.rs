@@ -8,6 +8,7 @@ use crate::{
         commands::table,
         planning::command::{Command, Keys, Run},
         protocol::arguments::Arguments,
+        protocol::words::unpack_words,
         session::client::Client,
     },
     error::{Rejection, Result},
@@ -44,6 +45,14 @@ impl RemoteCommand {
                 RemoteStep::Words(words) if is_survey(words) => return None,
                 RemoteStep::Words(words) => all.extend(table::keys_of(words).unwrap_or_default()),
                 RemoteStep::Script(script) => all.extend_from_slice(&script.keys),
+                RemoteStep::Packed(commands) => {
+                    for words in commands.iter().map(unpack_words) {
+                        if is_survey(&words) {
+                            return None;
+                        }
+                        all.extend(table::keys_of(&words).unwrap_or_default());
+                    }
+                }
                 RemoteStep::Replied(_) => {}
             }
         }

@@ -19,7 +19,7 @@ use crate::{
     },
     service::{CheckedTxn, Completed, Published, ValuePart, budget, wrong_outcome},
     state::{
-        MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned,
+        ANY_ELEMENT_ROOM, LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned,
         validate_key,
     },
     time::UnixMillis,
@@ -95,7 +95,7 @@ impl Plan {
         reply: impl FnOnce(Bytes, usize) -> Reply + Send + 'static,
     ) -> Result<Self, Reply> {
         validate_key(key)?;
-        let [start, end] = [bytes.start, bytes.end].map(|at| at.min(MAX_VALUE_BYTES) as u32);
+        let [start, end] = [bytes.start, bytes.end].map(|at| at.min(LARGEST_VALUE_BYTES) as u32);
         let part = ValuePart::Bytes { start, end };
         let plan = Self::operations(vec![TxnOperation::Get(key.clone())], move |outcomes| {
             let outcome = match next(outcomes)?.0 {
@@ -187,7 +187,7 @@ impl Plan {
                     TxnOperation::Write(operation) => txn.write(operation),
                 };
                 let list =
-                    list.into_iter().map(|one| one.with_room(MAX_TXN_ANSWER_BYTES).unwrap_or(one));
+                    list.into_iter().map(|one| one.with_room(ANY_ELEMENT_ROOM).unwrap_or(one));
                 let ttl_clock = caller.now;
                 let completed = |outcome| Completed { outcome, ttl_clock };
                 let outcomes: Vec<_> = list.map(outcome).map(completed).collect();

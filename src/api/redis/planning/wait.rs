@@ -21,7 +21,7 @@ use crate::{
     },
     service::{Collection, wrong_outcome},
     state::{
-        CollectionQuery, CollectionResult, Edit, End, EntryId, MAX_TXN_ANSWER_BYTES, Operation,
+        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Edit, End, EntryId, Operation,
         Outcome, Span, Take, TxnOperation, ValueType, Wanted, validate_key,
     },
 };
@@ -280,7 +280,7 @@ impl Wait {
             };
             for key in &self.keys {
                 let operation = self.operation(key, take);
-                let operation = operation.with_room(MAX_TXN_ANSWER_BYTES).unwrap_or(operation);
+                let operation = operation.with_room(ANY_ELEMENT_ROOM).unwrap_or(operation);
                 match txn.write(operation)? {
                     Outcome::Collection(picked) if picked.elements.is_empty() => {}
                     Outcome::Collection(picked) => return Ok(reply(key, picked)),

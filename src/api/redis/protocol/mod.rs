@@ -8,3 +8,4 @@ pub(super) mod databases;
 pub(super) mod errors;
 pub(super) mod reply;
 pub(super) mod request;
+pub(super) mod words;

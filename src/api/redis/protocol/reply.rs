@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::{service::budget, threshold};
 
 /// The most bytes of values in the reply to one command.
-pub(crate) const MAX_REPLY_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_REPLY_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;
 pub(crate) const TOO_MANY_VALUES: &str =
     "ERR the values have more than 64 MiB; get them by several commands";
 
@@ -69,6 +69,21 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// The bytes of the longest string in it.
+    pub(crate) fn longest_text(&self) -> usize {
+        match self {
+            Self::Bulk(text) | Self::Text(_, text) => text.len(),
+            Self::Array(all) | Self::Set(all) | Self::Push(all) => {
+                all.iter().map(Self::longest_text).max().unwrap_or(0)
+            }
+            Self::Map(all) | Self::Pairs(all) | Self::Entries(all) => {
+                let both = all.iter().flat_map(|(name, value)| [name, value]);
+                both.map(Self::longest_text).max().unwrap_or(0)
+            }
+            _ => 0,
+        }
+    }
+
     pub(crate) const OK: Self = Self::Simple("OK");
 
     pub(crate) fn bulk(text: impl Into<Vec<u8>>) -> Self {

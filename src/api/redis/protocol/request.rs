@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! * The result does not depend on how the bytes were split on their way.
-//! * A partial request takes at most [`MAX_BYTES`], and a stranger's at most 10 arguments of 16
-//!   KiB.
+//! * A partial request takes at most [`MAX_BYTES`], or with a large argument what the cluster takes
+//!   in one write. A stranger's has at most 10 arguments of 16 KiB.
 //! * Arguments share the memory of the bytes that were read.
 //! * After an error nothing more can be read, because the next request cannot be found.
 
@@ -13,7 +13,7 @@ use super::{
     arguments::{Arguments, number},
     reply::Reply,
 };
-use crate::state::{MAX_BATCH_BYTES, MAX_TXN_OPERATIONS};
+use crate::state::{MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, ValueLimit};
 
 /// The most bytes of a request: an MSET may set as many keys as a transaction. Larger ones are
 /// skipped, so that their sender learns the limit.
@@ -29,6 +29,8 @@ const LINE_BREAK_BYTES: usize = 2;
 const MAX_ARGUMENTS: i64 = 1024 * 1024;
 /// The longest argument that a request may announce.
 const MAX_ARGUMENT_BYTES: i64 = 512 * 1024 * 1024;
+/// What the argument of RESTORE may have besides the largest value.
+const FRAME_BYTES: usize = 64 * 1024;
 /// The longest line.
 const MAX_LINE_BYTES: usize = 64 * 1024;
 /// The most arguments, and the longest one, of a client that has not shown its token.
@@ -64,14 +66,20 @@ pub(crate) struct Parser {
     bytes: usize,
     /// Why the rest of the request is skipped, unless it is too large.
     refusal: Option<Reply>,
+    /// Whether it is.
+    is_too_large: bool,
+    /// The bytes of its longest argument if that is large, and the cluster's limit for it.
+    large: Option<(u32, ValueLimit)>,
 }
 
 impl Parser {
-    /// Takes the next request from the front of `input`; `None` if it is not complete.
+    /// Takes the next request from the front of `input`; `None` if it is not complete. Only a large
+    /// argument asks for the `limit`.
     pub(crate) fn next(
         &mut self,
         input: &mut BytesMut,
         is_stranger: bool,
+        limit: impl Fn() -> ValueLimit,
     ) -> Result<Option<Request>, Broken> {
         if self.missing == 0
             && !is_stranger
@@ -103,15 +111,17 @@ impl Parser {
             self.missing = usize::try_from(count).unwrap_or(0);
         }
         while self.missing > 0 {
-            let Some(rest) = self.rest_of_argument(input, is_stranger)? else { return Ok(None) };
+            let Some(rest) = self.rest_of_argument(input, is_stranger, &limit)? else {
+                return Ok(None);
+            };
             if !self.take_argument(input, rest) {
                 return Ok(None);
             }
         }
-        let arguments = std::mem::take(&mut self.arguments);
-        let bytes = std::mem::take(&mut self.bytes);
-        Ok(Some(match self.refusal.take() {
-            _ if bytes > MAX_BYTES => too_large(bytes),
+        let most = self.most_bytes();
+        let Self { arguments, bytes, refusal, is_too_large, large, .. } = std::mem::take(self);
+        Ok(Some(match refusal {
+            _ if is_too_large => too_large(bytes, most, large),
             Some(error) => Request::Skipped(error),
             None => Request::Command(arguments),
         }))
@@ -123,7 +133,11 @@ impl Parser {
     }
 
     fn skips(&self) -> bool {
-        self.bytes > MAX_BYTES || self.refusal.is_some()
+        self.is_too_large || self.refusal.is_some()
+    }
+
+    fn most_bytes(&self) -> usize {
+        self.large.map_or(0, |(_, limit)| limit.write_bytes()).max(MAX_BYTES)
     }
 
     /// How many more bytes the next argument needs, if that is known.
@@ -148,6 +162,9 @@ impl Parser {
 
     /// The memory of the whole request while it runs, if its other arguments are like those so far.
     pub(crate) fn estimate(&self) -> usize {
+        if self.large.is_some() {
+            return self.held() + self.missing.min(MAX_TXN_OPERATIONS) * OPERATION_BYTES;
+        }
         let known = self.arguments.len() + usize::from(self.rest.is_some());
         let each = self.held().div_ceil(known.max(1)) + OPERATION_BYTES;
         each.saturating_mul(self.arguments.len() + self.missing).min(MAX_BYTES)
@@ -157,6 +174,7 @@ impl Parser {
         &mut self,
         input: &mut BytesMut,
         is_stranger: bool,
+        limit: impl Fn() -> ValueLimit,
     ) -> Result<Option<usize>, Broken> {
         if self.rest.is_some() {
             return Ok(self.rest);
@@ -174,7 +192,13 @@ impl Parser {
         }
         let length = length as usize;
         self.bytes = self.bytes.saturating_add(length + ARGUMENT_BYTES);
-        if self.bytes > MAX_BYTES {
+        if length > MAX_VALUE_BYTES {
+            let (longest, limit) = self.large.unwrap_or_else(|| (0, limit()));
+            self.large = Some((longest.max(length as u32), limit));
+            self.is_too_large |= length > MAX_BYTES.max(limit.bytes() + FRAME_BYTES);
+        }
+        self.is_too_large |= self.bytes > self.most_bytes();
+        if self.is_too_large {
             self.arguments = Vec::new();
         }
         self.rest = Some(length + LINE_BREAK_BYTES);
@@ -271,9 +295,15 @@ fn take_line(input: &mut BytesMut, too_long: &str) -> Result<Option<Bytes>, Brok
     }))
 }
 
-fn too_large(bytes: usize) -> Request {
-    let why = format!("ERR the command has {bytes} bytes and the limit is {MAX_BYTES}; split it");
-    Request::Skipped(Reply::Error(why))
+fn too_large(bytes: usize, most: usize, large: Option<(u32, ValueLimit)>) -> Request {
+    Request::Skipped(match large {
+        Some((longest, limit)) if longest as usize > limit.bytes() => {
+            limit.exceeded_by("the value", longest as usize).into()
+        }
+        _ => Reply::Error(format!(
+            "ERR the command has {bytes} bytes and the limit is {most}; split it"
+        )),
+    })
 }
 
 fn broken(why: &str) -> Broken {
@@ -357,7 +387,7 @@ mod tests {
         for part in parts {
             input.extend_from_slice(part);
             loop {
-                match parser.next(&mut input, is_stranger) {
+                match parser.next(&mut input, is_stranger, ValueLimit::default) {
                     Ok(Some(request)) => found.push(request),
                     Ok(None) => break,
                     Err(broken) => return (found, Some(broken)),
@@ -405,13 +435,14 @@ mod tests {
         let parts: Vec<&[u8]> = input.chunks(9999).collect();
         let (found, broken) = parse(&parts, false);
         let size = large + 3 + 2 * ARGUMENT_BYTES;
-        assert_eq!((found, broken), (vec![too_large(size), command(&["PING"])], None));
+        let refusal = too_large(size, MAX_BYTES, Some((large as u32, ValueLimit::LEAST)));
+        assert_eq!((found, broken), (vec![refusal, command(&["PING"])], None));
 
         // No argument is too large, and the request has arrived as a whole.
         let argument = [&b"$999999\r\n"[..], &[b'x'; 999_999], b"\r\n"].concat();
         let input = [b"*5\r\n", &argument.repeat(5)[..]].concat();
         let size = 5 * (999_999 + ARGUMENT_BYTES);
-        assert_eq!(parse(&[&input], false), (vec![too_large(size)], None));
+        assert_eq!(parse(&[&input], false), (vec![too_large(size, MAX_BYTES, None)], None));
     }
 
     #[test]

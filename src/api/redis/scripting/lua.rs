@@ -36,8 +36,8 @@ use mlua::{
 
 use self::{
     limits::{
-        MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, at_call, broken, failed, late, text_of,
-        within_budget,
+        MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, TIME_PER_KEY, at_call, broken, failed, late,
+        text_of, within_budget,
     },
     pattern::{Capture, Length, Match},
     state::{STEP, State},
@@ -57,7 +57,7 @@ use crate::{
         values::scores,
     },
     service::{CheckedTxn, budget},
-    state::MAX_STAGED_BYTES,
+    state::MAX_VALUE_BYTES,
 };
 
 /// What a script sees.
@@ -144,6 +144,7 @@ impl Sandbox {
         lua.set_memory_limit(MAX_MEMORY)?;
         let state = State::default();
         state.watch(&lua, STEP)?;
+        lua.set_app_data(state.clone());
         let functions = functions(&lua, &state)?;
         let prelude = lua.load(PRELUDE).set_name(format!("={PRELUDE_NAME}"));
         let (run, globals, clean) = prelude.call(&functions)?;
@@ -163,18 +164,25 @@ impl Sandbox {
         let function = self.function(&script.text)?;
         let outcome = lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: Table| {
-                let reply = match copied(&arguments)? {
+                let (used_keys, most) = (txn.used_keys(), 2 * state.most_memory());
+                let reply = match copied(&arguments, most)? {
                     Some(arguments) => call(script, find_command, txn, caller, &arguments),
                     None => Reply::Error(format!(
                         "ERR the arguments of a command have more than {} MiB; split it",
-                        MAX_STAGED_BYTES >> 20
+                        most >> 20
                     )),
                 };
                 if txn.failed().is_some() {
                     state.is_over.store(true, Relaxed);
                     return Err(Error::runtime("the script may not do this"));
                 }
-                state.gets(lua, reply.encoded_bytes())?;
+                let new_keys = txn.used_keys().saturating_sub(used_keys);
+                budget::earn(TIME_PER_KEY * new_keys as u32);
+                let bytes = reply.encoded_bytes();
+                if bytes > MAX_VALUE_BYTES {
+                    state.make_room_for(lua, reply.longest_text())?;
+                }
+                state.gets(lua, bytes)?;
                 reply::from_reply(lua, reply, state.version())
             })?;
             functions.raw_set("call", call)?;
@@ -212,8 +220,10 @@ impl Sandbox {
         let mut values = vec![Value::Function(function)];
         let bytes = keys.iter().chain(arguments).map(Bytes::len).sum();
         within_budget(keys.len() + arguments.len()).map_err(Error::runtime)?;
+        let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
+        self.state.make_room_for(lua, longest)?;
         self.state.gets(lua, bytes)?;
-        if keys.len() + arguments.len() > FEW {
+        if keys.len() + arguments.len() > FEW || longest > MAX_VALUE_BYTES {
             for texts in [keys, arguments] {
                 let table = lua.create_table_with_capacity(texts.len(), 0)?;
                 for (at, text) in texts.iter().enumerate() {
@@ -260,12 +270,12 @@ impl Sandbox {
 }
 
 /// The arguments of a command. `None` if they are too large: Lua has equal strings only once.
-fn copied(arguments: &Table) -> mlua::Result<Option<Vec<Bytes>>> {
+fn copied(arguments: &Table, most_bytes: usize) -> mlua::Result<Option<Vec<Bytes>>> {
     let (mut all, mut bytes) = (Vec::new(), 0);
     for argument in arguments.sequence_values::<LuaString>() {
         let argument = argument?.as_bytes();
         bytes += argument.len();
-        if bytes > MAX_STAGED_BYTES {
+        if bytes > most_bytes {
             return Ok(None);
         }
         all.push(budget::copy(&argument).map_err(|_| Error::runtime(OVER))?);
@@ -352,9 +362,13 @@ fn search(
     Ok(values.into())
 }
 
+fn most_memory(lua: &Lua) -> usize {
+    lua.app_data_ref::<State>().map_or(MAX_MEMORY, |state| state.most_memory())
+}
+
 fn encode(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
     let text = match (values.len(), values.into_iter().next()) {
-        (1, Some(value)) => json::encode(lua, &value, MAX_MEMORY),
+        (1, Some(value)) => json::encode(lua, &value, most_memory(lua)),
         _ => Err("bad argument #1 to 'encode' (expected 1 argument)".into()),
     };
     lua.create_string(text.map_err(|why| at_call(lua, why))?)
@@ -375,7 +389,8 @@ fn decode(lua: &Lua, values: MultiValue) -> mlua::Result<Value> {
 /// The `MessagePack` of all values, one after the other.
 fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
     let mut bytes = Vec::new();
-    let packed = values.iter().try_for_each(|one| msgpack::pack(one, &mut bytes, MAX_MEMORY));
+    let most = most_memory(lua);
+    let packed = values.iter().try_for_each(|one| msgpack::pack(one, &mut bytes, most));
     lua.create_string(packed.map(|()| bytes).map_err(|why| at_call(lua, why))?)
 }
 

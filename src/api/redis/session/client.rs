@@ -215,7 +215,8 @@ impl Client {
     }
 
     pub(crate) fn ctx(&self) -> Ctx {
-        Ctx { timeout: self.timeout, role: self.role(), from: Some(self.connection.address()) }
+        let from = Some(self.connection.address());
+        Ctx { role: self.role(), from, ..Ctx::within(self.timeout) }
     }
 
     pub(crate) fn is_stranger(&self) -> bool {
@@ -346,6 +347,14 @@ impl Client {
     /// Whether it would lose messages or a transaction with its connection.
     pub(crate) fn is_listening(&self) -> bool {
         self.subscriber.is_some() || self.caching.is_some() || self.transactions.has_begun()
+    }
+
+    /// Gives the next commands more time: for so many bytes to cross slow links between the nodes,
+    /// and for so many commands of a transaction to run.
+    pub(crate) fn allow_time_for(&mut self, bytes: usize, commands: usize) {
+        const COMMANDS_PER_MS: usize = 10;
+        let to_run = std::time::Duration::from_millis((commands / COMMANDS_PER_MS) as u64);
+        self.timeout = TIMEOUT + crate::service::transfer_time(bytes) + to_run;
     }
 
     /// Reserves more memory for what the client keeps between its commands.

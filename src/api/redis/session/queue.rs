@@ -1,11 +1,20 @@
 //! What a client has sent since MULTI, and the keys that it watches.
 
-use bytes::Bytes;
+use std::borrow::Cow;
+
+use bytes::{Bytes, BytesMut};
 
 use super::watched_fields::WatchedFields;
 use crate::{
-    api::redis::{protocol::reply::Reply, values::operations::Operations},
-    state::Compare,
+    api::redis::{
+        protocol::{
+            reply::Reply,
+            request::{bytes_of_copy, copied},
+            words::{pack_words, unpack_words},
+        },
+        values::operations::Operations,
+    },
+    state::{Compare, ValueLimit},
 };
 
 /// A client's watched keys, and its commands since MULTI.
@@ -20,8 +29,11 @@ pub(crate) struct Transactions {
 pub(crate) struct Queue {
     /// During EXEC, the replies of the commands that have run before the transaction.
     pub(crate) early_replies: Vec<Reply>,
+    /// The commands that are not packed.
     pub(crate) commands: Vec<Vec<Bytes>>,
-    /// The memory that they take.
+    /// Set once the transaction is large.
+    pub(crate) packed: Option<Box<Packed>>,
+    /// The memory that all of them take.
     pub(crate) bytes: usize,
     /// The keys that they name, and the bytes of their keys and values.
     pub(crate) steps: usize,
@@ -32,11 +44,92 @@ pub(crate) struct Queue {
     pub(crate) is_broken: bool,
 }
 
+/// The commands on data in a large transaction. They take a fraction of the memory of other ones.
+pub(crate) struct Packed {
+    /// Neighbouring commands, each run with the number of other commands before it.
+    pub(crate) runs: Vec<(usize, Vec<Bytes>)>,
+    /// The cluster's limit when the transaction became large.
+    pub(crate) limit: ValueLimit,
+    /// The memory that they take.
+    pub(crate) bytes: usize,
+    /// The room for the next ones.
+    buffer: BytesMut,
+}
+
+impl Packed {
+    /// The size of a buffer that small commands share.
+    const BUFFER_BYTES: usize = 64 * 1024;
+    /// What a command takes in a list that grows by doubling, on average.
+    const PLACE_BYTES: usize = size_of::<Bytes>() * 3 / 2;
+
+    /// Adds a command after so many others, and returns the memory that it takes.
+    fn push(&mut self, place: usize, arguments: &[Bytes]) -> usize {
+        let mut words = pack_words(arguments);
+        if words.len() <= Self::BUFFER_BYTES / 16 {
+            if self.buffer.capacity() < words.len() {
+                self.buffer = BytesMut::with_capacity(Self::BUFFER_BYTES);
+            }
+            self.buffer.extend_from_slice(&words);
+            words = self.buffer.split().freeze();
+        }
+        let bytes = Self::PLACE_BYTES + words.len();
+        self.bytes += bytes;
+        match self.runs.last_mut() {
+            Some((last, run)) if *last == place => run.push(words),
+            _ => self.runs.push((place, vec![words])),
+        }
+        bytes
+    }
+}
+
 impl Queue {
+    /// Adds a command. It is copied, because it shares a buffer with all that was read beside it.
+    pub(crate) fn push(&mut self, arguments: &[Bytes], is_on_data: bool) {
+        self.bytes += match self.packed.as_mut().filter(|_| is_on_data) {
+            Some(packed) => packed.push(self.commands.len(), arguments),
+            None => {
+                self.commands.push(copied(arguments));
+                bytes_of_copy(arguments)
+            }
+        };
+    }
+
+    /// Packs the commands on data, also those that come later.
+    pub(crate) fn pack(&mut self, limit: ValueLimit, is_on_data: impl Fn(&[Bytes]) -> bool) {
+        let packed = Packed { runs: Vec::new(), limit, bytes: 0, buffer: BytesMut::new() };
+        (self.packed, self.bytes) = (Some(Box::new(packed)), 0);
+        for words in std::mem::take(&mut self.commands) {
+            self.push(&words, is_on_data(&words));
+        }
+    }
+
+    pub(crate) fn is_large(&self) -> bool {
+        self.packed.is_some()
+    }
+
+    fn runs(&self) -> &[(usize, Vec<Bytes>)] {
+        self.packed.as_ref().map_or(&[], |packed| &packed.runs)
+    }
+
+    /// The number of commands.
+    pub(crate) fn len(&self) -> usize {
+        self.commands.len() + self.runs().iter().map(|(_, run)| run.len()).sum::<usize>()
+    }
+
+    /// All commands, in order.
+    pub(crate) fn all(&self) -> impl Iterator<Item = Cow<'_, [Bytes]>> {
+        let mut runs = self.runs().iter().peekable();
+        (0..=self.commands.len()).flat_map(move |place| {
+            let run = runs.next_if(|(at, _)| *at == place).into_iter().flat_map(|(_, run)| run);
+            let other = self.commands.get(place).map(|words| Cow::Borrowed(&words[..]));
+            run.map(|words| Cow::Owned(unpack_words(words))).chain(other)
+        })
+    }
+
     /// Makes EXEC fail. So the node need not keep the commands.
     pub(crate) fn break_off(&mut self) {
         self.is_broken = true;
-        self.commands = Vec::new();
+        (self.commands, self.packed) = (Vec::new(), None);
     }
 }
 
@@ -52,7 +145,7 @@ impl Transactions {
 
     /// The number of commands since MULTI.
     pub(crate) fn queued(&self) -> Option<usize> {
-        self.queue.as_ref().map(|queue| queue.commands.len())
+        self.queue.as_ref().map(Queue::len)
     }
 
     /// The memory that all of it takes.

@@ -13,7 +13,7 @@ use self::packed::{decompress, intset, listpack, ziplist};
 use crate::{
     api::redis::protocol::reply::Reply,
     service::budget::{self, STEP_BYTES},
-    state::{MAX_STAGED_BYTES, MAX_VALUE_BYTES, Score},
+    state::{LARGEST_VALUE_BYTES, MAX_VALUE_BYTES, Score},
     time::UnixMillis,
 };
 
@@ -71,7 +71,7 @@ pub(crate) enum Value {
 }
 
 /// What the parts of a payload may take in memory. A few bytes can be compressed from many.
-const MAX_BYTES: usize = 2 * MAX_STAGED_BYTES;
+const MAX_BYTES: usize = LARGEST_VALUE_BYTES + 64 * 1024;
 
 /// All libraries in the payload of FUNCTION RESTORE may take this much.
 const MAX_FUNCTIONS_BYTES: usize = 2 * MAX_VALUE_BYTES;

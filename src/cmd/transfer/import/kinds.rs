@@ -10,7 +10,7 @@ use super::{report::Unfit, source::Reply, streams, transfer::is_same_time};
 use crate::{
     client::{AnyValue, Element, ElementsType, Hash},
     cmd::transfer::bulk::{ELEMENT_OVERHEAD_BYTES, payload},
-    state::{MAX_VALUE_BYTES, Score},
+    state::{LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Score},
 };
 
 /// The most bytes of a list, a set or a sorted set, with what each element takes besides. Redis
@@ -41,7 +41,7 @@ static KINDS: [Kind; 6] = [
         name: "string",
         read: &["GET", KEY],
         count: None,
-        most_bytes: MAX_VALUE_BYTES,
+        most_bytes: LARGEST_VALUE_BYTES,
         pack: |reply| Ok(AnyValue::String(texts(reply).next().unwrap_or_default())),
     },
     Kind {
@@ -107,7 +107,7 @@ fn hash(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
     let mut hash = Hash::with_capacity(reply.len() / 2);
     let mut texts = texts(reply);
     while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
-        if name.len() + value.len() > MAX_VALUE_BYTES {
+        if name.len() + value.len() > LARGEST_ELEMENT_BYTES {
             return Err(Unfit::Large);
         }
         hash.push((name, value));
@@ -132,7 +132,7 @@ fn elements(
     kind: ElementsType,
     elements: Vec<Element>,
 ) -> Result<AnyValue, Unfit> {
-    if elements.iter().any(|one| one.value.len() > MAX_VALUE_BYTES) {
+    if elements.iter().any(|one| one.value.len() > LARGEST_ELEMENT_BYTES) {
         return Err(Unfit::Large);
     }
     let value = AnyValue::Elements(kind, elements);
@@ -241,6 +241,6 @@ mod tests {
         let value = hash(fields(20_000, 100)).unwrap();
         assert_eq!(BulkKey { key: "key".into(), value, expires: None }.check(), Ok(()));
         assert_eq!(hash(fields(300, 1_000_000)), Err(Unfit::ManyParts("hash")));
-        assert_eq!(hash(fields(1, MAX_VALUE_BYTES)), Err(Unfit::Large));
+        assert_eq!(hash(fields(1, LARGEST_ELEMENT_BYTES)), Err(Unfit::Large));
     }
 }

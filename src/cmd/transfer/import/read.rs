@@ -184,7 +184,9 @@ impl Link {
         if one.bytes <= SUSPICIOUS_BYTES {
             return Ok(None);
         }
-        let Some((command, most)) = one.kind.count else { return Ok(Some(Unfit::Large)) };
+        let Some((command, most)) = one.kind.count else {
+            return Ok((one.bytes > 2 * one.kind.most_bytes).then_some(Unfit::Large));
+        };
         self.send(&[command.as_bytes(), &one.key]);
         let parts = self.reply().await?.number().unwrap_or_default();
         if usize::try_from(parts).is_ok_and(|parts| parts > most) {

@@ -10,7 +10,7 @@ use crate::{
     client::ClientError,
     cmd::Failure,
     net::{Connector, HostPort, RedisConnection, RedisReply},
-    state::MAX_VALUE_BYTES,
+    state::LARGEST_VALUE_BYTES,
 };
 
 /// How long a reply may take. A server that saves or deletes much answers late.
@@ -80,7 +80,7 @@ impl Source {
                 "the source {server} cannot be reached ({error}): check the address{flag}"
             ))
         })?;
-        let connection = RedisConnection::new(stream).with_longest_text(MAX_VALUE_BYTES);
+        let connection = RedisConnection::new(stream).with_longest_text(LARGEST_VALUE_BYTES);
         let mut link = Link { connection, source: self.clone(), has_field_ttls: true };
         if let Some(password) = password {
             let mut words: Vec<&[u8]> = vec![b"AUTH"];

@@ -125,6 +125,11 @@ pub fn limit_script(time: Option<Duration>) {
     with((), |work| work.script_deadline = time.filter(|_| work.is_long()).map(ThreadTime::after));
 }
 
+/// Gives the running script and its request more time, because the script makes progress.
+pub fn earn(time: Duration) {
+    with((), |work| work.earn(time));
+}
+
 /// Copies bytes within the budget.
 ///
 /// # Errors

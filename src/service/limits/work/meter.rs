@@ -20,6 +20,12 @@ impl ThreadTime {
         Self { end: Self::now() + time, not_before: Instant::now() + time }
     }
 
+    /// A deadline that is so much later.
+    #[must_use]
+    pub fn later(self, time: Duration) -> Self {
+        Self { end: self.end + time, not_before: self.not_before + time }
+    }
+
     /// Whether the deadline has passed.
     pub fn is_over(self) -> bool {
         Instant::now() >= self.not_before && Self::now() >= self.end

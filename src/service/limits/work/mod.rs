@@ -81,6 +81,8 @@ threshold! {
 /// A client may close its side after its last command, and still wait for the reply. For so long, a
 /// closed connection does not end its work.
 const GRACE: Duration = Duration::from_secs(1);
+/// The most time that the scripts of a request may earn, in all its attempts.
+const MAX_EARNED: Duration = Duration::from_secs(60);
 /// How long work for another node waits for memory while that node holds a large permit. Two nodes
 /// that ask each other would otherwise deadlock.
 const CALLER_PATIENCE_MS: std::ops::Range<u64> = 100..400;
@@ -123,6 +125,8 @@ struct Long {
     attained: Duration,
     begun: Instant,
     deadline: Instant,
+    /// The part of the deadline that scripts have earned.
+    earned: Duration,
     client: Option<Presence>,
 }
 
@@ -288,6 +292,25 @@ impl WorkBudget {
         Ok(())
     }
 
+    /// Gives a script and its request more time. Another node would not wait longer.
+    fn earn(&mut self, time: Duration) {
+        let Some(long) = self.long.as_mut().filter(|_| self.caller_bytes.is_none()) else { return };
+        let time = time.min(MAX_EARNED.saturating_sub(long.earned));
+        (long.deadline, long.earned) = (long.deadline + time, long.earned + time);
+        self.script_deadline = self.script_deadline.map(|deadline| deadline.later(time));
+    }
+
+    /// Whether it is the work [for another node](Self::for_caller).
+    pub(crate) fn is_for_caller(&self) -> bool {
+        self.caller_bytes.is_some()
+    }
+
+    /// The context of the request, with the time that its scripts have earned.
+    pub(crate) fn extend(&self, ctx: Ctx) -> Ctx {
+        let earned = self.long.as_ref().map_or(Duration::ZERO, |long| long.earned);
+        Ctx { timeout: ctx.timeout + earned, ..ctx }
+    }
+
     /// Only the script fails, not its transaction.
     fn end_script(&mut self) -> Error {
         self.unclocked_steps = CLOCK_STEPS.get();
@@ -371,7 +394,8 @@ impl WorkBudget {
     pub(crate) fn unlimited() -> Self {
         let (begun, (thread, slice, attained, client)) = (Instant::now(), Default::default());
         let deadline = begun + Duration::from_secs(3600);
-        let long = Long { thread, slice, attained, begun, deadline, client };
+        let long =
+            Long { thread, slice, attained, begun, deadline, earned: Duration::ZERO, client };
         Self { long: Some(Box::new(long)), ..Self::default() }
     }
 
@@ -418,7 +442,15 @@ impl WorkBudget {
         let mut long = long.unwrap_or_else(|| {
             let (thread, slice, attained) = Default::default();
             let deadline = now + ctx.timeout;
-            Box::new(Long { thread, slice, attained, begun: now, deadline, client })
+            Box::new(Long {
+                thread,
+                slice,
+                attained,
+                begun: now,
+                deadline,
+                earned: Duration::ZERO,
+                client,
+            })
         });
         if let Some(class) = class {
             pool.overload.record_need(class, wanted);

@@ -3,7 +3,7 @@
 use super::{Change, Shared};
 use crate::{
     error::Rejection,
-    state::{Cause, ValueType, keyspace::is_live, map::Record},
+    state::{Cause, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record},
     time::UnixMillis,
 };
 
@@ -19,6 +19,16 @@ impl Change<'_> {
         }
         self.expire(&record);
         None
+    }
+
+    /// Checks a value that an operation returns. A session has no room to keep a large one.
+    pub(in crate::state) fn check_returned(&self, found: Option<&Record>) -> Result<(), Rejection> {
+        check_type(ValueType::String, found)?;
+        let is_large = found.is_some_and(|found| found.value().len() > MAX_VALUE_BYTES);
+        if is_large && self.answer_limit <= MAX_VALUE_BYTES {
+            return Err(Rejection::AnswerTooLarge { limit: self.answer_limit as u64 });
+        }
+        Ok(())
     }
 
     pub(in crate::state) fn after(&self, ms: u64) -> UnixMillis {

@@ -13,9 +13,9 @@ use super::{Change, Shared, data::check_type, forecast::Forecast};
 use crate::{
     error::Rejection,
     state::{
-        Cause, Compare, HashedReadSet, Outcome, Position, Relation, Test, Txn, TxnOperation,
-        ValueType, fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace, leases::Leases,
-        map::Record,
+        Cause, Compare, HashedReadSet, ONE_ELEMENT_BYTES, Outcome, Position, Relation, Test, Txn,
+        TxnOperation, ValueType, fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace,
+        leases::Leases, map::Record,
     },
     time::UnixMillis,
 };
@@ -56,15 +56,13 @@ impl Change<'_> {
         let before = may_fail.then(|| self.copy());
         self.shared = Shared::Coming;
         let empties = branch.iter().all(TxnOperation::may_exceed);
-        let done = self.branch(branch, txn.independent);
+        let done = self.branch(branch, txn);
         let changed = self.shared == Shared::Taken;
         self.shared = Shared::No;
         let done = done.and_then(|results| {
             if changed {
                 self.make_room_after(*self.revision, bound, empties)?;
             }
-            // Its node knows the results, because it has run the change on a copy.
-            let results = if txn.hashed_reads.is_some() { Vec::new() } else { results };
             Ok(Outcome::Txn { succeeded, results })
         });
         if done.is_err() {
@@ -91,13 +89,11 @@ impl Change<'_> {
         self.history.truncate(changes);
     }
 
-    fn branch(
-        &mut self,
-        branch: &[TxnOperation],
-        independent: bool,
-    ) -> Result<Vec<Outcome>, Rejection> {
-        let mut answered = 0;
-        let mut results = Vec::with_capacity(branch.len());
+    fn branch(&mut self, branch: &[TxnOperation], txn: &Txn) -> Result<Vec<Outcome>, Rejection> {
+        // The node of such a transaction knows the results, because it has run it on a copy.
+        let (independent, has_results) = (txn.independent, txn.hashed_reads.is_none());
+        let (mut answered, mut large) = (0, 0);
+        let mut results = Vec::with_capacity(if has_results { branch.len() } else { 0 });
         for (index, operation) in branch.iter().enumerate() {
             let done = match operation {
                 TxnOperation::Get(key) => {
@@ -117,10 +113,17 @@ impl Change<'_> {
                 }
             };
             answered += outcome.value_bytes();
-            if answered > self.answer_limit {
+            if answered > ONE_ELEMENT_BYTES {
+                large = match outcome.large_bytes() {
+                    bytes if txn.is_draft() => large + bytes,
+                    bytes if independent || operation.takes_any() => large.max(bytes),
+                    _ => large,
+                };
+            }
+            if answered - large > self.answer_limit {
                 return Err(Rejection::AnswerTooLarge { limit: self.answer_limit as u64 });
             }
-            results.push(outcome);
+            results.extend(has_results.then_some(outcome));
         }
         Ok(results)
     }

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{CollectionResult, Element, Elements, Score, Span, random::Random, share};
+use crate::state::{ANY_ELEMENT_ROOM, value_limit::one_large};
 use crate::{error::Rejection, state::ValueType};
 
 /// What an element takes in an answer besides its bytes.
@@ -320,6 +321,11 @@ impl Edit {
 }
 
 impl Take {
+    /// Whether it has room for a large element.
+    pub(in crate::state) fn takes_any(&self) -> bool {
+        self.most_bytes >= ANY_ELEMENT_ROOM as u64
+    }
+
     /// Removes the elements, and returns them.
     ///
     /// # Errors
@@ -348,7 +354,9 @@ impl Take {
             }
         };
         let bytes: usize = taken.iter().map(|(one, _)| one.len() + TAKEN_BYTES).sum();
-        if bytes as u64 > self.most_bytes {
+        let lengths = taken.iter().map(|(one, _)| one.len());
+        let large = if self.takes_any() { one_large(lengths) } else { 0 };
+        if (bytes - large) as u64 > self.most_bytes {
             return too_large;
         }
         let elements = share(&taken);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{Element, Elements, Score, random::Random, share};
 use crate::{
     error::Rejection,
-    state::{Fields, MAX_TXN_ANSWER_BYTES, ValueType, fields::find},
+    state::{Fields, MAX_TXN_ANSWER_BYTES, ValueType, fields::find, value_limit},
     time::UnixMillis,
 };
 
@@ -185,7 +185,8 @@ impl CollectionResult {
 
     /// The same answer if it takes at most so many bytes of memory.
     fn within(self, most_bytes: usize) -> Result<Self, Rejection> {
-        check(self.value_bytes() + self.elements.len() * ANSWERED_BYTES, most_bytes)?;
+        let lengths = self.elements.iter().map(|(element, _)| element.len());
+        check_elements(lengths, self.numbers.len() * size_of::<i64>(), most_bytes)?;
         Ok(self)
     }
 
@@ -473,6 +474,18 @@ fn check(bytes: usize, most_bytes: usize) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// The same for elements of these lengths, and `besides` more bytes. A caller with the room of a
+/// transaction gets one large element on top.
+fn check_elements(
+    lengths: impl Iterator<Item = usize> + Clone,
+    besides: usize,
+    most_bytes: usize,
+) -> Result<(), Rejection> {
+    let bytes = besides + lengths.clone().map(|one| one + ANSWERED_BYTES).sum::<usize>();
+    let has_room = bytes > most_bytes && most_bytes >= MAX_TXN_ANSWER_BYTES;
+    check(bytes - if has_room { value_limit::one_large(lengths) } else { 0 }, most_bytes)
+}
+
 /// The values of some fields, and which of them exist. Checks the size before it copies anything: a
 /// read may name the same field many times.
 fn fields<'a>(
@@ -482,7 +495,7 @@ fn fields<'a>(
     own: impl Fn(&'a [u8]) -> Bytes,
 ) -> Result<CollectionResult, Rejection> {
     let found: Vec<_> = names.iter().map(find).collect();
-    check(found.iter().flatten().map(|value| value.len() + ANSWERED_BYTES).sum(), most_bytes)?;
+    check_elements(found.iter().flatten().map(|value| value.len()), 0, most_bytes)?;
     let numbers = found.iter().map(|value| value.map(|_| 1)).collect();
     let elements = found.into_iter().flatten().map(|value| (own(value), Score::default()));
     Ok(CollectionResult { elements: elements.collect(), numbers })
@@ -502,6 +515,6 @@ fn elements_of(
     found: Vec<(&[u8], Score)>,
     most_bytes: usize,
 ) -> Result<CollectionResult, Rejection> {
-    check(found.iter().map(|(one, _)| one.len() + ANSWERED_BYTES).sum(), most_bytes)?;
+    check_elements(found.iter().map(|(one, _)| one.len()), 0, most_bytes)?;
     Ok(CollectionResult { elements: share(&found), ..CollectionResult::default() })
 }

@@ -7,8 +7,8 @@ use super::{
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Command, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation, Outcome,
-        Touched,
+        Command, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation,
+        Outcome, Touched,
         apply::Change,
         codec::{
             DecodeError,
@@ -38,6 +38,10 @@ impl<'a> Group<'a> for row::Batch<'a> {
 
     fn payload_bytes(&self) -> usize {
         self.operations.iter().map(Operation::payload_bytes).sum()
+    }
+
+    fn longest(&self) -> Longest {
+        Longest::of(self.operations.iter().map(Operation::longest))
     }
 
     fn answer_bytes(&self) -> usize {
@@ -92,7 +96,7 @@ impl<'a> Group<'a> for row::Batch<'a> {
             bytes += operation.payload_bytes();
             answered += operation.answer_bytes();
         }
-        validate_payload("batch", bytes)?;
+        validate_payload("batch", bytes, self.longest())?;
         if answered > MAX_BATCH_BYTES {
             return Err(Error::Invalid(format!(
                 "the operations of the batch may return {answered} bytes of values, and the limit \

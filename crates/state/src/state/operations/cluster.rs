@@ -4,7 +4,7 @@ use super::{Alone, AloneFacts};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Command, MAX_KEYSPACES, MAX_RAISED_REVISION, Operation, Outcome,
+        Command, MAX_KEYSPACES, MAX_RAISED_REVISION, Operation, Outcome, ValueLimit,
         apply::Context,
         codec::{
             DecodeError, get_boot, put_boot,
@@ -74,6 +74,32 @@ impl<'a> Alone<'a> for row::SetBudget<'a> {
         machine.budget = *self.bytes;
         hash.limits(machine.cap, machine.budget);
         machine.distribute_cap();
+        Ok(Outcome::Done)
+    }
+}
+
+impl<'a> Alone<'a> for row::SetValueLimit<'a> {
+    const COST: usize = 1;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(0)
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.varint(*self.bytes);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        reader.varint().map(Operation::SetValueLimit)
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        context.machine.value_limit = ValueLimit::new(*self.bytes);
+        context.hash.session(*self.bytes, b"value limit");
         Ok(Outcome::Done)
     }
 }

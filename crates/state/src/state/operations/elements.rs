@@ -6,8 +6,8 @@ use super::{Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        CollectionResult, Edit, Elements, End, MAX_EDIT_ELEMENTS, ONE_ELEMENT_BYTES, Operation,
-        Outcome, Right, Summary, Take, ValueType,
+        CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome,
+        Right, Summary, Take, ValueType,
         apply::{Change, Forecast, Kept, check_type},
         codec::{
             DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
@@ -50,6 +50,10 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
 
     fn value_bytes(&self) -> usize {
         self.edit.payload_bytes()
+    }
+
+    fn longest(&self) -> Longest {
+        Longest::element(self.edit.longest())
     }
 
     fn check(&self) -> Result<()> {
@@ -130,6 +134,10 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         0
     }
 
+    fn longest(&self) -> Longest {
+        Longest::default()
+    }
+
     fn check(&self) -> Result<()> {
         let take = self.take;
         let moves = take.to.is_some();
@@ -169,14 +177,14 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
     }
 
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
-        let Take { count, most_bytes, to: None, .. } = self.take else {
+        let Take { most_bytes, to: None, .. } = self.take else {
             forecast.is_open = true;
             return;
         };
         forecast.may_refuse |= !forecast.suits(self.key, found, *self.value_type);
         let all = size + forecast.growth;
         forecast.is_open |= all > *most_bytes;
-        forecast.answered += all.min(count.saturating_mul(ONE_ELEMENT_BYTES as u64));
+        forecast.answered += all;
         forecast.keep(self.key, Kept::New(*self.value_type));
     }
 

@@ -6,8 +6,8 @@ use super::{Cost, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        CollectionResult, Elements, MAX_HASH_FIELDS, MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES,
-        Operation, Outcome, Right, ValueType,
+        CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
+        MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueLimit, ValueType,
         apply::{
             Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, check_type, is_small_delta,
             is_small_number,
@@ -82,6 +82,10 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
         }
     }
 
+    fn longest(&self) -> Longest {
+        Longest::element(self.edit.longest())
+    }
+
     fn check(&self) -> Result<()> {
         let fields = self.edit.fields();
         if !(1..=MAX_HASH_FIELDS).contains(&fields) {
@@ -96,7 +100,8 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
                 Ttl::Never | Ttl::At(_) | Ttl::Keep => Ok(()),
             })?;
         }
-        validate_payload("edit", self.edit.payload_bytes())
+        ValueLimit::MOST.check(self.longest())?;
+        validate_payload("edit", self.edit.payload_bytes(), self.longest())
     }
 
     /// 1 set, 2 set if absent: count, each name and value; 3 delete: count, names; 4 increment:
@@ -208,7 +213,8 @@ impl Change<'_> {
     fn edit_hash(&mut self, key: &[u8], edit: &HashEdit) -> Result<Outcome, Rejection> {
         let current = self.current(key);
         check_type(ValueType::Hash, current.as_ref())?;
-        if self.has_large_hashes() && edit.longest() > MAX_VALUE_BYTES {
+        let has_limit = self.has_large_hashes() && self.feature_level < LARGE_VALUES_LEVEL;
+        if has_limit && edit.longest() > MAX_VALUE_BYTES {
             return Err(Rejection::HashTooLarge);
         }
         if let Some(large) = current.clone().filter(|record| record.summary().is_some()) {

@@ -10,6 +10,7 @@ mod elements;
 mod hash;
 mod keyspaces;
 mod leases;
+mod pieces;
 mod relocate;
 mod sessions;
 mod shards;
@@ -29,7 +30,7 @@ pub use self::{
     value::{TouchCondition, Ttl, TtlChange},
 };
 use super::{
-    Command, Operation, Outcome, Right, Touched,
+    Command, Longest, Operation, Outcome, Right, Touched,
     apply::{Change, Context, Forecast},
     codec::{
         DecodeError,
@@ -47,6 +48,9 @@ pub(super) trait OnKeys<'a>: Sized {
 
     /// Bytes of what it writes, without its keys.
     fn value_bytes(&self) -> usize;
+
+    /// The longest value or element that it leaves.
+    fn longest(&self) -> Longest;
 
     /// The feature level of its parts, if they need a later one than the table has.
     fn level_of_parts(&self) -> u32 {
@@ -165,6 +169,9 @@ pub(super) trait Group<'a>: Sized {
     /// Bytes of their keys and values.
     fn payload_bytes(&self) -> usize;
 
+    /// The longest of these values.
+    fn longest(&self) -> Longest;
+
     /// The most bytes of values that it may return.
     fn answer_bytes(&self) -> usize;
 
@@ -225,6 +232,11 @@ pub(super) trait Alone<'a>: Sized {
 
     /// What follows at once from its fields.
     fn facts(&self) -> AloneFacts<'a>;
+
+    /// The longest values in it, if it has any.
+    fn longest(&self) -> Longest {
+        Longest::default()
+    }
 
     /// Checks it against the limits.
     ///

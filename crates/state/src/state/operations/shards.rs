@@ -99,8 +99,12 @@ impl<'a> Alone<'a> for row::Copy<'a> {
         AloneFacts::of_admins(self.batch.bytes())
     }
 
+    fn longest(&self) -> crate::state::Longest {
+        self.batch.longest()
+    }
+
     fn check(&self, command: &Command) -> Result<()> {
-        validate_payload("copy", self.batch.bytes())?;
+        validate_payload("copy", self.batch.bytes(), self.batch.longest())?;
         check_no_session(command)
     }
 

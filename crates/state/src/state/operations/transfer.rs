@@ -6,7 +6,7 @@ use super::{Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Rejection, Result},
     state::{
-        CollectionResult, Operation, Outcome, Policy, Right,
+        CollectionResult, Longest, Operation, Outcome, Policy, Right,
         apply::{Change, Forecast},
         codec::{
             DecodeError,
@@ -31,6 +31,10 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
 
     fn value_bytes(&self) -> usize {
         0
+    }
+
+    fn longest(&self) -> Longest {
+        Longest::default()
     }
 
     fn check(&self) -> Result<()> {

@@ -7,8 +7,9 @@ use super::{Alone, AloneFacts, Group, SEARCH_COST, TableChange};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        CollectionQuery, Command, Edit, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
-        MAX_UNTOUCHED_KEYS, MAX_VALUE_BYTES, Operation, Outcome, Relation, Right, Touched, Wanted,
+        CollectionQuery, Command, Edit, Longest, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES,
+        MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome, Relation, Right, Touched,
+        ValueLimit, Wanted,
         apply::{Change, Context},
         codec::{
             DecodeError, flag, get_optional, get_query, put_optional, put_query,
@@ -116,6 +117,29 @@ impl Txn {
             && !self.operations().any(TxnOperation::is_search)
     }
 
+    /// Whether it is an optimistic transaction that may exceed the limits of other ones.
+    pub fn is_large(&self) -> bool {
+        self.hashed_reads.is_some()
+            && (self.then.len() > MAX_TXN_OPERATIONS || self.payload_bytes() > MAX_BATCH_BYTES / 2)
+    }
+
+    /// Checks the limits of an optimistic transaction.
+    pub(in crate::state) fn check_large(&self, limit: ValueLimit) -> Result<()> {
+        let Some(reads) = &self.hashed_reads else { return Ok(()) };
+        let written = self.operations().map(TxnOperation::payload_bytes).sum();
+        let sizes = [
+            ("depends on", reads.keys.len(), "keys", limit.txn_reads()),
+            ("has", self.then.len(), "writes", limit.txn_writes()),
+            ("writes", written, "bytes", limit.txn_bytes()),
+        ];
+        match sizes.into_iter().find(|(_, count, _, most)| count > most) {
+            None => Ok(()),
+            Some((verb, count, what, most)) => Err(Error::Invalid(format!(
+                "the transaction {verb} {count} {what} and the limit is {most}; split it"
+            ))),
+        }
+    }
+
     /// The operations of both branches.
     fn operations(&self) -> impl Iterator<Item = &TxnOperation> {
         self.then.iter().chain(&self.otherwise)
@@ -150,6 +174,11 @@ impl TxnOperation {
         }
     }
 
+    /// Whether it is a Take that has room for a large element.
+    pub(in crate::state) fn takes_any(&self) -> bool {
+        matches!(self, Self::Write(Operation::Take { take, .. }) if take.takes_any())
+    }
+
     /// Whether it compares all elements of a list.
     pub fn is_search(&self) -> bool {
         match self {
@@ -182,6 +211,14 @@ impl TxnOperation {
             Self::Get(key) => key.len(),
             Self::Query(key, query) => key.len() + query.payload_bytes(),
             Self::Write(operation) => operation.payload_bytes(),
+        }
+    }
+
+    /// As [`Operation::longest`].
+    pub fn longest(&self) -> Longest {
+        match self {
+            Self::Get(_) | Self::Query(..) => Longest::default(),
+            Self::Write(operation) => operation.longest(),
         }
     }
 
@@ -260,6 +297,14 @@ impl<'a> Group<'a> for row::Txn<'a> {
         self.txn.payload_bytes()
     }
 
+    fn longest(&self) -> Longest {
+        let compared = self.txn.compares.iter().map(|one| match &one.test {
+            Test::Value(_, value) => Longest::value(value.len()),
+            _ => Longest::default(),
+        });
+        Longest::of(compared.chain(self.txn.operations().map(TxnOperation::longest)))
+    }
+
     fn answer_bytes(&self) -> usize {
         self.txn.answer_bytes()
     }
@@ -303,9 +348,10 @@ impl<'a> Group<'a> for row::Txn<'a> {
 
     fn check(&self, command: &Command) -> Result<()> {
         let txn = self.txn;
+        let is_large = txn.is_large();
         let parts = [
             ("compares", txn.compares.len()),
-            ("operations in its first branch", txn.then.len()),
+            ("operations in its first branch", if is_large { 0 } else { txn.then.len() }),
             ("operations in its second branch", txn.otherwise.len()),
         ];
         for (what, count) in parts {
@@ -316,14 +362,7 @@ impl<'a> Group<'a> for row::Txn<'a> {
                 )));
             }
         }
-        let hashed_reads =
-            txn.hashed_reads.as_ref().map_or(0, |hashed_reads| hashed_reads.keys.len());
-        if hashed_reads > MAX_UNTOUCHED_KEYS {
-            return Err(Error::Invalid(format!(
-                "the transaction depends on {hashed_reads} keys and the limit is \
-                 {MAX_UNTOUCHED_KEYS}; split it"
-            )));
-        }
+        txn.check_large(ValueLimit::MOST)?;
         if txn.then.is_empty() && txn.otherwise.is_empty() && txn.staged.is_none() {
             return Err(Error::Invalid(
                 "the transaction has no operations; add at least one to a branch".into(),
@@ -356,13 +395,13 @@ impl<'a> Group<'a> for row::Txn<'a> {
         let searches =
             |branch: &[TxnOperation]| branch.iter().filter(|one| one.is_search()).count();
         let searches = searches(&txn.then).max(searches(&txn.otherwise));
-        if searches > MAX_TXN_SEARCHES {
+        if searches > MAX_TXN_SEARCHES && !is_large {
             return Err(Error::Invalid(format!(
                 "the transaction searches lists {searches} times and the limit is \
                  {MAX_TXN_SEARCHES}; split it"
             )));
         }
-        validate_payload("transaction", bytes)
+        if is_large { Ok(()) } else { validate_payload("transaction", bytes, self.longest()) }
     }
 
     /// Counts of compares and of the operations in each branch; compares, each a test (1 exists; 2
@@ -433,7 +472,7 @@ impl<'a> Alone<'a> for row::Stage<'a> {
                 Err(error) => return Err(Error::Invalid(error.to_string())),
             }
         }
-        validate_payload("part of a transaction", self.facts().payload_bytes)
+        validate_payload("part of a transaction", self.facts().payload_bytes, Longest::default())
     }
 
     fn put(&self, out: &mut Writer) {
@@ -469,7 +508,7 @@ impl Txn {
         of_branch(&self.then).max(of_branch(&self.otherwise)).min(MAX_TXN_ANSWER_BYTES)
     }
 
-    fn payload_bytes(&self) -> usize {
+    pub(in crate::state) fn payload_bytes(&self) -> usize {
         let compares = self.compares.iter().map(|one| one.key.len() + one.test.payload_bytes());
         let hashed_reads = self.hashed_reads.as_ref().map_or(0, |one| size_of_val(&one.keys[..]));
         let operations = self.operations().map(TxnOperation::payload_bytes);

@@ -6,8 +6,9 @@ use super::{COPY_COST, Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        CollectionResult, Condition, Elements, Field, Fields, MAX_HASH_FIELDS, MAX_VALUE_BYTES,
-        Operation, Outcome, Right, Score, Summary, ValueType, Versioned,
+        CollectionResult, Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS,
+        MAX_VALUE_BYTES, Operation, Outcome, Right, Score, Summary, ValueLimit, ValueType,
+        Versioned,
         apply::{
             Change, Forecast, Kept, Shared, check_type, is_small, is_small_delta, is_small_number,
             parse_number,
@@ -127,6 +128,25 @@ impl TouchCondition {
     }
 }
 
+impl row::Set<'_> {
+    /// The elements in its value; none if they are damaged, or of another type.
+    fn elements(&self) -> Vec<(Bytes, Score)> {
+        match Elements::list(self.value.clone()) {
+            Ok((packed_type, elements)) if packed_type == *self.value_type => elements,
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// As in an edit, only the name and the value of a field count.
+fn longest_element(value_type: ValueType, elements: &[(Bytes, Score)]) -> usize {
+    let bytes = |one: &[u8]| match (value_type, Field::of_element(one)) {
+        (ValueType::LargeHash, Some((field, _))) => field.name.len() + field.value.len(),
+        _ => one.len(),
+    };
+    elements.iter().map(|(one, _)| bytes(one)).max().unwrap_or(0)
+}
+
 impl<'a> OnKeys<'a> for row::Set<'a> {
     fn facts(&self) -> KeyFacts<'a> {
         let elements = self.value_type.has_elements();
@@ -159,19 +179,20 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         }
     }
 
+    fn longest(&self) -> Longest {
+        match self.value_type.has_elements() {
+            // No element is longer than all of them.
+            true if self.value.len() <= MAX_VALUE_BYTES => Longest::element(self.value.len()),
+            true => Longest::element(longest_element(*self.value_type, &self.elements())),
+            false => Longest::value(self.value.len()),
+        }
+    }
+
     fn check(&self) -> Result<()> {
         let Self { value, value_type, condition, ttl, .. } = *self;
         if value_type.has_elements() {
-            let elements = match Elements::list(value.clone()) {
-                Ok((packed_type, elements)) if packed_type == *value_type => elements,
-                _ => Vec::new(),
-            };
-            // As in an edit, only the name and the value of a field count.
-            let bytes = |one: &[u8]| match (value_type, Field::of_element(one)) {
-                (ValueType::LargeHash, Some((field, _))) => field.name.len() + field.value.len(),
-                _ => one.len(),
-            };
-            let longest = elements.iter().map(|(one, _)| bytes(one)).max().unwrap_or(0);
+            let elements = self.elements();
+            let longest = longest_element(*value_type, &elements);
             validate_elements(elements.len(), longest, value.len())?;
             deadlines(*value_type, &elements)
                 .try_for_each(|ttl| validate_field_ttl(u64::try_from(ttl.0).unwrap_or(0)))?;
@@ -180,8 +201,8 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         }
         if *value_type == ValueType::Hash && !(Fields::are_valid(value) && Fields::are_few(value)) {
             return Err(Error::Invalid(format!(
-                "a hash has 1 to {MAX_HASH_FIELDS} fields, each with a name and a value; split it \
-                 over several keys"
+                "a hash has 1 to {MAX_HASH_FIELDS} fields, each with a name and a value, and at \
+                 most {MAX_VALUE_BYTES} bytes; write a larger one as elements"
             )));
         }
         ttl.check()?;
@@ -237,7 +258,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
         let Self { key, value, value_type, condition, ttl, return_previous, .. } = *self;
         let current = change.current(key);
-        check_type(ValueType::String, current.as_ref().filter(|_| *return_previous))?;
+        change.check_returned(current.as_ref().filter(|_| *return_previous))?;
         if let Condition::IfFilling(token) = condition
             && !change.may_fill(key, *token)
         {
@@ -276,6 +297,10 @@ impl<'a> OnKeys<'a> for row::Delete<'a> {
         0
     }
 
+    fn longest(&self) -> Longest {
+        Longest::default()
+    }
+
     fn check(&self) -> Result<()> {
         self.if_version.map_or(Ok(()), check_version)
     }
@@ -311,7 +336,7 @@ impl<'a> OnKeys<'a> for row::Delete<'a> {
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
         let Self { key, if_version, return_previous, .. } = *self;
         let current = change.current(key);
-        check_type(ValueType::String, current.as_ref().filter(|_| *return_previous))?;
+        change.check_returned(current.as_ref().filter(|_| *return_previous))?;
         if let Some(version) = if_version {
             check_condition(Condition::IfVersion(*version), current.as_ref())?;
         }
@@ -334,6 +359,10 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
 
     fn value_bytes(&self) -> usize {
         0
+    }
+
+    fn longest(&self) -> Longest {
+        Longest::default()
     }
 
     fn check(&self) -> Result<()> {
@@ -404,6 +433,10 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
         0
     }
 
+    fn longest(&self) -> Longest {
+        Longest::default()
+    }
+
     fn check(&self) -> Result<()> {
         match self.change {
             TtlChange::Set(ms) | TtlChange::Extend(ms) => validate_ttl(*ms),
@@ -465,7 +498,7 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
         let Some(current) = change.current(self.key) else {
             return Ok(Outcome::Touched { existed: false, deadline: None, value: None });
         };
-        check_type(ValueType::String, Some(&current).filter(|_| return_value))?;
+        change.check_returned(Some(&current).filter(|_| return_value))?;
         let before = current.deadline().map(UnixMillis);
         let deadline = match self.change {
             TtlChange::Set(ms) => Some(change.after(*ms)),
@@ -501,15 +534,14 @@ impl<'a> OnKeys<'a> for row::Overwrite<'a> {
         self.part.len()
     }
 
+    fn longest(&self) -> Longest {
+        Longest::value(
+            usize::try_from(*self.at).unwrap_or(usize::MAX).saturating_add(self.part.len()),
+        )
+    }
+
     fn check(&self) -> Result<()> {
-        let length = self.at.saturating_add(self.part.len() as u64);
-        if length <= MAX_VALUE_BYTES as u64 {
-            return Ok(());
-        }
-        Err(Error::Invalid(format!(
-            "the value would have {length} bytes and the limit is {MAX_VALUE_BYTES}; split it over \
-             several keys"
-        )))
+        ValueLimit::MOST.check(self.longest())
     }
 
     fn put(&self, out: &mut Writer) {

@@ -33,9 +33,9 @@ use super::{
 };
 use crate::{
     state::{
-        DEFAULT_KEYSPACE_NAME, DecodeError, Field, Fields, Lease, MAX_KEY_BYTES, MAX_KEYSPACES,
-        MAX_RAISED_REVISION, MAX_SHARD_ADDRESSES, MAX_SHARDS, MAX_VALUE_BYTES, ONE_ELEMENT_BYTES,
-        PartitionSet, Score, ValueType,
+        DEFAULT_KEYSPACE_NAME, DecodeError, Field, Fields, LARGEST_ELEMENT_BYTES,
+        LARGEST_VALUE_BYTES, Lease, MAX_KEY_BYTES, MAX_KEYSPACES, MAX_RAISED_REVISION,
+        MAX_SHARD_ADDRESSES, MAX_SHARDS, ONE_ELEMENT_BYTES, PartitionSet, Score, ValueType,
         codec::{
             decode_applied, get_policy, put_policy,
             wire::{Reader, Writer},
@@ -555,7 +555,7 @@ fn get_piece(reader: &mut Reader) -> Read<Piece> {
     };
     let is_valid = match &piece {
         Piece::Value(head, value) => {
-            value.len() <= MAX_VALUE_BYTES
+            value.len() <= LARGEST_VALUE_BYTES
                 && (head.value_type == ValueType::String
                     || head.value_type == ValueType::Hash && Fields::are_valid(value))
         }
@@ -605,7 +605,14 @@ pub(in crate::state) fn get_type(reader: &mut Reader) -> Read<ValueType> {
     found.ok_or_else(|| reader.unknown("type", number.into()))
 }
 
+/// Comes before an edit with a large element. Release 0.4 would take one of up to 2 MiB, and could
+/// then write no snapshot.
+const LARGE_EDIT: u8 = 5;
+
 fn put_edit(out: &mut Writer, edit: &ElementEdit) {
+    if edit.bytes().len() > ONE_ELEMENT_BYTES {
+        out.u8(LARGE_EDIT);
+    }
     match edit {
         ElementEdit::Put(element, score) => {
             out.u8(1);
@@ -625,7 +632,8 @@ fn put_edit(out: &mut Writer, edit: &ElementEdit) {
 }
 
 fn get_edit(reader: &mut Reader) -> Read<ElementEdit> {
-    let edit = match reader.u8()? {
+    let first = reader.u8()?;
+    let edit = match if first == LARGE_EDIT { reader.u8()? } else { first } {
         1 => {
             let (element, score) = (reader.bytes()?, Score::from_sortable(reader.signed()?));
             ElementEdit::Put(
@@ -639,6 +647,10 @@ fn get_edit(reader: &mut Reader) -> Read<ElementEdit> {
         tag => return Err(reader.unknown("edit", tag.into())),
     };
     // A field of a hash has its name, too.
-    let fits = edit.bytes().len() <= 2 * ONE_ELEMENT_BYTES;
+    let fits = match first {
+        LARGE_EDIT => ONE_ELEMENT_BYTES + 1..=LARGEST_ELEMENT_BYTES + ONE_ELEMENT_BYTES,
+        _ => 0..=2 * ONE_ELEMENT_BYTES,
+    };
+    let fits = fits.contains(&edit.bytes().len());
     require(reader, fits, "an element exceeds its limit").map(|()| edit)
 }

@@ -12,7 +12,8 @@ use super::{
 use crate::{
     error::Rejection,
     state::{
-        Elements, Lease, Machine, Outcome, Policy, ValueType,
+        Elements, Lease, Longest, MAX_VALUE_BYTES, Machine, ONE_ELEMENT_BYTES, Outcome, Policy,
+        ValueType,
         elements::ElementEdit,
         hash::EntryHash,
         keyspace::{Keyspace, record_of},
@@ -86,6 +87,23 @@ pub(super) struct KeyHead {
     pub(super) deadline: Option<UnixMillis>,
     pub(super) order: u64,
     pub(super) mark: u8,
+}
+
+impl CopyBatch {
+    /// The longest value and element in it. A target refuses what it would refuse from a client.
+    pub(in crate::state) fn longest(&self) -> Longest {
+        Longest::of(self.pieces.iter().map(|piece| match piece {
+            Piece::Value(_, value) => Longest::value(value.len()),
+            // As it is stored, an element has a few bytes more than it had in its write.
+            Piece::Elements(_, _, edits) => {
+                let stored = edits.iter().map(|edit| edit.bytes().len()).max().unwrap_or(0);
+                Longest::element(stored.saturating_sub(ONE_ELEMENT_BYTES - MAX_VALUE_BYTES))
+            }
+            Piece::Gone(_) | Piece::Claim(..) | Piece::Session(..) | Piece::Outcome(..) => {
+                Longest::default()
+            }
+        }))
+    }
 }
 
 impl Piece {

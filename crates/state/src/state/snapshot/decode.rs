@@ -3,18 +3,20 @@
 use bytes::Bytes;
 
 use super::{
-    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS, GHOST, GROUP,
-    HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER,
-    IN_PARTITION, IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT,
-    OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS, STAGED, STATE, SnapshotError, VERSION,
-    WATCH,
+    ASSEMBLY, BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
+    FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
+    HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
+    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS,
+    STAGED, STATE, SnapshotError, VERSION, WATCH,
     section::{Section, chain},
 };
 use crate::{
     state::{
-        Cause, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange, Lease, LogPosition,
-        MAX_KEY_BYTES, MAX_KEYSPACES, MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_VALUE_BYTES, Machine,
-        PartitionSet, Policy, Position, SPREAD_LEVEL, Summary, ValueType,
+        Cause, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange, LARGE_VALUES_LEVEL,
+        LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES, MAX_KEYSPACES,
+        MAX_SESSION_OUTCOMES, MAX_SESSIONS, Machine, PartitionSet, Policy, Position, SPREAD_LEVEL,
+        Summary, ValueLimit, ValueType,
+        assembly::Assembly,
         codec::decode_txn_operation,
         codec::{
             decode_applied, decode_membership, decode_table, flag, get_boot, get_policy,
@@ -65,6 +67,8 @@ pub struct SnapshotDecoder {
     last_claim: Bytes,
     /// Changes, with their keys, that lack their new record.
     changes: Vec<(Vec<u8>, KeyChange)>,
+    /// The beginning of a section that comes in fragments.
+    fragments: Vec<u8>,
     /// See [`Self::verifier`].
     skips_data: bool,
     /// The first error. Later sections are ignored.
@@ -93,7 +97,7 @@ impl SnapshotDecoder {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let result = self.take(&section);
+        let result = self.take(&section, false);
         self.failed = result.clone().err();
         result
     }
@@ -128,16 +132,24 @@ impl SnapshotDecoder {
         }
     }
 
-    fn take(&mut self, bytes: &Bytes) -> Result<(), SnapshotError> {
+    fn take(&mut self, bytes: &Bytes, is_joined: bool) -> Result<(), SnapshotError> {
         let place = self.sections;
         let Section { kind, version, required, crc, payload } = Section::parse(bytes, place)?;
         if self.last == END || (self.last == 0 && kind != HEADER) {
             return Err(SnapshotError::Order { kind, after: self.last });
         }
-        let known = version == VERSION && matches!(kind, HEADER..=FLOORS | END);
+        let has_large = self.machine.feature_level >= LARGE_VALUES_LEVEL;
+        if (kind, version) == (FRAGMENT, VERSION) && has_large && !is_joined {
+            return self.take_fragment(&payload);
+        }
+        if !self.fragments.is_empty() {
+            return Err(SnapshotError::Order { kind, after: FRAGMENT });
+        }
+        let known = version == VERSION
+            && (matches!(kind, HEADER..=FLOORS | END) || kind == ASSEMBLY && has_large);
         if known {
             self.check_order(kind)?;
-            if !(self.skips_data && matches!(kind, SESSIONS..=STAGED | FLOORS)) {
+            if !(self.skips_data && matches!(kind, SESSIONS..=STAGED | FLOORS | ASSEMBLY)) {
                 let mut reader = Reader::new(name(kind), payload);
                 self.take_known(kind, &mut reader)?;
                 reader.finish().map_err(|error| self.unreadable(error))?;
@@ -151,11 +163,26 @@ impl SnapshotDecoder {
         Ok(())
     }
 
+    fn take_fragment(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
+        let most = 2 * ValueLimit::MOST.message_bytes();
+        let (flags, part) = match payload {
+            [flags @ (0 | IS_LAST), part @ ..] if self.fragments.len() < most => (*flags, part),
+            _ => return Err(SnapshotError::Inconsistent("the fragments of a section are wrong")),
+        };
+        self.fragments.extend_from_slice(part);
+        if flags != IS_LAST {
+            return Ok(());
+        }
+        let whole = std::mem::take(&mut self.fragments).into();
+        self.take(&whole, true)
+    }
+
     /// Sections come in the order of their kinds. Those from the sessions on repeat, and those
     /// after the changes may be missing.
     fn check_order(&self, kind: u16) -> Result<(), SnapshotError> {
         let follows = match kind {
-            END => (WATCH..=FLOORS).contains(&self.last),
+            END => (WATCH..=ASSEMBLY).contains(&self.last),
+            ASSEMBLY => (WATCH..=FLOORS).contains(&self.last),
             FLOORS => (WATCH..=SHARDS).contains(&self.last),
             SHARDS | STAGED => (WATCH..=STAGED).contains(&self.last),
             ELEMENTS => (WATCH..=ELEMENTS).contains(&self.last),
@@ -213,6 +240,19 @@ impl SnapshotDecoder {
             LIMITS => {
                 machine.cap = reader.varint()?;
                 machine.budget = reader.varint()?;
+                if machine.feature_level >= LARGE_VALUES_LEVEL && reader.left() > 0 {
+                    let bytes = reader.varint()?;
+                    machine.value_limit = ValueLimit::new(bytes);
+                    let limit = machine.value_limit;
+                    if limit.bytes() as u64 != bytes || !limit.allows_large() {
+                        return Err(reader.inconsistent("its limit for values is out of range"));
+                    }
+                }
+            }
+            ASSEMBLY => {
+                let (id, deadline) = (reader.varint()?, UnixMillis(reader.signed()?));
+                let bytes = Arc::new(reader.bytes()?.to_vec());
+                machine.assembly = Some(Assembly { id, deadline, bytes });
             }
             KEYSPACES => self.announced = take_keyspaces(machine, reader)?,
             RETIRED => {
@@ -515,6 +555,7 @@ fn name(kind: u16) -> &'static str {
         STAGED => "staged operations section",
         SHARDS => "shards section",
         FLOORS => "floors section",
+        ASSEMBLY => "assembly section",
         WATCH => "changes section",
         ENTRIES => "entries section",
         GHOST => "ghost section",
@@ -531,7 +572,7 @@ fn record(
     deadline: Option<i64>,
     order: u64,
 ) -> Result<Record, DecodeError> {
-    if key.is_empty() || key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
+    if key.is_empty() || key.len() > MAX_KEY_BYTES || value.len() > LARGEST_VALUE_BYTES {
         return Err(reader.inconsistent("a key or a value exceeds its limit"));
     }
     let value_type = match flags & IS_PACKED {

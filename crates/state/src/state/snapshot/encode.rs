@@ -11,17 +11,17 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS, GHOST, GROUP,
-    HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY, HAS_SURCHARGE, HEADER,
-    IN_PARTITION, IS_COLLECTION, IS_HASH, IS_OPEN, IS_PACKED, KEYSPACES, LIMITS, MAGIC, MARK_SHIFT,
-    OUTCOME, POSITION, RETIRED, SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, VERSION,
-    WATCH,
+    ASSEMBLY, BOOTS, CAUSE_BITS, CLAIMS, DIVIDED, DROPPED, ELEMENTS, END, ENTRIES, FLOORS,
+    FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
+    HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
+    KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, MAX_SECTION_BYTES, OUTCOME, POSITION, RETIRED,
+    SECTION_BYTES, SESSION, SESSIONS, SHARDS, STAGED, STATE, USUAL_SECTION_BYTES, VERSION, WATCH,
     section::{SectionWriter, chain},
 };
 use crate::{
     planted::{self, Bug},
     state::{
-        LogPosition, Machine, PartitionSet, Position, ValueType,
+        LARGE_VALUES_LEVEL, LogPosition, Machine, PartitionSet, Position, ValueType,
         codec::{encode_membership, encode_table, flag, put_boot, put_policy, wire::Writer},
         collections::Collections,
         ghost::Ghost,
@@ -41,6 +41,9 @@ pub struct Sections {
     parts: Box<dyn Iterator<Item = SectionWriter>>,
     /// The keys and the bytes of the state.
     totals: [u64; 2],
+    /// The rest of a section that comes in fragments, and the size above which one does.
+    rest: Bytes,
+    most_bytes: usize,
     ended: bool,
     written: u64,
     chain: u32,
@@ -61,6 +64,15 @@ impl Sections {
         });
         let (totals, shards) = ([machine.keys(), machine.bytes()], shards(&machine));
         let (sessions, staged, floors) = (sessions(&machine), staged(&machine), floors(&machine));
+        let has_fragments = machine.feature_level >= LARGE_VALUES_LEVEL;
+        let most_bytes = if has_fragments { MAX_SECTION_BYTES } else { usize::MAX };
+        let assembly = machine.assembly.into_iter().map(|pieces| {
+            let mut section = SectionWriter::new(ASSEMBLY, VERSION, pieces.bytes.len() + 32);
+            section.out.varint(pieces.id);
+            section.out.signed(pieces.deadline.0);
+            section.out.bytes(&pieces.bytes);
+            section
+        });
         let packs = machine.feature_level >= PACKED_LEVEL;
         let (mut of_entries, mut of_ghosts, mut of_elements) = (vec![], vec![], vec![]);
         for (id, mut keyspace) in machine.keyspaces {
@@ -83,8 +95,18 @@ impl Sections {
             .chain(of_elements.into_iter().flatten())
             .chain(staged)
             .chain(shards)
-            .chain(floors);
-        Self { parts: Box::new(parts), totals, ended: false, written: 0, chain: 0 }
+            .chain(floors)
+            .chain(assembly);
+        let (parts, rest) = (Box::new(parts), Bytes::new());
+        Self { parts, totals, rest, most_bytes, ended: false, written: 0, chain: 0 }
+    }
+
+    fn next_fragment(&mut self) -> Bytes {
+        let part = self.rest.split_to(self.rest.len().min(USUAL_SECTION_BYTES));
+        let mut fragment = SectionWriter::new(FRAGMENT, VERSION, 1 + part.len());
+        fragment.out.u8(flag(self.rest.is_empty(), IS_LAST));
+        fragment.out.raw(&part);
+        fragment.finish().0
     }
 
     fn end(&self) -> SectionWriter {
@@ -100,6 +122,10 @@ impl Iterator for Sections {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
+        if !self.rest.is_empty() {
+            return Some(self.next_fragment());
+        }
+        self.rest = Bytes::new();
         if self.ended {
             return None;
         }
@@ -110,7 +136,11 @@ impl Iterator for Sections {
         let (section, crc) = section.finish();
         self.written += 1;
         self.chain = chain(self.chain, crc);
-        Some(section)
+        if section.len() <= self.most_bytes {
+            return Some(section);
+        }
+        self.rest = section;
+        Some(self.next_fragment())
     }
 }
 
@@ -158,6 +188,9 @@ fn put_state(machine: &Machine, out: &mut Writer) {
 fn put_limits(machine: &Machine, out: &mut Writer) {
     out.varint(machine.cap);
     out.varint(machine.budget);
+    if machine.value_limit.allows_large() {
+        out.varint(machine.value_limit.bytes() as u64);
+    }
 }
 
 fn put_keyspaces(machine: &Machine, out: &mut Writer) {

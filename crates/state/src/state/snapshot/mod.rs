@@ -10,7 +10,7 @@
 //! | 1 header | magic `LARDERSN`, group (0), feature level |
 //! | 2 position | flags (1: last applied, 2: membership entry), \[term, index\], \[term, index\], `bytes` of a membership |
 //! | 3 state | clock (signed), revision, flags (1: open), state hash (8 bytes) |
-//! | 4 limits | memory cap (0: none), budget of the members (0: none) |
+//! | 4 limits | memory cap (0: none), budget of the members (0: none), \[the limit for values, if it is above 1 MiB\] |
 //! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided, 4: surcharge), cap, \[surcharge\], policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets, \[for each of 256 partitions: next order, both hands, turn, the two revisions of its arrival\] |
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
@@ -23,11 +23,16 @@
 //! | 14 staged operations, none or many | to the end: id of the transaction, deadline (signed), `bytes` of an operation; ids ascending |
 //! | 15 shards, only with a table | `bytes` of the table; count of closed sessions, their ids; for each keyspace of section 5: the revisions of its last change elsewhere, and of its arrival |
 //! | 16 floors, from feature level 5, unless all equal that of section 9 | floor of other keyspaces (revision, changes), count; by ascending keyspace: keyspace, its last dropped change (revision, changes) |
+//! | 17 assembly, while a command arrives in pieces | its id, deadline (signed), `bytes` so far |
 //! | 65535 end | count of sections before it, keys, bytes, CRC32C over the sections' `crc` in order (4 bytes) |
 //!
 //! The value of a collection is its summary, and section 13 has its elements. From feature level 4
 //! on, a small collection is *packed* instead: its value is its type (one byte) and its elements,
 //! in the form of section 13.
+//!
+//! From feature level 5 on, a section may have a large value. Such a section comes in *fragments*,
+//! which are sections of kind 18: flags (1: the last one), then to the end its next bytes. Only the
+//! whole section counts in the end marker.
 //!
 //! Nodes that applied the same entries write the same bytes, and a restored node writes the same
 //! snapshot again. Snapshots are written and read one section at a time, about 248 KiB each and at
@@ -55,8 +60,8 @@ threshold! {
     const SECTION_BYTES = USUAL_SECTION_BYTES, at least 256;
 }
 
-/// The largest section: up to 248 KiB, then one entry of the largest size. Outcomes are never
-/// larger than entries. Files hold sections of up to 1.25 MiB (`store`).
+/// The largest section that is not cut into fragments: up to 248 KiB, then one entry that is not
+/// large. Outcomes are never larger than such entries. Files hold sections of up to 1.25 MiB.
 pub const MAX_SECTION_BYTES: usize = USUAL_SECTION_BYTES + MAX_KEY_BYTES + MAX_VALUE_BYTES + 64;
 
 const MAGIC: [u8; 8] = *b"LARDERSN";
@@ -81,11 +86,14 @@ const ELEMENTS: u16 = 13;
 const STAGED: u16 = 14;
 const SHARDS: u16 = 15;
 const FLOORS: u16 = 16;
+const ASSEMBLY: u16 = 17;
+const FRAGMENT: u16 = 18;
 const END: u16 = u16::MAX;
 
 const HAS_LAST_APPLIED: u8 = 1;
 const HAS_MEMBERSHIP_ENTRY: u8 = 2;
 const IS_OPEN: u8 = 1;
+const IS_LAST: u8 = 1;
 const HAS_DEADLINE: u8 = 1;
 /// An entry's mark is in the two bits above [`HAS_DEADLINE`].
 const MARK_SHIFT: u8 = 1;

@@ -17,7 +17,7 @@ use crate::{
     error::{Error, Rejection, Result},
     service::{Ctx, KeyspaceName, Write, is_disk_full, wrong_outcome},
     state::{
-        CollectionResult, Edit, End, MAX_TXN_ANSWER_BYTES, Operation, Outcome, ScoreRule, Take,
+        ANY_ELEMENT_ROOM, CollectionResult, Edit, End, Operation, Outcome, ScoreRule, Take,
         ValueType,
     },
 };
@@ -110,7 +110,7 @@ impl Writer {
                 Ok(Some(_)) => return Err(wrong_outcome(None)),
                 Ok(None) => return Ok(None),
                 Err(error @ Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
-                    operation = operation.with_room(MAX_TXN_ANSWER_BYTES).ok_or(error)?;
+                    operation = operation.with_room(ANY_ELEMENT_ROOM).ok_or(error)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -157,12 +157,15 @@ impl Writer {
         });
     }
 
-    /// Returns false if the write must be repeated because disks are full, or there is no leader.
+    /// Returns false if the write must be repeated because disks are full, or no leader took it.
     async fn try_put_back(&self, operation: &Operation) -> bool {
-        if let Err(error) = self.write(operation.clone(), &Guards::default(), Ctx::default()).await
-        {
+        let ctx = Ctx { puts_back: true, ..Ctx::default() };
+        if let Err(error) = self.write(operation.clone(), &Guards::default(), ctx).await {
             if is_disk_full(&error)
-                || matches!(error, Error::NotLeader { .. } | Error::Unavailable(_))
+                || matches!(
+                    error,
+                    Error::NotLeader { .. } | Error::Unavailable(_) | Error::DeadlineExceeded(_)
+                )
             {
                 return false;
             }

@@ -8,7 +8,10 @@ use bytes::Bytes;
 use crate::{
     api::redis::{
         node::script_cache::Script,
-        protocol::reply::{Output, Reply, Version},
+        protocol::{
+            reply::{Output, Reply, Version},
+            words::{pack_words, unpack_words},
+        },
     },
     error::Error,
     service::{EXPENSIVE, KeyspaceName, Published},
@@ -58,6 +61,8 @@ pub(crate) enum RemoteStep {
     Script(Script),
     /// The client's node has run the command, and this is its reply.
     Replied(Reply),
+    /// Many commands on data, each with its [packed words](pack_words).
+    Packed(std::sync::Arc<[Bytes]>),
 }
 
 /// What a plan was made of, in case another node must run it.
@@ -67,14 +72,17 @@ pub(crate) enum Origin<'a> {
 }
 
 impl RemoteStep {
-    fn encode(&self, version: Version) -> (&'static [u8], Bytes) {
+    /// Adds its fields to a message.
+    fn encode(&self, version: Version, fields: &mut Vec<(&'static [u8], Bytes)>) {
         match self {
-            Self::Words(words) => (WORDS, pack_words(words)),
+            Self::Words(words) => fields.push((WORDS, pack_words(words))),
             Self::Script(Script { text, keys, arguments, only_reads }) => {
                 let parts = [text.clone(), pack_words(keys), pack_words(arguments)];
-                (if *only_reads { READ_ONLY_SCRIPT } else { SCRIPT }, pack_words(&parts))
+                let name = if *only_reads { READ_ONLY_SCRIPT } else { SCRIPT };
+                fields.push((name, pack_words(&parts)));
             }
-            Self::Replied(reply) => (REPLY, encode_reply(reply.clone(), version)),
+            Self::Replied(reply) => fields.push((REPLY, encode_reply(reply.clone(), version))),
+            Self::Packed(all) => fields.extend(all.iter().map(|words| (WORDS, words.clone()))),
         }
     }
 
@@ -130,6 +138,7 @@ impl RemoteCommand {
                     sent += size(&script.keys) + size(&script.arguments);
                     added += script.text.len();
                 }
+                RemoteStep::Packed(all) => sent += size(all),
                 RemoteStep::Replied(reply) => added += reply.encoded_bytes(),
             }
         }
@@ -143,7 +152,8 @@ impl RemoteCommand {
             Self::One(_) => STEP,
             Self::Transaction { .. } => TRANSACTION,
         };
-        let mut fields: Vec<_> = self.steps().iter().map(|step| step.encode(version)).collect();
+        let mut fields = Vec::with_capacity(self.steps().len());
+        self.steps().iter().for_each(|step| step.encode(version, &mut fields));
         if !self.watched().is_empty() {
             fields.push((WATCHED, encode_watched(self.watched())));
         }
@@ -229,17 +239,9 @@ pub(crate) struct RemoteReplies {
     pub(crate) needs_text: bool,
 }
 
-fn pack_words(words: &[Bytes]) -> Bytes {
-    Fields::pack(words.iter().map(|word| (WORDS, &word[..])))
-}
-
 /// The fields of a message, without copies.
 fn unpack(message: &Bytes) -> impl Iterator<Item = (&[u8], Bytes)> {
     Fields::new(message).map(|field| (field.name, message.slice_ref(field.value)))
-}
-
-fn unpack_words(packed: &Bytes) -> Vec<Bytes> {
-    unpack(packed).map(|(_, word)| word).collect()
 }
 
 impl RemoteCommands {

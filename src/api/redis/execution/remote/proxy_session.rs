@@ -119,6 +119,7 @@ fn suits_batch(command: &RemoteCommand) -> bool {
             RemoteStep::Script(Script { keys, arguments, only_reads, .. }) => {
                 (writes, items) = (writes || !only_reads, items + keys.len() + arguments.len());
             }
+            RemoteStep::Packed(_) => return false,
             RemoteStep::Replied(_) => {}
         }
     }

@@ -29,6 +29,8 @@ pub(super) fn encode(command: &RemoteCommand, version: Version) -> Wanted {
                 redis_step::Step::Script(pb::RedisScript { text, keys, arguments, only_reads })
             }
             RemoteStep::Replied(reply) => redis_step::Step::Reply(encode_reply(reply, version)),
+            // That release takes no such transaction, and refuses a step without a content.
+            RemoteStep::Packed(_) => return pb::RedisStep { step: None },
         };
         pb::RedisStep { step: Some(step) }
     };

@@ -254,6 +254,7 @@ pub(super) fn resolved_step(step: &RemoteStep) -> Option<Step> {
     let words = match step {
         RemoteStep::Words(words) => words,
         RemoteStep::Script(script) => return Some(Step::Script(script.clone())),
+        RemoteStep::Packed(all) => return Some(Step::Packed(Arc::clone(all))),
         RemoteStep::Replied(reply) => return Some(Step::Replied(reply.clone())),
     };
     let command = table::find(words.first()?).filter(|command| command.check(words).is_ok())?;

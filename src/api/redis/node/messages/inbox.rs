@@ -24,10 +24,13 @@ use crate::{
     api::redis::protocol::reply::Reply,
     net::Connection,
     service::{Published, RoleId, SoftLimit},
+    state::MAX_VALUE_BYTES,
 };
 
 /// The most bytes of messages that wait for one subscriber. A single message always fits.
 const MAX_UNREAD_BYTES: usize = 8 * 1024 * 1024;
+/// So many messages above 2 MiB may wait besides.
+const LARGE_MESSAGES: usize = 3;
 /// From so many unread bytes on, a subscriber has a backlog.
 pub(super) const BACKLOG_BYTES: usize = 1024 * 1024;
 /// How long a connection may take to send the messages that it has taken.
@@ -130,6 +133,8 @@ pub(crate) struct Inbox {
 }
 
 struct UnreadMessages {
+    /// The bytes of the largest large message since none has waited.
+    largest: usize,
     role: RoleId,
     messages: FanoutQueue<Delivery>,
     bytes: usize,
@@ -144,6 +149,7 @@ struct UnreadMessages {
 impl Inbox {
     pub(crate) fn new(id: u64, role: RoleId, connection: Arc<Connection>) -> Arc<Self> {
         let waiting = UnreadMessages {
+            largest: 0,
             role,
             messages: FanoutQueue::default(),
             bytes: 0,
@@ -184,9 +190,11 @@ impl Inbox {
         if waiting.is_closed {
             return;
         }
+        let large = if bytes > 2 * MAX_VALUE_BYTES { bytes } else { 0 };
+        waiting.largest = if waiting.bytes == 0 { large } else { waiting.largest.max(large) };
         waiting.bytes += bytes;
         waiting.messages.push(delivery);
-        let is_full = waiting.bytes > MAX_UNREAD_BYTES && waiting.bytes > bytes;
+        let is_full = waiting.bytes > MAX_UNREAD_BYTES + LARGE_MESSAGES * waiting.largest;
         drop(waiting);
         if is_full {
             self.close("it does not read its messages fast enough");

@@ -8,9 +8,13 @@ use crate::{api::redis::protocol::reply::Reply, service::budget};
 
 /// The processor time that a script may take. Others go on meanwhile.
 pub(super) const MAX_TIME: Duration = Duration::from_secs(2);
+/// It gets so much more for each key that it uses. An endless loop soon has no new ones.
+pub(super) const TIME_PER_KEY: Duration = Duration::from_micros(50);
 
 /// The most bytes that a script's values may have, and its reply.
 pub(super) const MAX_MEMORY: usize = 16 * 1024 * 1024;
+/// A script that gets a large value has room for so many copies of it besides.
+pub(super) const LARGE_COPIES: usize = 4;
 
 /// The name of `prelude.lua` in error messages.
 pub(super) const PRELUDE_NAME: &str = "larder";

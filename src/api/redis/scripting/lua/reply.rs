@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::{
-    limits::{MAX_MEMORY, broken, late, within_budget},
+    limits::{broken, late, within_budget},
     number::number_of,
     state::State,
 };
@@ -88,7 +88,7 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
 /// # Errors
 /// If it is too large or too deep, or the time of the script is over.
 pub(super) fn to_reply(value: &Value, state: &State) -> Result<Reply, Reply> {
-    Returned { room: MAX_MEMORY, version: state.version() }.reply(value, MAX_DEPTH)
+    Returned { room: state.most_memory(), version: state.version() }.reply(value, MAX_DEPTH)
 }
 
 struct Returned {

@@ -13,12 +13,13 @@ use mlua::{Error, HookTriggers, Lua, VmState, debug::Debug};
 use parking_lot::Mutex;
 
 use super::{
-    limits::{MAX_MEMORY, OVER},
+    limits::{LARGE_COPIES, MAX_MEMORY, OVER},
     random::Generator,
 };
 use crate::{
     api::redis::protocol::reply::Version,
     service::{ThreadTime, budget},
+    state::MAX_VALUE_BYTES,
 };
 
 /// The instructions between two checkpoints of the budget. Once a script has a large string, a
@@ -40,6 +41,8 @@ pub(super) struct Shared {
     has_large_strings: AtomicBool,
     /// The memory that the last full collection has left.
     live_bytes: AtomicUsize,
+    /// The bytes of the largest large value that it has got.
+    largest: AtomicUsize,
     /// Whether it wants replies of the protocol's version 3.
     pub(super) is_three: AtomicBool,
     /// The thread's CPU time when the script first called `os.clock`. The time itself would tell
@@ -61,6 +64,9 @@ impl State {
     pub(super) fn reset(&self, lua: &Lua) -> mlua::Result<()> {
         *self.clock_origin.lock() = None;
         self.live_bytes.store(0, Relaxed);
+        if self.largest.swap(0, Relaxed) > 0 {
+            lua.set_memory_limit(MAX_MEMORY)?;
+        }
         self.is_three.store(false, Relaxed);
         self.is_over.store(false, Relaxed);
         self.generator.seed(rand::random());
@@ -97,11 +103,26 @@ impl State {
     /// Collects garbage before it takes half of the memory that the script has left. Lua 5.1 does
     /// not collect when an allocation fails, and waits until its memory has doubled.
     fn collect_for(&self, lua: &Lua, bytes: usize) {
-        let most = self.live_bytes.load(Relaxed).midpoint(MAX_MEMORY);
+        let most = self.live_bytes.load(Relaxed).midpoint(self.most_memory());
         // It fails while the stack is full. The next checkpoint tries again.
         if lua.used_memory().saturating_add(bytes) > most && lua.gc_collect().is_ok() {
             self.live_bytes.store(lua.used_memory(), Relaxed);
         }
+    }
+
+    /// The most bytes that the script's values may have.
+    pub(super) fn most_memory(&self) -> usize {
+        MAX_MEMORY + LARGE_COPIES * self.largest.load(Relaxed)
+    }
+
+    /// Raises that limit if the script gets a large value as an argument, or from a command.
+    pub(super) fn make_room_for(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        if bytes > MAX_VALUE_BYTES {
+            budget::reserve(bytes).map_err(|_| Error::runtime(OVER))?;
+            self.largest.fetch_max(bytes, Relaxed);
+            lua.set_memory_limit(self.most_memory())?;
+        }
+        Ok(())
     }
 
     /// Notes that the script gets strings with so many bytes.

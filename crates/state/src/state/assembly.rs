@@ -1,0 +1,70 @@
+//! A command that is too large for one log entry, while its pieces arrive.
+//!
+//! The leader [cuts](in_pieces) the encoded command, and proposes one piece after the other, so
+//! other commands go between them. The pieces change no key. The last command joins them, and the
+//! whole command then takes effect at once. A leader sends one such command at a time, so the first
+//! piece of another one replaces whatever is left.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{
+    Command, Operation,
+    codec::{decode_command, encode_command},
+};
+use crate::time::UnixMillis;
+
+/// For so long the pieces wait for the next one, in milliseconds. This is replicated state.
+const PATIENCE_MS: i64 = 30_000;
+
+/// The pieces so far. A clone is a cheap, frozen copy.
+#[derive(Debug, Clone)]
+pub(super) struct Assembly {
+    pub(super) id: u64,
+    pub(super) deadline: UnixMillis,
+    pub(super) bytes: Arc<Vec<u8>>,
+}
+
+impl Assembly {
+    /// Adds a piece that begins at this byte, and keeps room for `expected` bytes in all. `None` if
+    /// the pieces before it are gone.
+    pub(super) fn add(
+        before: Option<Self>,
+        (id, at): (u64, u64),
+        (piece, expected): (&[u8], usize),
+        clock: UnixMillis,
+    ) -> Option<Self> {
+        let before = before.filter(|one| one.id == id && one.bytes.len() as u64 == at);
+        let mut bytes = before.map(|one| one.bytes).or_else(|| (at == 0).then(Arc::default))?;
+        let all = Arc::make_mut(&mut bytes);
+        all.reserve_exact(expected.saturating_sub(all.len()));
+        all.extend_from_slice(piece);
+        Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PATIENCE_MS)), bytes })
+    }
+
+    /// The whole command; `None` unless these are all of its pieces.
+    pub(super) fn into_command(self, id: u64, length: u64) -> Option<Command> {
+        let is_whole = self.id == id && self.bytes.len() as u64 == length;
+        decode_command(is_whole.then(|| Arc::unwrap_or_clone(self.bytes))?.into()).ok()
+    }
+}
+
+/// The encoded commands that carry a command, given with its encoding, in pieces of this size. The
+/// outcome of the last one is that of the command.
+pub fn in_pieces(
+    (command, whole): (Command, Bytes),
+    id: u64,
+    piece_bytes: usize,
+) -> (impl Iterator<Item = Bytes>, Bytes) {
+    // Nodes find their own writes in the log by these.
+    let Command { keyspace, number, answers, .. } = command;
+    let length = whole.len() as u64;
+    let operation = Operation::Assemble { id, length };
+    let last = encode_command(&Command { keyspace, session: None, number, operation, answers });
+    let pieces = (0..whole.len()).step_by(piece_bytes).map(move |at| {
+        let bytes = whole.slice(at..whole.len().min(at + piece_bytes));
+        encode_command(&Command::new(Operation::Piece { id, at: at as u64, length, bytes }))
+    });
+    (pieces, last)
+}

@@ -1,0 +1,82 @@
+//! The operations that carry a large command: see [`assembly`](crate::state::assembly).
+
+use super::{Alone, AloneFacts, TableChange};
+use crate::{
+    error::{Rejection, Result},
+    state::{
+        Command, Operation, Outcome, Touched,
+        apply::Context,
+        assembly::Assembly,
+        codec::{
+            DecodeError,
+            wire::{Reader, Writer},
+        },
+        operation::row,
+    },
+};
+
+impl<'a> Alone<'a> for row::Piece<'a> {
+    const COST: usize = 1;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts {
+            touches: Touched::SharedRoom,
+            table_change: TableChange::None,
+            payload_bytes: self.bytes.len(),
+        }
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        [self.id, self.at, self.length].into_iter().for_each(|number| out.varint(*number));
+        out.bytes(self.bytes);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        Ok(Operation::Piece {
+            id: reader.varint()?,
+            at: reader.varint()?,
+            length: reader.varint()?,
+            bytes: reader.bytes()?,
+        })
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        let Context { machine, hash, .. } = context;
+        hash.session(*self.id, b"piece");
+        let expected = (*self.length).min(machine.value_limit.message_bytes() as u64) as usize;
+        let (before, place) = (machine.assembly.take(), (*self.id, *self.at));
+        machine.assembly = Assembly::add(before, place, (self.bytes, expected), machine.clock);
+        machine.assembly.as_ref().map(|_| Outcome::Done).ok_or(Rejection::TooLate)
+    }
+}
+
+impl<'a> Alone<'a> for row::Assemble<'a> {
+    /// It fills an entry.
+    const COST: usize = 4 * 1024;
+
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(0)
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.varint(*self.id);
+        out.varint(*self.length);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        Ok(Operation::Assemble { id: reader.varint()?, length: reader.varint()? })
+    }
+
+    /// With all pieces, their command is applied instead.
+    fn apply(&self, _: Context<'_>) -> Result<Outcome, Rejection> {
+        Err(Rejection::TooLate)
+    }
+}

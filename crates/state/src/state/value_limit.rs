@@ -1,0 +1,185 @@
+//! How large a new value may be, and a write that has one.
+//!
+//! Every node holds several copies of a write while it applies it. So the limit follows the memory
+//! of the smallest member, and is part of the replicated state. Only the node that receives a write
+//! checks it. Apply takes any value up to [`LARGEST_VALUE_BYTES`], so a lower limit loses nothing.
+
+use super::{
+    MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_STAGED_BYTES, MAX_STAGED_OPERATIONS, MAX_VALUE_BYTES,
+    ONE_ELEMENT_BYTES,
+};
+use crate::error::{Error, Result};
+
+/// The feature level that has values above [`MAX_VALUE_BYTES`], and commands in pieces.
+pub const LARGE_VALUES_LEVEL: u32 = 5;
+/// The longest value of any cluster, in bytes.
+pub const LARGEST_VALUE_BYTES: usize = 64 * MIB;
+/// The longest element. The name of a field, or the id of a stream's entry, comes on top.
+pub const LARGEST_ELEMENT_BYTES: usize = LARGEST_VALUE_BYTES + MAX_KEY_BYTES;
+
+const MIB: usize = 1024 * 1024;
+/// A value may take one part in this many of a node's memory limit.
+const MEMORY_PART: u64 = 64;
+/// What a write may have besides two of the largest values.
+const BESIDES_BYTES: usize = 64 * 1024;
+/// A transaction may write once for so many bytes of the limit, up to the second number.
+const WRITES: (usize, usize) = (40, 400_000);
+/// It may read so many keys for each write.
+const READS_PER_WRITE: usize = 4;
+
+/// The most bytes of a new value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ValueLimit(usize);
+
+impl Default for ValueLimit {
+    fn default() -> Self {
+        Self::LEAST
+    }
+}
+
+impl ValueLimit {
+    /// The limit below [`LARGE_VALUES_LEVEL`].
+    pub const LEAST: Self = Self(MAX_VALUE_BYTES);
+    /// The limit of the largest nodes.
+    pub const MOST: Self = Self(LARGEST_VALUE_BYTES);
+
+    /// The nearest limit to so many bytes.
+    pub fn new(bytes: u64) -> Self {
+        Self(bytes.clamp(MAX_VALUE_BYTES as u64, LARGEST_VALUE_BYTES as u64) as usize)
+    }
+
+    /// The limit for a node with this memory limit; 0 means none.
+    pub fn of_memory(bytes: u64) -> Self {
+        if bytes == 0 { Self::MOST } else { Self::new(bytes / MEMORY_PART) }
+    }
+
+    /// The most bytes of a value.
+    pub const fn bytes(self) -> usize {
+        self.0
+    }
+
+    /// Whether the cluster takes large values, and large transactions as one command.
+    pub fn allows_large(self) -> bool {
+        self > Self::LEAST
+    }
+
+    /// The most bytes of keys and values in a command that has a large value.
+    pub const fn write_bytes(self) -> usize {
+        let bytes = 2 * self.0 + BESIDES_BYTES;
+        if self.0 > MAX_VALUE_BYTES && bytes > MAX_BATCH_BYTES { bytes } else { MAX_BATCH_BYTES }
+    }
+
+    /// The same for an optimistic transaction.
+    pub fn txn_bytes(self) -> usize {
+        if self.allows_large() { self.write_bytes() } else { MAX_STAGED_BYTES }
+    }
+
+    /// The most writes of an optimistic transaction.
+    pub fn txn_writes(self) -> usize {
+        (self.0 / WRITES.0).clamp(MAX_STAGED_OPERATIONS, WRITES.1)
+    }
+
+    /// The most keys that it depends on.
+    pub fn txn_reads(self) -> usize {
+        READS_PER_WRITE * self.txn_writes()
+    }
+
+    /// The most bytes of a message between nodes that has the largest command.
+    pub fn message_bytes(self) -> usize {
+        self.write_bytes() + self.txn_reads() * size_of::<u64>() + self.txn_writes() * 32
+    }
+
+    /// Checks the longest values of a write.
+    ///
+    /// # Errors
+    /// `Invalid`, with the memory that would do.
+    pub fn check(self, Longest { value, element }: Longest) -> Result<()> {
+        let for_name = if self.allows_large() { MAX_KEY_BYTES } else { 0 };
+        if value > self.0 {
+            Err(self.exceeded_by("the value", value))
+        } else if element > self.0 + for_name {
+            Err(self.exceeded_by("an element", element))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The error for something that has too many bytes.
+    pub fn exceeded_by(self, what: &str, bytes: usize) -> Error {
+        let memory = (bytes as u64).saturating_mul(MEMORY_PART).div_ceil(MIB as u64);
+        let remedy = match self {
+            _ if bytes > LARGEST_VALUE_BYTES => String::new(),
+            Self::LEAST => format!(
+                ", or finish the upgrade to feature level {LARGE_VALUES_LEVEL} on nodes with a \
+                 memory limit of at least {memory}Mi"
+            ),
+            _ => format!(", or give every node a memory limit of at least {memory}Mi"),
+        };
+        Error::Invalid(format!(
+            "{what} has {bytes} bytes and the limit is {}; split it over several keys{remedy}",
+            self.0
+        ))
+    }
+}
+
+/// The bytes of the longest string and of the longest element in a write.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Longest {
+    /// Of a string.
+    pub value: usize,
+    /// Of an element, or of a field with its name.
+    pub element: usize,
+}
+
+impl Longest {
+    /// Of a string.
+    pub fn value(value: usize) -> Self {
+        Self { value, element: 0 }
+    }
+
+    /// Of an element.
+    pub fn element(element: usize) -> Self {
+        Self { value: 0, element }
+    }
+
+    /// The longest of several writes.
+    pub(super) fn of(all: impl Iterator<Item = Self>) -> Self {
+        all.fold(Self::default(), |most, one| Self {
+            value: most.value.max(one.value),
+            element: most.element.max(one.element),
+        })
+    }
+
+    /// Whether one of them needs [`LARGE_VALUES_LEVEL`].
+    pub fn is_large(self) -> bool {
+        self.value.max(self.element) > MAX_VALUE_BYTES
+    }
+}
+
+/// The bytes of the largest of some stored values, if it is a large one. An answer has room for one
+/// such value besides its limit. No state below [`LARGE_VALUES_LEVEL`] has any.
+pub(super) fn one_large(lengths: impl Iterator<Item = usize>) -> usize {
+    lengths.filter(|bytes| *bytes > ONE_ELEMENT_BYTES).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_follows_the_memory() {
+        let of_mib = |mib: u64| ValueLimit::of_memory(mib << 20).bytes() / MIB;
+        assert_eq!([0, 32, 128, 512, 4096, 65_536].map(of_mib), [64, 1, 2, 8, 64, 64]);
+    }
+
+    #[test]
+    fn the_memory_that_an_error_names_is_enough() {
+        for bytes in [8 * MIB + 1, 50_000_000, LARGEST_VALUE_BYTES] {
+            let refused = ValueLimit::of_memory(512 << 20).check(Longest::value(bytes));
+            let text = refused.unwrap_err().to_string();
+            let mib: u64 = text.rsplit(' ').next().unwrap().trim_end_matches("Mi").parse().unwrap();
+            assert!(ValueLimit::of_memory(mib << 20).bytes() >= bytes, "{text}");
+            assert!(ValueLimit::of_memory((mib - 1) << 20).bytes() < bytes, "{text}");
+        }
+    }
+}
