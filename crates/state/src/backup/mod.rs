@@ -138,6 +138,9 @@ pub struct KeyspaceHead {
     /// Whether it was spread with `--split-multi`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub split_multi: bool,
+    /// Whether it was a numbered database that shared the cap and the policy of "default".
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub database: bool,
     /// The partitions that follow, if it is spread. Only the backup of one shard for another node
     /// has them, and no file.
     #[serde(skip_serializing_if = "Option::is_none")]

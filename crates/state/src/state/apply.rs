@@ -142,6 +142,10 @@ impl Machine {
                 self.execute(command.keyspace, command.operation, MAX_TXN_ANSWER_BYTES, hash);
             return self.applied(outcome);
         };
+        // The node sends it again to the keyspace that has adopted the database.
+        if self.is_replaced_database(command.keyspace) {
+            return self.applied(Outcome::Rejected(Rejection::NoKeyspace));
+        }
         let known = self.sessions.look_up(id, self.clock, self.session_bytes_limit());
         hash.session(id.session, &id.first_unacknowledged.to_le_bytes());
         match known {
@@ -196,7 +200,11 @@ impl Machine {
             return Outcome::Rejected(Rejection::NotOpen);
         }
         let context = Context { machine: self, keyspace, answer_limit, hash };
-        operation.apply(context).unwrap_or_else(Outcome::Rejected)
+        let outcome = operation.apply(context).unwrap_or_else(Outcome::Rejected);
+        if let Some(before) = self.databases.change.take() {
+            self.leave_group(before, hash);
+        }
+        outcome
     }
 
     /// The transaction with its staged operations.
@@ -208,6 +216,19 @@ impl Machine {
     }
 
     pub(super) fn change<'a>(
+        &'a mut self,
+        id: u32,
+        answer_limit: usize,
+        hash: &'a mut EntryHash,
+    ) -> Result<Change<'a>, Rejection> {
+        if self.is_in_group(id) {
+            self.enter_group(id);
+        }
+        self.change_as_it_is(id, answer_limit, hash)
+    }
+
+    /// The same without regard to the keyspace's [group](super::group).
+    pub(super) fn change_as_it_is<'a>(
         &'a mut self,
         id: u32,
         answer_limit: usize,

@@ -11,6 +11,7 @@
 use super::{
     Cause, MAX_SESSIONS_BYTES, Machine, Operation, Policy, SESSIONS_PART,
     apply::{Change, Shared},
+    databases::{from_hint_id, is_database},
     hash::{EntryHash, Gone},
     keyspace::{Keyspace, Standing},
     map::Record,
@@ -46,7 +47,7 @@ impl Change<'_> {
         self.note(Cause::Expired, Some(record.clone()), None);
     }
 
-    fn evict(&mut self, victim: &Record) {
+    pub(super) fn evict(&mut self, victim: &Record) {
         *self.revision += 1;
         self.hash.gone(Gone::Evicted, self.id, victim.key(), *self.revision);
         self.keyspace.evict(victim);
@@ -200,6 +201,7 @@ impl Machine {
             || self.assembly.as_ref().is_some_and(|pieces| pieces.deadline <= now)
             || self.claims.is_due(now)
             || self.has_keys_to_divide()
+            || self.group_is_over()
             || self.keyspaces.values().filter(|one| one.dropped || may_change(one)).any(
                 |keyspace| {
                     keyspace.dropped
@@ -230,7 +232,7 @@ impl Machine {
         }
         let mut empty = Vec::new();
         let claims_limit = self.claims_limit();
-        let feature_level = self.feature_level;
+        let (feature_level, has_group) = (self.feature_level, self.has_databases());
         for (id, keyspace) in
             self.keyspaces.iter_mut().filter(|(_, one)| one.dropped || may_change(one))
         {
@@ -259,7 +261,8 @@ impl Machine {
                     fields => steps = steps.saturating_sub(fields.div_ceil(FIELDS_IN_STEP)),
                 }
             }
-            while steps > 0 && !dropped && is_over(change.keyspace) {
+            let evicts_alone = !(has_group && (*id == 0 || is_database(*id)));
+            while steps > 0 && !dropped && evicts_alone && is_over(change.keyspace) {
                 steps -= 1;
                 match change.keyspace.victim(|_| false) {
                     Some(victim) => change.evict(&victim),
@@ -278,6 +281,7 @@ impl Machine {
                 change.keyspace.remove(first.key());
             }
         }
+        self.evict_from_group(steps, hash);
         if !empty.is_empty() {
             for mut gone in empty.iter().filter_map(|id| self.keyspaces.remove(id)) {
                 self.released += gone.take_released();
@@ -302,12 +306,14 @@ impl Machine {
             keyspace.effective_cap =
                 cap_in_force(keyspace.cap).map(|cap| keyspace.after_surcharge(cap));
         }
+        self.share_with_databases();
     }
 
     /// Maps a keyspace's own cap to its share, if all keyspaces together have this cap.
     pub(super) fn caps_within(&self, whole: Option<u64>) -> impl Fn(u64) -> Option<u64> + use<> {
         let given = self.assigned_caps(None);
-        let sharing = self.keyspaces.values().filter(|keyspace| keyspace.cap == 0).count() as u64;
+        let sharing =
+            self.cap_holders().filter(|(_, keyspace, _)| keyspace.cap == 0).count() as u64;
         move |cap| match (whole, cap) {
             (None, cap) => Some(cap).filter(|cap| *cap > 0),
             (Some(whole), 0) => Some((whole - given.min(most_given(whole))) / sharing),
@@ -324,13 +330,14 @@ impl Machine {
         self.evicted_by(budget).next().is_none()
     }
 
-    /// The keyspaces whose cap this budget would lower below their keys.
+    /// The keyspaces whose cap this budget would lower below their keys. "default" stands for the
+    /// databases, too.
     pub fn evicted_by(&self, budget: u64) -> impl Iterator<Item = u32> {
         let share = self.caps_within(Some(budget));
         let is_lower = self.effective_cap().is_none_or(|present| budget < present);
-        self.keyspaces.iter().filter_map(move |(id, keyspace)| {
-            let needed = keyspace.bytes().min(keyspace.effective_cap.unwrap_or(u64::MAX));
-            (is_lower && keyspace.after_surcharge(share(keyspace.cap)?) < needed).then_some(*id)
+        self.cap_holders().filter_map(move |(id, keyspace, bytes)| {
+            let needed = bytes.min(keyspace.effective_cap.unwrap_or(u64::MAX));
+            (is_lower && keyspace.after_surcharge(share(keyspace.cap)?) < needed).then_some(id)
         })
     }
 
@@ -339,8 +346,9 @@ impl Machine {
     pub fn available_bytes(&self) -> Option<u64> {
         let (whole, given) = (self.effective_cap()?, self.assigned_caps(None));
         // Keyspaces without a cap have equal shares of the rest, so the largest one counts.
-        let sharing = || self.keyspaces.values().filter(|keyspace| keyspace.cap == 0);
-        let largest = sharing().map(|keyspace| keyspace.bytes().saturating_add(keyspace.surcharge));
+        let sharing = || self.cap_holders().filter(|(_, keyspace, _)| keyspace.cap == 0);
+        let largest =
+            sharing().map(|(_, keyspace, bytes)| bytes.saturating_add(keyspace.surcharge));
         let shared = largest.max().unwrap_or(0).saturating_mul(sharing().count() as u64);
         Some(most_given(whole).min(whole.saturating_sub(shared)).saturating_sub(given))
     }
@@ -362,7 +370,7 @@ impl Machine {
     pub(super) fn apply_access_hints(&mut self, hints: &[super::AccessHint]) {
         for hint in hints {
             let (id, order) = Keyspace::of_hint(*hint);
-            if let Some(keyspace) = self.keyspaces.get_mut(&id) {
+            if let Some(keyspace) = self.keyspaces.get_mut(&from_hint_id(id, self.feature_level)) {
                 keyspace.touched(order);
             }
         }

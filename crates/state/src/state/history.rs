@@ -416,6 +416,20 @@ impl History {
         self.forget(keyspace, PartitionSet::ALL)
     }
 
+    /// Gives the changes of a keyspace to a new one.
+    pub(super) fn rename_keyspace(&mut self, from: u32, to: u32) {
+        if let Some(floor) = self.floors.own.remove(&from) {
+            self.floors.own.insert(to, floor);
+        }
+        self.trimmed.rename_keyspace(from, to);
+        for chunk in &mut self.chunks {
+            if chunk.changes.iter().any(|change| change.keyspace == from) {
+                let changes = Arc::make_mut(&mut chunk.changes).iter_mut();
+                changes.filter(|one| one.keyspace == from).for_each(|one| one.keyspace = to);
+            }
+        }
+    }
+
     /// Forgets the changes of a keyspace, or of some of its partitions, that were dropped or
     /// cleared. Returns them, because freeing them takes a while.
     pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) -> Vec<Changes> {

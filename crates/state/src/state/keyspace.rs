@@ -37,7 +37,7 @@ use self::{
 };
 use super::{
     AccessHint, Elements, Garbage, PartitionSet, Policy, Summary, ValueType, Versioned,
-    garbage::Dismantle, ghost::Ghost, map::Record, partition,
+    databases::to_hint_id, garbage::Dismantle, ghost::Ghost, map::Record, partition,
 };
 use crate::time::UnixMillis;
 
@@ -320,7 +320,7 @@ impl Keyspace {
 
     /// The hint that a record was read; `None` if the keyspace's id needs more than 16 bits.
     pub(super) fn hint(&self, id: u32, record: &Record) -> Option<AccessHint> {
-        let (id, mut order) = (u64::from(u16::try_from(id).ok()?), record.order());
+        let (id, mut order) = (u64::from(to_hint_id(id, self.feature_level)?), record.order());
         if self.is_divided() {
             order &= (1 << PARTITION_SHIFT) - 1;
             order |= u64::from(partition(record.key())) << PARTITION_SHIFT;

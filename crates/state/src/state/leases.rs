@@ -221,11 +221,30 @@ impl Leases {
         })
     }
 
-    /// Removes all claims in some partitions of a keyspace.
-    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) {
+    fn of_keyspace(&self, keyspace: u32) -> impl Iterator<Item = &Record> {
         let start = keyspace.to_be_bytes();
         let all = self.map.range(Bound::Included(&start), Bound::Unbounded);
-        let own = all.take_while(|one| one.key().starts_with(&start));
+        all.take_while(move |one| one.key().starts_with(&start))
+    }
+
+    /// Whether a keyspace has a claim.
+    pub(super) fn has_any(&self, keyspace: u32) -> bool {
+        self.of_keyspace(keyspace).next().is_some()
+    }
+
+    /// Gives all claims of a keyspace to another one.
+    pub(super) fn rename_keyspace(&mut self, from: u32, to: u32) {
+        for record in self.of_keyspace(from).cloned().collect::<Vec<_>>() {
+            self.take(record.key());
+            let place = [&to.to_be_bytes(), &record.key()[size_of::<u32>()..]].concat();
+            let deadline = UnixMillis(record.deadline().unwrap_or_default());
+            self.insert(&place, Lease { token: record.version(), deadline });
+        }
+    }
+
+    /// Removes all claims in some partitions of a keyspace.
+    pub(super) fn forget(&mut self, keyspace: u32, partitions: PartitionSet) {
+        let own = self.of_keyspace(keyspace);
         let own: Vec<Record> =
             own.filter(|one| is_claim_of(one.key(), keyspace, partitions)).cloned().collect();
         for claim in own {

@@ -14,6 +14,7 @@ use super::{
     assembly::Assembly,
     changes::Departure,
     codec::encode_membership,
+    databases::{Databases, is_database},
     hash::{EntryHash, EntryKind},
     highest_level,
     history::History,
@@ -56,6 +57,8 @@ pub struct Machine {
     /// By id. Keyspace 0 always exists.
     pub(super) keyspaces: BTreeMap<u32, Keyspace>,
     pub(super) next_keyspace: u32,
+    /// Derived.
+    pub(super) databases: Databases,
     /// The operator's cap on all keyspaces together, in bytes; 0 for none.
     pub(super) cap: u64,
     /// The smallest memory budget of all members, in bytes; 0 for none.
@@ -102,6 +105,7 @@ impl Machine {
             feature_level: 1,
             keyspaces: [(0, Keyspace::new(DEFAULT_KEYSPACE_NAME, 0, Policy::default(), 1))].into(),
             next_keyspace: 1,
+            databases: Databases::default(),
             cap: 0,
             budget: 0,
             sessions: Sessions::default(),
@@ -288,9 +292,13 @@ impl Machine {
 
     /// A frozen view of a keyspace that exists.
     fn view(&self, id: u32) -> Option<View> {
-        self.visible(id).map(|keyspace| View {
+        let mut keyspace = self.new_database(id).or_else(|| self.visible(id).cloned())?;
+        if self.is_in_group(id) {
+            keyspace.effective_cap = self.cap_for_writes(id);
+        }
+        Some(View {
             id,
-            keyspace: keyspace.clone(),
+            keyspace,
             slot_rule: self.partition_map(id).map(|map| map.has_slot_rule()),
             claims: self.claims.clone(),
             feature_level: self.feature_level,
@@ -304,8 +312,8 @@ impl Machine {
 
     fn get(&self, id: u32, keys: &[bytes::Bytes]) -> Found {
         let Some(keyspace) = self.visible(id) else { return Found::NoKeyspace };
-        let (mut access_hints, wants_hints) = (Vec::new(), keyspace.wants_hints());
-        let mut elements = BTreeMap::new();
+        let wants_hints = keyspace.wants_hints() || self.group_wants_hints(id);
+        let (mut access_hints, mut elements) = (Vec::new(), BTreeMap::new());
         let values = keys.iter().enumerate().map(|(place, key)| {
             let record = keyspace.live(key, self.clock)?;
             elements.extend(keyspace.elements(record).map(|found| (place, found.into_owned())));
@@ -370,18 +378,20 @@ impl Machine {
         of_branch(&txn.then).max(of_branch(&txn.otherwise))
     }
 
-    /// A keyspace that this shard has.
+    /// A keyspace that this shard has, or an unused database.
     pub(super) fn visible(&self, id: u32) -> Option<&Keyspace> {
-        self.keyspaces.get(&id).filter(|keyspace| keyspace.is_visible())
+        let found = self.keyspaces.get(&id).filter(|keyspace| keyspace.is_visible());
+        found.or_else(|| self.unused_database(id))
     }
 
-    /// The id of the keyspace with this name, on whichever shard it is.
+    /// The id of the created keyspace with this name, on whichever shard it is. Requests use
+    /// [`Self::resolve`].
     pub fn keyspace_id(&self, name: &str) -> Option<u32> {
         if let Some(table) = self.shard_table() {
             return table.id_of(name);
         }
         let named = |keyspace: &Keyspace| !keyspace.dropped && *keyspace.name == *name;
-        self.keyspaces.iter().find(|(_, keyspace)| named(keyspace)).map(|(id, _)| *id)
+        self.keyspaces.iter().find(|(id, one)| named(one) && !is_database(**id)).map(|(id, _)| *id)
     }
 
     /// All keyspaces of this shard, sorted by name.
@@ -389,11 +399,15 @@ impl Machine {
         let visible = self.keyspaces.iter().filter(|(_, keyspace)| keyspace.is_visible());
         let info = |(id, keyspace): (&u32, &Keyspace)| {
             let (keys, expiring, bytes) = keyspace.owned();
+            let effective_cap = match self.is_in_group(*id) {
+                true => self.cap_without_eviction(*id),
+                false => keyspace.effective_cap,
+            };
             KeyspaceInfo {
                 id: *id,
                 name: keyspace.name.to_string(),
                 cap: keyspace.cap,
-                effective_cap: keyspace.effective_cap.unwrap_or(0),
+                effective_cap: effective_cap.unwrap_or(0),
                 policy: keyspace.policy,
                 keys,
                 expiring,
@@ -516,9 +530,10 @@ impl Machine {
 
     /// Counted bytes above the keyspaces' caps: what remains to be evicted after a cap was lowered.
     pub fn bytes_over_caps(&self) -> u64 {
-        let over =
-            |one: &Keyspace| one.effective_cap.map_or(0, |cap| one.bytes().saturating_sub(cap));
-        self.keyspaces.values().map(over).sum()
+        let over = |(_, one, bytes): (u32, &Keyspace, u64)| {
+            one.effective_cap.map_or(0, |cap| bytes.saturating_sub(cap))
+        };
+        self.cap_holders().map(over).sum()
     }
 
     /// The position of the last applied entry; `None` before the first.
@@ -582,7 +597,7 @@ impl Machine {
         if self.keyspaces.get(&0).is_none_or(|keyspace| keyspace.dropped || keyspace.cap != 0) {
             return Some("the default keyspace is missing, dropped or has its own cap");
         }
-        if self.keyspaces.keys().any(|id| *id >= self.next_keyspace) {
+        if self.keyspaces.keys().any(|id| *id >= self.next_keyspace && !is_database(*id)) {
             return Some("a keyspace has an id that was not assigned yet");
         }
         let mut caps = self.keyspaces.values().map(|keyspace| keyspace.cap);
@@ -595,7 +610,7 @@ impl Machine {
         if self.keyspaces.values().any(Keyspace::has_used_up_orders) {
             return Some("a keyspace has used up its orders");
         }
-        if let Some(violation) = self.violation_of_shards() {
+        if let Some(violation) = self.violation_of_shards().or(self.violation_of_databases()) {
             return Some(violation);
         }
         if let Some(violation) = self.sessions.violation() {

@@ -23,7 +23,8 @@
 //! `value_limit` and `assembly` (large writes), `staged` (the same below feature level 5),
 //! `eviction` (expiry and eviction), `keyspace`, `ghost` and `map` (keys and their eviction order),
 //! `sessions` (exactly-once writes), `leases` (locks), `history` and `changes` (for watches),
-//! `view`, `optimistic_txn`, `victims`, `partitions`, `shards`, `codec`, `snapshot`.
+//! `view`, `optimistic_txn`, `victims`, `partitions`, `shards`, `databases` and `group` (numbered
+//! databases and their shared cap), `codec`, `snapshot`.
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf
@@ -35,6 +36,7 @@ mod changes;
 pub mod codec;
 mod collections;
 mod command;
+mod databases;
 mod disk_use;
 mod elements;
 mod eviction;
@@ -44,6 +46,7 @@ mod footprint;
 pub mod fuzz;
 mod garbage;
 mod ghost;
+mod group;
 mod hash;
 mod history;
 mod keyspace;
@@ -74,6 +77,7 @@ mod view;
 pub use assembly::in_pieces;
 pub use codec::DecodeError;
 pub use command::*;
+pub use databases::{DATABASES, DATABASES_LEVEL, database_id, database_number, is_database};
 pub use disk_use::DiskUse;
 pub use elements::{
     CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, Score, ScoreRule, Span,

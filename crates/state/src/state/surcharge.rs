@@ -34,18 +34,20 @@ impl Keyspace {
 }
 
 impl Machine {
-    /// The rounding of each keyspace.
+    /// The rounding of each keyspace. That of "default" includes the databases.
     pub fn roundings(&self) -> Vec<KeyspaceRounding> {
         let share = self.caps_within(self.effective_cap());
-        let rounding = |(id, keyspace): (&u32, &Keyspace)| {
-            let bytes = keyspace.allocated_bytes().saturating_sub(keyspace.bytes());
+        let rounding = |(id, keyspace, counted): (u32, &Keyspace, u64)| {
+            let databases = self.used_databases().filter(|_| id == 0);
+            let allocated: u64 = databases.map(|(_, one)| one.allocated_bytes()).sum();
+            let bytes = (allocated + keyspace.allocated_bytes()).saturating_sub(counted);
             let can_pay =
                 self.feature_level >= SURCHARGE_LEVEL && keyspace.standing == Standing::Served;
             let cap = share(keyspace.cap).filter(|_| can_pay).unwrap_or(0);
             let (surcharge, max_surcharge) = (keyspace.surcharge, cap / MAX_PART);
-            KeyspaceRounding { keyspace: *id, bytes, surcharge, max_surcharge }
+            KeyspaceRounding { keyspace: id, bytes, surcharge, max_surcharge }
         };
-        self.keyspaces.iter().map(rounding).collect()
+        self.cap_holders().map(rounding).collect()
     }
 
     /// The sum of all surcharges.

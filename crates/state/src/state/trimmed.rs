@@ -118,6 +118,11 @@ impl TrimmedKeys {
         self.floors.get(&keyspace).copied().unwrap_or(self.floor)
     }
 
+    /// Lets a new keyspace lack the dropped changes of another one.
+    pub(super) fn rename_keyspace(&mut self, from: u32, to: u32) {
+        self.floors.insert(to, self.last_of(from));
+    }
+
     /// The keys after a position.
     pub(super) fn since(
         &self,

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod codec;
+mod databases;
 mod divided_eviction;
 mod elements;
 mod eviction;

@@ -13,9 +13,9 @@ use super::{Change, Shared, data::check_type, forecast::Forecast};
 use crate::{
     error::Rejection,
     state::{
-        Cause, Compare, HashedReadSet, ONE_ELEMENT_BYTES, Outcome, Position, Relation, Test, Txn,
-        TxnOperation, ValueType, fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace,
-        leases::Leases, map::Record,
+        Cause, Compare, DATABASES_LEVEL, HashedReadSet, ONE_ELEMENT_BYTES, Outcome, Position,
+        Relation, Test, Txn, TxnOperation, ValueType, database_id, fields::find, hash::EntryHash,
+        hash_of_key, keyspace::Keyspace, leases::Leases, map::Record,
     },
     time::UnixMillis,
 };
@@ -163,9 +163,13 @@ impl Change<'_> {
             return true;
         }
         let keys: HashSet<u64> = keys.iter().copied().collect(); // lookup only: no order matters
-        own.all(|change| {
-            change.cause != Cause::Cleared && !keys.contains(&hash_of_key(self.id, change.key()))
-        })
+        // The keys may have been read in a database that this keyspace has adopted since.
+        let database =
+            database_id(&self.keyspace.name).filter(|_| self.feature_level >= DATABASES_LEVEL);
+        let was_read = |key: &[u8]| {
+            [self.id].into_iter().chain(database).any(|id| keys.contains(&hash_of_key(id, key)))
+        };
+        own.all(|change| change.cause != Cause::Cleared && !was_read(change.key()))
     }
 
     fn has_fields(&self, record: Option<&Record>, fields: &[(Bytes, Option<Bytes>)]) -> bool {

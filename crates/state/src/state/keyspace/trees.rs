@@ -268,6 +268,27 @@ impl Trees {
         }
     }
 
+    /// Moves the hand of one queue past one key, and lowers its mark. Returns the key if it had
+    /// none, or `is_forced` is set. The queue is chosen in proportion to its length.
+    pub(super) fn step_hand(
+        &mut self,
+        needs_deadline: bool,
+        random: u64,
+        is_forced: bool,
+    ) -> Option<Record> {
+        let expires = random.checked_rem(self.map.len() as u64)? < self.deadlines.len() as u64;
+        let Queue { records, hand } =
+            if needs_deadline || expires { &mut self.expiring } else { &mut self.lasting };
+        let order = records.onwards(*hand).next().or_else(|| records.onwards(0).next())?.order();
+        *hand = order + 1;
+        let (record, mark) = records.get(order)?;
+        if mark == 0 || is_forced {
+            return Some(record.clone());
+        }
+        records.set_mark(order, mark - 1);
+        None
+    }
+
     /// Panics if an invariant is broken.
     pub(super) fn check_invariants(&self) {
         self.map.check_invariants();

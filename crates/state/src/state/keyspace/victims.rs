@@ -12,12 +12,36 @@ impl Keyspace {
     }
 
     /// The number of keys that the policy may evict.
-    fn evictable(&self) -> u64 {
+    pub(in crate::state) fn evictable(&self) -> u64 {
         match self.policy {
             Policy::NoEviction => 0,
             Policy::AllKeys => self.sums_in_scope().keys,
             Policy::Volatile | Policy::VolatileTtl => self.sums_in_scope().expiring,
         }
+    }
+
+    /// The counted bytes that the policy may not evict.
+    pub(in crate::state) fn pinned_bytes(&self) -> u64 {
+        self.bytes()
+            - match self.policy {
+                Policy::NoEviction => 0,
+                Policy::AllKeys => self.count(self.sums_in_scope().usage),
+                Policy::Volatile | Policy::VolatileTtl => {
+                    self.count(self.sums_in_scope().expiring_usage)
+                }
+            }
+    }
+
+    /// Moves a hand past one key, and returns the key if it has no mark or `is_forced` is set.
+    /// `nth` is below [`Self::evictable`] and chooses the partition. `random` chooses the queue.
+    pub(in crate::state) fn step_hand(
+        &mut self,
+        (nth, random): (u64, u64),
+        is_forced: bool,
+    ) -> Option<Record> {
+        let needs_deadline = self.policy != Policy::AllKeys;
+        let place = self.place_of_nth(nth, needs_deadline);
+        self.edit(place, |trees| trees.step_hand(needs_deadline, random, is_forced))
     }
 
     /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without

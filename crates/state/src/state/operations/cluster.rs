@@ -10,7 +10,7 @@ use crate::{
             DecodeError, get_boot, put_boot,
             wire::{Reader, Writer},
         },
-        highest_level,
+        highest_level, is_database,
         operation::row,
         trimmed::FLOORS_LEVEL,
     },
@@ -126,8 +126,9 @@ impl<'a> Alone<'a> for row::SetSurcharge<'a> {
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
         let Context { machine, hash, .. } = context;
-        let keyspace = machine.keyspaces.get_mut(self.keyspace).ok_or(Rejection::NoKeyspace)?;
-        keyspace.surcharge = *self.bytes;
+        let keyspace = machine.keyspaces.get_mut(self.keyspace);
+        let keyspace = keyspace.filter(|_| !is_database(*self.keyspace));
+        keyspace.ok_or(Rejection::NoKeyspace)?.surcharge = *self.bytes;
         hash.keyspace(*self.keyspace, &[b"surcharge", &self.bytes.to_le_bytes()[..]].concat());
         machine.distribute_cap();
         Ok(Outcome::Done)

@@ -16,8 +16,10 @@ use crate::{
             DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
             wire::{Reader, Writer},
         },
+        database_id,
         eviction::most_given,
         hash::EntryHash,
+        is_database,
         keyspace::{Keyspace, is_live},
         limits::validate_keyspace_name,
         map::Record,
@@ -65,7 +67,7 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
     }
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
-        let (Context { machine, hash, .. }, cap) = (context, *self.cap);
+        let (Context { machine, hash, .. }, mut cap) = (context, *self.cap);
         if planted::has(Bug::KeptKeyspace)
             && let Some(id) = machine.keyspace_id(self.name)
         {
@@ -73,12 +75,15 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
         }
         machine.check_creation(self.name)?;
         let id = machine.next_keyspace;
-        machine.check_share(id, cap)?;
-        // A new keyspace shrinks the share of "default", which must not evict keys.
-        let new = Keyspace::new(self.name, cap, *self.policy, machine.feature_level);
-        let is_placeholder = cap == PLACEHOLDER_CAP && machine.feature_level >= PLACEHOLDER_LEVEL;
-        machine
-            .try_to_share(is_placeholder, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
+        if let Some(used) = database_id(self.name).filter(|id| machine.keyspaces.contains_key(id)) {
+            cap = machine.adopt_database((used, id), cap, *self.policy)?;
+        } else {
+            machine.check_share(id, cap)?;
+            // A new keyspace shrinks the share of "default", which must not evict keys.
+            let new = Keyspace::new(self.name, cap, *self.policy, machine.feature_level);
+            let evicts = cap == PLACEHOLDER_CAP && machine.feature_level >= PLACEHOLDER_LEVEL;
+            machine.try_to_share(evicts, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
+        }
         machine.note_creation(self.name, (cap, *self.policy), 0, hash);
         hash.keyspace(id, self.name.as_bytes());
         machine.hash_keyspace(id, hash);
@@ -127,7 +132,8 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
         let Context { machine, keyspace: id, hash, .. } = context;
         let Self { cap, policy, evict, .. } = *self;
         let keyspace = machine.keyspaces.get(&id).filter(|keyspace| !keyspace.dropped);
-        keyspace.ok_or(Rejection::NoKeyspace)?;
+        // A database has no settings of its own.
+        keyspace.filter(|_| !is_database(id)).ok_or(Rejection::NoKeyspace)?;
         if let Some(cap) = *cap {
             machine.check_share(id, cap)?;
         }
@@ -170,6 +176,9 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
         let Context { machine, keyspace: id, hash, .. } = context;
         if planted::has(Bug::KeptKeyspace) {
             return Ok(Outcome::Done);
+        }
+        if is_database(id) {
+            return machine.drop_database(id, hash);
         }
         let keyspace = machine.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
         keyspace.ok_or(Rejection::NoKeyspace)?.dropped = true;

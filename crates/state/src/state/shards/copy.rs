@@ -247,6 +247,9 @@ impl Machine {
     ) -> Result<(), Rejection> {
         let id = batch.keyspace;
         let listed = table.listed.get(&id).ok_or(Rejection::OutOfStep)?;
+        if self.is_in_group(id) {
+            self.enter_group(id);
+        }
         if let Some(keyspace) = self.keyspaces.get(&id) {
             let is_key = |piece: &&Piece| matches!(piece, Piece::Value(..) | Piece::Elements(..));
             let keys = batch.pieces.iter().filter(is_key);

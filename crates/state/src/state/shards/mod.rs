@@ -22,7 +22,7 @@
 //! 2. A shard that has seen an id and has no row for it knows that the keyspace was dropped.
 //! 3. The state has a keyspace exactly if the table says that it is here, or is being copied here.
 //!    "default" is everywhere, but hidden except on shard 0. It has no row, and never moves, until
-//!    it is spread.
+//!    it is spread. Numbered databases have no rows either, and are only on shard 0.
 //! 4. A spread keyspace has no undivided keys, and keys only in the partitions that are here.
 
 pub(super) mod codec;
@@ -50,7 +50,7 @@ pub use tombstones::TOMBSTONE_LEVEL;
 use std::sync::Arc;
 
 use super::{
-    Machine, PartitionSet,
+    Machine, PartitionSet, is_database,
     keyspace::{Place, Standing},
 };
 
@@ -121,7 +121,7 @@ impl Machine {
                     if map.owned.is_empty() { Standing::Hidden } else { Standing::Served }
                 }
                 None if is_served => Standing::Served,
-                None if table.has(id, None) => Standing::Held,
+                None if table.has(id, None) || is_database(id) => Standing::Held,
                 None => Standing::Hidden,
             };
         }
@@ -132,7 +132,8 @@ impl Machine {
         let table = self.shard_table()?;
         let here = table.listed.keys().filter(|id| **id != 0 && table.rules.holds(**id));
         let present = self.keyspaces.iter().filter(|(id, one)| **id != 0 && !one.dropped);
-        if !here.eq(present.map(|(id, _)| id)) || table.next_keyspace != self.next_keyspace {
+        let present = present.map(|(id, _)| id).filter(|id| !is_database(**id));
+        if !here.eq(present) || table.next_keyspace != self.next_keyspace {
             return Some("the keyspaces do not match the table of shards");
         }
         let has_stray_keys = |id: u32| {

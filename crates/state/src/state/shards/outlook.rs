@@ -55,7 +55,8 @@ impl Machine {
             kept.remove(&0);
         }
         let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
-        let mut outlook = Outlook::default();
+        let keys = self.used_databases().map(|(_, database)| database.keys()).sum();
+        let mut outlook = Outlook { keys, ..Outlook::default() };
         for (id, name) in [(0, DEFAULT_KEYSPACE_NAME)].into_iter().chain(all) {
             let (owned, kept) = (table.owned(id), kept.get(&id).copied().unwrap_or_default());
             if let Some(keyspace) = self.keyspaces.get(&id).filter(|_| !(owned & kept).is_empty()) {

@@ -10,7 +10,8 @@ use crate::{
     error::Rejection,
     planted::{self, Bug},
     state::{
-        Machine, Operation, PARTITIONS, PartitionSet, Query, SPREAD_LEVEL, WatchedRange, partition,
+        DATABASES_LEVEL, Machine, Operation, PARTITIONS, PartitionSet, Query, SPREAD_LEVEL,
+        WatchedRange, is_database, partition,
     },
 };
 
@@ -132,6 +133,9 @@ impl Machine {
             let needed = Some(needed()).filter(|needed| !needed.is_empty());
             return map.check(needed.unwrap_or(PartitionSet::of(0)));
         }
+        if is_database(keyspace) && self.feature_level >= DATABASES_LEVEL {
+            self.check_first()?;
+        }
         table.check_placement(keyspace)?;
         // The other shards may know that "default" is spread.
         let may_be_spread = keyspace == 0 && self.feature_level >= SPREAD_LEVEL;
@@ -142,7 +146,7 @@ impl Machine {
     }
 
     /// Checks that this is shard 0, which has the sessions and creates keyspaces.
-    pub(super) fn check_first(&self) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_first(&self) -> Result<(), Rejection> {
         match self.shard_table() {
             Some(table) if table.shard() != 0 => Err(Rejection::Elsewhere { shard: 0 }),
             _ => Ok(()),

@@ -14,6 +14,7 @@ use crate::{
     state::{
         MAX_SPREAD, Machine, PartitionSet,
         hash::EntryHash,
+        is_database,
         keyspace::{Arrival, Keyspace, Standing},
     },
 };
@@ -44,7 +45,7 @@ impl Machine {
             return Err(Rejection::TooMany { what: Bounded::Spread, limit: MAX_SPREAD as u64 });
         }
         let keyspace = self.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
-        keyspace.ok_or(Rejection::NoKeyspace)?.divide();
+        keyspace.filter(|_| !is_database(id)).ok_or(Rejection::NoKeyspace)?.divide();
         table.dividing.insert(id, splits_multi);
         Ok(())
     }

@@ -25,6 +25,7 @@ use crate::{
         MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
         hash::EntryHash,
         history::History,
+        is_database,
         keyspace::{Arrival, Keyspace},
     },
     time::UnixMillis,
@@ -278,6 +279,7 @@ impl Machine {
         hash.shards(&encode_table(&table), self.revision);
         self.next_keyspace = table.next_keyspace;
         self.shards = Some(Arc::new(table));
+        self.follow_names(hash);
         self.follow_table();
         self.distribute_cap();
     }
@@ -321,7 +323,8 @@ impl Machine {
             next_keyspace: self.next_keyspace,
             revision: 0,
         };
-        for (id, one) in self.keyspaces.iter().filter(|(id, one)| **id != 0 && !one.dropped) {
+        let created = self.keyspaces.iter().filter(|(id, _)| **id != 0 && !is_database(**id));
+        for (id, one) in created.filter(|(_, one)| !one.dropped) {
             table.list(*id, &one.name, (one.cap, one.policy), me.shard);
         }
         table
@@ -356,7 +359,7 @@ impl Machine {
             return Err(Rejection::AwaitingShards);
         }
         let listed = table.map_or(0, |table| table.listed.range(1..).count() + 1);
-        if self.keyspaces.len().max(listed) >= MAX_KEYSPACES {
+        if (self.keyspaces.len() - self.used_databases().count()).max(listed) >= MAX_KEYSPACES {
             return Err(Rejection::TooMany {
                 what: Bounded::Keyspaces,
                 limit: MAX_KEYSPACES as u64,
@@ -379,6 +382,8 @@ impl Machine {
             table.list(id, name, settings, shard);
             table.next_keyspace = self.next_keyspace;
             self.keep_table(table, hash);
+        } else {
+            self.follow_names(hash);
         }
     }
 
@@ -389,11 +394,13 @@ impl Machine {
             table.unlist(id);
             self.discard_keyspace(id);
             self.keep_table(table, hash);
+        } else {
+            self.follow_names(hash);
         }
     }
 
     /// Removes a keyspace or its copy at once, because it may return with the next entry.
-    pub(super) fn discard_keyspace(&mut self, id: u32) {
+    pub(in crate::state) fn discard_keyspace(&mut self, id: u32) {
         let Some(mut gone) = self.keyspaces.remove(&id) else { return };
         gone.clear();
         self.released += gone.take_released();
@@ -516,6 +523,7 @@ impl Machine {
             ShardStep::Withdraw => table.begin_again(table.cluster()),
             ShardStep::Create { name, cap, policy, shard } => {
                 self.check_creation(name)?;
+                self.check_nothing_to_adopt(name)?;
                 // Shard 0 checks its own room, with the operation that creates a keyspace there.
                 table.cluster_of(*shard).ok_or(Rejection::OutOfStep)?;
                 let id = self.next_keyspace;

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     state::{
-        Cause, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange, LARGE_VALUES_LEVEL,
-        LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES, MAX_KEYSPACES,
+        Cause, DATABASES, DATABASES_LEVEL, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange,
+        LARGE_VALUES_LEVEL, LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES, MAX_KEYSPACES,
         MAX_SESSION_OUTCOMES, MAX_SESSIONS, Machine, PartitionSet, Policy, Position, SPREAD_LEVEL,
         Summary, ValueLimit, ValueType,
         assembly::Assembly,
@@ -119,6 +119,7 @@ impl SnapshotDecoder {
             return Err(SnapshotError::Unfinished { sections: self.sections });
         }
         let mut machine = self.machine;
+        machine.find_taken_names();
         match machine.violation() {
             Some(violation) => Err(SnapshotError::Inconsistent(violation)),
             None if self.skips_data => {
@@ -614,7 +615,8 @@ fn take_keyspaces(
     machine.next_keyspace = reader.varint_u32()?;
     machine.keyspaces.clear();
     let count = reader.count(1)?;
-    if count > MAX_KEYSPACES {
+    let databases = if machine.feature_level >= DATABASES_LEVEL { DATABASES - 1 } else { 0 };
+    if count > MAX_KEYSPACES + databases as usize {
         return Err(reader.inconsistent("it has too many keyspaces"));
     }
     for _ in 0..count {

@@ -1,0 +1,293 @@
+//! The group: "default" and the used [databases](super::databases), which share one cap.
+//!
+//! The group counts as one keyspace when the total cap is distributed, and evicts as one.
+//!
+//! A command changes one member, and a failed transaction rolls back only that member. So the
+//! command runs with a cap of its own: the group's cap less what the other members cannot evict.
+//! Whatever fits there also fits into the group, which shrinks after the command.
+//!
+//! Each member has its own SIEVE queues. The group moves one hand by one key at a time, and chooses
+//! the member in proportion to its evictable keys. So every key is visited equally often, as in one
+//! queue. Taking whole victims in that proportion would evict the hot keys of a small database.
+//!
+//! # Invariants
+//! - Between commands, each member has the group's cap as its effective cap, and one policy.
+//! - Without a used database, nothing here has an effect.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{
+    ENTRY_OVERHEAD_BYTES, Machine, Policy,
+    databases::{BASE_ID, is_database},
+    hash::EntryHash,
+    keyspace::{Keyspace, MARK_MAX, Standing},
+    map::Record,
+};
+
+/// The hands pass at most this many marked keys for one victim. Then the next key is evicted,
+/// whatever its mark.
+const MAX_PASSED: usize = 1024;
+/// So many steps of a hand count as one removal.
+const STEPS_PER_REMOVAL: u64 = 64;
+
+/// The state before a command changed the group.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GroupChange {
+    cap: Option<u64>,
+    bytes: u64,
+    revision: u64,
+    /// The database that the command has inserted.
+    inserted: Option<u32>,
+}
+
+/// A member that may give victims.
+struct Candidate {
+    id: u32,
+    keys: u64,
+    /// How many spared keys its hands have met since its last victim.
+    spared: u64,
+}
+
+/// What an eviction must still free, and how many keys it may still remove.
+struct Demand {
+    bytes: u64,
+    removals: usize,
+}
+
+impl Demand {
+    fn is_open(&self) -> bool {
+        self.bytes > 0 && self.removals > 0
+    }
+
+    fn count(&mut self, freed: u64) {
+        self.bytes = self.bytes.saturating_sub(freed);
+        self.removals = self.removals.saturating_sub(1);
+    }
+}
+
+fn is_served(keyspace: &Keyspace) -> bool {
+    keyspace.standing == Standing::Served
+}
+
+impl Machine {
+    /// Whether a keyspace shares its cap now, or will with its first write.
+    pub(super) fn is_in_group(&self, id: u32) -> bool {
+        is_database(id) || id == 0 && self.has_databases()
+    }
+
+    fn members(&self) -> impl Iterator<Item = (&u32, &Keyspace)> {
+        self.keyspaces.get_key_value(&0).into_iter().chain(self.used_databases())
+    }
+
+    fn group_cap(&self) -> Option<u64> {
+        match self.databases.change {
+            Some(change) => change.cap,
+            None => self.keyspaces.get(&0)?.effective_cap,
+        }
+    }
+
+    fn group_bytes(&self) -> u64 {
+        self.members().map(|(_, member)| member.bytes()).sum()
+    }
+
+    /// The keyspaces among which the total cap is distributed, each with the counted bytes under
+    /// its cap. "default" stands for the group.
+    pub(super) fn cap_holders(&self) -> impl Iterator<Item = (u32, &Keyspace, u64)> {
+        self.keyspaces.range(..BASE_ID).map(|(id, keyspace)| {
+            (*id, keyspace, if *id == 0 { self.group_bytes() } else { keyspace.bytes() })
+        })
+    }
+
+    /// The group's cap less some bytes of each other member.
+    fn cap_beside(&self, id: u32, bytes: impl Fn(&Keyspace) -> u64) -> Option<u64> {
+        let others = self.members().filter(|(other, _)| **other != id);
+        Some(self.group_cap()?.saturating_sub(others.map(|(_, other)| bytes(other)).sum()))
+    }
+
+    /// The most bytes that a member can have, once the others have evicted all that they may.
+    pub(super) fn cap_for_writes(&self, id: u32) -> Option<u64> {
+        self.cap_beside(id, |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() })
+    }
+
+    /// The most bytes that a member can have without an eviction. At least 1, because clients take
+    /// 0 for no cap.
+    pub(super) fn cap_without_eviction(&self, id: u32) -> Option<u64> {
+        self.cap_beside(id, Keyspace::bytes).map(|cap| cap.max(1))
+    }
+
+    /// Whether the reads of a keyspace should produce access hints because of its group.
+    pub(super) fn group_wants_hints(&self, id: u32) -> bool {
+        self.is_in_group(id) && self.group_cap().is_some_and(|cap| self.group_bytes() >= cap / 2)
+    }
+
+    /// Gives the databases the cap in force and the policy of "default".
+    pub(super) fn share_with_databases(&mut self) {
+        let Some(default) = self.keyspaces.get(&0) else { return };
+        let shared = (default.effective_cap, default.policy);
+        for (_, database) in self.keyspaces.range_mut(BASE_ID..) {
+            (database.effective_cap, database.policy) = shared;
+        }
+    }
+
+    /// Prepares a member for a command, and inserts it if it is an unused database.
+    /// [`Self::leave_group`] must follow.
+    pub(super) fn enter_group(&mut self, id: u32) {
+        let (cap, bytes, revision) = (self.group_cap(), self.group_bytes(), self.revision);
+        let new = self.new_database(id);
+        let change = self.databases.change.get_or_insert(GroupChange {
+            cap,
+            bytes,
+            revision,
+            inserted: None,
+        });
+        if let Some(new) = new {
+            change.inserted = Some(id);
+            self.keyspaces.insert(id, new);
+        }
+        let cap = self.cap_for_writes(id);
+        if let Some(member) = self.keyspaces.get_mut(&id) {
+            member.effective_cap = cap;
+        }
+    }
+
+    /// Shrinks the group after a command, but keeps the keys that the command has written.
+    pub(super) fn leave_group(&mut self, before: GroupChange, hash: &mut EntryHash) {
+        // A command without an effect creates no database.
+        if let Some(id) = before.inserted.filter(|_| self.revision == before.revision) {
+            self.keyspaces.remove(&id);
+        }
+        self.keyspaces.entry(0).and_modify(|default| default.effective_cap = before.cap);
+        self.share_with_databases();
+        // Above a lowered cap, a write removes only as much as it adds.
+        let Some(bound) = before.cap.map(|cap| cap.max(before.bytes)) else { return };
+        let demand =
+            Demand { bytes: self.group_bytes().saturating_sub(bound), removals: usize::MAX };
+        self.shrink_group(demand, |record| record.version() > before.revision, hash);
+    }
+
+    /// Whether the group is above a lowered cap, and can evict.
+    pub(super) fn group_is_over(&self) -> bool {
+        self.has_databases()
+            && self.group_cap().is_some_and(|cap| self.group_bytes() > cap)
+            && self.members().any(|(_, member)| is_served(member) && member.has_victims())
+    }
+
+    /// Removes up to so many keys above a lowered cap.
+    pub(super) fn evict_from_group(&mut self, removals: usize, hash: &mut EntryHash) {
+        if let Some(cap) = self.group_cap().filter(|_| self.group_is_over()) {
+            let demand = Demand { bytes: self.group_bytes() - cap, removals };
+            self.shrink_group(demand, |_| false, hash);
+        }
+    }
+
+    /// Removes expired keys, and then victims of the policy.
+    fn shrink_group(
+        &mut self,
+        mut demand: Demand,
+        spared: impl Fn(&Record) -> bool + Copy,
+        hash: &mut EntryHash,
+    ) {
+        while demand.is_open()
+            && let Some((id, expired)) = self.first_expired()
+            && let Ok(mut change) = self.change_as_it_is(id, 0, hash)
+        {
+            demand.count(change.keyspace.bytes_of(&expired));
+            change.expire(&expired);
+        }
+        if !demand.is_open() {
+            return;
+        }
+        match self.keyspaces.get(&0).map(|default| default.policy) {
+            Some(Policy::AllKeys | Policy::Volatile) => self.evict_by_sieve(demand, spared, hash),
+            Some(Policy::VolatileTtl) => self.evict_by_deadline(demand, spared, hash),
+            Some(Policy::NoEviction) | None => {}
+        }
+    }
+
+    fn served_members(&self) -> impl Iterator<Item = (u32, &Keyspace)> {
+        self.members().filter(|(_, member)| is_served(member)).map(|(id, member)| (*id, member))
+    }
+
+    fn first_expired(&self) -> Option<(u32, Record)> {
+        self.served_members().find_map(|(id, one)| Some((id, one.first_due(self.clock)?.clone())))
+    }
+
+    fn evict_member(&mut self, id: u32, victim: &Record, hash: &mut EntryHash) -> u64 {
+        let Ok(mut change) = self.change_as_it_is(id, 0, hash) else { return 0 };
+        let bytes = change.keyspace.bytes_of(victim);
+        change.evict(victim);
+        bytes
+    }
+
+    fn evict_by_deadline(
+        &mut self,
+        mut demand: Demand,
+        spared: impl Fn(&Record) -> bool + Copy,
+        hash: &mut EntryHash,
+    ) {
+        while demand.is_open() {
+            // No member has more keys than removals in so many bytes.
+            let most = (demand.removals as u64).saturating_mul(ENTRY_OVERHEAD_BYTES);
+            let (bytes, mut victims) = (demand.bytes.min(most), Vec::new());
+            for (id, member) in self.served_members() {
+                let next = member.next_to_expire(bytes, spared);
+                victims.extend(next.into_iter().map(|victim| (id, victim)));
+            }
+            if victims.is_empty() {
+                return;
+            }
+            victims.sort_by_key(|(_, victim)| victim.deadline());
+            let rest = demand.bytes - bytes;
+            for (id, victim) in victims {
+                if demand.bytes <= rest {
+                    break;
+                }
+                demand.count(self.evict_member(id, &victim, hash));
+            }
+        }
+    }
+
+    fn evict_by_sieve(
+        &mut self,
+        mut demand: Demand,
+        spared: impl Fn(&Record) -> bool,
+        hash: &mut EntryHash,
+    ) {
+        let candidate =
+            |(id, one): (u32, &Keyspace)| Candidate { id, keys: one.evictable(), spared: 0 };
+        let mut candidates: Vec<_> = self.served_members().map(candidate).collect();
+        let (mut step, mut passed) = (0_u64, 0);
+        while demand.is_open() {
+            step += 1;
+            if step.is_multiple_of(STEPS_PER_REMOVAL) {
+                demand.count(0);
+            }
+            let random = xxh3_64_with_seed(&step.to_le_bytes(), self.revision);
+            let Some((chosen, nth)) = choose(&mut candidates, random) else { return };
+            let Some(member) = self.keyspaces.get_mut(&chosen.id) else { return };
+            match member.step_hand((nth, random >> 32), passed >= MAX_PASSED) {
+                None => passed += 1,
+                Some(victim) if spared(&victim) => {
+                    chosen.spared += 1;
+                    // All of its keys are spared. Its cap ensures that the others have enough.
+                    if chosen.spared > chosen.keys * (u64::from(MARK_MAX) + 1) {
+                        chosen.keys = 0;
+                    }
+                }
+                Some(victim) => {
+                    demand.count(self.evict_member(chosen.id, &victim, hash));
+                    (chosen.keys, chosen.spared, passed) = (chosen.keys - 1, 0, 0);
+                }
+            }
+        }
+    }
+}
+
+/// Chooses one of all evictable keys. Returns its member, and its number there.
+fn choose(candidates: &mut [Candidate], random: u64) -> Option<(&mut Candidate, u64)> {
+    let mut nth = random.checked_rem(candidates.iter().map(|one| one.keys).sum())?;
+    let is_chosen =
+        |one: &&mut Candidate| nth.checked_sub(one.keys).map(|rest| nth = rest).is_none();
+    let chosen = candidates.iter_mut().find(is_chosen)?;
+    Some((chosen, nth))
+}
