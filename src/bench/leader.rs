@@ -16,7 +16,7 @@ use super::GrpcConnection;
 use crate::{
     client::{Client, ClientError, ClientKeys, Endpoint, Options, Role},
     error::{Error, Result},
-    state::{DEFAULT_KEYSPACE_NAME, PartitionSet},
+    state::{DEFAULT_KEYSPACE_NAME, PartitionSet, database_id},
 };
 
 /// Time limit for a node's status.
@@ -71,7 +71,9 @@ impl Scout {
                      keyspace list`"
                 ))
             };
-            shard = all.iter().find(|one| one.name == keyspace).ok_or_else(missing)?.shard;
+            let listed = all.iter().find(|one| one.name == keyspace).map(|one| one.shard);
+            // An unused database is not listed.
+            shard = listed.or(database_id(keyspace).map(|_| 0)).ok_or_else(missing)?;
         }
         let name = if keyspace.is_empty() { DEFAULT_KEYSPACE_NAME } else { keyspace };
         let mut owners = Vec::new();

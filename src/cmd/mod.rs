@@ -16,6 +16,7 @@ mod admin;
 pub mod bench;
 mod completions;
 mod data;
+mod databases;
 mod environment;
 mod failure;
 mod flags;

@@ -26,7 +26,7 @@ use crate::{
     observe::{Limit, Metrics},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Found, Operation, Outcome, Query,
-        SessionId, ValueLimit, Versioned,
+        SessionId, ValueLimit, Versioned, database_id, is_database,
     },
     time::UnixMillis,
 };
@@ -148,12 +148,16 @@ impl Frontend {
         // between "default" and the others, so any other number will do.
         let keyspace = u32::from(write.keyspace.other().is_some());
         Command { keyspace, ..Command::new(write.operation.clone()) }.validate()?;
-        let dropped = (write.operation == Operation::DropKeyspace).then(|| write.keyspace.clone());
+        let (changed, drops) = (write.keyspace.clone(), write.operation == Operation::DropKeyspace);
         let begun = Instant::now();
         let done = self.write(write, ctx).await.and_then(|(_, applied)| accepted(applied));
+        let is_missing = done.as_ref().is_err_and(is_no_keyspace);
+        if is_missing && !drops && changed.other().and_then(database_id).is_some() {
+            self.created_keyspace(&changed, ctx.remaining(begun)).await?;
+        }
         // After an unknown outcome, the caller takes this error to mean that the drop is complete.
-        if done.as_ref().is_err_and(is_no_keyspace)
-            && let Some(name) = dropped.as_ref().and_then(KeyspaceName::other)
+        if is_missing
+            && let Some(name) = changed.other().filter(|_| drops)
             && let Some(shards) = self.shards()
         {
             Box::pin(shards.finish_drop(name, ctx.remaining(begun))).await?;
@@ -165,7 +169,7 @@ impl Frontend {
     ///
     /// If the keyspace was dropped and created again meanwhile, the write is retried once in the
     /// new one, after this node has caught up with the leader. A write of a session is not retried:
-    /// the state keeps its first outcome.
+    /// the state keeps its first outcome. That is not so if a keyspace has adopted a database.
     ///
     /// # Errors
     /// As [`Cache::write`], [`Rejection::NoKeyspace`], and [`Rejection::CrossSlot`].
@@ -220,7 +224,7 @@ impl Frontend {
             found => found?,
         };
         let command = Command { keyspace, session, ..Command::new(operation) };
-        let again = session.is_none().then(|| command.clone());
+        let again = (session.is_none() || is_database(keyspace)).then(|| command.clone());
         let written = cache.write(command, ctx.remaining(begun)).await;
         let gone = match &written {
             Ok(applied) => applied.outcome == Outcome::Rejected(Rejection::NoKeyspace),

@@ -250,7 +250,7 @@ impl Cache for MachineCache {
         if let Some(stale) = self.stale_keyspaces.lock().unwrap().pop_front() {
             return Ok(stale);
         }
-        self.machine.lock().unwrap().keyspace_id(name).ok_or_else(|| Rejection::NoKeyspace.into())
+        self.machine.lock().unwrap().resolve(name).ok_or_else(|| Rejection::NoKeyspace.into())
     }
 
     fn feature_level(&self) -> u32 {

@@ -76,7 +76,7 @@ async fn mistakes_name_their_cause_before_the_run() {
         ("--keyspace missing".to_owned(), "there is no keyspace"),
         ("--report /nowhere/report.json".into(), "cannot write /nowhere"),
         ("--workload cache --batch 2".into(), "use the mode unary"),
-        (format!("redis://{redis}/9"), "this database does not exist yet"),
+        (format!("redis://{redis}/16"), "DB index is out of range"),
         (format!("redis://{redis} --keyspace jobs"), "whose names are numbers"),
         (format!("redis://me:secret@{redis}"), &redis),
     ] {

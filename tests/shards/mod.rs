@@ -25,6 +25,7 @@ mod moves;
 mod names;
 mod nearest;
 mod notifications;
+mod numbered;
 mod outages;
 mod output;
 mod pacing;

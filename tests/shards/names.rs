@@ -36,7 +36,19 @@ async fn ask_before_it_hears(all: &Installation, command: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn select_finds_a_database_that_its_shard_has_missed() {
-    ask_before_it_hears(&missed_creation().await, "SELECT 5").await;
+    let all = missed_creation().await;
+    create(&all, "16").await;
+    ask_before_it_hears(&all, "SELECT 16").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_has_missed_a_creation_does_not_read_an_empty_database() {
+    let all = missed_creation().await;
+    let mut client = Redis::at(&all, 1, 5).await;
+    client.send("GET key").await;
+    client.waits().await;
+    all.set_wires(Way::Open);
+    client.gets("value").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,7 +71,7 @@ async fn one_connection_changes_between_shards_in_a_pipeline() {
             }
         }
         // The name and the protocol belong to the connection.
-        client.script("CLIENT SETNAME mine => OK\nSELECT 1 => OK\nSELECT 9 => -ERR").await;
+        client.script("CLIENT SETNAME mine => OK\nSELECT 1 => OK\nSELECT 16 => -ERR").await;
         client.script("HSET hash f v => 1\nCLIENT GETNAME => mine").await;
         client.script("ZADD sorted 1.5 a => 1\nZRANGE sorted 0 0 WITHSCORES => [a 1.5]").await;
         client.ask("HELLO 3").await;

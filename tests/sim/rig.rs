@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use futures::future::join_all;
-use larder::proto::v1::{self as pb, Role};
+use larder::{
+    proto::v1::{self as pb, Role},
+    state::DATABASES,
+};
 use rand::{random_range, random_ratio, seq::IteratorRandom};
 use tokio::{
     task::JoinSet,
@@ -105,7 +108,9 @@ impl Rig {
         for name in ["1", "2", FULL] {
             rig.all.create(name, random_range(0..sizes.len() as u32)).await;
         }
-        for database in 3..plan.databases {
+        // In this release, the first write creates those below 16.
+        let first = if std::env::var_os("SIM_RELEASE").is_some() { 3 } else { DATABASES };
+        for database in first..plan.databases {
             rig.all.create(&database.to_string(), 0).await;
         }
         rig.slow_returns = plan.slow_returns;

@@ -46,7 +46,7 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::MoveKeyspaceResponse> {
         let keyspace = KeyspaceName::try_from(request.name)?;
-        let id = self.frontend.keyspace(&keyspace, ctx).await?;
+        let id = self.frontend.created_keyspace(&keyspace, ctx).await?;
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let target = (!request.cancel).then_some(request.shard);
         self.installation()?.want((id, name), target, ctx).await?;
@@ -60,7 +60,7 @@ impl Api {
     ) -> Result<pb::SpreadKeyspaceResponse> {
         let (begun, shards) = (Instant::now(), self.installation()?);
         let keyspace = KeyspaceName::try_from(request.name)?;
-        let id = self.frontend.keyspace(&keyspace, ctx).await?;
+        let id = self.frontend.created_keyspace(&keyspace, ctx).await?;
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let mut options = SpreadOptions { cross_slot: 0, splits_multi: request.split_multi };
         if !request.force {

@@ -5,22 +5,25 @@ use serde_json::{Map, Value, json};
 
 use super::{keyspace_move, keyspace_spread};
 use crate::{
-    client::{Client, ClientError, Header, KeyspaceChange, KeyspaceOptions, Limits, Policy},
+    client::{
+        Client, ClientError, Header, Keyspace, KeyspaceChange, KeyspaceOptions, Limits, Policy,
+    },
     cmd::{
         Failure, MoveArgs, Printer, SpreadArgs,
         output::{count, table},
         progress::size_cell,
     },
     config::ByteSize,
-    state::PLACEHOLDER_CAP,
+    state::{PLACEHOLDER_CAP, database_id},
 };
 
 /// List, create, change, move and drop keyspaces.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Each keyspace has its own keys, max memory, eviction policy and statistics. A full keyspace does
-not evict keys of another. \"default\" always exists. Commands that read and write keys take
---keyspace NAME.
+not evict keys of another. \"default\" always exists. The Redis databases 1 to 15 share its max
+memory and policy, until you create a keyspace with their number, which keeps their keys. Commands
+that read and write keys take --keyspace NAME.
 
 Examples:
   larder keyspace create sessions --max-memory 64MiB --policy volatile
@@ -229,7 +232,7 @@ fn lacks_memory(error: &ClientError) -> bool {
     error.is_cap_below_usage() || error.is_caps_too_large()
 }
 
-/// Creates a keyspace that can hold no key, and then evicts keys for its max memory.
+/// Creates a keyspace that can hold no further key, and then evicts keys for its max memory.
 async fn create_by_eviction(
     client: &Client,
     name: &str,
@@ -241,7 +244,12 @@ async fn create_by_eviction(
     let change = KeyspaceChange { cap_bytes: Some(options.cap_bytes), policy: None, evict: true };
     let raised = client.set_keyspace(name, change).await;
     if raised.as_ref().is_err_and(|error| lacks_memory(error) || error.is_invalid()) {
-        client.drop_keyspace(name).await?;
+        // It may have adopted the keys of a database.
+        let has_keys = |one: &Keyspace| one.name == name && one.keys > 0;
+        if database_id(name).is_none() || !client.keyspaces().await?.keyspaces.iter().any(has_keys)
+        {
+            client.drop_keyspace(name).await?;
+        }
     }
     raised
 }

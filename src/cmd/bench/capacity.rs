@@ -11,6 +11,7 @@ use crate::{
     client::{Applied, Client, Policy},
     cmd::{
         Failure,
+        databases::{find_keyspace, shares_default_memory},
         output::{complain, count},
     },
     state::{ENTRY_OVERHEAD_BYTES, PartitionSet, SLOTS, partition_of_slot, slot},
@@ -37,13 +38,16 @@ struct Owner {
 impl Capacity {
     pub(super) async fn of_keyspace(client: &Client, name: &str) -> Result<Self, Failure> {
         let (mut capacity, all) = (Self::default(), client.keyspaces().await?.keyspaces);
-        let found = all.into_iter().find(|keyspace| keyspace.name == name);
+        let found = find_keyspace(&all, name);
         let Some(whole) = found.filter(|it| it.policy != Some(Policy::NoEviction)) else {
             return Ok(capacity);
         };
         let memory = |keys, bytes, max_bytes| MemoryUse { keys, bytes, max_bytes };
         if !whole.spread {
-            capacity.add(memory(whole.keys, whole.bytes, whole.effective_cap_bytes), |_| true);
+            // A run in "default" or in a database also evicts the keys of the others.
+            let group = all.iter().filter(|one| shares_default_memory(one)).map(|one| one.keys);
+            let keys = if shares_default_memory(&whole) { group.sum() } else { whole.keys };
+            capacity.add(memory(keys, whole.bytes, whole.effective_cap_bytes), |_| true);
             return Ok(capacity);
         }
         let placed = client.shards().await?.shards.into_iter().flat_map(|shard| shard.keyspaces);

@@ -33,6 +33,7 @@ use crate::{
         AnyEntry, AnyValue, Applied, BatchOutcome, Client, ClientError, Condition, Consistency,
         Element, ElementsType, Hash, Operation, PlacedKeyspace, Refusal, SetOptions, Ttl,
     },
+    cmd::databases::find_keyspace,
     state::{
         ENTRY_OVERHEAD_BYTES, Fields, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, MAX_HASH_FIELDS,
         MAX_VALUE_BYTES, PartitionSet, partition, validate_key, validate_value,
@@ -511,7 +512,7 @@ async fn rooms(client: &Client, name: &str) -> Result<Vec<Room>, ClientError> {
         (cap > 0).then_some(Room { partitions, bytes: cap.saturating_sub(used), cap })
     };
     let all = client.keyspaces().await?.keyspaces;
-    Ok(match all.iter().find(|keyspace| keyspace.name == name) {
+    Ok(match find_keyspace(&all, name) {
         Some(keyspace) if keyspace.spread => {
             let placed = client.shards().await?.shards.into_iter().flat_map(|one| one.keyspaces);
             let of_shard = |one: PlacedKeyspace| {

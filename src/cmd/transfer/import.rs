@@ -42,6 +42,7 @@ use crate::{
     client::{Applied, Client},
     cmd::{
         Failure, InKeyspace, Printer,
+        databases::{find_keyspace, is_unused_database},
         output::{count, no_wildcard},
         positive_duration,
     },
@@ -223,9 +224,13 @@ async fn copy_all(
         }
     }
     let names = databases.keys().map(|database| keyspace_of_database(*database));
-    let missing = names.filter(|name| present.iter().all(|keyspace| keyspace.name != *name));
-    let create = missing.map(|name| format!("larder keyspace create {name} --max-memory SIZE"));
-    let create = create.collect::<Vec<_>>().join("; ");
+    let mut create = Vec::new();
+    for name in names.filter(|name| present.iter().all(|keyspace| keyspace.name != *name)) {
+        if !is_unused_database(client, &name, args.prefix.as_encoded_bytes()).await? {
+            create.push(format!("larder keyspace create {name} --max-memory SIZE"));
+        }
+    }
+    let create = create.join("; ");
     if !create.is_empty() {
         let advice = format!(
             "each database needs its keyspace, and a role that may write there; an administrator \
@@ -308,14 +313,14 @@ async fn copy(
 /// The copy itself reports a keyspace that is missing or unreachable.
 async fn eviction_warning(job: &Job<'_>, source: &LeftOut) -> Option<String> {
     let keyspaces = job.client.keyspaces().await.ok()?.keyspaces;
-    let policy = keyspaces.iter().find(|keyspace| keyspace.name == job.keyspace)?.policy?;
+    let policy = find_keyspace(&keyspaces, job.keyspace)?.policy?;
     source.policies.iter().find_map(|source| eviction::warning(source, job.keyspace, policy))
 }
 
 /// The bytes that the keyspace has left; `None` if it has no cap.
 async fn room(client: &Client, name: &str) -> Result<Option<u64>, Failure> {
     let keyspaces = client.keyspaces().await?.keyspaces;
-    let Some(keyspace) = keyspaces.into_iter().find(|keyspace| keyspace.name == name) else {
+    let Some(keyspace) = find_keyspace(&keyspaces, name) else {
         return Err(Failure::NotFound(format!(
             "there is no keyspace {name}; create it first: larder keyspace create {name} \
              --max-memory SIZE"

@@ -38,6 +38,7 @@ use crate::{
     client::{AnyValue, Client, ClientError, SetOptions, Ttl},
     cmd::{
         Failure, InKeyspace, Printer,
+        databases::{find_keyspace, shares_default_memory},
         output::count,
         positive_duration,
         progress::{Progress, Unit},
@@ -192,10 +193,13 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Re
     Ok(())
 }
 
-/// How many keys a keyspace has evicted so far. If that is unknown, the writes say why.
+/// How many keys a keyspace has evicted so far, with those that share its memory. If that is
+/// unknown, the writes say why.
 async fn evictions(client: &Client, name: &str) -> Option<u64> {
     let all = client.keyspaces().await.ok()?.keyspaces;
-    all.iter().find(|keyspace| keyspace.name == name).map(|keyspace| keyspace.evictions)
+    let found = find_keyspace(&all, name)?;
+    let group = all.iter().filter(|one| shares_default_memory(one)).map(|one| one.evictions);
+    Some(if shares_default_memory(&found) { group.sum() } else { found.evictions })
 }
 
 /// The input of a load.

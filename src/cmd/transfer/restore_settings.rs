@@ -12,7 +12,7 @@ use crate::{
     client::{
         Applied, Client, ClientError, KeyspaceChange, KeyspaceOptions, Policy, Shard, SpreadOptions,
     },
-    cmd::{Failure, PolicyName, Printer, admin::keyspace_spread},
+    cmd::{Failure, PolicyName, Printer, admin::keyspace_spread, databases::is_unused_database},
     state::DEFAULT_KEYSPACE_NAME,
 };
 
@@ -45,6 +45,11 @@ pub(crate) async fn apply(
     for (saved, target) in head.keyspaces.iter().zip(targets) {
         let Some(name) = target else { continue };
         let present = existing.iter().find(|keyspace| keyspace.name == **name);
+        // Its first key creates it.
+        let is_database = saved.database || saved.name == DEFAULT_KEYSPACE_NAME;
+        if present.is_none() && is_database && is_unused_database(client, name, b"").await? {
+            continue;
+        }
         let takes_default = whole && is_empty && **name == *DEFAULT_KEYSPACE_NAME;
         let spreads = several && saved.spread_over > 1 && !present.is_some_and(|one| one.spread);
         if present.is_none() {

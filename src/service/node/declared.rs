@@ -12,7 +12,7 @@ use crate::{
     error::{Error, Rejection, Result},
     raft::Node,
     service::{Consistency, Ctx, Frontend, Write, wrong_answer},
-    state::{DEFAULT_KEYSPACE_NAME, Found, KeyspaceInfo, Operation, Policy, Query},
+    state::{DEFAULT_KEYSPACE_NAME, Found, KeyspaceInfo, Operation, Policy, Query, is_database},
 };
 
 /// The pause between two comparisons. They read only this node's state.
@@ -67,7 +67,7 @@ pub async fn keep_declared(node: Arc<Node>, frontend: Frontend, declared: Vec<De
             if refused.get(&*wanted.name).is_some_and(|at| at.elapsed() < REFUSAL_PAUSE) {
                 continue;
             }
-            let found = existing.iter().find(|one| one.name == wanted.name);
+            let found = existing.iter().find(|one| one.name == wanted.name && !is_database(one.id));
             let aligned = align(&frontend, wanted, found).await;
             if let Some(shards) = frontend.cache.installation() {
                 shards.note_refusal(&wanted.name, aligned.as_ref().err());

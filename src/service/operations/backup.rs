@@ -43,6 +43,7 @@ use crate::{
     },
     state::{
         Answer, ENTRY_OVERHEAD_BYTES, Found, PartitionMap, PartitionSet, Query, ShardTable, View,
+        is_database,
     },
     store::ClusterId,
     threshold,
@@ -122,6 +123,7 @@ impl Frontend {
             shard: self.shards().map_or(0, |shards| shards.number()),
             spread_over: 0,
             split_multi: partition_map(info.id).is_some_and(|map| map.splits_multi()),
+            database: is_database(info.id),
             partitions: lacking.and(view.partitions()).map(|partitions| partitions.to_string()),
         });
         let head = Head {
@@ -161,6 +163,7 @@ impl FrozenState {
                 shard: table.map_or(0, ShardTable::shard),
                 spread_over: map.map_or(0, |map| spread_over(map)),
                 split_multi: map.is_some_and(|map| map.splits_multi()),
+                database: is_database(info.id),
                 partitions: None,
             }
         });

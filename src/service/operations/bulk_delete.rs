@@ -20,7 +20,9 @@ use crate::{
         frontend::{Frontend, accepted, wrong_outcome},
         request::{KeyspaceName, Write},
     },
-    state::{Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet},
+    state::{
+        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, is_database,
+    },
     time::UnixMillis,
 };
 
@@ -117,9 +119,9 @@ impl Frontend {
             (PartitionSet::ALL, prefix) => Operation::DeleteSlice { prefix, after, up_to },
             (_, prefix) => Operation::DeleteSliceOf { partitions, prefix, after, up_to },
         };
-        let (keyspace, operation) = (keyspace.clone(), slice(Bytes::new(), 0));
-        let (keyspace, mut applied) =
-            self.write(Write { keyspace, session: None, operation }, ctx).await?;
+        let name = keyspace;
+        let by_name = |operation| Write { keyspace: name.clone(), session: None, operation };
+        let (mut keyspace, mut applied) = self.write(by_name(slice(Bytes::new(), 0)), ctx).await?;
         let first = partitions.first().unwrap_or(0);
         let shard = self.shards().map_or(0, |shards| shards.owner_of(keyspace, first));
         loop {
@@ -133,6 +135,11 @@ impl Frontend {
             let ctx = ctx.remaining(begun);
             if ctx.timeout.is_zero() {
                 return Err(Error::DeadlineExceeded("more keys remain".into()));
+            }
+            if is_database(keyspace) {
+                // A keyspace may adopt it meanwhile.
+                (keyspace, applied) = self.write(by_name(slice(after, up_to)), ctx).await?;
+                continue;
             }
             let command = Command { keyspace, ..Command::new(slice(after, up_to)) };
             applied = self.cache.write(command, ctx).await?;

@@ -660,7 +660,7 @@ impl Cache for ReplicatedCache {
     }
 
     async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32> {
-        let known = || self.node.state().read().keyspace_id(name);
+        let known = || self.node.state().read().resolve(name);
         if let Some(id) = known() {
             return Ok(id);
         }

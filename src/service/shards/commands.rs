@@ -156,8 +156,12 @@ impl Shards {
             return Err(Rejection::CapsTooLarge { available }.into());
         }
         self.finish_drop(&name, ctx.remaining(begun)).await?;
-        let step = ShardStep::Create { name, cap, policy, shard };
-        let applied = self.step_on(0, step, ctx.remaining(begun)).await?;
+        let step = ShardStep::Create { name: name.clone(), cap, policy, shard };
+        let applied = self.step_on(0, step, ctx.remaining(begun)).await;
+        if applied == Err(Rejection::KeyspaceExists.into()) {
+            self.check_no_database(&name, shard, ctx.remaining(begun)).await?;
+        }
+        let applied = applied?;
         if let Outcome::KeyspaceCreated { id } = applied.outcome {
             self.confirm_change(id, [0, shard].into(), ctx.remaining(begun)).await?;
         }

@@ -1,7 +1,7 @@
 //! The keyspaces that each shard knew at one of its revisions.
 
 use super::Shards;
-use crate::state::{Machine, Position, ShardTable};
+use crate::state::{Machine, Position, ShardTable, is_database};
 
 /// What one shard knew at one moment.
 pub(crate) struct Listing {
@@ -19,7 +19,8 @@ pub(crate) struct Listed {
 }
 
 impl Listing {
-    fn of_table(table: &ShardTable, revision: u64) -> Self {
+    /// `own` are the ids of the shard's keyspaces, because its table lacks the databases.
+    fn of_table(table: &ShardTable, revision: u64, own: impl Iterator<Item = u32>) -> Self {
         let listed = |(id, owner): (u32, Option<u32>)| {
             // After a freeze, the revisions of the target count.
             let last = table.freeze(id, None).map_or(revision, |(number, _)| number.min(revision));
@@ -30,7 +31,9 @@ impl Listing {
         let whole = table.placements().map(|one| (one.id, Some(one.shard))).chain(default);
         let keyspaces = whole.chain(table.spread_keyspaces().map(|id| (id, None))).map(listed);
         let (shard, position) = (table.shard(), Position::after(revision));
-        Self { shard, position, keyspaces: keyspaces.collect() }
+        let database = |id| Listed { id, original_owner: Some(0), position: Some(position) };
+        let databases = own.filter(|id| is_database(*id)).map(database);
+        Self { shard, position, keyspaces: keyspaces.chain(databases).collect() }
     }
 
     /// Shard 0 has all keyspaces until it gets its table.
@@ -50,12 +53,18 @@ impl Shards {
         let own = node.and_then(|node| {
             let machine = node.state().read();
             match machine.shard_table() {
-                Some(table) => Some(Listing::of_table(table, machine.revision())),
+                Some(table) => {
+                    let own = machine.keyspaces().into_iter().map(|one| one.id);
+                    Some(Listing::of_table(table, machine.revision(), own))
+                }
                 None => (self.number == 0).then(|| Listing::of_only_shard(&machine)),
             }
         });
         let heard = self.heard.lock();
-        let tables = heard.values().filter_map(|heard| heard.table.as_ref());
-        tables.map(|table| Listing::of_table(table, table.revision())).chain(own).collect()
+        let others = heard.values().filter_map(|heard| {
+            let (table, ids) = (heard.table.as_ref()?, heard.report.keyspaces.iter());
+            Some(Listing::of_table(table, table.revision(), ids.map(|one| one.id)))
+        });
+        others.chain(own).collect()
     }
 }

@@ -22,6 +22,7 @@
 //! | `mover` | takes a keyspace or a partition to another shard |
 //! | `rebalance`, `active` | which partition moves next; how many shards have data, and drains |
 //! | `drain_capacity` | whether a drain would evict keys |
+//! | `databases` | the numbered databases, which no table lists |
 //! | `declared`, `missing` | spreads declared keyspaces; those that are not as declared |
 //! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
 //! | `sessions` | sessions of shard 0 on the other shards |
@@ -40,6 +41,7 @@ mod answers;
 mod changes;
 mod commands;
 mod contacts;
+mod databases;
 mod declared;
 mod drain_capacity;
 mod fencing;
@@ -108,7 +110,7 @@ use crate::{
     history::History,
     net::{DialTls, Resolver},
     raft::{Node, PeerHost, Relay},
-    state::{MAX_SHARDS, PartitionMap, ShardTable},
+    state::{MAX_SHARDS, PartitionMap, ShardTable, database_id},
 };
 
 /// What a node is told about shards.
@@ -162,6 +164,8 @@ pub struct Shards {
     drain_evicts: bool,
     /// The declared keyspaces by name, each with the reason of its last refusal.
     declared: Mutex<BTreeMap<String, String>>,
+    /// The fixed ids of the databases that have one of these names.
+    declared_databases: Vec<u32>,
     /// Those that are declared as spread and are not, each with the reason.
     unspread: Mutex<BTreeMap<String, String>>,
     cross_slots: CrossSlots,
@@ -203,6 +207,7 @@ impl Shards {
             probed: Default::default(),
             obstacles: Mutex::default(),
             drain_evicts,
+            declared_databases: declared.iter().filter_map(|name| database_id(name)).collect(),
             declared: Mutex::new(declared.into_iter().map(|name| (name, String::new())).collect()),
             unspread: Mutex::default(),
             cross_slots: CrossSlots::default(),
@@ -289,7 +294,7 @@ impl Shards {
 
     /// The id of a keyspace that this node knows. It checks no rights.
     pub(crate) fn id_of(&self, keyspace: &KeyspaceName) -> Option<u32> {
-        keyspace.other().map_or(Some(0), |name| self.host.node()?.state().read().keyspace_id(name))
+        keyspace.other().map_or(Some(0), |name| self.host.node()?.state().read().resolve(name))
     }
 }
 

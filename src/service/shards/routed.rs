@@ -18,6 +18,7 @@ use crate::{
     state::{
         Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit,
         codec::{decode_applied, encode_command},
+        is_database,
     },
     time::UnixMillis,
 };
@@ -79,7 +80,9 @@ impl Routed {
             }
             _ => self.write_at_owner(&command, ctx).await,
         };
-        if self.forwards && command.session.is_some() && is_gone(&written) {
+        // The caller sends the write of an adopted database again, in the same session.
+        let is_dropped = is_gone(&written) && !is_database(command.keyspace);
+        if self.forwards && command.session.is_some() && is_dropped {
             return shards.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
         }
         written
@@ -164,7 +167,9 @@ impl Routed {
             | Query::Claim { keyspace, .. }
             | Query::Partitions { keyspace, .. }
             | Query::Scan { keyspace } => Some(*keyspace),
-            Query::Changes { ranges, .. } => ranges.iter().map(|range| range.keyspace).max(),
+            Query::Changes { ranges, .. } => {
+                ranges.iter().map(|range| range.keyspace).max_by_key(|id| (!is_database(*id), *id))
+            }
             _ => None,
         };
         let needs = keyspace.map(|keyspace| Needs::Query(keyspace, query));
@@ -228,8 +233,22 @@ impl Routed {
             return found;
         }
         let learned = shards.learn_keyspaces(ctx.remaining(begun)).boxed().await;
-        let found = shards.node()?.state().read().keyspace_id(name);
+        let found = shards.node()?.state().read().resolve(name);
         found.ok_or_else(|| learned.err().unwrap_or(Rejection::NoKeyspace.into()))
+    }
+
+    /// The same for a database that the settings declare. No write may create it, because it would
+    /// have the wrong cap and policy.
+    async fn find_declared(&self, name: &str, ctx: Ctx) -> Result<u32> {
+        let (shards, begun) = (&self.shards, Instant::now());
+        let id = match shards.are_several() {
+            true => self.find(name, ctx).await?,
+            false => shards.local.keyspace(name, ctx).await?,
+        };
+        if !is_database(id) {
+            return Ok(id);
+        }
+        shards.unless_unused(name, id, ctx.remaining(begun)).boxed().await
     }
 }
 
@@ -297,6 +316,7 @@ impl Cache for Routed {
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<u32>> {
         match self.shards.are_several() {
+            _ if self.shards.declares_database(name) => self.find_declared(name, ctx).boxed(),
             true => self.find(name, ctx).boxed(),
             false => self.shards.local.keyspace(name, ctx),
         }

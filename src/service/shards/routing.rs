@@ -10,7 +10,7 @@ use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
     service::{Cache, Consistency, Ctx, Frontend, TxnResult, frontend::NO_KEYSPACE},
-    state::{Command, Machine, PartitionSet, Query},
+    state::{Command, Machine, PartitionSet, Query, is_database},
 };
 
 /// The pause when shards name each other, until one of them has learned the news.
@@ -105,7 +105,7 @@ impl Shards {
     /// Makes sure that this shard has heard of a keyspace whose id another one has found.
     pub(super) async fn hear_of(&self, keyspace: u32, ctx: Ctx) -> Result<()> {
         let is_new = || self.with_table(|table| !table.has_seen(keyspace)) == Some(true);
-        if keyspace != NO_KEYSPACE && is_new() {
+        if keyspace != NO_KEYSPACE && !is_database(keyspace) && is_new() {
             Box::pin(self.learn_from(0, ctx)).await?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Shards,
+    Shards, databases,
     progress::misplaced,
     reports::{Heard, counts, limits_of},
 };
@@ -118,7 +118,8 @@ impl Reports<'_> {
 
     /// The keyspaces of a shard.
     fn keyspaces(&self, table: &ShardTable, shard: u32) -> Vec<PlacedKeyspace> {
-        let whole = whole_keyspaces(table).filter(|one| one.shard == shard);
+        let whole = whole_keyspaces(table, Some(&self.of(0).report));
+        let whole = whole.filter(|one| one.shard == shard);
         let spread = table.spread_keyspaces().filter_map(|id| self.partitions(table, id, shard));
         whole.map(|one| self.whole(one)).chain(spread).collect()
     }
@@ -173,7 +174,7 @@ impl Shards {
         let Some(table) = self.with_table(ShardTable::clone) else { return };
         let heard = self.heard.lock();
         let report = |shard: u32| heard.get(&shard).map(|heard| &heard.report);
-        let others = whole_keyspaces(&table).filter(|one| one.shard != self.number);
+        let others = whole_keyspaces(&table, report(0)).filter(|one| one.shard != self.number);
         let others: Vec<_> = others
             .filter(|one| all.iter().all(|own| own.id != one.id))
             .map(|one| info_of(one, report(one.shard)))
@@ -266,8 +267,11 @@ fn add(sum: &mut KeyspaceInfo, part: &pb::Keyspace) {
     sum.expirations += part.expirations;
 }
 
-/// All keyspaces that are not spread. The settings of "default" are only on shard 0.
-fn whole_keyspaces(table: &ShardTable) -> impl Iterator<Item = Placement<'_>> {
+/// All keyspaces that are not spread. Only shard 0 knows the databases and their settings.
+fn whole_keyspaces<'a>(
+    table: &'a ShardTable,
+    of_first: Option<&'a Report>,
+) -> impl Iterator<Item = Placement<'a>> {
     let (name, policy) = (DEFAULT_KEYSPACE_NAME, Default::default());
     let first = Placement {
         id: 0,
@@ -279,7 +283,12 @@ fn whole_keyspaces(table: &ShardTable) -> impl Iterator<Item = Placement<'_>> {
         wanted: None,
         frozen: None,
     };
-    Some(first).filter(|_| !table.is_spread(0)).into_iter().chain(table.placements())
+    let databases = of_first.into_iter().flat_map(|report| databases::reported(table, report));
+    Some(first)
+        .filter(|_| !table.is_spread(0))
+        .into_iter()
+        .chain(table.placements())
+        .chain(databases)
 }
 
 fn info_of(placement: Placement<'_>, report: Option<&Report>) -> KeyspaceInfo {

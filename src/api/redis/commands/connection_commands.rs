@@ -7,7 +7,6 @@ use super::{
     client_command::{self, checked_name},
     cluster_commands::{Replication, mode},
     help,
-    info::DATABASES,
 };
 use crate::{
     api::redis::{
@@ -20,7 +19,9 @@ use crate::{
         },
         session::{caller::Caller, client::Client},
     },
+    error::{Error, Rejection},
     service::KeyspaceName,
+    state::{DATABASES, DATABASES_LEVEL},
 };
 
 /// The commands of this file.
@@ -162,7 +163,7 @@ fn reset(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
 }
 
 /// The keyspace of a database. Number 0 is "default", and any other is the keyspace with the number
-/// as its name.
+/// as its name. Numbers below 16 need no creation.
 pub(super) async fn database_of(
     client: &Client,
     number: &Bytes,
@@ -173,6 +174,21 @@ pub(super) async fn database_of(
         return Ok((0, KeyspaceName::default()));
     }
     let name = database.to_string();
+    let frontend = &client.node.frontend;
+    if database < DATABASES && frontend.feature_level() >= DATABASES_LEVEL {
+        let keyspace = KeyspaceName::try_from(name)?;
+        let why = match frontend.keyspace(&keyspace, client.ctx()).await {
+            Ok(_) => return Ok((database, keyspace)),
+            Err(Error::PermissionDenied(why)) => why,
+            Err(Error::Rejected(Rejection::NoKeyspace)) => {
+                "this database does not exist yet; if the \
+                setting `keyspaces` declares it, `larder check` says why"
+                    .into()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        return Err(Reply::Error(format!("ERR DB index is out of range: {why}")));
+    }
     let mut known = client.keyspaces(client.consistency()).await?;
     let may_lag = client.confirms_misses() || !client.has_local_reads();
     if may_lag && known.iter().all(|keyspace| keyspace.name != name) {

@@ -24,12 +24,9 @@ use crate::{
     },
     observe::{Limit, ReadCount, cpus},
     service::ReadinessCheck,
-    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, Policy},
+    state::{DATABASES, DEFAULT_KEYSPACE_NAME, KeyspaceInfo, Policy, database_id, is_database},
     time::UnixMillis,
 };
-
-/// The highest number that SELECT takes, plus one.
-pub(crate) const DATABASES: u32 = 16;
 
 /// The wanted sections of INFO.
 pub(crate) fn describe(client: &Client, arguments: &Arguments) -> Reply {
@@ -322,10 +319,22 @@ fn settings(client: &Client) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The keyspace of the client's database.
+/// The keyspace of the client's database. One that shares its max memory has the used memory and
+/// the max memory of the whole group.
 fn selected(client: &Client) -> Option<KeyspaceInfo> {
     let name = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
-    client.node.cluster.all_keyspaces().into_iter().find(|keyspace| keyspace.name == name)
+    let all = client.node.cluster.all_keyspaces();
+    let found = all.iter().find(|keyspace| keyspace.name == name);
+    if found.map_or(database_id(name).is_none(), |one| one.id != 0 && !is_database(one.id)) {
+        return found.cloned();
+    }
+    let mut group = all.iter().find(|keyspace| keyspace.id == 0)?.clone();
+    let others: u64 = all.iter().filter(|one| is_database(one.id)).map(|one| one.bytes).sum();
+    group.bytes += others;
+    if group.effective_cap > 0 {
+        group.effective_cap += others;
+    }
+    Some(group)
 }
 
 /// The policy of Redis that comes closest.

@@ -14,7 +14,7 @@ use crate::{
     },
     state::{
         Compare, Found, KeyspaceInfo, MAX_VALUE_BYTES, Operation, Outcome, PLACEHOLDER_CAP, Policy,
-        Query, Relation, Test, Txn, TxnOperation, Versioned,
+        Query, Relation, Test, Txn, TxnOperation, Versioned, is_database,
     },
 };
 
@@ -199,13 +199,15 @@ async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceInfo>> {
     Ok(keyspaces)
 }
 
-/// Whether "default" can give up memory by evicting keys.
+/// Whether "default" and the databases that share its memory can give up memory by evicting keys.
 fn default_evicts(keyspaces: &[KeyspaceInfo]) -> bool {
-    keyspaces.iter().filter(|keyspace| keyspace.id == 0).all(|default| match default.policy {
-        Policy::AllKeys => true,
-        Policy::Volatile | Policy::VolatileTtl => default.expiring > 0,
-        Policy::NoEviction => false,
-    })
+    let mut group = keyspaces.iter().filter(|one| one.id == 0 || is_database(one.id)).peekable();
+    group.peek().is_none()
+        || group.any(|member| match member.policy {
+            Policy::AllKeys => true,
+            Policy::Volatile | Policy::VolatileTtl => member.expiring > 0,
+            Policy::NoEviction => false,
+        })
 }
 
 /// `None` if the keyspace was never created.

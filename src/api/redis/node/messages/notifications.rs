@@ -6,7 +6,8 @@
 //! the name of the event, and `__keyevent@0__:EVENT` gets the key.
 //!
 //! Changes on several shards have no common order. Then each database has a watch of its own, which
-//! follows it from shard to shard. A spread database has [several](super::spread).
+//! follows it from shard to shard. A spread database has [several](super::spread). An unused one
+//! has none, because each watch costs shard 0 work at every write.
 //!
 //! # Invariants
 //! - The node watches the changes only while a client has subscribed to such a channel.
@@ -42,7 +43,10 @@ use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
-    state::{Cause, KeyChange, PartitionSet, Position, ValueType, Versioned, WatchedRange},
+    state::{
+        Cause, KeyChange, PartitionSet, Position, ValueType, Versioned, WatchedRange,
+        database_number, is_database,
+    },
 };
 
 /// How often to look for new databases.
@@ -137,10 +141,14 @@ impl Notifications {
 
     /// The numbers that SELECT takes now.
     fn databases(&self) -> Vec<u32> {
-        self.keyspaces().into_iter().map(|(database, _)| database).collect()
+        let mut all: Vec<_> = self.keyspaces().into_iter().map(|(database, _)| database).collect();
+        all.extend(self.cluster.installation().iter().flat_map(|one| one.implicit_databases()));
+        all.sort_unstable();
+        all.dedup();
+        all
     }
 
-    /// The same with the ids of their keyspaces.
+    /// Those that are created or used, with the ids of their keyspaces.
     fn keyspaces(&self) -> Vec<(u32, u32)> {
         let keyspaces = self.cluster.all_keyspaces();
         let numbers = keyspaces.iter().filter_map(|keyspace| {
@@ -342,7 +350,7 @@ impl Notifier {
 
     /// Notifies of its only database until that is dropped.
     async fn run_alone(mut self) {
-        while self.notify_next().await {
+        while self.notify_next().await || self.follow_adoption().await {
             let (database, id) = (self.databases[0], self.watch.ranges()[0].keyspace);
             if self.is_spread || self.shared.is_spread(id) {
                 let after = Some(self.watch.position());
@@ -351,6 +359,24 @@ impl Notifier {
                 return next.run().await;
             }
         }
+    }
+
+    /// Goes on in the keyspace that has adopted its only database, if there is one. That keyspace
+    /// has the earlier changes, too.
+    async fn follow_adoption(&mut self) -> bool {
+        if !is_database(self.watch.ranges()[0].keyspace) {
+            return false;
+        }
+        let Some(next) = self.successor(self.databases.clone(), Some(self.watch.position())).await
+        else {
+            return false;
+        };
+        let id = next.watch.ranges()[0].keyspace;
+        let is_adopted = self.shared.frontend.shards().is_some_and(|all| all.shard_of(id) == 0);
+        if is_adopted {
+            *self = next;
+        }
+        is_adopted
     }
 
     /// Notifies of the next changes. Returns false if a database was dropped.
@@ -384,8 +410,11 @@ impl Notifier {
     /// Watches these databases. If that fails, the next look for changes shows it again.
     async fn restart(&mut self, databases: Vec<u32>, after: Option<Position>) {
         if let Some(next) = self.successor(databases, after).await {
-            let known = (std::mem::take(&mut self.numbers), self.watch.position());
-            *self = Self { known, ..next };
+            let mut known = std::mem::take(&mut self.numbers);
+            // A keyspace has the changes of the database that it has adopted.
+            let implicit: Vec<_> = known.keys().copied().filter_map(database_number).collect();
+            known.extend(next.numbers.iter().filter(|(_, number)| implicit.contains(number)));
+            *self = Self { known: (known, self.watch.position()), ..next };
         }
     }
 
