@@ -27,7 +27,8 @@ shardReplicas: {}
 # to 4 of them over all shards, with `maxMemory` on each; `splitMulti: true` then lets MULTI span
 # hash slots. `default` has no `maxMemory` or `shard`, and keeps its policy if you set only these
 # two switches. The cluster creates the keyspaces, and keeps these settings. Removing one here
-# deletes nothing, and a spread keyspace stays spread. A change restarts the pods one by one.
+# deletes nothing, and a spread keyspace stays spread. A change restarts the pods one by one. The
+# Redis databases 1 to 15 need no entry: without one, they share the memory and policy of `default`.
 keyspaces: {}
 
 # Roles by name: see docs/kubernetes.md. Each has lists of permissions (`read`, `write`) and of
