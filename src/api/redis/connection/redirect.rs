@@ -62,9 +62,13 @@ impl Client {
     fn is_down(&self, command: &Command) -> bool {
         let Node { cluster, consistency, .. } = &*self.node;
         let name = self.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
+        let is_unused_here = || {
+            let first = cluster.installation().filter(|shards| shards.number() == 0);
+            first.is_some_and(|shards| shards.implicit_databases().contains(&self.database))
+        };
         cluster.is_cut_off()
             && (command.may_write() || !matches!(consistency, Consistency::Local { .. }))
             // Another shard may still have its quorum.
-            && cluster.keyspaces().iter().any(|keyspace| keyspace.name == name)
+            && (cluster.keyspaces().iter().any(|keyspace| keyspace.name == name) || is_unused_here())
     }
 }
