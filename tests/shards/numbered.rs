@@ -121,7 +121,31 @@ async fn no_write_fails_or_is_lost_through_an_adoption() {
     tokio::join!(counters, count_in_session, adopt);
     let found = keyspace(&all.at(0), "1").await;
     assert_eq!((found.keys, found.cap_bytes, found.shard), (4, 1 << 20, 1));
-    assert!(held.held && !all.at(0).call(lock("1", "lock", 0)).await.unwrap().held);
+    assert_eq!(all.at(0).call(lock("1", "lock", 0)).await.unwrap_err().reason, "HELD");
+    all.at(0).call(unlock("1", "lock", held.token)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn they_share_the_max_memory_until_a_keyspace_takes_its_own() {
+    const MAX_MEMORY: u64 = 1 << 20;
+    let all = Installation::start(&[3]).await;
+    cli(all.node(0), &["limits", "set", "--max-memory", "1MiB"]).await;
+    fill(&all.at(0), "default", 300).await;
+    fill(&all.at(0), "1", 100).await;
+    let [first, default] = &keyspaces(&all.at(0)).await[..] else { panic!("not two keyspaces") };
+    assert!(first.keys > 50 && first.bytes + default.bytes <= MAX_MEMORY, "{first:?} {default:?}");
+    assert_eq!(first.effective_cap_bytes, MAX_MEMORY - default.bytes);
+    for database in 0..3 {
+        let mut client = Redis::at(&all, 0, database).await;
+        client.becomes("CONFIG GET maxmemory", &format!("[maxmemory {MAX_MEMORY}]")).await;
+    }
+
+    let why = refusal(&all, 0, "keyspace create 1 --max-memory 600KiB").await;
+    assert!(why.contains("--evict"), "{why}");
+    cli(all.node(0), &["keyspace", "create", "1", "--max-memory", "600KiB", "--evict"]).await;
+    let adopted = keyspace(&all.at(0), "1").await;
+    assert_eq!((adopted.keys, adopted.cap_bytes), (first.keys, 600 << 10));
+    all.converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -104,7 +104,8 @@ async fn writes_on_one_shard_keep_a_session_open_on_all() {
 async fn a_retry_finds_its_outcome_after_the_keyspace_was_dropped() {
     let all = two_shards().await;
     let session = open_session(&all.at(0)).await;
-    for (sequence, name) in [(1, "1"), (2, "2")] {
+    all.create("far", 1).await;
+    for (sequence, name) in [(1, "far"), (2, "2")] {
         let write = increment(name, "n", nth(session, sequence));
         let first = all.at(0).call(write.clone()).await.unwrap();
         all.at(0).call(pb::DropKeyspaceRequest { name: name.into() }).await.unwrap();
@@ -112,6 +113,6 @@ async fn a_retry_finds_its_outcome_after_the_keyspace_was_dropped() {
             assert_eq!(all.at(through).call(write.clone()).await.unwrap().version, first.version);
         }
     }
-    let new = all.at(0).call(increment("1", "n", nth(session, 3))).await;
+    let new = all.at(0).call(increment("far", "n", nth(session, 3))).await;
     assert_eq!(new.unwrap_err().reason, "NO_KEYSPACE");
 }
