@@ -154,7 +154,8 @@ impl Frontend {
         // This frees the copies of what the change has written. Without writes, the result stands
         // even if the deadline has passed.
         let txn = work.enter(|| {
-            optimistic.into_txn().map(|txn| crate::service::budget::keep().map(|()| txn))
+            let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
+            txn.map(|txn| crate::service::budget::keep().map(|()| txn))
         });
         let Some(txn) = txn.transpose()? else { return Ok(CommitResult::Committed(0, done)) };
         if ctx.remaining(begun).timeout.is_zero() {

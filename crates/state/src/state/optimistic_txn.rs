@@ -394,7 +394,21 @@ impl OptimisticTxn {
 
     /// The transaction that has the same effect if nothing changed meanwhile; `None` if the
     /// transaction changed nothing.
-    pub fn into_txn(mut self) -> Option<Txn> {
+    pub fn into_txn(self) -> Option<Txn> {
+        self.finish(false)
+    }
+
+    /// The same for another attempt. A few large values can displace the history of changes, which
+    /// a hashed read set needs. So it compares each key, unless it has read very many.
+    pub fn into_retried_txn(self) -> Option<Txn> {
+        let read = || self.read_set.iter().filter(|(_, test)| test.is_some());
+        let is_exact = self.view.value_limit.allows_large()
+            && read().count() + self.tested.len() <= MAX_TXN_OPERATIONS
+            && read().map(|(key, _)| key.len()).sum::<usize>() <= MANY_BYTES;
+        self.finish(is_exact)
+    }
+
+    fn finish(mut self, is_exact: bool) -> Option<Txn> {
         self.merge_writes();
         if self.write_set.is_empty() {
             return None;
@@ -406,12 +420,12 @@ impl OptimisticTxn {
             let compares = self.read().collect();
             return Some(Txn { compares, then: self.write_set, ..Txn::default() });
         }
-        let read = self.read_set.iter().filter(|(_, test)| test.is_some());
+        let read = self.read_set.iter().filter(|(_, test)| test.is_some() && !is_exact);
         let keys = read.map(|(key, _)| hash_of_key(self.view.id, key)).collect();
+        let compares = if is_exact { self.read().collect() } else { self.tested };
         let (from, until) = self.deadlines;
         let hashed_reads = Some(HashedReadSet { since: self.before.revision, from, until, keys });
-        let (compares, then) = (self.tested, self.write_set);
-        Some(Txn { compares, then, hashed_reads, ..Txn::default() })
+        Some(Txn { compares, then: self.write_set, hashed_reads, ..Txn::default() })
     }
 
     /// Records what a key has before its first use.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use larder_base::error::Rejection;
 use larder_state::state::{
     ANY_ELEMENT_ROOM, Command, Condition, Edit, End, Found, HashEdit, MAX_SECTION_BYTES,
-    MAX_TXN_ANSWER_BYTES, Machine, Operation, Outcome, Query, Take, Txn, TxnOperation, ValueLimit,
-    ValueType,
+    MAX_TXN_ANSWER_BYTES, Machine, Operation, OptimisticTxn, Outcome, Query, Take, Txn,
+    TxnOperation, ValueLimit, ValueType,
     codec::{decode_command, encode_command},
     in_pieces,
 };
@@ -167,6 +167,24 @@ fn a_transaction_that_would_return_too_many_large_elements_takes_none() {
     for _ in 0..2 {
         assert_eq!(apply_one(&mut machine, pops(1)).outcome.value_bytes() / MIB, 5);
     }
+}
+
+#[test]
+fn a_retried_transaction_needs_no_history() {
+    let run = |finish: fn(OptimisticTxn) -> Option<Txn>, other_key: &str| {
+        let mut machine = machine();
+        apply_one(&mut machine, Operation::SetBudget(16 << 20));
+        let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else { panic!() };
+        let mut txn = OptimisticTxn::new(*view);
+        (0..20).for_each(|number| drop(txn.get(&number.to_string().into())));
+        txn.write(set("result", "1")).unwrap();
+        apply(&mut machine, 0, vec![set(other_key, &text(2 * MIB)); 3]);
+        let outcome = apply_one(&mut machine, Operation::Txn(finish(txn).unwrap())).outcome;
+        matches!(outcome, Outcome::Txn { succeeded: true, .. })
+    };
+    assert!(!run(OptimisticTxn::into_txn, "large"));
+    assert!(run(OptimisticTxn::into_retried_txn, "large"));
+    assert!(!run(OptimisticTxn::into_retried_txn, "7"));
 }
 
 #[test]

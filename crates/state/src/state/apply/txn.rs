@@ -13,9 +13,9 @@ use super::{Change, Shared, data::check_type, forecast::Forecast};
 use crate::{
     error::Rejection,
     state::{
-        Cause, Compare, DATABASES_LEVEL, HashedReadSet, ONE_ELEMENT_BYTES, Outcome, Position,
-        Relation, Test, Txn, TxnOperation, ValueType, database_id, fields::find, hash::EntryHash,
-        hash_of_key, keyspace::Keyspace, leases::Leases, map::Record,
+        Cause, Compare, DATABASES_LEVEL, HashedReadSet, LARGE_VALUES_LEVEL, ONE_ELEMENT_BYTES,
+        Outcome, Position, Relation, Test, Txn, TxnOperation, ValueType, database_id, fields::find,
+        hash::EntryHash, hash_of_key, keyspace::Keyspace, leases::Leases, map::Record,
     },
     time::UnixMillis,
 };
@@ -157,7 +157,9 @@ impl Change<'_> {
         if *since < self.keyspace.arrival.since {
             return false;
         }
-        let Some(changes) = self.history.since(Position::after(*since)) else { return false };
+        let Some(changes) = self.history.since(Position::after(*since)) else {
+            return keys.is_empty() && self.feature_level >= LARGE_VALUES_LEVEL;
+        };
         let mut own = changes.filter(|change| change.keyspace == self.id).peekable();
         if own.peek().is_none() {
             return true;
