@@ -9,7 +9,7 @@ mod waiters;
 
 use std::{collections::BTreeSet, fs, net::SocketAddrV4, sync::Arc, time::Duration};
 
-use larder::proto::v1::DESCRIPTORS;
+use larder::{proto::v1::DESCRIPTORS, state::ValueLimit};
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -23,7 +23,7 @@ use self::{
     setup::Setup,
 };
 use super::{
-    full_memory::assert_below,
+    full_memory::{assert_below, noise},
     harness::{Node, only},
 };
 
@@ -59,7 +59,8 @@ impl Crowd {
             crowd.kind != Kind::RedisOpenTransaction || crowd.manner == Manner::Stalled
         });
         all.retain(|crowd| {
-            !matches!(crowd.kind, Kind::GrpcSet | Kind::GrpcSmallSets | Kind::GrpcLargeSets)
+            use Kind::*;
+            !matches!(crowd.kind, GrpcSet | GrpcSmallSets | GrpcLargeSets | GrpcLargestSet)
                 || crowd.manner.reads()
         });
         // In a spread keyspace, the present keys of a watch must be in one hash slot.
@@ -87,6 +88,7 @@ impl Crowd {
             ) | (RedisMset, Prompt, 17.., Setup::SMALLEST | Setup::EMPTY)
                 | (GrpcSet | RedisTransaction | Monitor, Prompt, 17.., Setup::TLS)
                 | (BlockedSubscriber | GrpcLargeSets, Prompt, 17.., Setup::SMALLEST)
+                | (RedisLargestSwap, Prompt, 17.., Setup::SMALLEST)
                 | (RedisMset, Slow, 17.., Setup::TLS)
                 | (RedisWorker, Stalled, 17.., Setup::TLS)
                 | (SlotWatch | RedisSet, Prompt, 17.., Setup::SPREAD)
@@ -125,8 +127,10 @@ impl Crowd {
         let all = &mut nodes.all;
         let ports = Arc::new(Ports::of(all.node(0), nodes.keys.as_ref(), is_slow));
         let (together, mut clients) = (Arc::new(Barrier::new(self.count)), JoinSet::new());
+        let largest = noise(ValueLimit::of_memory(self.setup.limit()).bytes());
         for number in 0..self.count {
-            clients.spawn(self.kind.run(self.manner, number, ports.clone(), together.clone()));
+            let own = (number, largest.clone());
+            clients.spawn(self.kind.run(self.manner, own, ports.clone(), together.clone()));
         }
         let (mut samples, mut most, mut idle, mut done) = (interval(SAMPLE), 0, 0, Vec::new());
         let mut slow = 0;

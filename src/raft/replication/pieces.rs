@@ -27,8 +27,8 @@ threshold! {
 }
 /// A piece has this part of those bytes.
 const PIECES: usize = 4;
-/// Applying the command allocates about so many times its size.
-const COPIES: u64 = 2;
+/// Sending or applying the command allocates about so many times its size.
+const COPIES: u64 = 3;
 /// How often a command looks whether its keys are still held for another one.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 
@@ -37,6 +37,13 @@ const HELD_PAUSE: Duration = Duration::from_millis(20);
 pub fn transfer_time(bytes: usize) -> Duration {
     const BYTES_PER_MS: usize = 2 * 1024;
     Duration::from_millis(if bytes > MAX_VALUE_BYTES { (bytes / BYTES_PER_MS) as u64 } else { 0 })
+}
+
+/// Waits until this node has memory to send or apply a large command of so many bytes.
+pub async fn wait_for_memory(bytes: usize) {
+    while !memory::has_room_for(COPIES * bytes as u64) {
+        sleep(memory::POLL).await;
+    }
 }
 
 impl Node {
@@ -61,13 +68,11 @@ impl Node {
                 sleep(HELD_PAUSE).await;
             }
             let turn = self.turn_of_pieces.lock().await;
-            while memory::is_retained() && !memory::has_room_for(COPIES * command.len() as u64) {
-                sleep(memory::POLL).await;
-            }
+            wait_for_memory(command.len()).await;
             turn
         };
         let _turn = timeout_at(deadline, turn).await.map_err(|_| {
-            Error::DeadlineExceeded("the write was still waiting for other large ones".into())
+            Error::DeadlineExceeded("the large write was still waiting for its turn".into())
         })?;
         let whole = decode_command(command.clone());
         let whole = whole.map_err(|error| Error::Invalid(error.to_string()))?;

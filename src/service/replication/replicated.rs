@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::RwLockReadGuard;
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, MutexGuard, watch},
     time::{Instant, timeout_at},
 };
 
@@ -32,7 +32,10 @@ use super::forwarding::Forwarder;
 use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
-    raft::{Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, TxnResult, WriteOutcome},
+    raft::{
+        Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, TxnResult, WriteOutcome,
+        wait_for_memory,
+    },
     service::{
         Cache, Consistency, Ctx, ITEM_BYTES,
         frontend::{wrong_answer, wrong_outcome},
@@ -397,6 +400,18 @@ impl ReplicatedCache {
         true
     }
 
+    /// Waits until a large command may be sent. That copies it several times.
+    async fn turn_to_send(&self, bytes: usize, deadline: Instant) -> Result<MutexGuard<'_, ()>> {
+        let turn = async {
+            let turn = self.turn_of_large.lock().await;
+            wait_for_memory(bytes).await;
+            turn
+        };
+        timeout_at(deadline, turn).await.map_err(|_| {
+            Error::DeadlineExceeded("the large write was still waiting for its turn".into())
+        })
+    }
+
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
     fn validate(&self, command: &Command, ctx: Ctx) -> Result<()> {
         match command.depends_on_value_limit() && !ctx.puts_back {
@@ -517,15 +532,9 @@ impl Cache for ReplicatedCache {
             self.evict_for(command.keyspace, txn, deadline).boxed().await;
         }
         command = stage(self, command, ctx).await?;
-        // Sending a command copies it several times.
-        let _turn = match command.operation.payload_bytes() > MAX_BATCH_BYTES {
-            true => Some(timeout_at(deadline, self.turn_of_large.lock()).boxed().await.map_err(
-                |_| {
-                    Error::DeadlineExceeded(
-                        "the write was still waiting for other large ones".into(),
-                    )
-                },
-            )?),
+        let bytes = command.operation.payload_bytes();
+        let _turn = match bytes > MAX_BATCH_BYTES {
+            true => Some(self.turn_to_send(bytes, deadline).boxed().await?),
             false => None,
         };
         let answer_bytes = SMALL_ANSWER_BYTES + self.answer_bytes(&command);

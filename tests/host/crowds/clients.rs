@@ -20,7 +20,7 @@ use tonic_prost::ProstCodec;
 
 use super::{
     ports::Ports,
-    redis::{Refused, command, read_replies, redis, send},
+    redis::{Refused, command, in_turn, read_replies, redis, send},
     waiters::{Broadcast, listener, worker},
 };
 use crate::{
@@ -77,8 +77,17 @@ pub enum Kind {
     RedisScript,
     /// It waits for a job of 200 kB, with one of all blocking commands.
     RedisWorker,
+    /// A value of the node's limit: it writes one, swaps one, or passes one through a script.
+    RedisLargestSet,
+    RedisLargestSwap,
+    RedisLargestScript,
+    /// It reads such a value four times.
+    RedisLargestGet,
+    /// `MULTI` with 100,000 small writes.
+    RedisLargestTransaction,
     GrpcPing,
     GrpcSet,
+    GrpcLargestSet,
     /// 100 concurrent calls with a value of [`SMALL_BYTES`].
     GrpcSmallSets,
     /// Five concurrent calls with 100 kB, after which the buffers of its connection have grown.
@@ -114,7 +123,7 @@ pub type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 29] = [
+    pub const ALL: [(Self, usize); 35] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisSet, 4000),
@@ -127,6 +136,12 @@ impl Kind {
         (Self::RedisHugeMget, 20),
         (Self::RedisScript, 300),
         (Self::RedisWorker, 900),
+        (Self::RedisLargestSet, 64),
+        (Self::RedisLargestSwap, 64),
+        (Self::RedisLargestScript, 64),
+        (Self::RedisLargestGet, 64),
+        (Self::RedisLargestTransaction, 8),
+        (Self::GrpcLargestSet, 64),
         (Self::GrpcPing, 4000),
         (Self::GrpcSet, 128),
         (Self::GrpcSmallSets, 30),
@@ -166,10 +181,11 @@ impl Kind {
     pub async fn run(
         self,
         manner: Manner,
-        number: usize,
+        (number, largest): (usize, Bytes),
         ports: Arc<Ports>,
         together: Arc<Barrier>,
     ) -> Result<Open> {
+        let own_key = || Bytes::from(format!("largest-{}", number % LARGE_KEYS));
         let mset = |sizes: &[usize]| {
             let pairs = sizes.iter().enumerate();
             command(
@@ -221,6 +237,36 @@ impl Kind {
             Self::RedisScript => {
                 let script = "return redis.call('MGET', KEYS[1], KEYS[1], KEYS[1], KEYS[1])";
                 ask(command("EVAL", [script.into(), "1".into(), set(number).key])).await
+            }
+            Self::RedisLargestSet | Self::RedisLargestSwap => {
+                let name = if self == Self::RedisLargestSet { "SET" } else { "GETSET" };
+                in_turn(&ports, command(name, [own_key(), largest]), 1, manner).await
+            }
+            Self::RedisLargestScript => {
+                let script = "redis.call('SET', KEYS[1], ARGV[1]); return ARGV[1]";
+                let call = command("EVAL", [script.into(), "1".into(), own_key(), largest]);
+                in_turn(&ports, call, 1, manner).await
+            }
+            Self::RedisLargestGet => {
+                let write = command("SET", [own_key(), largest]);
+                in_turn(&ports, write, 1, Manner::Prompt).await?;
+                redis(&ports, command("GET", [own_key()]).repeat(4), 4, manner).await
+            }
+            Self::RedisLargestTransaction => {
+                let one = |n| command("SET", [format!("{{t}}{n}").into(), "value".into()]);
+                let all = [command("MULTI", [])].into_iter().chain((0..100_000).map(one));
+                let all = all.chain([command("EXEC", [])]).flatten().collect();
+                in_turn(&ports, all, 100_002, manner).await
+            }
+            Self::GrpcLargestSet => {
+                let mut cache = cache().await?;
+                let request = pb::SetRequest { key: own_key(), value: largest, ..set(number) };
+                match cache.set(within(PATIENCE, request)).await {
+                    Err(full) if full.code() == Code::ResourceExhausted => {
+                        Err(Refused(full.to_string()).into())
+                    }
+                    done => Ok(done.map(|_| Box::new(cache) as Open)?),
+                }
             }
             Self::RedisWorker => worker(&ports, number, &together, manner).await,
             Self::GrpcPing => {

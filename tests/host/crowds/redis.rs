@@ -44,6 +44,20 @@ pub async fn redis(
     Ok(Box::new(stream))
 }
 
+/// The same for a write that is so large that a node may refuse it while it has others.
+pub async fn in_turn(
+    ports: &Ports,
+    mut request: Vec<u8>,
+    commands: usize,
+    manner: Manner,
+) -> Result<Open> {
+    let mut stream = ports.redis().await?;
+    request.truncate(request.len() - usize::from(!manner.reads()));
+    send(&mut stream, &request).await?;
+    read_replies(&mut stream, if manner.reads() { commands } else { 0 }, false).await?;
+    Ok(Box::new(stream))
+}
+
 pub async fn send(stream: &mut BufReader<Stream>, request: &[u8]) -> Result<()> {
     stream.write_all(request).await?;
     Ok(stream.flush().await?)
