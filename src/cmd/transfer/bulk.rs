@@ -35,8 +35,8 @@ use crate::{
     },
     cmd::databases::find_keyspace,
     state::{
-        ENTRY_OVERHEAD_BYTES, Fields, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, MAX_HASH_FIELDS,
-        MAX_VALUE_BYTES, PartitionSet, partition, validate_key, validate_value,
+        ENTRY_OVERHEAD_BYTES, Fields, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Longest,
+        MAX_HASH_FIELDS, MAX_VALUE_BYTES, PartitionSet, partition, validate_key, validate_value,
     },
 };
 
@@ -68,6 +68,16 @@ pub(crate) fn payload(value: &AnyValue) -> usize {
             elements.iter().map(bytes).sum()
         }
     }
+}
+
+/// The longest string or element of a value.
+pub(crate) fn longest(value: &AnyValue) -> Longest {
+    let element = match value {
+        AnyValue::String(value) => return Longest::value(value.len()),
+        AnyValue::Hash(hash) => hash.iter().map(|(name, value)| name.len() + value.len()).max(),
+        AnyValue::Elements(_, all) => all.iter().map(|one| one.name.len() + one.value.len()).max(),
+    };
+    Longest::element(element.unwrap_or(0))
 }
 
 fn payload_of(hash: &Hash) -> usize {

@@ -47,6 +47,7 @@ use crate::{
         positive_duration,
     },
     state::DEFAULT_KEYSPACE_NAME,
+    state::ValueLimit,
 };
 
 pub use address::SourceAddress;
@@ -255,6 +256,13 @@ async fn copy_all(
     result
 }
 
+/// The cluster's limit for values. Without an answer, the cluster refuses what is too large.
+async fn value_limit(client: &Client) -> ValueLimit {
+    let limits = client.limits().await.map(|limits| limits.fixed).unwrap_or_default();
+    let found = limits.into_iter().find(|(name, _)| name == "value_bytes");
+    found.map_or(ValueLimit::MOST, |(_, bytes)| ValueLimit::new(bytes))
+}
+
 /// Copies one database to one keyspace.
 async fn copy(
     client: &Client,
@@ -274,6 +282,7 @@ async fn copy(
             replace: args.replace || args.follow,
             delete: args.delete,
             follow: args.follow,
+            value_limit: value_limit(client).await,
         },
         evict: args.evict,
         patience: args.patience,

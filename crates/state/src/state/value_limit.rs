@@ -106,9 +106,11 @@ impl ValueLimit {
 
     /// The error for something that has too many bytes.
     pub fn exceeded_by(self, what: &str, bytes: usize) -> Error {
-        let memory = (bytes as u64).saturating_mul(MEMORY_PART).div_ceil(MIB as u64);
+        let memory = (bytes.min(LARGEST_VALUE_BYTES) as u64 * MEMORY_PART).div_ceil(MIB as u64);
         let remedy = match self {
-            _ if bytes > LARGEST_VALUE_BYTES => String::new(),
+            Self::MOST => String::new(),
+            // A request is a little longer than its value.
+            _ if bytes > LARGEST_VALUE_BYTES + BESIDES_BYTES => String::new(),
             Self::LEAST => format!(
                 ", or finish the upgrade to feature level {LARGE_VALUES_LEVEL} on nodes with a \
                  memory limit of at least {memory}Mi"

@@ -1,6 +1,6 @@
 //! Warns if the keyspace may evict keys that the source never would, such as the jobs of a queue.
 
-use crate::client::Policy;
+use crate::{client::Policy, state::database_id};
 
 /// The warning for a source with this `maxmemory-policy`, if one is due.
 pub(super) fn warning(source: &str, keyspace: &str, policy: Policy) -> Option<String> {
@@ -13,9 +13,14 @@ pub(super) fn warning(source: &str, keyspace: &str, policy: Policy) -> Option<St
         }
         _ => return None,
     };
+    // A numbered database has the policy of "default" until it is created.
+    let otherwise = match database_id(keyspace) {
+        Some(_) => " (or the same for default, if the keyspace was never created)",
+        None => "",
+    };
     Some(format!(
         "the source has the eviction policy {source}, but the keyspace {keyspace} may evict {keys} \
          once it is full; unless the data are only a cache, run larder keyspace set {keyspace} \
-         --policy {wanted}"
+         --policy {wanted}{otherwise}"
     ))
 }

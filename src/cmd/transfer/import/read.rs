@@ -16,7 +16,9 @@ use super::{
 };
 use crate::{
     client::{AnyValue, Element, ElementsType},
+    cmd::transfer::bulk,
     state::MAX_KEY_BYTES,
+    state::ValueLimit,
 };
 
 /// Keys in a step of SCAN, which takes the source a fraction of a millisecond.
@@ -38,6 +40,13 @@ pub(super) enum Found {
 }
 
 impl Found {
+    /// Makes it unfit if a value or an element exceeds the cluster's limit.
+    pub(super) fn check(&mut self, limit: ValueLimit) {
+        if matches!(self, Self::Value(value, _) if limit.check(bulk::longest(value)).is_err()) {
+            *self = Self::Unfit(Unfit::Large);
+        }
+    }
+
     /// The bytes of the value.
     pub(super) fn bytes(&self) -> usize {
         match self {

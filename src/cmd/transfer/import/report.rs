@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::kinds::MAX_ELEMENTS_BYTES;
 use crate::{
     cmd::output::{count, escaped, shown},
-    state::{ENTRY_OVERHEAD_BYTES, LARGEST_VALUE_BYTES, MAX_KEY_BYTES},
+    state::{ENTRY_OVERHEAD_BYTES, MAX_KEY_BYTES},
 };
 
 /// The examples that are kept of each group of keys.
@@ -37,8 +37,8 @@ impl fmt::Display for Unfit {
             Self::Key => write!(f, "that are empty or longer than {MAX_KEY_BYTES} bytes"),
             Self::Large => write!(
                 f,
-                "with a value above {LARGEST_VALUE_BYTES} bytes, or above {MAX_ELEMENTS_BYTES} for a \
-                 hash, a list or a set"
+                "with a value above value_bytes (see larder limits get), or above \
+                 {MAX_ELEMENTS_BYTES} bytes for a hash, a list or a set"
             ),
             Self::ManyParts(name) => write!(f, "with a {name} of too many parts"),
             Self::Score => write!(f, "with a score that is no number"),
@@ -213,7 +213,8 @@ mod tests {
             report.lines(),
             [
                 "4 keys of the type list do not fit, for example: a, b, c, ...",
-                "1 key with a value above 67108864 bytes, or above 268435456 for a hash, a list or \
+                "1 key with a value above value_bytes (see larder limits get), or above \
+                 268435456 bytes for a hash, a list or \
                  a set does not fit: \\xff",
             ]
         );

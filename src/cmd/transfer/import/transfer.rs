@@ -27,6 +27,7 @@ use crate::{
         progress::{Progress, Unit},
         transfer::bulk::BulkKey,
     },
+    state::ValueLimit,
 };
 
 /// Keys that are compared at once.
@@ -51,6 +52,8 @@ pub(super) struct Rules {
     pub(super) delete: bool,
     /// Delete those that this process has written or found equal.
     pub(super) follow: bool,
+    /// The cluster's limit for values.
+    pub(super) value_limit: ValueLimit,
 }
 
 /// Why a key is looked at.
@@ -182,11 +185,12 @@ impl Transfer<'_> {
             let mut reading = self.primaries.links[primary].read(keys).await?;
             loop {
                 let link = &mut self.primaries.links[primary];
-                let (found, has_field_ttls) =
+                let (mut found, has_field_ttls) =
                     (link.next_found(&mut reading).await?, link.has_field_ttls);
                 if found.is_empty() {
                     break;
                 }
+                found.iter_mut().for_each(|(_, one)| one.check(self.rules.value_limit));
                 if cause == Cause::Listed {
                     found.iter().for_each(|(key, found)| self.count(key, found));
                 }
