@@ -34,7 +34,10 @@ use crate::{
         values::operations::{Answer, Operations, Transaction},
     },
     service::{ValuePart, offload},
-    state::{ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, TxnOperation},
+    state::{
+        ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
+        TxnOperation,
+    },
 };
 
 /// The keys that the commands since MULTI read.
@@ -99,9 +102,10 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
             packed.runs.into_iter().map(|(place, run)| (place, run.into())).collect();
         let remote = interleave(remote, &runs, RemoteStep::Packed);
         let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
-        client.check_transaction(&remote, false)?;
+        let (splits, steps) =
+            (client.check_transaction(&remote, true)?, interleave(steps, &runs, Step::Packed));
         *origin = Origin::Remote(remote);
-        return Ok(as_change(watched, interleave(steps, &runs, Step::Packed)));
+        return if splits { in_slots(&steps) } else { Ok(as_change(watched, steps)) };
     }
     let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
     let planned = |step: &Step| match step.plan() {
@@ -119,6 +123,25 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
         return Ok(as_change(watched, steps));
     }
     Ok(as_operations(watched, operations, splits))
+}
+
+/// Plans a large transaction that runs slot by slot, in a keyspace with `--split-multi`.
+fn in_slots(steps: &[Step]) -> Result<Plan, Reply> {
+    let mut operations = Vec::new();
+    for plan in steps.iter().flat_map(Step::plans) {
+        match plan {
+            Plan::Operations(planned) if operations.len() < MAX_TXN_OPERATIONS => {
+                operations.push(planned);
+            }
+            _ => {
+                return Err(Reply::Error(format!(
+                    "CROSSSLOT a transaction with keys in several hash slots may have \
+                     {MAX_TXN_OPERATIONS} commands, and only plain ones; split it"
+                )));
+            }
+        }
+    }
+    Ok(as_operations(Vec::new(), operations, true))
 }
 
 /// Puts each run of packed commands before the step at its place.
