@@ -51,6 +51,7 @@ async fn info_has_what_dashboards_read() {
     let now: u64 = client.reply("TIME").await.items()[0].to_string().parse().unwrap();
     let info: HashMap<_, _> = info.lines().filter_map(|line| line.split_once(':')).collect();
     assert_eq!([info["used_memory_human"], info["used_memory_peak_human"]], ["0B", "512.10K"]);
+    assert_eq!(info["used_memory_peak_perc"], "0.00%");
     assert!((before..=now).contains(&info["rdb_last_save_time"].parse().unwrap()));
     assert!(now - before < 60, "saved at {before}, and it is {now}");
     let bytes = |name| info[name].parse::<u64>().unwrap();

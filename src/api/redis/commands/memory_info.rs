@@ -52,7 +52,9 @@ pub(super) fn lines(client: &Client, status: &Status) -> Lines {
         [(name.to_owned(), bytes.to_string()), (format!("{name}_human"), human(bytes))]
     };
     let fragmentation = ("mem_fragmentation_ratio".to_owned(), fragmentation());
-    sizes.into_iter().flat_map(both).chain([fragmentation]).collect()
+    let share = 100.0 * status.bytes as f64 / peak_bytes(client, status).max(1) as f64;
+    let of_peak = ("used_memory_peak_perc".to_owned(), format!("{share:.2}%"));
+    sizes.into_iter().flat_map(both).chain([of_peak, fragmentation]).collect()
 }
 
 /// MEMORY STATS.
