@@ -9,6 +9,7 @@ mod dates;
 mod fault;
 mod hung_disk;
 mod idle_failure;
+mod large_values;
 pub mod leases;
 mod lost_pages;
 mod mix;

@@ -48,6 +48,8 @@ pub enum Way {
     Slow,
     /// As `Slow`. While one connection fills the wire, the others also wait in its queue.
     Congested,
+    /// All connections together get 100 Mbit/s.
+    Narrow,
     /// Of a thousand pieces, so many are lost. Each loss closes the connection.
     Lossy(u32),
 }
@@ -64,6 +66,8 @@ pub struct Wire {
     latency: Mutex<Option<Duration>>,
     /// When the wire last carried a whole piece.
     filled_at: Mutex<Option<Instant>>,
+    /// When a narrow wire has carried all pieces so far.
+    free_at: Mutex<Instant>,
 }
 
 impl Wire {
@@ -79,6 +83,7 @@ impl Wire {
             allowance,
             latency: Mutex::default(),
             filled_at: Mutex::default(),
+            free_at: Mutex::new(Instant::now()),
         })
     }
 
@@ -131,6 +136,14 @@ impl Wire {
         bytes < PIECE && filled_at.is_some_and(|at| at.elapsed() < QUEUE)
     }
 
+    /// How long a piece waits on a narrow wire. Timers are too coarse for a single one.
+    fn narrow_delay(&self, bytes: usize) -> Duration {
+        const BURST: Duration = Duration::from_millis(5);
+        let (mut free_at, now) = (self.free_at.lock().unwrap(), Instant::now());
+        *free_at = now.max(*free_at) + Duration::from_nanos(80 * bytes as u64);
+        (*free_at - now).saturating_sub(BURST)
+    }
+
     /// Lets a piece pass, or returns an error if it is lost.
     async fn pass(&self, bytes: usize) -> io::Result<()> {
         let mut changes = self.way.subscribe();
@@ -142,6 +155,10 @@ impl Wire {
             Way::Flapping if phase.is_multiple_of(2) => return Ok(()),
             Way::Lossy(_) => Duration::ZERO,
             Way::Cut => FOREVER,
+            Way::Narrow => match self.narrow_delay(bytes) {
+                Duration::ZERO => return Ok(()),
+                delay => delay,
+            },
             Way::Flapping => FLAP * (phase as u32 + 1) - self.start.elapsed(),
             Way::Congested if self.waits_in_queue(bytes) => QUEUE,
             Way::Slow | Way::Congested => Duration::from_millis(self.random(DELAY_MS)),

@@ -113,6 +113,19 @@ def transactions(client: Redis) -> None:
     client.flushall()
 
 
+def beside_large_values(client: Redis, other: Redis) -> None:
+    """Large values that displace the history do not starve a transaction that reads other keys."""
+    many = client.pipeline()
+    for number in range(5000):
+        many.hset(f"job:{number}", "data", VALUE[:2000])
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(many.execute)
+        while not done.done():
+            other.set("large", VALUE)
+    assert done.result() == [1] * 5000
+    client.flushall()
+
+
 def out_and_back(nodes: Nodes, client: Redis) -> None:
     store(client)
     backup = nodes.home / "backup"
@@ -167,6 +180,7 @@ def main() -> None:
                 commands(at_follower, at_leader)
                 beyond_the_limit(at_follower)
                 transactions(at_follower)
+                beside_large_values(at_follower, at_leader)
                 out_and_back(nodes, at_follower)
                 full_nodes(nodes)
             except BaseException:
