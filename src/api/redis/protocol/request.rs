@@ -64,12 +64,13 @@ pub(crate) struct Parser {
     rest: Option<usize>,
     /// The bytes of the arguments so far, including those that were skipped.
     bytes: usize,
-    /// Why the rest of the request is skipped, unless it is too large.
-    refusal: Option<Reply>,
+    /// Why the rest of the request is skipped, unless it is too large. Boxed, as is `large`, to
+    /// keep an idle connection small.
+    refusal: Option<Box<Reply>>,
     /// Whether it is.
     is_too_large: bool,
     /// The bytes of its longest argument if that is large, and the cluster's limit for it.
-    large: Option<(u32, ValueLimit)>,
+    large: Option<Box<(u32, ValueLimit)>>,
 }
 
 impl Parser {
@@ -121,15 +122,15 @@ impl Parser {
         let most = self.most_bytes();
         let Self { arguments, bytes, refusal, is_too_large, large, .. } = std::mem::take(self);
         Ok(Some(match refusal {
-            _ if is_too_large => too_large(bytes, most, large),
-            Some(error) => Request::Skipped(error),
+            _ if is_too_large => too_large(bytes, most, large.map(|large| *large)),
+            Some(error) => Request::Skipped(*error),
             None => Request::Command(arguments),
         }))
     }
 
     /// Skips the rest of the present request, which then gets this error.
     pub(crate) fn skip(&mut self, error: Reply) {
-        (self.arguments, self.refusal) = (Vec::new(), Some(error));
+        (self.arguments, self.refusal) = (Vec::new(), Some(Box::new(error)));
     }
 
     fn skips(&self) -> bool {
@@ -137,7 +138,7 @@ impl Parser {
     }
 
     fn most_bytes(&self) -> usize {
-        self.large.map_or(0, |(_, limit)| limit.write_bytes()).max(MAX_BYTES)
+        self.large.as_deref().map_or(0, |(_, limit)| limit.write_bytes()).max(MAX_BYTES)
     }
 
     /// How many more bytes the next argument needs, if that is known.
@@ -193,8 +194,8 @@ impl Parser {
         let length = length as usize;
         self.bytes = self.bytes.saturating_add(length + ARGUMENT_BYTES);
         if length > MAX_VALUE_BYTES {
-            let (longest, limit) = self.large.unwrap_or_else(|| (0, limit()));
-            self.large = Some((longest.max(length as u32), limit));
+            let (longest, limit) = &mut **self.large.get_or_insert_with(|| Box::new((0, limit())));
+            *longest = (*longest).max(length as u32);
             self.is_too_large |= length > MAX_BYTES.max(limit.bytes() + FRAME_BYTES);
         }
         self.is_too_large |= self.bytes > self.most_bytes();
