@@ -42,7 +42,12 @@ impl Client {
             Ok(command) => Ok(command),
             Err(error) => {
                 count_rejected(&self.node.command_stats, arguments);
-                Err(self.transactions.refuse(arguments, error))
+                let refusal = self.transactions.refuse(arguments, error);
+                // The queue is gone, and other transactions may be about to fail for its memory.
+                if self.transactions.is_open() {
+                    drop(self.settle_reservation());
+                }
+                Err(refusal)
             }
         }
     }
@@ -127,7 +132,10 @@ impl Client {
         /// Commands that keep at most a short name must always run.
         const FEW_BYTES: usize = 1024;
         let bytes = match command.run {
-            _ if takes(&self.transactions, command) => bytes_of_copy(arguments),
+            _ if takes(&self.transactions, command) => match &self.transactions.queue {
+                Some(queue) if queue.is_broken => 0,
+                _ => bytes_of_copy(arguments),
+            },
             Run::Waiting(_) | Run::Node(_) | Run::Subscribe(_) => {
                 bytes_of_copy(arguments) + ARGUMENT_BYTES * (arguments.len() - 1)
             }
