@@ -3,11 +3,14 @@
 import os
 import random
 import re
+import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import islice
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
@@ -142,6 +145,17 @@ def out_and_back(nodes: Nodes, client: Redis) -> None:
     assert re.search(rb"value_bytes\D+(8 MiB|8\.0 MiB|8388608)", larder(nodes, "limits", "get"))
 
 
+def many_writes(nodes: Nodes, number: int) -> bool:
+    """Whether 100,000 writes are applied. A full node may refuse them while it has others."""
+    write = b"SET many:%d:%%d %s\r\n" % (number, b"x" * 100)
+    request = b"MULTI\r\n" + b"".join(write % key for key in range(100_000)) + b"EXEC\r\n"
+    with socket.create_connection((nodes.address, nodes.port(number % 3, 3)), 120) as connection:
+        connection.sendall(request)
+        *_, last = islice(connection.makefile("rb"), 100_002)
+    assert last.startswith((b"*100000", b"-EXECABORT", b"-TRYAGAIN", b"-ERR the request needs"))
+    return last.startswith(b"*")
+
+
 def full_nodes(nodes: Nodes) -> None:
     """Clients of all nodes swap large values in a full cache, and a node then loads a snapshot."""
 
@@ -154,6 +168,8 @@ def full_nodes(nodes: Nodes) -> None:
 
     with ThreadPoolExecutor(6) as pool:
         list(pool.map(swap, range(6)))
+        outcomes = list(pool.map(partial(many_writes, nodes), range(6)))
+    assert any(outcomes), "no transaction has found memory"
     client = connect(nodes, 0)
     assert client.info("stats")["evicted_keys"] > 0
     store(client)

@@ -42,6 +42,8 @@ const LEAST_RETAINED_BYTES: u64 = 4 * MIB;
 const TRIM_BYTES: u64 = 8 * MIB;
 /// For how long a client that waits may keep memory that is exhausted.
 const PATIENCE_MS: Range<u64> = 50..250;
+/// For how long a [`promise`] holds.
+const PROMISE: Duration = Duration::from_secs(2);
 /// How often waiting work looks at the memory again.
 pub const POLL: Duration = Duration::from_millis(2);
 
@@ -158,6 +160,8 @@ struct Process {
     holds: Holds,
     /// For how many microseconds writes have waited.
     waited_us: AtomicU64,
+    /// See [`promise`].
+    promised: Mutex<Option<(u64, Instant)>>,
 }
 
 static PROCESS: OnceLock<Process> = OnceLock::new();
@@ -165,8 +169,8 @@ static PROCESS: OnceLock<Process> = OnceLock::new();
 /// Sets the memory limit of this process, once. The limit of its control group applies too.
 pub fn set_limit(limit: u64, group: Option<Cgroup>) {
     let (marks, meter) = (Watermarks::of(limit), Meter::within(limit, group));
-    let (holds, waited_us) = Default::default();
-    PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us });
+    let (holds, waited_us, promised) = Default::default();
+    PROCESS.get_or_init(|| Process { marks, meter, holds, waited_us, promised });
 }
 
 /// The watermarks, if this process has a limit.
@@ -208,6 +212,25 @@ pub fn pressure() -> Option<Pressure> {
 /// Whether a request may allocate so many more bytes.
 pub fn has_room_for(bytes: u64) -> bool {
     PROCESS.get().is_none_or(|process| process.marks.has_room_for(process.meter.resident(), bytes))
+}
+
+/// The same for a long request or a large write, which must leave what is [promised](promise).
+pub fn has_unpromised_room_for(bytes: u64) -> bool {
+    has_room_for(bytes.saturating_add(promised()))
+}
+
+/// Keeps so many bytes from requests, for a large write that this node will have to apply. It
+/// replaces an earlier promise, and ends by itself unless it is renewed.
+pub fn promise(bytes: u64) {
+    if let Some(process) = PROCESS.get() {
+        *process.promised.lock() = Some((bytes, Instant::now() + PROMISE));
+    }
+}
+
+/// The bytes of the present [`promise`].
+pub fn promised() -> u64 {
+    let promise = PROCESS.get().and_then(|process| *process.promised.lock());
+    promise.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes)
 }
 
 /// Notes that the state has replaced or removed so many bytes, which holds may retain.

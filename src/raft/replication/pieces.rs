@@ -15,8 +15,9 @@ use crate::{
     memory,
     raft::Node,
     state::{
-        Applied, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, MAX_VALUE_BYTES, Outcome,
-        codec::decode_command, in_pieces,
+        Applied, Command, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, MAX_VALUE_BYTES, Operation, Outcome,
+        codec::{apply_cost, decode_command},
+        in_pieces, memory_to_apply,
     },
     threshold,
 };
@@ -27,8 +28,8 @@ threshold! {
 }
 /// A piece has this part of those bytes.
 const PIECES: usize = 4;
-/// Sending or applying the command allocates about so many times its size.
-const COPIES: u64 = 3;
+/// A command with more bytes and a higher [cost](apply_cost) takes much memory, so it is cut too.
+const MANY_OPERATIONS: (usize, usize) = (256 * 1024, 100_000);
 /// How often a command looks whether its keys are still held for another one.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 
@@ -39,20 +40,30 @@ pub fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(if bytes > MAX_VALUE_BYTES { (bytes / BYTES_PER_MS) as u64 } else { 0 })
 }
 
-/// Waits until this node has memory to send or apply a large command of so many bytes.
-pub async fn wait_for_memory(bytes: usize) {
-    while !memory::has_room_for(COPIES * bytes as u64) {
+/// Waits until this node has so many bytes of memory for a large command.
+pub async fn wait_for_memory(bytes: u64) {
+    while !memory::has_unpromised_room_for(bytes) {
         sleep(memory::POLL).await;
     }
+}
+
+/// How much memory the node must keep free after an entry with these commands; `None` if that does
+/// not change. A follower cannot refuse a write, so its own clients must give way in time.
+pub(crate) fn memory_to_keep(commands: &[Command]) -> Option<u64> {
+    commands.iter().rev().find_map(|command| match command.operation {
+        Operation::Piece { memory, .. } => Some(memory),
+        Operation::Assemble { .. } => Some(0),
+        _ => None,
+    })
 }
 
 impl Node {
     /// Whether this encoded command must come in pieces.
     pub(crate) fn needs_pieces(&self, command: &Bytes) -> bool {
-        WHOLE_BYTES.reached_if(
-            command.len() > WHOLE_BYTES.get()
-                && self.state().read().feature_level() >= LARGE_VALUES_LEVEL,
-        )
+        let is_large = command.len() > WHOLE_BYTES.get()
+            || command.len() > MANY_OPERATIONS.0 && apply_cost(command) > MANY_OPERATIONS.1;
+        WHOLE_BYTES
+            .reached_if(is_large && self.state().read().feature_level() >= LARGE_VALUES_LEVEL)
     }
 
     /// As [`Self::propose`]. Only the last step can have an unknown outcome.
@@ -67,18 +78,18 @@ impl Node {
             while key_locks.stop(&command) {
                 sleep(HELD_PAUSE).await;
             }
-            let turn = self.turn_of_pieces.lock().await;
-            wait_for_memory(command.len()).await;
-            turn
+            self.turn_of_pieces.lock().await
         };
-        let _turn = timeout_at(deadline, turn).await.map_err(|_| {
-            Error::DeadlineExceeded("the large write was still waiting for its turn".into())
-        })?;
+        let late =
+            |_| Error::DeadlineExceeded("the large write was still waiting for its turn".into());
+        let _turn = timeout_at(deadline, turn).await.map_err(late)?;
         let whole = decode_command(command.clone());
         let whole = whole.map_err(|error| Error::Invalid(error.to_string()))?;
         let dependent = Dependent::among(std::slice::from_ref(&whole));
+        let needed = memory_to_apply(whole.operation.count(), command.len());
         let (pieces, last) =
             in_pieces((whole, command), rand::random(), WHOLE_BYTES.get() / PIECES);
+        timeout_at(deadline, wait_for_memory(needed)).await.map_err(late)?;
         for piece in pieces {
             match self.proposer.propose(piece, deadline).await {
                 Ok(Applied { outcome: Outcome::Done, .. }) => {}

@@ -44,6 +44,7 @@ use crate::{
         replication::{
             key_locks::{Dependent, KeyLocks},
             own_writes::OwnWrites,
+            pieces::memory_to_keep,
         },
         types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig},
     },
@@ -315,6 +316,7 @@ impl StateMachine {
         let stamped_in = change.is_stamped().then_some(term);
         let commands = change.commands();
         let own_writes = self.shared.own_writes.among(commands);
+        let to_keep = memory_to_keep(commands);
         let dependent = if leads { Dependent::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
         let (outcomes, clock, released, garbage) = {
@@ -329,6 +331,7 @@ impl StateMachine {
         if let Some(late) = late {
             late.assert_refused(&outcomes);
         }
+        to_keep.into_iter().for_each(memory::promise);
         self.shared.free(garbage);
         self.shared.release(released);
         self.shared.publish(&log_id);

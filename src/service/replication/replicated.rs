@@ -44,9 +44,10 @@ use crate::{
     },
     state::{
         Answer, Applied, Command, FEATURE_LEVEL, Found, LARGEST_VALUE_BYTES, LoggedAnswer,
-        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, Machine, Operation, Outcome, Query, TxnOperation,
-        ValueLimit, WriteNumber,
+        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_TXN_OPERATIONS, Machine, Operation, Outcome,
+        Query, TxnOperation, ValueLimit, WriteNumber,
         codec::{decode_command, encode_command},
+        memory_to_apply,
     },
     time::UnixMillis,
 };
@@ -400,11 +401,11 @@ impl ReplicatedCache {
         true
     }
 
-    /// Waits until a large command may be sent. That copies it several times.
-    async fn turn_to_send(&self, bytes: usize, deadline: Instant) -> Result<MutexGuard<'_, ()>> {
+    /// Waits until a large command may be sent, which takes about as much memory as applying it.
+    async fn turn_to_send(&self, memory: u64, deadline: Instant) -> Result<MutexGuard<'_, ()>> {
         let turn = async {
             let turn = self.turn_of_large.lock().await;
-            wait_for_memory(bytes).await;
+            wait_for_memory(memory).await;
             turn
         };
         timeout_at(deadline, turn).await.map_err(|_| {
@@ -526,17 +527,17 @@ impl Cache for ReplicatedCache {
         self.validate(&command, ctx)?;
         self.check(&command)?;
         let deadline = Instant::now() + ctx.timeout;
+        let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
+        let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
+            true => Some(self.turn_to_send(memory_to_apply(count, bytes), deadline).boxed().await?),
+            false => None,
+        };
         if let Operation::Txn(txn) = &command.operation
             && txn.then.len().max(txn.otherwise.len()) > MAX_BATCH_OPERATIONS
         {
             self.evict_for(command.keyspace, txn, deadline).boxed().await;
         }
         command = stage(self, command, ctx).await?;
-        let bytes = command.operation.payload_bytes();
-        let _turn = match bytes > MAX_BATCH_BYTES {
-            true => Some(self.turn_to_send(bytes, deadline).boxed().await?),
-            false => None,
-        };
         let answer_bytes = SMALL_ANSWER_BYTES + self.answer_bytes(&command);
         let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
         loop {

@@ -50,6 +50,13 @@ impl Assembly {
     }
 }
 
+/// About the memory that a node needs to apply a command with so many operations and encoded bytes:
+/// the pieces, the operations, the new keys, and what a rollback would need.
+pub fn memory_to_apply(operations: usize, bytes: usize) -> u64 {
+    const OPERATION_BYTES: u64 = 450;
+    2 * bytes as u64 + OPERATION_BYTES * operations as u64
+}
+
 /// The encoded commands that carry a command, given with its encoding, in pieces of this size. The
 /// outcome of the last one is that of the command.
 pub fn in_pieces(
@@ -57,6 +64,7 @@ pub fn in_pieces(
     id: u64,
     piece_bytes: usize,
 ) -> (impl Iterator<Item = Bytes>, Bytes) {
+    let memory = memory_to_apply(command.operation.count(), whole.len());
     // Nodes find their own writes in the log by these.
     let Command { keyspace, number, answers, .. } = command;
     let length = whole.len() as u64;
@@ -64,7 +72,7 @@ pub fn in_pieces(
     let last = encode_command(&Command { keyspace, session: None, number, operation, answers });
     let pieces = (0..whole.len()).step_by(piece_bytes).map(move |at| {
         let bytes = whole.slice(at..whole.len().min(at + piece_bytes));
-        encode_command(&Command::new(Operation::Piece { id, at: at as u64, length, bytes }))
+        encode_command(&Command::new(Operation::Piece { id, at: at as u64, length, memory, bytes }))
     });
     (pieces, last)
 }

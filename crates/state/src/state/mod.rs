@@ -74,7 +74,7 @@ mod value_limit;
 mod victims;
 mod view;
 
-pub use assembly::in_pieces;
+pub use assembly::{in_pieces, memory_to_apply};
 pub use codec::DecodeError;
 pub use command::*;
 pub use databases::{DATABASES, DATABASES_LEVEL, database_id, database_number, is_database};

@@ -448,6 +448,8 @@ operations! { $
         at: u64,
         /// The bytes of all pieces.
         length: u64,
+        /// About the bytes of memory that applying the command takes. The state ignores them.
+        memory: u64,
         /// The piece.
         bytes: Bytes,
     };

@@ -323,7 +323,10 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
         ("command-trim-history", Operation::TrimHistory(1 << 40)),
         ("command-set-surcharge", Operation::SetSurcharge { keyspace: 1, bytes: 300 }),
         ("command-set-value-limit", Operation::SetValueLimit(8 << 20)),
-        ("command-piece", Operation::Piece { id: 7, at: 0, length: 300, bytes: "ab".into() }),
+        (
+            "command-piece",
+            Operation::Piece { id: 7, at: 0, length: 300, memory: 9, bytes: "ab".into() },
+        ),
         ("command-assemble", Operation::Assemble { id: 7, length: 300 }),
     ];
     let all = all.into_iter().chain(on_elements());

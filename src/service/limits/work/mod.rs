@@ -356,7 +356,7 @@ impl WorkBudget {
     /// part of it.
     fn finds_memory(&self, bytes: usize, more: usize) -> bool {
         self.pool.as_ref().is_none_or(|pool| bytes <= pool.largest_permit)
-            || memory::has_room_for(more.saturating_add((bytes - more) / 4) as u64)
+            || memory::has_unpromised_room_for(more.saturating_add((bytes - more) / 4) as u64)
     }
 
     fn keep(&mut self) -> Result<()> {
@@ -591,7 +591,8 @@ fn no_memory(bytes: usize) -> Error {
         bytes >> 20
     );
     // Otherwise another attempt would fail, too.
-    if memory::is_retained() { Error::ResourceExhausted(why) } else { Error::Invalid(why) }
+    let passes = memory::is_retained() || memory::promised() > 0;
+    if passes { Error::ResourceExhausted(why) } else { Error::Invalid(why) }
 }
 
 fn too_large(limit: usize) -> Error {

@@ -31,7 +31,9 @@ impl<'a> Alone<'a> for row::Piece<'a> {
     }
 
     fn put(&self, out: &mut Writer) {
-        [self.id, self.at, self.length].into_iter().for_each(|number| out.varint(*number));
+        for number in [self.id, self.at, self.length, self.memory] {
+            out.varint(*number);
+        }
         out.bytes(self.bytes);
     }
 
@@ -40,6 +42,7 @@ impl<'a> Alone<'a> for row::Piece<'a> {
             id: reader.varint()?,
             at: reader.varint()?,
             length: reader.varint()?,
+            memory: reader.varint()?,
             bytes: reader.bytes()?,
         })
     }
