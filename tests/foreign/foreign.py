@@ -266,8 +266,9 @@ def requests_may_be_compressed(nodes: Nodes) -> None:
     scan = client.cache.Scan(cache_pb2.ScanRequest(prefix=b"k" * 500), **gzip)
     assert sum(len(chunk.entries) for chunk in scan) == 1
     # The limit counts the decompressed size. The client compresses within the call's deadline, so
-    # the value is only a little above the limit.
-    huge = cache_pb2.SetRequest(key=b"k", value=bytes(5 * 1024 * 1024))
+    # it needs a longer one.
+    huge = cache_pb2.SetRequest(key=b"k", value=bytes(129 * 1024 * 1024))
+    gzip["timeout"] = 60
     pipeline = iter([cache_pb2.PipelineRequest(id=1, set=huge)])
     for call in (
         lambda: client.cache.Set(huge, **gzip),

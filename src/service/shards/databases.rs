@@ -81,8 +81,8 @@ impl Shards {
         }
         Err(Error::Invalid(format!(
             "cannot create the keyspace {name} on shard {shard}: the database {name} has keys or \
-             locks on shard 0; create the keyspace there, which keeps them, and then run `larder \
-             keyspace move {name} --shard {shard}`"
+             locks on shard 0; create the keyspace there, which keeps them, and then move it: \
+             larder keyspace move {name} --shard {shard}"
         )))
     }
 }
