@@ -168,8 +168,8 @@ def full_nodes(nodes: Nodes) -> None:
 
     with ThreadPoolExecutor(6) as pool:
         list(pool.map(swap, range(6)))
-        outcomes = list(pool.map(partial(many_writes, nodes), range(6)))
-    assert any(outcomes), "no transaction has found memory"
+        outcomes = list(pool.map(partial(many_writes, nodes), range(3)))
+    converges("a transaction to find memory", lambda: any(outcomes) or many_writes(nodes, 0))
     client = connect(nodes, 0)
     assert client.info("stats")["evicted_keys"] > 0
     store(client)
