@@ -6,7 +6,8 @@
 //!
 //! A new [`Sandbox`] takes longer than most scripts, so `pool` keeps used ones. A sandbox only ever
 //! serves one role: whatever a script manages to leave behind cannot run with other permissions.
-//! Each script still finds the globals as new, because the sandbox is cleaned after each run.
+//! Each script still finds the globals as new: the sandbox is cleaned after any script that could
+//! have changed them (`purity`).
 //!
 //! `prelude.lua` makes what a script sees. Functions of Lua that may run for long without a chance
 //! to interrupt them are replaced: those with patterns by `pattern`, and some others there. `json`,
@@ -23,16 +24,22 @@ mod msgpack;
 mod number;
 mod pattern;
 mod pool;
+mod purity;
 mod random;
 mod reply;
 mod state;
 
-use std::{cell::RefCell, collections::HashMap, sync::atomic::Ordering::Relaxed};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    sync::atomic::Ordering::Relaxed,
+};
 
 use bytes::Bytes;
 use mlua::{
     Error, Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, chunk::ChunkMode,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::{
     limits::{
@@ -65,6 +72,8 @@ const PRELUDE: &str = include_str!("lua/prelude.lua");
 /// A sandbox with more memory forgets its compiled scripts. If that is not enough, it is not used
 /// again.
 const MAX_KEPT_MEMORY: usize = 2 * 1024 * 1024;
+/// A longer text counts as impure, because its bytecode would be copied to find out.
+const MAX_PURE_BYTES: usize = 256 * 1024;
 /// Compiling so many bytes of a text counts as a step.
 const STEP_BYTES: usize = 16;
 
@@ -133,8 +142,16 @@ struct Sandbox {
     /// The tables that outlive a script, and the function that restores their fields.
     globals: Vec<Table>,
     clean: Function,
-    /// The scripts that have run here, by their texts.
-    compiled: RefCell<HashMap<Bytes, Function>>,
+    /// Whether the last script may have changed these tables.
+    is_dirty: Cell<bool>,
+    /// The scripts that have run here, by the hashes of their texts.
+    compiled: RefCell<HashMap<u64, Compiled>>,
+}
+
+struct Compiled {
+    text: Bytes,
+    function: Function,
+    is_pure: bool,
 }
 
 impl Sandbox {
@@ -148,7 +165,8 @@ impl Sandbox {
         let functions = functions(&lua, &state)?;
         let prelude = lua.load(PRELUDE).set_name(format!("={PRELUDE_NAME}"));
         let (run, globals, clean) = prelude.call(&functions)?;
-        Ok(Self { lua, state, functions, run, globals, clean, compiled: RefCell::default() })
+        let (is_dirty, compiled) = Default::default();
+        Ok(Self { lua, state, functions, run, globals, clean, is_dirty, compiled })
     }
 
     /// Runs a script.
@@ -161,7 +179,8 @@ impl Sandbox {
     ) -> Result<Reply, Reply> {
         let Self { lua, state, functions, run, .. } = self;
         state.reset(lua).map_err(broken)?;
-        let function = self.function(&script.text)?;
+        let (function, is_pure) = self.function(&script.text)?;
+        self.is_dirty.set(true);
         let outcome = lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: Table| {
                 let (used_keys, most) = (txn.used_keys(), 2 * state.most_memory());
@@ -188,7 +207,7 @@ impl Sandbox {
             functions.raw_set("call", call)?;
             let arguments = self.arguments(function, script)?;
             state.is_running.store(true, Relaxed);
-            let outcome = run.call::<(bool, Value)>(arguments);
+            let outcome = run.call::<(bool, Value, bool)>(arguments);
             // A command gets incomplete results once the script's time is over.
             drop(state.check());
             state.is_running.store(false, Relaxed);
@@ -198,7 +217,9 @@ impl Sandbox {
         if state.is_over.load(Relaxed) {
             return Err(late());
         }
-        match outcome.map_err(broken)? {
+        let (is_done, value, is_restored) = outcome.map_err(broken)?;
+        self.is_dirty.set(!(is_pure && is_restored));
+        match (is_done, value) {
             (true, value) => reply::to_reply(&value, state),
             (false, error @ Value::Table(_)) => match reply::to_reply(&error, state)? {
                 error @ Reply::Error(_) => Err(error),
@@ -241,26 +262,34 @@ impl Sandbox {
         Ok(values.into())
     }
 
-    /// The compiled script. Nothing that a script leaves in its function changes the next run.
-    fn function(&self, text: &Bytes) -> Result<Function, Reply> {
-        let mut compiled = self.compiled.borrow_mut();
-        if let Some(known) = compiled.get(text) {
-            return Ok(known.clone());
+    /// The compiled script, and whether it is pure. Nothing that a script leaves in its function
+    /// changes the next run.
+    fn function(&self, text: &Bytes) -> Result<(Function, bool), Reply> {
+        let (mut compiled, hash) = (self.compiled.borrow_mut(), xxh3_64(text));
+        if let Some(known) = compiled.get(&hash).filter(|known| known.text == text) {
+            return Ok((known.function.clone(), known.is_pure));
         }
         let function = compile_script(&self.lua, text)?;
+        let is_pure = text.len() <= MAX_PURE_BYTES && purity::is_pure(&function.dump(true));
         // The text may share a buffer with whatever was read beside it.
-        compiled.insert(Bytes::copy_from_slice(text), function.clone());
-        Ok(function)
+        let text = Bytes::copy_from_slice(text);
+        compiled.insert(hash, Compiled { text, function: function.clone(), is_pure });
+        Ok((function, is_pure))
     }
 
     /// The sandbox for the next script. `None` if the last one needed much memory, or
     /// gave a global table a metatable. Only Rust sees all metatables: `__metatable` hides one from
     /// Lua. Without any, no code of the script can run during the cleaning.
     fn cleaned(self) -> Option<Self> {
-        if self.globals.iter().any(|table| table.metatable().is_some()) {
-            return None;
+        let is_dirty = self.is_dirty.take();
+        if is_dirty || cfg!(debug_assertions) {
+            let has_metatable = self.globals.iter().any(|table| table.metatable().is_some());
+            let has_changed = has_metatable || self.clean.call::<bool>(()).ok()?;
+            debug_assert!(is_dirty || !has_changed, "a pure script has changed the sandbox");
+            if has_metatable {
+                return None;
+            }
         }
-        self.clean.call::<()>(()).ok()?;
         if self.lua.used_memory() > MAX_KEPT_MEMORY {
             self.compiled.borrow_mut().clear();
             self.lua.gc_collect().ok()?;

@@ -144,6 +144,9 @@ local function check_words(one)
     end
 end
 
+-- The number of libraries that have changed the table `redis`, and not restored it.
+local defining = 0
+
 -- Runs a library of functions, and then the one whose name is the last argument. Without a name, it
 -- returns what the library has registered.
 function redis.library(define)
@@ -152,6 +155,7 @@ function redis.library(define)
     local function refuse()
         fail('redis.call/pcall can only be called inside a script invocation')
     end
+    defining = defining + 1
     redis.call, redis.pcall = refuse, refuse
     redis.register_function = function(...)
         local one = ...
@@ -185,6 +189,7 @@ function redis.library(define)
     end
     define()
     redis.call, redis.pcall, redis.register_function = call, pcall, nil
+    defining = defining - 1
     if wanted == '' then
         return order
     end
@@ -488,7 +493,6 @@ for _, table in pairs(globals) do
     insert(tables, {table, copy, count})
 end
 
--- Most scripts leave the tables as they are, and this takes as long as a small script.
 local function is_same(table, copy, count)
     for name, value in next, table do
         if copy[name] ~= value then
@@ -499,12 +503,14 @@ local function is_same(table, copy, count)
     return count == 0
 end
 
--- None of the tables has a metatable: the node has checked that.
+-- Returns whether a table had changed. None has a metatable: the node has checked that.
 local function clean()
-    KEYS, ARGV = nil, nil
+    local has_changed = false
+    KEYS, ARGV, defining = nil, nil, 0
     for at = 1, #tables do
         local table, copy, count = raw_unpack(tables[at])
         if not is_same(table, copy, count) then
+            has_changed = true
             for name in next, table do
                 if copy[name] == nil then
                     rawset(table, name, nil)
@@ -515,15 +521,25 @@ local function clean()
             end
         end
     end
+    return has_changed
 end
 
--- Runs a script with its keys and arguments. Returns whether it has succeeded, and its result. Each
--- text from the node costs as much as some lines of a script, so a few come as one text, with their
--- lengths. Many come as two lists.
+-- Returns whether a script has succeeded, its result, and whether the prelude's own changes of the
+-- tables are undone.
+local function run_with(script, keys, arguments)
+    KEYS, ARGV = keys, arguments
+    local is_done, result = catch(script)
+    -- The script may have given the globals a metatable.
+    rawset(globals[1], 'KEYS', nil)
+    rawset(globals[1], 'ARGV', nil)
+    return is_done, result, defining == 0
+end
+
+-- Runs a script with its keys and arguments. Each text from the node costs as much as some lines of
+-- a script, so a few come as one text, with their lengths. Many come as two lists.
 local function execute(script, texts, keys, ...)
     if type(texts) == 'table' then
-        KEYS, ARGV = texts, keys
-        return catch(script)
+        return run_with(script, texts, keys)
     end
     local lengths, from = {...}, 1
     local own_keys, own_arguments = {}, {}
@@ -536,8 +552,7 @@ local function execute(script, texts, keys, ...)
             own_arguments[at - keys] = text
         end
     end
-    KEYS, ARGV = own_keys, own_arguments
-    return catch(script)
+    return run_with(script, own_keys, own_arguments)
 end
 
 return execute, globals, clean
