@@ -222,8 +222,7 @@ impl Elements {
     pub fn find_mark(&self, mark: &StreamMetadata<'_>) -> Result<usize, usize> {
         let order = Some(mark.order());
         let at = self.place_of_mark(mark.order());
-        let found = self.at(at).and_then(StreamMetadata::of).map(|found| found.order());
-        if found == order { Ok(at) } else { Err(at) }
+        if self.at(at).and_then(order_of) == order { Ok(at) } else { Err(at) }
     }
 
     /// The places of all marks of a group.
@@ -248,17 +247,36 @@ impl Elements {
     }
 
     fn place_of_mark(&self, order: MarkOrder<'_>) -> usize {
-        self.partition_point(|one| {
-            let of_mark = || StreamMetadata::of(one).map(|mark| mark.order());
-            EntryId::of(one) < EntryId::MIN && of_mark() < Some(order)
-        })
+        self.partition_point(|one| EntryId::of(one) < EntryId::MIN && order_of(one) < Some(order))
     }
+}
+
+/// The place of the mark in an element. Each step of a search needs it, so the marks that Larder
+/// has written are read only as far as necessary.
+fn order_of(element: &[u8]) -> Option<MarkOrder<'_>> {
+    let usual = || {
+        let mut fields = Fields::new(element.strip_prefix(&[0; ID_BYTES])?);
+        let group = Some(fields.next().filter(|first| first.name == b"group")?.value);
+        let second = fields.next()?;
+        match second.name {
+            b"last" => Some((group, GROUP, EntryId::default(), &b""[..])),
+            b"consumer" => {
+                let is_consumer = fields.next()?.name == b"seen";
+                is_consumer.then_some((group, CONSUMER, EntryId::default(), second.value))
+            }
+            b"pending" => {
+                let id = std::str::from_utf8(second.value).ok()?.parse().ok()?;
+                Some((group, PENDING, id, &b""[..]))
+            }
+            _ => None,
+        }
+    };
+    usual().or_else(|| StreamMetadata::of(element).map(|mark| mark.order()))
 }
 
 /// Compares the places of two marks.
 pub fn compare_marks(one: &[u8], other: &[u8]) -> Ordering {
-    let [one, other] = [one, other].map(|one| StreamMetadata::of(one).map(|mark| mark.order()));
-    one.cmp(&other)
+    order_of(one).cmp(&order_of(other))
 }
 
 /// The fields of an entry.
@@ -296,6 +314,21 @@ mod tests {
         assert_eq!(fields, [(&b"a"[..], &b"1"[..]), (b"a", b"")]);
         assert_eq!((EntryId::of(b"x"), fields_of_entry(b"x").count()), (EntryId::default(), 0));
         assert!(["", "5", "5-", "-5", "5-x"].iter().all(|text| text.parse::<EntryId>().is_err()));
+    }
+
+    #[test]
+    fn the_order_in_an_element_is_that_of_its_mark() {
+        let (id, group) = (EntryId { ms: u64::MAX, number: 7 }, &b"last"[..]);
+        let entry = Pending { id, consumer: b"c", delivered_ms: 1, deliveries: 2 };
+        for mark in [
+            StreamMetadata::Last(id),
+            StreamMetadata::Group { group, last: id },
+            StreamMetadata::Consumer { group, name: b"pending", seen_ms: 1 },
+            StreamMetadata::Pending { group, entry },
+        ] {
+            assert_eq!(order_of(&mark.element()), Some(mark.order()));
+        }
+        assert_eq!(order_of(&id.entry([(&b"group"[..], &b"g"[..]), (b"last", b"1-1")])), None);
     }
 
     #[test]
