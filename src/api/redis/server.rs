@@ -14,7 +14,7 @@ use futures::{
     future::{BoxFuture, OptionFuture},
     join,
 };
-use tokio::{net::TcpListener, time::Instant};
+use tokio::{net::TcpListener, runtime::Handle, time::Instant};
 
 use super::{
     commands::client_command::{self, CLIENT},
@@ -129,12 +129,12 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
     let answering = Arc::downgrade(&node);
     node.cluster
         .on_redis(Box::new(move |from, words| answer_member(&*answering.upgrade()?, from, words)));
-    let running = Arc::downgrade(&node);
+    let (running, runtime) = (Arc::downgrade(&node), Handle::current());
     node.cluster.on_run(Box::new(move |changes, deadline| {
-        let (running, count) = (running.upgrade(), changes.len());
+        let (running, runtime, count) = (running.upgrade(), runtime.clone(), changes.len());
         async move {
             match running {
-                Some(node) => remote::run::run(node, changes, deadline).await,
+                Some(node) => remote::run::run_on(&runtime, node, changes, deadline).await,
                 None => vec![Err(Error::Shutdown); count],
             }
         }

@@ -36,6 +36,11 @@ pub struct TxnResult {
     pub answer: Bytes,
 }
 
+impl TxnResult {
+    /// Nothing was applied, and the client's node must run the change itself.
+    pub const FALLBACK: Self = Self { revision: 0, answer: Bytes::new() };
+}
+
 /// Runs changes on this node, which must lead. Returns a result for each.
 pub type RunTxns = Box<
     dyn Fn(Vec<NumberedTxn>, Instant) -> BoxFuture<'static, Vec<Result<TxnResult>>> + Send + Sync,

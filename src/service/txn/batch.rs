@@ -49,11 +49,12 @@ use crate::{
     service::{Consistency, Ctx, TxnResult, frontend::Frontend, request::KeyspaceName},
     state::{Command, Fields, LoggedAnswer, Operation, OptimisticTxn, Outcome, WriteNumber},
     threshold,
-    time::UnixMillis,
 };
 
 /// How long a batch takes more transactions. The others wait for the next batch.
 const LONGEST: Duration = Duration::from_millis(10);
+/// The least share of that time for a transaction with several commands.
+const LEAST_SHARE: Duration = Duration::from_millis(2);
 /// The time slice of a batch. After it, other tasks of the thread run.
 const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The most bytes of an answer in the log.
@@ -94,9 +95,9 @@ pub struct QueuedTxn {
     pub parents: Parents,
 }
 
-/// Runs a transaction on a copy of its keyspace, perhaps several times. Times to live count from
-/// the given time.
-pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, UnixMillis) -> Step + Send>;
+/// Runs a transaction on a copy of its keyspace, perhaps several times. It gets its share of the
+/// batch's time.
+pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, Duration) -> Step + Send>;
 
 /// The result of a transaction on a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,7 +145,7 @@ impl WaitingTxn {
     }
 
     fn fall_back(self) {
-        self.answer(Ok(TxnResult { revision: 0, answer: Bytes::new() }));
+        self.answer(Ok(TxnResult::FALLBACK));
     }
 }
 
@@ -219,6 +220,10 @@ impl Lanes {
     fn next(&mut self) -> Option<WaitingTxn> {
         let behind = usize::from(self.used[1] < self.used[0]);
         self.waiting[behind].pop_front().or_else(|| self.waiting[1 - behind].pop_front())
+    }
+
+    fn len(&self) -> usize {
+        self.waiting.iter().map(VecDeque::len).sum()
     }
 
     fn put_back(&mut self, one: WaitingTxn) {
@@ -356,8 +361,9 @@ impl Frontend {
                 !next.needs_quorum || matches!(consistency, Consistency::Linearizable),
                 "a transaction that needs a quorum runs on a copy that rests on the lease"
             );
-            let clock = optimistic.clock();
-            let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, clock) {
+            let left = LONGEST.saturating_sub(started - begun);
+            let share = LEAST_SHARE.max(left / (lanes.len() as u32 + 1));
+            let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
                 Step::Done(answer) => Ok(answer),
                 other => Err(other),
             });

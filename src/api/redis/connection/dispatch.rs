@@ -7,7 +7,8 @@ use crate::{
     api::redis::{
         commands::{client_command, help::other_subcommand, monitor, pubsub, table, transactions},
         execution::{
-            exec, function_calls,
+            exec,
+            function_calls::{self, CachedCall},
             remote::{
                 message::{Origin, RemoteCommand, RemoteStep},
                 queue::short_script,
@@ -164,6 +165,9 @@ impl Handler<'_> {
             }
             Ok(Run::Publish(topics)) => Ok(Plan::Publish(topics::message(topics, arguments))),
             Ok(Run::Script(_)) => {
+                if self.run_cached_call(arguments).await? {
+                    return Ok(None);
+                }
                 call = function_calls::as_script(&mut self.client, arguments).await;
                 match &call {
                     Err(error) => Err(error.clone()),
@@ -225,6 +229,22 @@ impl Handler<'_> {
         let origin = call.as_ref().ok().and_then(Option::as_deref).map_or(origin, Origin::Command);
         self.schedule(origin, command, plan, writes).await?;
         Ok(None)
+    }
+
+    /// Runs a lone `FCALL` without a read of the libraries, and returns whether it has a reply. The
+    /// calls of a pipeline share that read instead.
+    async fn run_cached_call(&mut self, arguments: &Arguments) -> Result<bool, End> {
+        let is_alone = self.wire.input.is_empty()
+            && self.pipeline.is_empty()
+            && self.for_leader.is_empty()
+            && !self.is_large
+            && !self.wire.is_over();
+        let Some(call) = is_alone.then(|| CachedCall::of(&self.client, arguments)).flatten() else {
+            return Ok(false);
+        };
+        self.begin().await?;
+        let Some(reply) = Box::pin(call.run(&mut self.client)).await else { return Ok(false) };
+        self.answer(reply).await.map(|()| true)
     }
 
     /// Writes the replies to a command about subscriptions.

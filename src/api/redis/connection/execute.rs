@@ -116,7 +116,7 @@ impl Handler<'_> {
             pieces.into_iter().map(|one| (one.places, (one.partition, one.commands))).unzip();
         let done = match self.wire.is_over() {
             true => places.iter().map(|_| Err(unread())).collect(),
-            false => self.client.run_batched(pieces).await,
+            false => self.client.run_batched(pieces, &[]).await,
         };
         let first = done.first().and_then(|first| first.as_ref().ok());
         let (has_run, needs_text) =

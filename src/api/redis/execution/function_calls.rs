@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::script_calls::source;
+use super::{
+    remote::message::{LIBRARIES_LEVEL, RemoteCommand, RemoteStep},
+    script_calls::source,
+};
 use crate::{
     api::redis::{
         commands::{scripts, table},
-        node::{catalog::Catalog, script_cache::split_keys},
+        node::{catalog::Catalog, costs::CostClass, script_cache::split_keys},
         planning::command::Source,
         protocol::{arguments::Arguments, reply::Reply},
         session::client::Client,
@@ -17,6 +20,37 @@ use crate::{
 };
 
 const NOT_FOUND: &str = "ERR Function not found";
+
+/// The call of a function in the libraries that this node has read last. The leader checks their
+/// versions, which saves the round trip of a read.
+pub(crate) struct CachedCall {
+    words: Vec<Bytes>,
+    libraries: Vec<(Bytes, u64)>,
+}
+
+impl CachedCall {
+    /// `None` unless the function may write, and will probably run in a batch.
+    pub(crate) fn of(client: &Client, arguments: &Arguments) -> Option<Self> {
+        let frontend = &client.node.frontend;
+        let is_possible = is_call(arguments)
+            && client.libraries.is_none()
+            && frontend.shards().is_none()
+            && frontend.feature_level() >= LIBRARIES_LEVEL
+            && scripts::check_reader(client).is_ok();
+        let catalog = is_possible.then(|| Catalog::cached_for_calls(client))??;
+        let words = translate(client, &catalog, arguments).ok()?;
+        let is_long = client.node.costs.is_expensive(CostClass::of(client.role(), &words));
+        let libraries = catalog.values.iter().map(|one| (one.key.clone(), one.version)).collect();
+        (table::may_write(&words) && !is_long).then_some(Self { words, libraries })
+    }
+
+    /// Its reply. `None` if it has had no effect, and must run [as a script](as_script).
+    pub(crate) async fn run(self, client: &mut Client) -> Option<Reply> {
+        let command = RemoteCommand::One(RemoteStep::Words(self.words));
+        let done = client.try_batched_with(command, &self.libraries).await;
+        done.map_or_else(|error| Some(error.into()), |reply| reply.map(Reply::Encoded))
+    }
+}
 
 /// The call of a function as one of its script.
 pub(crate) async fn as_script(

@@ -33,8 +33,13 @@ struct CacheEntry {
 
 impl CatalogCache {
     pub(crate) fn get(&self, key: &Bytes, version: u64) -> Option<Arc<StoredLibraries>> {
+        self.latest(key).filter(|value| value.version == version)
+    }
+
+    /// The value as it was read last, which may be outdated.
+    pub(crate) fn latest(&self, key: &Bytes) -> Option<Arc<StoredLibraries>> {
         let CacheEntries { by_key, uses, .. } = &mut *self.0.lock();
-        let entry = by_key.get_mut(key).filter(|entry| entry.value.version == version)?;
+        let entry = by_key.get_mut(key)?;
         *uses += 1;
         entry.last_use = *uses;
         Some(Arc::clone(&entry.value))

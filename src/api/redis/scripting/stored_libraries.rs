@@ -8,13 +8,14 @@ use super::node_keyspace::NodeKeyspace;
 use crate::{
     api::redis::{
         node::{
+            Node,
             catalog::{Catalog, SHARED_KEY, StoredLibraries},
             library,
         },
         protocol::reply::Reply,
         session::client::Client,
     },
-    service::{Consistency, FUNCTIONS_KEYSPACE},
+    service::{Consistency, Ctx, FUNCTIONS_KEYSPACE},
     state::{MAX_VALUE_BYTES, Policy},
 };
 
@@ -40,7 +41,37 @@ fn key_of(role: &str) -> Bytes {
     format!("role:{role}").into()
 }
 
+/// The keys of the values that a catalog with these owners has.
+fn keys_of(owners: &[String]) -> impl Iterator<Item = Bytes> {
+    owners.iter().map(|role| key_of(role)).chain([Bytes::from_static(SHARED_KEY)])
+}
+
+/// Whether the values with libraries have these versions. False if this shard cannot tell.
+pub(crate) async fn are_current(
+    node: &Node,
+    versions: &[(Bytes, u64)],
+    consistency: Consistency,
+    ctx: Ctx,
+) -> bool {
+    let name = FUNCTIONS_KEYSPACE.to_owned().try_into().ok();
+    let Some(name) = name.filter(|_| node.frontend.shards().is_none()) else { return false };
+    let keys: Vec<_> = versions.iter().map(|(key, _)| key.clone()).collect();
+    node.frontend.heads(&name, &keys, consistency, ctx).await.is_ok_and(|heads| {
+        let found = heads.iter().map(|head| head.as_ref().map_or(0, |head| head.version));
+        found.eq(versions.iter().map(|(_, version)| *version))
+    })
+}
+
 impl Catalog {
+    /// The libraries that a client may call, as this node has read them last.
+    pub(crate) fn cached_for_calls(client: &Client) -> Option<Self> {
+        let Node { access, libraries, .. } = &*client.node;
+        let owners = access.trusted_by(client.role());
+        let values = keys_of(&owners).map(|key| libraries.latest(&key)).collect::<Option<_>>()?;
+        let owner = (!access.allows_all(client.role())).then(|| client.role_name());
+        Some(Self { owner, owners, values, may_be_stale: true })
+    }
+
     /// The libraries that a client may call.
     pub(crate) async fn for_calls(
         client: &Client,
@@ -66,8 +97,7 @@ impl Catalog {
         owners: Vec<String>,
         consistency: Consistency,
     ) -> Result<Self, Reply> {
-        let keys = owners.iter().map(|role| key_of(role)).chain([Bytes::from_static(SHARED_KEY)]);
-        let keys: Vec<Bytes> = keys.collect();
+        let keys: Vec<Bytes> = keys_of(&owners).collect();
         let (cache, mut values) = (&client.node.libraries, Vec::with_capacity(keys.len()));
         let versions = KEYSPACE.versions(client, &keys, consistency).await?;
         for (version, key) in versions.into_iter().zip(keys) {

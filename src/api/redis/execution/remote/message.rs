@@ -26,6 +26,7 @@ const ROLE: &[u8] = b"o";
 const IS_THREE: &[u8] = b"3";
 const NAMES_WRITTEN: &[u8] = b"n";
 const IS_MONITORED: &[u8] = b"v";
+const LIBRARIES: &[u8] = b"f";
 const SCRIPT_CALL: &[u8] = b"l";
 const COMMAND: &[u8] = b"c";
 const TRANSACTION: &[u8] = b"t";
@@ -206,6 +207,9 @@ pub(crate) fn unknown() -> Error {
     )
 }
 
+/// The feature level from which the leader checks [`RemoteCommands::libraries`].
+pub(crate) const LIBRARIES_LEVEL: u32 = 5;
+
 /// Neighbouring commands of a client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RemoteCommands {
@@ -219,6 +223,9 @@ pub(crate) struct RemoteCommands {
     pub(crate) names_written: bool,
     /// Whether it must have the commands that scripts have called.
     pub(crate) is_monitored: bool,
+    /// The commands run only if the values with libraries still have these versions. A leader
+    /// below [`LIBRARIES_LEVEL`] would ignore that.
+    pub(crate) libraries: Vec<(Bytes, u64)>,
     pub(crate) commands: Vec<RemoteCommand>,
 }
 
@@ -246,7 +253,11 @@ fn unpack(message: &Bytes) -> impl Iterator<Item = (&[u8], Bytes)> {
 
 impl RemoteCommands {
     pub(crate) fn encode(&self) -> Bytes {
-        let commands: Vec<_> = self.commands.iter().map(|one| one.encode(self.version)).collect();
+        let library = |(key, version): &(Bytes, u64)| {
+            (LIBRARIES, [&version.to_le_bytes(), &key[..]].concat().into())
+        };
+        let commands = self.commands.iter().map(|one| one.encode(self.version));
+        let commands: Vec<_> = self.libraries.iter().map(library).chain(commands).collect();
         let keyspace = self.keyspace.other().map(|name| (KEYSPACE, name.as_bytes()));
         let flag = |name, is_set: bool| is_set.then_some((name, &b""[..]));
         let head = [
@@ -275,6 +286,10 @@ impl RemoteCommands {
                 IS_THREE => found.version = Version::Three,
                 NAMES_WRITTEN => found.names_written = true,
                 IS_MONITORED => found.is_monitored = true,
+                LIBRARIES => {
+                    let (version, key) = value.split_first_chunk()?;
+                    found.libraries.push((value.slice_ref(key), u64::from_le_bytes(*version)));
+                }
                 COMMAND | STEP | TRANSACTION => {
                     found.commands.push(RemoteCommand::decode(name, &value)?);
                 }
@@ -341,6 +356,7 @@ mod tests {
             version: Version::Three,
             names_written: true,
             is_monitored: true,
+            libraries: vec![("libraries".into(), 7), ("role:data".into(), 0)],
             commands: vec![
                 RemoteCommand::One(words("append key value")),
                 RemoteCommand::One(script(true)),

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 
 use super::message::{RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep, encode_reply};
 use crate::{
@@ -20,13 +20,14 @@ use crate::{
         node::{Node, costs::CHEAP},
         planning::command::Run,
         protocol::reply::Reply,
+        scripting::stored_libraries,
         session::caller::{Caller, ScriptCalls},
     },
     error::{Error, Result},
     observe::Parents,
     planted::{self, Bug},
     service::{
-        self, CheckedTxn, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn, Published,
+        self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn, Published,
         QueuedTxn, RoleId, TxnResult, WorkBudget,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},
@@ -38,8 +39,6 @@ threshold! {
     /// A command runs solo if the replies of its batch would exceed so many bytes.
     const MAX_REPLY_BYTES = MAX_RUN_ANSWER_BYTES, at least 64;
 }
-/// The time slice of a client. Its remaining commands wait for the next batch.
-const LONGEST: Duration = Duration::from_millis(2);
 
 /// Why a batch does not run a command.
 enum Refusal {
@@ -51,8 +50,26 @@ enum Refusal {
     NeedsText,
 }
 
+/// As [`run`], on the clients' runtime. The messages of other nodes arrive on Raft's thread, where
+/// their scripts would delay replication.
+pub(crate) async fn run_on(
+    clients: &Handle,
+    node: Arc<Node>,
+    messages: Vec<NumberedTxn>,
+    deadline: Instant,
+) -> Vec<Result<TxnResult>> {
+    if Handle::current().id() == clients.id() {
+        return run(node, messages, deadline).await;
+    }
+    let (count, mut task) = (messages.len(), JoinSet::new());
+    task.spawn_on(run(node, messages, deadline), clients);
+    let stopped = || Error::OutcomeUnknown("the node stopped after the write was sent".into());
+    let done = task.join_next().await.and_then(std::result::Result::ok);
+    done.unwrap_or_else(|| vec![Err(stopped()); count])
+}
+
 /// Runs the messages of all nodes, as the leader. Returns a result for each.
-pub(crate) async fn run(
+async fn run(
     node: Arc<Node>,
     messages: Vec<NumberedTxn>,
     deadline: Instant,
@@ -60,12 +77,28 @@ pub(crate) async fn run(
     let count = messages.len();
     // Nearly always there is only one keyspace.
     let mut queues: Vec<(KeyspaceName, Vec<usize>, Vec<QueuedTxn>)> = Vec::new();
+    let (mut libraries, mut callers) = (Vec::new(), Vec::new());
+    let are_current = async |libraries: &[(Bytes, u64)], consistency| {
+        let ctx = Ctx::within(deadline.saturating_duration_since(Instant::now()));
+        Box::pin(stored_libraries::are_current(&node, libraries, consistency, ctx)).await
+    };
     for (index, NumberedTxn { number, commands, parents }) in messages.into_iter().enumerate() {
         let Some(commands) = RemoteCommands::decode(&commands) else { continue };
         let keyspace = commands.keyspace.clone();
         // Release 0.3 names no role, and sends only commands of roles that may write everything.
         let login = commands.role.as_ref().map(|name| node.access.login_as(name));
-        let role = login.map_or(Some(RoleId::NODE), |login| Some(login.ok()?.role));
+        let mut role = login.map_or(Some(RoleId::NODE), |login| Some(login.ok()?.role));
+        if !commands.libraries.is_empty() {
+            // The commit of the batch in the message's term will confirm the lease.
+            if commands.libraries == libraries
+                || are_current(&commands.libraries, Consistency::Lease).await
+            {
+                libraries.clone_from(&commands.libraries);
+                callers.push((index, commands.libraries.clone()));
+            } else {
+                role = None;
+            }
+        }
         let txn = queued(&node, commands, role, Some(number), parents);
         match queues.iter_mut().find(|(name, ..)| *name == keyspace) {
             Some((_, indexes, txns)) => {
@@ -89,6 +122,14 @@ pub(crate) async fn run(
             results[index] = result;
         }
     }
+    // A batch without writes has no commit.
+    callers.retain(|(index, _)| results[*index].as_ref().is_ok_and(|ran| ran.revision == 0));
+    let confirmed = callers.iter().map(|(_, all)| are_current(all, Consistency::Linearizable));
+    for ((index, _), is_confirmed) in callers.iter().zip(join_all(confirmed).await) {
+        if !is_confirmed {
+            results[*index] = Ok(TxnResult::FALLBACK);
+        }
+    }
     results
 }
 
@@ -98,18 +139,19 @@ pub(super) async fn run_here(
     message: RemoteCommands,
     ctx: Ctx,
 ) -> Result<TxnResult> {
+    if !message.libraries.is_empty() {
+        return Ok(TxnResult::FALLBACK);
+    }
     let (keyspace, deadline) = (message.keyspace.clone(), Instant::now() + ctx.timeout);
     let txn = queued(node, message, Some(ctx.role), None, Parents::current());
     match node.frontend.run_batched(&keyspace, vec![txn], deadline).await.pop() {
         // The batch also had transactions for this node as the leader. Nothing was applied.
-        Some(Err(Error::NotLeader { .. })) | None => {
-            Ok(TxnResult { revision: 0, answer: Bytes::new() })
-        }
+        Some(Err(Error::NotLeader { .. })) | None => Ok(TxnResult::FALLBACK),
         Some(result) => result,
     }
 }
 
-/// `role` is `None` if this node does not know the client's role.
+/// Without a `role`, the commands fall back: this node does not know it, or they must not run.
 fn queued(
     node: &Arc<Node>,
     message: RemoteCommands,
@@ -118,23 +160,24 @@ fn queued(
     parents: Parents,
 ) -> QueuedTxn {
     let (node, is_expensive) = (Arc::clone(node), message.is_expensive);
-    let run = Box::new(move |optimistic: &mut OptimisticTxn, now| match role {
-        Some(role) => run_all(&node, &message, role, optimistic, now),
+    let run = Box::new(move |optimistic: &mut OptimisticTxn, share| match role {
+        Some(role) => run_all(&node, &message, role, optimistic, share),
         None => service::Step::Fallback,
     });
     QueuedTxn { number, is_expensive, run, parents }
 }
 
-/// Runs the commands of a client one after another, as far as the batch takes them.
+/// Runs the commands of a client one after another, as far as the batch takes them. After its
+/// `share` of the batch's time, the remaining ones wait for the next batch.
 fn run_all(
     node: &Node,
     all: &RemoteCommands,
     role: RoleId,
     optimistic: &mut OptimisticTxn,
-    now: UnixMillis,
+    share: Duration,
 ) -> service::Step {
     let (mut answer, begun, mut bytes) = (RemoteReplies::default(), Instant::now(), 0);
-    let mut elapsed = Duration::ZERO;
+    let (mut elapsed, now) = (Duration::ZERO, optimistic.clock());
     for (index, command) in (0..=u8::MAX).zip(&all.commands) {
         let others = optimistic.writes();
         let done = optimistic.attempt(|optimistic| {
@@ -173,7 +216,7 @@ fn run_all(
         }
         let before = std::mem::replace(&mut elapsed, begun.elapsed());
         answer.expensive.extend((elapsed - before > CHEAP).then_some(index));
-        if elapsed >= LONGEST {
+        if elapsed >= share {
             break;
         }
     }

@@ -68,10 +68,12 @@ impl RemoteCommand {
 
 impl Client {
     /// Runs commands in a batch, as far as the batch takes them. Returns the replies to those that
-    /// have run. Each piece goes to the leader of a partition, all at the same time.
+    /// have run. Each piece goes to the leader of a partition, all at the same time. None runs
+    /// unless the `libraries` are [current](RemoteCommands::libraries).
     pub(crate) async fn run_batched(
         &mut self,
         pieces: Vec<(u8, Vec<RemoteCommand>)>,
+        libraries: &[(Bytes, u64)],
     ) -> Vec<Result<RemoteReplies>> {
         // They may read any field of a watched hash.
         self.transactions.fields.need_versions(&self.transactions.watched);
@@ -80,7 +82,8 @@ impl Client {
             let classes: Vec<_> =
                 commands.iter().map(|command| CostClass::of_remote(this.role(), command)).collect();
             let is_expensive = classes.iter().any(|class| this.node.costs.is_expensive(*class));
-            let message = RemoteCommands { is_expensive, ..this.message(commands) };
+            let libraries = libraries.to_vec();
+            let message = RemoteCommands { is_expensive, libraries, ..this.message(commands) };
             Ok((classes, this.send(partition, message).await?))
         };
         let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
@@ -101,8 +104,17 @@ impl Client {
 
     /// As [`Self::run_batched`] for one command. `None` if the command must run solo.
     pub(crate) async fn try_batched(&mut self, command: RemoteCommand) -> Result<Option<Bytes>> {
-        let partition = command.reach().partitions().first().unwrap_or(0);
-        let mut done = Box::pin(self.run_batched(vec![(partition, vec![command])])).await;
+        self.try_batched_with(command, &[]).await
+    }
+
+    /// The same for a command that needs these versions of the libraries.
+    pub(crate) async fn try_batched_with(
+        &mut self,
+        command: RemoteCommand,
+        libraries: &[(Bytes, u64)],
+    ) -> Result<Option<Bytes>> {
+        let pieces = vec![(command.reach().partitions().first().unwrap_or(0), vec![command])];
+        let mut done = Box::pin(self.run_batched(pieces, libraries)).await;
         Ok(done.pop().ok_or_else(wrong_answer)??.replies.pop())
     }
 
@@ -114,6 +126,7 @@ impl Client {
             version: self.version,
             names_written: self.wants_written_keys(),
             is_monitored: self.wants_script_calls(),
+            libraries: Vec::new(),
             commands,
         }
     }
