@@ -8,7 +8,7 @@
 //! The copy uses the code that applies commands, so both give the same outcomes. It never evicts:
 //! the transaction does that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 
@@ -45,6 +45,8 @@ pub struct OptimisticTxn {
     /// What each key had before its first use. `None` if the change only replaced the key, whatever
     /// it had.
     read_set: BTreeMap<Bytes, Option<Test>>,
+    /// The keys that have `None` there, in the order of their first writes.
+    replaced: Vec<Bytes>,
     /// Other conditions that held at the beginning.
     tested: Vec<Compare>,
     /// The writes, in order.
@@ -55,6 +57,8 @@ pub struct OptimisticTxn {
     copied: BTreeMap<Bytes, usize>,
     /// The bytes of the last copy of each of them.
     kept_copies_bytes: usize,
+    /// About what it costs to run the writes again, in bytes: see [`Self::attempt`].
+    replay_cost: usize,
     /// Whether a write was refused because it did not fit.
     is_full: bool,
     /// The latest deadline of a key that has expired, and the earliest one of the others.
@@ -69,6 +73,10 @@ const MANY_BYTES: usize = 1024 * 1024;
 /// A string with so many bytes is large. Once its writes would copy that many, they become one.
 const LARGE_BYTES: usize = 4 * 1024;
 const MANY_COPIED_BYTES: usize = 8 * 1024 * 1024;
+/// The most [cost](OptimisticTxn::replay_cost) of writes that run again, and that of one write
+/// besides its bytes. Together that takes some milliseconds.
+const MAX_REPLAY_COST: usize = 4 * 1024 * 1024;
+const WRITE_COST: usize = 1024;
 
 impl OptimisticTxn {
     /// A transaction on this state.
@@ -81,11 +89,13 @@ impl OptimisticTxn {
             is_taken: BTreeSet::new(),
             whole: None,
             read_set: BTreeMap::new(),
+            replaced: Vec::new(),
             tested: Vec::new(),
             write_set: Vec::new(),
             written_bytes: 0,
             copied: BTreeMap::new(),
             kept_copies_bytes: 0,
+            replay_cost: 0,
             is_full: false,
             deadlines: (UnixMillis::default(), None),
         }
@@ -96,11 +106,7 @@ impl OptimisticTxn {
     pub fn view(&mut self) -> &View {
         self.whole.get_or_insert_with(|| {
             let mut whole = self.before.clone();
-            let writes = self.write_set.iter().filter_map(|one| match one {
-                TxnOperation::Write(operation) => Some(operation),
-                TxnOperation::Get(_) | TxnOperation::Query(..) => None,
-            });
-            writes.for_each(|operation| drop(whole.operate(operation)));
+            whole.replay(&self.write_set);
             whole
         })
     }
@@ -189,12 +195,16 @@ impl OptimisticTxn {
         }
         let ignores_before = ignores_before(&operation);
         for key in operation.keys() {
-            if ignores_before {
-                self.read_set.entry(key.clone()).or_insert(None);
-            } else {
+            if !ignores_before {
                 self.add_to_read_set(key);
+            } else if let Entry::Vacant(unknown) = self.read_set.entry(key.clone()) {
+                unknown.insert(None);
+                self.replaced.push(key.clone());
             }
         }
+        let searched = operation.keys().filter(|_| operation.is_search());
+        let searched = searched.filter_map(|key| self.view.keyspace.get(key)?.summary());
+        let searched: usize = searched.map(|list| list.counted as usize).sum();
         let (outcome, has_changed) = self.view.operate(&operation);
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
@@ -204,8 +214,10 @@ impl OptimisticTxn {
                 self.kept_copies_bytes += if *copied == 0 { length } else { 0 };
                 *copied += length;
             }
+            let cost = WRITE_COST + (written_bytes - self.written_bytes) + length + searched;
+            self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
-            self.write_set.push(TxnOperation::Write(operation));
+            self.write_set.push(TxnOperation::Write(without_checks(operation)));
         }
         Ok(outcome)
     }
@@ -300,27 +312,39 @@ impl OptimisticTxn {
     /// Runs several operations, and takes back their writes if `run` fails. What they have read
     /// stays in the read set, because the failure depends on it.
     ///
+    /// A saved copy would make each write copy the nodes of its trees, and few attempts fail. So
+    /// the first failure runs the earlier writes again instead, if that costs little.
+    ///
     /// # Errors
     /// The error of `run`.
     pub fn attempt<T, E>(
         &mut self,
         run: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let before = (self.view.clone(), self.whole.clone(), self.written_bytes);
-        let (taken, writes, is_full) = (self.taken.len(), self.write_set.len(), self.is_full);
+        let is_saved = self.replay_cost >= MAX_REPLAY_COST || self.whole.is_some();
+        let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
+        let (taken, replaced, writes) = (self.taken.len(), self.replaced.len(), self.writes());
+        let before = (self.written_bytes, self.is_full);
         let done = run(self);
-        if done.is_err() {
-            (self.view, self.whole, self.written_bytes) = before;
-            self.is_full = is_full;
+        if done.is_ok() {
+            return done;
+        }
+        (self.written_bytes, self.is_full) = before;
+        // These keys have their old values again. A later read must find and compare them.
+        self.replaced.drain(replaced..).for_each(|key| drop(self.read_set.remove(&key)));
+        let has_written = self.writes() > writes;
+        self.write_set.truncate(writes);
+        if let Some(saved) = saved {
+            (self.view, self.whole) = *saved;
             self.taken[taken..].iter().for_each(|key| self.view.take_key(&self.before, key));
-            for operation in self.write_set.split_off(writes) {
-                // The key has its old value again. A later read must find and compare it.
-                for key in operation.keys() {
-                    if self.read_set.get(key).is_some_and(Option::is_none) {
-                        self.read_set.remove(key);
-                    }
-                }
-            }
+            return done;
+        }
+        self.whole = None;
+        if has_written {
+            self.view = self.before.without_keys();
+            self.taken.iter().for_each(|key| self.view.take_key(&self.before, key));
+            self.view.replay(&self.write_set);
+            self.replay_cost = MAX_REPLAY_COST;
         }
         done
     }
@@ -461,7 +485,32 @@ fn ignores_before(operation: &Operation) -> bool {
     *condition == Condition::None && *ttl != Ttl::Keep && !return_previous
 }
 
+/// A write that has succeeded on the copy, as the log needs it. The read set implies its condition,
+/// and nobody wants its previous value. Without both, apply can tell that it will not fail.
+fn without_checks(mut operation: Operation) -> Operation {
+    match &mut operation {
+        Operation::Set { condition, return_previous, .. } => {
+            if matches!(condition, Condition::IfAbsent | Condition::IfPresent) {
+                *condition = Condition::None;
+            }
+            *return_previous = false;
+        }
+        Operation::Delete { return_previous, .. } => *return_previous = false,
+        _ => {}
+    }
+    operation
+}
+
 impl View {
+    /// Runs the writes of a transaction.
+    fn replay(&mut self, operations: &[TxnOperation]) {
+        for one in operations {
+            if let TxnOperation::Write(operation) = one {
+                drop(self.operate(operation));
+            }
+        }
+    }
+
     /// Takes over a key of another view.
     fn take_key(&mut self, from: &Self, key: &Bytes) {
         if let Some(record) = from.keyspace.get(key).filter(|record| from.shows(record)) {

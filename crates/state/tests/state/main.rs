@@ -4,6 +4,7 @@
 // Clippy does not see these helper functions as test code.
 #![allow(clippy::unwrap_used)]
 
+mod attempts;
 mod codec;
 mod databases;
 mod divided_eviction;

@@ -30,7 +30,7 @@ const SMALL_DELTA: u64 = 1 << 40;
 pub(in crate::state) enum Kept {
     /// It is as before, except that its numbers may have grown a little.
     Same,
-    /// It was missing, and has small numbers of this type now, or nothing.
+    /// It was missing or was replaced, and has small numbers of this type now, or nothing.
     Numbers(ValueType),
     /// It has a new value of this type, or none.
     New(ValueType),

@@ -252,7 +252,12 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         forecast.is_open |= value_type.has_elements();
         forecast.may_refuse |= *condition != Condition::None || *return_previous;
         forecast.answer(key, if *return_previous { size } else { 0 });
-        forecast.keep(key, Kept::New(*value_type));
+        // Rate limiters set a counter, and then increment it.
+        let is_number = *value_type == ValueType::String
+            && *condition == Condition::None
+            && !*return_previous
+            && is_small_number(value);
+        forecast.keep(key, if is_number { Kept::Numbers } else { Kept::New }(*value_type));
     }
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
