@@ -62,6 +62,14 @@ impl<'a> Fields<'a> {
         fields.into_iter().for_each(|(name, value)| put(&mut out, name, value));
         out.finish()
     }
+
+    /// The same with one allocation, for fields that are cheap to visit twice.
+    pub fn pack_exactly<'b>(fields: impl Iterator<Item = (&'b [u8], &'b [u8])> + Clone) -> Bytes {
+        let bytes = fields.clone().map(|(name, value)| Self::packed_len(name, value)).sum();
+        let mut out = Writer::with_capacity(bytes);
+        fields.for_each(|(name, value)| put(&mut out, name, value));
+        out.finish()
+    }
 }
 
 impl<'a> Field<'a> {

@@ -229,7 +229,7 @@ fn create(
     }
     let mut marks = MetadataChanges::default();
     marks.set(&StreamMetadata::Group { group, last: from.unwrap_or_else(|| last(&stream)) });
-    marks.write(txn, key, &stream)?;
+    marks.write(txn, key, stream)?;
     Ok(Reply::OK)
 }
 
@@ -248,6 +248,7 @@ fn xack(arguments: &Arguments) -> Result<Plan, Reply> {
                 confirmed += 1;
             }
         }
+        drop(stream);
         group.write(txn)?;
         Ok(Reply::Integer(confirmed))
     })

@@ -204,7 +204,7 @@ impl Trim {
         if self.is_approximate && first + surplus < stream.len() && is_one_block(&stream) {
             return Ok(0);
         }
-        delete_entries(txn, key, &stream, first..first + surplus, true)?;
+        delete_entries(txn, key, stream, first..first + surplus, true)?;
         Ok(surplus)
     }
 }
@@ -231,12 +231,11 @@ fn xadd(arguments: &Arguments) -> Result<Plan, Reply> {
     }
     let fields = fields.to_vec();
     Ok(Plan::Change(Box::new(move |txn, caller| {
-        let stream = stream(txn, &key)?;
-        if options.only_present && stream.is_none() {
+        let last = stream(txn, &key)?.as_ref().map(last);
+        if options.only_present && last.is_none() {
             return Ok(Reply::Null);
         }
-        let last = stream.as_ref().map_or(EntryId::default(), last);
-        let id = new_id.after(last, caller.date_ms())?;
+        let id = new_id.after(last.unwrap_or_default(), caller.date_ms())?;
         let entry = id.entry(fields.chunks(2).map(|pair| (&pair[0][..], &pair[1][..])));
         let edit = Edit::Push { end: End::Last, elements: vec![entry], creates: true };
         write(txn, Operation::Edit { key: key.clone(), value_type: STREAM, edit })?;
@@ -297,7 +296,7 @@ fn xdel(arguments: &Arguments) -> Result<Plan, Reply> {
         for id in &ids {
             let Some(stream) = stream(txn, &key)? else { break };
             if let Some(at) = find(&stream, *id) {
-                delete_entries(txn, &key, &stream, at..at + 1, false)?;
+                delete_entries(txn, &key, stream, at..at + 1, false)?;
                 deleted += 1;
             }
         }

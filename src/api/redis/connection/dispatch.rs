@@ -272,7 +272,10 @@ impl Handler<'_> {
                 let remote = match origin {
                     Origin::Remote(transaction) => transaction,
                     Origin::Command(words) => {
-                        let words = if is_script { short_script(words) } else { words.to_vec() };
+                        let words = match is_script {
+                            true => short_script(&self.node.scripts, words),
+                            false => words.to_vec(),
+                        };
                         RemoteCommand::One(RemoteStep::Words(words))
                     }
                 };

@@ -2,7 +2,7 @@
 
 use crate::api::redis::{
     commands::{scripts::check_reader, table},
-    node::script_cache::{Header, Script, Scripts, sha1, split_keys},
+    node::script_cache::{Header, Script, Scripts, split_keys},
     planning::command::{Run, Source},
     protocol::{arguments::Arguments, reply::Reply},
     scripting::stored,
@@ -37,7 +37,7 @@ pub(crate) fn cached_script(
     let text = match by_sha1(arguments) {
         Some(sha1) => scripts.text(&sha1).ok_or_else(unknown)?,
         None => {
-            let sha1 = sha1(&arguments[1]);
+            let sha1 = scripts.sha1(&arguments[1]);
             match scripts.text(&sha1) {
                 Some(text) => text,
                 None => {

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::redis::protocol::{
     arguments::{Arguments, integer},
@@ -41,6 +42,8 @@ pub(crate) struct Scripts {
 #[derive(Default)]
 struct Texts {
     by_sha1: HashMap<String, CachedScript>,
+    /// The SHA-1 of recent texts, in slots that a faster hash chooses. Only a guess.
+    recent: [String; 32],
     /// How often any script was used.
     uses: u64,
 }
@@ -106,11 +109,28 @@ impl Scripts {
     }
 
     pub(crate) fn text(&self, sha1: &str) -> Option<Bytes> {
-        let Texts { by_sha1, uses } = &mut *self.lock();
+        let Texts { by_sha1, uses, .. } = &mut *self.lock();
         let known = by_sha1.get_mut(sha1)?;
         *uses += 1;
         known.used = *uses;
         Some(known.text.clone())
+    }
+
+    /// The SHA-1 of a text. That takes longer than a small script, and clients repeat their texts.
+    pub(crate) fn sha1(&self, text: &[u8]) -> String {
+        // Others would wait for the comparison.
+        if text.len() > MAX_BYTES / 64 {
+            return sha1(text);
+        }
+        let (hash, texts) = (xxh3_64(text) as usize, self.lock());
+        let slot = hash % texts.recent.len();
+        if texts.by_sha1.get(&texts.recent[slot]).is_some_and(|known| known.text == text) {
+            return texts.recent[slot].clone();
+        }
+        drop(texts);
+        let sha1 = sha1(text);
+        self.lock().recent[slot].clone_from(&sha1);
+        sha1
     }
 
     pub(crate) fn forget(&self) {
@@ -250,6 +270,15 @@ mod tests {
                 assert!(scripts.lock().by_sha1.len() <= most);
             }
             scripts.forget();
+        }
+    }
+
+    #[test]
+    fn texts_that_share_a_slot_keep_their_sha1() {
+        let scripts = Scripts::new(true);
+        for text in (0..400).map(|number| Bytes::from(format!("return {}", number / 2 % 100))) {
+            assert_eq!(scripts.sha1(&text), sha1(&text));
+            scripts.remember(sha1(&text), text, "a".into());
         }
     }
 

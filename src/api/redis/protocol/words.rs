@@ -6,7 +6,7 @@ use crate::state::Fields;
 
 /// Packs arguments, as the fields of a hash without names.
 pub(crate) fn pack_words(words: &[Bytes]) -> Bytes {
-    Fields::pack(words.iter().map(|word| (&b""[..], &word[..])))
+    Fields::pack_exactly(words.iter().map(|word| (&b""[..], &word[..])))
 }
 
 /// The arguments again, without copies.

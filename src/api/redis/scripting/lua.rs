@@ -182,14 +182,11 @@ impl Sandbox {
         let (function, is_pure) = self.function(&script.text)?;
         self.is_dirty.set(true);
         let outcome = lua.scope(|scope| {
-            let call = scope.create_function_mut(|lua, arguments: Table| {
+            let call = scope.create_function_mut(|lua, arguments: MultiValue| {
                 let (used_keys, most) = (txn.used_keys(), 2 * state.most_memory());
-                let reply = match copied(&arguments, most)? {
-                    Some(arguments) => call(script, find_command, txn, caller, &arguments),
-                    None => Reply::Error(format!(
-                        "ERR the arguments of a command have more than {} MiB; split it",
-                        most >> 20
-                    )),
+                let reply = match copied(arguments, most)? {
+                    Ok(arguments) => call(script, find_command, txn, caller, &arguments),
+                    Err(refusal) => refusal,
                 };
                 if txn.failed().is_some() {
                     state.is_over.store(true, Relaxed);
@@ -202,7 +199,8 @@ impl Sandbox {
                     state.make_room_for(lua, reply.longest_text())?;
                 }
                 state.gets(lua, bytes)?;
-                reply::from_reply(lua, reply, state.version())
+                let is_error = matches!(reply, Reply::Error(_));
+                Ok((reply::from_reply(lua, reply, state.version())?, is_error))
             })?;
             functions.raw_set("call", call)?;
             let arguments = self.arguments(function, script)?;
@@ -298,18 +296,40 @@ impl Sandbox {
     }
 }
 
-/// The arguments of a command. `None` if they are too large: Lua has equal strings only once.
-fn copied(arguments: &Table, most_bytes: usize) -> mlua::Result<Option<Vec<Bytes>>> {
-    let (mut all, mut bytes) = (Vec::new(), 0);
-    for argument in arguments.sequence_values::<LuaString>() {
-        let argument = argument?.as_bytes();
-        bytes += argument.len();
-        if bytes > most_bytes {
-            return Ok(None);
-        }
-        all.push(budget::copy(&argument).map_err(|_| Error::runtime(OVER))?);
+/// The arguments of a command, or why it is refused. They follow their number, either one by one or
+/// as a list: `mlua` holds only a few thousand values at once.
+fn copied(mut values: MultiValue, most_bytes: usize) -> mlua::Result<Result<Vec<Bytes>, Reply>> {
+    let count = values.pop_front().and_then(|count| count.as_usize()).unwrap_or(0);
+    let list = values.front().filter(|_| values.len() < count).and_then(Value::as_table).cloned();
+    let (mut all, mut bytes) = (Vec::with_capacity(count), 0);
+    for at in 1..=count {
+        let value = match &list {
+            Some(list) => list.raw_get(at)?,
+            None => values.pop_front().unwrap_or(Value::Nil),
+        };
+        all.push(match value {
+            Value::Integer(number) => scores::text(number as f64).into(),
+            Value::Number(number) => scores::text(number).into(),
+            Value::String(text) => {
+                let text = text.as_bytes();
+                bytes += text.len();
+                // Lua has equal strings only once.
+                if bytes > most_bytes {
+                    return Ok(Err(Reply::Error(format!(
+                        "ERR the arguments of a command have more than {} MiB; split it",
+                        most_bytes >> 20
+                    ))));
+                }
+                budget::copy(&text).map_err(|_| Error::runtime(OVER))?
+            }
+            _ => {
+                let why = "ERR Lua redis lib command arguments must be strings or integers";
+                return Ok(Err(Reply::error(why)));
+            }
+        });
     }
-    Ok(Some(all))
+    within_budget(count / STEP_BYTES).map_err(Error::runtime)?;
+    Ok(Ok(all))
 }
 
 /// The functions for `prelude.lua` that need nothing of the keyspace.
@@ -337,7 +357,6 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     add("search", lua.create_function(move |lua, request| search(lua, &shared, request)))?;
     let text = |_: &Lua, error: Value| Ok(error.as_error().map(text_of));
     add("text_of", lua.create_function(text))?;
-    add("number_text", lua.create_function(|_, number: f64| Ok(scores::text(number))))?;
     let digest = |_: &Lua, text: LuaString| {
         let text = text.as_bytes();
         within_budget(text.len() / STEP_BYTES).map_err(Error::runtime).map(|()| sha1(&text))

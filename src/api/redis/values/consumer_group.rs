@@ -75,7 +75,7 @@ impl<'a> ConsumerGroup<'a> {
 
     /// Writes the changes.
     pub(crate) fn write(self, txn: &mut CheckedTxn<'_>) -> Result<(), Reply> {
-        self.changes.write(txn, self.key, &self.stream)
+        self.changes.write(txn, self.key, self.stream)
     }
 }
 

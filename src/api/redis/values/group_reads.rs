@@ -74,17 +74,12 @@ impl GroupRead {
         now_ms: u64,
     ) -> Result<Option<Reply>, Reply> {
         let (mut found, mut capacity) = (Vec::new(), DeliveryCapacity::ALL);
-        for key in &self.keys {
-            if ConsumerGroup::find(txn, key, &self.group)?.is_none() {
-                let [key, group] = [key, &self.group].map(|text| String::from_utf8_lossy(text));
-                return Err(Reply::Error(format!(
-                    "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with \
-                     GROUP option"
-                )));
-            }
+        // Nothing is delivered unless all streams have the group.
+        if self.keys.len() > 1 {
+            self.keys.iter().try_for_each(|key| self.group_of(txn, key).map(drop))?;
         }
         for (key, after) in self.keys.iter().zip(&self.after) {
-            let mut group = ConsumerGroup::expect(txn, key, &self.group)?;
+            let mut group = self.group_of(txn, key)?;
             group.see(&self.consumer, now_ms);
             let entries = match after {
                 Some(after) => Some(self.again(&mut group, *after, now_ms, &mut capacity)?),
@@ -94,6 +89,20 @@ impl GroupRead {
             found.extend(entries.map(|entries| (Reply::Bulk(key.clone()), entries)));
         }
         Ok((!found.is_empty()).then_some(Reply::Entries(found)))
+    }
+
+    fn group_of<'a>(
+        &'a self,
+        txn: &mut CheckedTxn<'_>,
+        key: &'a Bytes,
+    ) -> Result<ConsumerGroup<'a>, Reply> {
+        ConsumerGroup::find(txn, key, &self.group)?.ok_or_else(|| {
+            let [key, group] = [key, &self.group].map(|text| String::from_utf8_lossy(text));
+            Reply::Error(format!(
+                "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP \
+                 option"
+            ))
+        })
     }
 
     /// New entries, which become pending.

@@ -1,4 +1,6 @@
 //! Changes of streams: of their [`StreamMetadata`]s, and of entries that go.
+//!
+//! A write copies the nodes that it shares with a frozen stream, so that is dropped first.
 
 use std::ops::Range;
 
@@ -33,7 +35,7 @@ impl MetadataChanges {
         mut self,
         txn: &mut CheckedTxn<'_>,
         key: &Bytes,
-        stream: &Collection,
+        stream: Collection,
     ) -> Result<(), Reply> {
         let order = |(one, _): &(Bytes, _), (other, _): &(Bytes, _)| compare_marks(one, other);
         budget::sort_by(&mut self.0, |(mark, _)| mark.len(), order)?;
@@ -42,6 +44,7 @@ impl MetadataChanges {
         // transaction has a limit.
         let between = if self.0.len() > 1000 { 2 } else { 0 };
         let (mut places, mut marks, mut after) = (0..0, Vec::new(), None);
+        let mut splices = Vec::new();
         for (element, stays) in self.0.iter().rev() {
             budget::step(1)?;
             let Some(mark) = StreamMetadata::of(element) else { continue };
@@ -56,13 +59,15 @@ impl MetadataChanges {
                 let same = stream.range(end..places.start).map(Bytes::copy_from_slice);
                 marks.extend(same.collect::<Vec<_>>().into_iter().rev());
             } else {
-                splice(txn, key, places, std::mem::take(&mut marks))?;
+                splices.push((places, std::mem::take(&mut marks)));
                 places = end..end;
             }
             places.start = at;
             marks.extend(stays.then(|| element.clone()));
         }
-        splice(txn, key, places, marks)
+        drop(stream);
+        splices.push((places, marks));
+        splices.into_iter().try_for_each(|(places, marks)| splice(txn, key, places, marks))
     }
 }
 
@@ -97,18 +102,19 @@ pub(crate) fn set_last(
 pub(crate) fn delete_entries(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
-    stream: &Collection,
+    stream: Collection,
     places: Range<usize>,
     is_trimmed: bool,
 ) -> Result<(), Reply> {
     let Some(highest) = places.clone().last().and_then(|at| stream.at(at)) else { return Ok(()) };
-    let mut removed = Removed::of(stream);
+    let mut removed = Removed::of(&stream);
     removed.count += places.len() as u64;
     if !is_trimmed {
         removed.deleted = removed.deleted.max(EntryId::of(highest));
     }
-    let last = last(stream);
+    let last = last(&stream);
     let (mark, known) = (removed.mark(last), stream.find_mark(&StreamMetadata::Last(last)).is_ok());
+    drop(stream);
     // The mark is the first element. One change is enough if the entries follow it.
     let mut end = usize::from(known);
     if places.start == end {

@@ -269,7 +269,7 @@ impl RemoteCommands {
             flag(IS_MONITORED, self.is_monitored),
         ];
         let commands = commands.iter().map(|(name, packed)| (*name, &packed[..]));
-        Fields::pack(head.into_iter().flatten().chain(commands))
+        Fields::pack_exactly(head.into_iter().flatten().chain(commands))
     }
 
     /// `None` if the keyspace has no valid name, or a command is malformed.
@@ -311,7 +311,7 @@ impl RemoteReplies {
         let written = written.iter().map(|key| (WRITTEN, &key[..]));
         let written = written.chain(script_calls.iter().map(|call| (SCRIPT_CALL, &call[..])));
         let needs_text = needs_text.then_some((NEEDS_TEXT, &b""[..]));
-        Fields::pack::<'_>(
+        Fields::pack_exactly::<'_>(
             replies.chain(messages).chain(written).chain(needs_text).chain(expensive),
         )
     }

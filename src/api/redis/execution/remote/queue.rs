@@ -15,7 +15,7 @@ use crate::{
     api::redis::{
         commands::{scripts, table},
         execution::script_calls::by_sha1,
-        node::script_cache::sha1,
+        node::script_cache::Scripts,
         planning::{command::Source, plan::Plan},
         protocol::reply::Reply,
         values::operations::Operations,
@@ -173,10 +173,10 @@ impl BatchQueue {
 }
 
 /// A script for the leader, without its text if that is long.
-pub(crate) fn short_script(arguments: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn short_script(scripts: &Scripts, arguments: &[Bytes]) -> Vec<Bytes> {
     let mut words = arguments.to_vec();
     if by_sha1(arguments).is_none() && arguments[1].len() > SHORT_SCRIPT_BYTES {
-        let sha1 = sha1(&arguments[1]).into();
+        let sha1 = scripts.sha1(&arguments[1]).into();
         scripts::replace(&mut words, Source::Sha1, sha1, table::may_write(arguments));
     }
     words

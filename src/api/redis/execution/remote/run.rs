@@ -27,8 +27,8 @@ use crate::{
     observe::Parents,
     planted::{self, Bug},
     service::{
-        self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn, Published,
-        QueuedTxn, RoleId, TxnResult, WorkBudget,
+        self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn,
+        Published, QueuedTxn, RoleId, TxnResult, WorkBudget,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},
     threshold,

@@ -1,10 +1,9 @@
 -- What a script of a client sees, besides the standard library. Returns a function that runs a
 -- script, the tables that outlive a script, and a function that restores their fields.
 --
--- `larder` has the functions of the node. `call` runs a command, and returns its reply or a table
--- with `err`. It is another one for each script. `is_over` says whether the script must end. `rest`
--- looks at the clock now, and then not for a hundred instructions. `large` announces a large
--- string.
+-- `larder` has the functions of the node. `call` runs a command, and is another one for each
+-- script. `is_over` says whether the script must end. `rest` looks at the clock now, and then not
+-- for a hundred instructions. `large` announces a large string.
 local larder = ...
 local is_over, search, text_of = larder.is_over, larder.search, larder.text_of
 local catch, error, raw_unpack = pcall, error, unpack
@@ -34,16 +33,13 @@ local function fail(text)
     error({err = 'ERR ' .. text})
 end
 
+-- Returns the reply of a command, and whether it is an error.
 local function run(...)
-    local arguments = {...}
-    for at = 1, select('#', ...) do
-        if type(arguments[at]) == 'number' then
-            arguments[at] = larder.number_text(arguments[at])
-        elseif type(arguments[at]) ~= 'string' then
-            return {err = 'ERR Lua redis lib command arguments must be strings or integers'}
-        end
+    local count = select('#', ...)
+    if count > 100 then
+        return larder.call(count, {...})
     end
-    return larder.call(arguments)
+    return larder.call(count, ...)
 end
 
 -- A function that puts its only argument into a table.
@@ -59,13 +55,15 @@ end
 
 redis = {
     call = function(...)
-        local reply = run(...)
-        if type(reply) == 'table' and reply.err then
+        local reply, is_error = run(...)
+        if is_error then
             error(reply)
         end
         return reply
     end,
-    pcall = run,
+    pcall = function(...)
+        return (run(...))
+    end,
     -- An error begins with a code. A single word is none.
     error_reply = wrap('err', function(text)
         text = sub(text, 1, 1) == '-' and sub(text, 2) or text
@@ -171,21 +169,21 @@ function redis.library(define)
             fail('function_name argument given to redis.register_function must be a string')
         elseif type(one.callback) ~= 'function' then
             fail('callback argument given to redis.register_function must be a function')
-        elseif search(name, '^[%w_]+$', 1, false) == nil then
+        elseif wanted == '' and search(name, '^[%w_]+$', 1, false) == nil then
             fail('Function names can only contain letters, numbers, or underscores(_) and must be at '
                 .. 'least one character long')
         elseif functions[name] then
             fail('Function already exists in the library')
         end
-        local flags = {}
         if wanted == '' then
+            local flags = {}
             check_words(one)
             for _, flag in ipairs(one.flags or {}) do
                 insert(flags, string.lower(flag))
             end
+            insert(order, {name, one.description or '', concat(flags, ' ')})
         end
         functions[name] = one.callback
-        insert(order, {name, one.description or '', concat(flags, ' ')})
     end
     define()
     redis.call, redis.pcall, redis.register_function = call, pcall, nil

@@ -26,7 +26,7 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
     let is_three = version == Version::Three;
     let value = |reply| from_reply(lua, reply, version);
     let table = |name: &str, value: Value| {
-        let table = lua.create_table()?;
+        let table = lua.create_table_with_capacity(0, 1)?;
         table.raw_set(name, value)?;
         Ok(Value::Table(table))
     };
@@ -74,7 +74,7 @@ pub(super) fn from_reply(lua: &Lua, reply: Reply, version: Version) -> mlua::Res
         Reply::Entries(pairs) if !is_three => value(Reply::Array(in_arrays(pairs))),
         Reply::Pairs(pairs) | Reply::Entries(pairs) => value(Reply::Map(pairs)),
         Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-            let table = lua.create_table()?;
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
             for (at, item) in items.into_iter().enumerate() {
                 table.raw_set(at + 1, value(item)?)?;
             }
