@@ -8,3 +8,4 @@ mod bootstrap;
 mod lease;
 mod membership;
 mod shard;
+mod tail;
