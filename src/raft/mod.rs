@@ -65,6 +65,8 @@ pub use replication::leader_runs::{NumberedTxn, RunTxns, TxnResult};
 pub use replication::own_writes::{OwnWrite, WriteOutcome};
 pub use replication::pieces::{transfer_time, wait_for_memory};
 pub use replication::proposer::DispatchState;
+pub use replication::tail::Tail;
+pub use replication::turns::Turn;
 pub use replication::window::{Slot, Window};
 pub use start::Hooks;
 pub use storage::disk_admission::is_disk_full;

@@ -39,7 +39,7 @@ use super::{
     reads::leases::holder::OwnLease,
     replication::{
         access_hints::AccessHints, commit_news::CommitNews, lag::LagDetector, own_writes::OwnWrite,
-        proposer::Proposer,
+        proposer::Proposer, tail::Tail,
     },
     storage::{
         disk_admission::RemovalAllowance,
@@ -69,6 +69,7 @@ pub struct Node {
     pub(crate) leader_view: LeaderView,
     pub(crate) own_lease: OwnLease,
     pub(crate) proposer: Proposer,
+    pub(crate) tail: Arc<Tail>,
     pub(crate) membership_requests: mpsc::Sender<PendingRequest>,
     pub(crate) access_hints: Arc<AccessHints>,
     pub(crate) commit_news: Arc<CommitNews>,
@@ -110,6 +111,11 @@ impl Node {
     /// The log.
     pub fn log(&self) -> &Log {
         &self.log
+    }
+
+    /// The state after the whole log.
+    pub fn tail(&self) -> &Arc<Tail> {
+        &self.tail
     }
 
     /// The other nodes.
@@ -221,13 +227,24 @@ impl Node {
     /// `NotLeader` if this node does not lead. `ResourceExhausted` if it
     /// [refuses writes](Self::refuses_writes), unless the command removes data.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
+        self.propose_as(command, false, deadline).await
+    }
+
+    /// The same for a command that may be a batch of transactions, which goes first after a
+    /// [turn](Tail::turn).
+    pub(crate) async fn propose_as(
+        &self,
+        command: Bytes,
+        is_batch: bool,
+        deadline: Instant,
+    ) -> Result<Applied> {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;
         }
         if self.needs_pieces(&command) {
             return Box::pin(self.propose_in_pieces(command, deadline)).await;
         }
-        self.proposer.propose(command, deadline).await
+        self.proposer.propose_as(command, is_batch, deadline).await
     }
 
     /// Begins a write, so that this node learns its fate from the log. Its command must have the

@@ -50,6 +50,7 @@ use super::{
         lag::{self, LagDetector},
         network::{MetricsCell, NetworkContext, NetworkFactory},
         proposer::{OnPropose, Proposer},
+        tail::Tail,
         window::Window,
     },
     storage::{
@@ -200,6 +201,7 @@ impl Node {
         );
         let own_lease = OwnLease::new(peers.local_node().boot_counter, hooks.lease_reads);
         let node = Arc::new(Self {
+            tail: Tail::new(shared.clone(), log.clone(), proposer.turns.clone()),
             raft,
             metrics,
             shared,

@@ -16,10 +16,7 @@ use super::{
     operations::scan_views::ScanViews,
     request::{KeyspaceName, Read, Write},
     shards::{ReadAnywhere, route},
-    txn::{
-        batch::{BatchQueues, CHECKED_LEVEL},
-        retry_queue::RetryQueues,
-    },
+    txn::{batch::CHECKED_LEVEL, batch_queues::BatchQueues, retry_queue::RetryQueues},
 };
 use crate::{
     error::{Bounded, Error, Rejection, Result},

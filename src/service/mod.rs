@@ -47,7 +47,7 @@ pub use crate::raft::is_disk_full;
 pub use crate::raft::transfer_time;
 pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedTxn, Published, RaftStatus, Recovered, Role, RunTxns,
-    TxnResult,
+    Tail, TxnResult,
 };
 pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login, RoleId};
 pub use auth::audit::{Refusal, record_command};
@@ -121,6 +121,9 @@ pub struct Ctx {
     pub takes_large_values: bool,
     /// Whether the write returns elements that were stored, and so are no new values.
     pub puts_back: bool,
+    /// Set if the write must not overtake earlier such writes of this node on its way to the
+    /// leader: about the most bytes of its answer.
+    pub in_order: Option<u32>,
 }
 
 impl Ctx {
@@ -129,7 +132,14 @@ impl Ctx {
 
     /// The context of this node's own requests.
     pub const fn within(timeout: Duration) -> Self {
-        Self { timeout, role: RoleId::NODE, from: None, takes_large_values: true, puts_back: false }
+        Self {
+            timeout,
+            role: RoleId::NODE,
+            from: None,
+            takes_large_values: true,
+            puts_back: false,
+            in_order: None,
+        }
     }
 
     /// The context for the next step of a request that started at `begun`.
@@ -173,6 +183,11 @@ pub trait Cache: Send + Sync + 'static {
     /// As [`Self::write`]. `NotLeader` if this node does not lead in this term.
     async fn commit_batch(&self, round: Command, _term: u64, ctx: Ctx) -> Result<Applied> {
         self.write(round, ctx).await
+    }
+
+    /// The state after the whole log of this node. `None` if this cache has no log.
+    fn tail(&self) -> Option<&Arc<Tail>> {
+        None
     }
 
     /// Answers a query.

@@ -1,5 +1,7 @@
 //! Nodes in three zones: how many round trips a request takes, while other clients read and write.
 
+mod scripts;
+
 use std::time::Duration;
 
 use futures::future::join_all;

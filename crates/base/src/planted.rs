@@ -77,6 +77,8 @@ pub enum Bug {
     SkippedKey,
     /// A gRPC read that asks for the level `linearizable` gets the level `local`.
     IgnoredLevel,
+    /// A batch that only reads the leader's uncommitted writes is answered at once.
+    DirtyRead,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

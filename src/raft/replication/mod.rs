@@ -10,4 +10,6 @@ pub(super) mod own_writes;
 pub(super) mod pieces;
 pub(super) mod proposal_queue;
 pub(super) mod proposer;
+pub(super) mod tail;
+pub(super) mod turns;
 pub(super) mod window;

@@ -30,6 +30,8 @@ threshold! {
 /// A command with its caller.
 pub(crate) struct Queued {
     pub(crate) command: Bytes,
+    /// Whether it has the writes of a batch of transactions that this node has run.
+    pub(crate) is_batch: bool,
     pub(crate) dispatch: DispatchState,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<Result<Applied>>,
@@ -71,7 +73,20 @@ impl Queue {
         }
     }
 
-    fn try_next(&mut self) -> Option<Queued> {
+    /// Whether a command did not fit into the last entry.
+    pub(crate) fn has_leftovers(&self) -> bool {
+        !self.first.is_empty()
+    }
+
+    /// Moves the batches in front of the other commands. Each kind keeps its order.
+    pub(crate) fn put_batches_first(&mut self) {
+        for _ in 0..self.arriving.len() {
+            self.first.extend(self.arriving.try_recv().ok());
+        }
+        self.first.make_contiguous().sort_by_key(|queued| !queued.is_batch);
+    }
+
+    pub(crate) fn try_next(&mut self) -> Option<Queued> {
         if !self.held_back.is_empty() {
             let ended = self.key_locks.ended();
             if ended != self.ended {
@@ -131,7 +146,19 @@ mod tests {
         let command = encode_command(&Command::new(operation));
         let (dispatch, deadline) = (DispatchState::default(), Instant::now());
         let (parents, _step) = Default::default();
-        (Queued { command, dispatch, deadline, reply, parents, _step, _room: room }, caller)
+        (
+            Queued {
+                command,
+                is_batch: false,
+                dispatch,
+                deadline,
+                reply,
+                parents,
+                _step,
+                _room: room,
+            },
+            caller,
+        )
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@
 //!
 //! On a fast network one entry is in flight, because that gives the most commands for each sync. On
 //! a [slow one](crate::raft::RoundTrips), the next entry starts once the previous one is on this
-//! node's disk.
+//! node's disk. Before an entry, a batch of transactions may take a [turn](super::turns).
 //!
 //! An entry needs a stamp, so a new leader first waits for its clock (`clock::bootstrap`). A *tick*
 //! is an entry without commands. It advances the replicated clock while something is due and no
@@ -34,6 +34,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use openraft::{
     ServerState,
     async_runtime::WatchReceiver as _,
@@ -50,6 +51,7 @@ use super::{
     access_hints::AccessHints,
     key_locks::KeyLocks,
     proposal_queue::{Queue, Queued},
+    turns::{self, TurnRequests, Turns},
     window::{Slot, Window},
 };
 use crate::{
@@ -119,6 +121,7 @@ pub(crate) struct Proposer {
     room: Arc<Semaphore>,
     tick: Arc<Notify>,
     proposed: Arc<Mutex<Option<Instant>>>,
+    pub(crate) turns: Turns,
 }
 
 /// Called with the number of commands in each proposed entry.
@@ -138,7 +141,9 @@ impl Proposer {
         let (queue, rx) = mpsc::channel(MAX_QUEUED);
         let (tick, proposed) = (Arc::new(Notify::new()), Arc::new(Mutex::new(None)));
         let (ticks, proposing) = (tick.clone(), proposed.clone());
+        let (turns, turn_requests) = turns::channel();
         let task = ProposerTask {
+            turn_requests,
             ticks,
             proposing,
             metrics: raft.metrics(),
@@ -149,7 +154,7 @@ impl Proposer {
             on_propose,
         };
         tokio::spawn(task.run(Queue::new(rx, key_locks)));
-        Self { queue, room: Arc::new(Semaphore::new(options.queued_bytes)), tick, proposed }
+        Self { queue, room: Arc::new(Semaphore::new(options.queued_bytes)), tick, proposed, turns }
     }
 
     /// Proposes an entry without commands, unless one with commands comes first.
@@ -164,6 +169,16 @@ impl Proposer {
 
     /// Proposes an encoded command on this node, and returns its outcome.
     pub(crate) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
+        self.propose_as(command, false, deadline).await
+    }
+
+    /// The same for a command that may be a batch of transactions.
+    pub(crate) async fn propose_as(
+        &self,
+        command: Bytes,
+        is_batch: bool,
+        deadline: Instant,
+    ) -> Result<Applied> {
         let full = || {
             Error::ResourceExhausted(
                 "too many writes are waiting for the disk; send fewer at a time".into(),
@@ -177,6 +192,7 @@ impl Proposer {
         let _step = parents.step("proposal queue");
         let queued = Queued {
             command,
+            is_batch,
             dispatch: dispatch.clone(),
             deadline,
             reply,
@@ -204,6 +220,7 @@ struct ProposerTask {
     in_flight: Window,
     on_propose: OnPropose,
     ticks: Arc<Notify>,
+    turn_requests: TurnRequests,
     proposing: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -214,6 +231,15 @@ impl ProposerTask {
             self.in_flight.opens(1, self.peers.round_trips().overlap()).await;
             let first = tokio::select! {
                 biased;
+                Some(request) = self.turn_requests.next(), if !queue.has_leftovers() => {
+                    self.turn_requests.grant(request).await;
+                    queue.put_batches_first();
+                    let first = queue.try_next();
+                    if first.is_none() && self.ticks.notified().now_or_never().is_none() {
+                        continue;
+                    }
+                    first
+                }
                 first = queue.next() => match first {
                     Some(first) => Some(first),
                     None => return,

@@ -454,6 +454,11 @@ impl Change {
         }
     }
 
+    /// As [`Machine::weight`]. `None` for an entry that is not one of commands.
+    pub(crate) fn weight(&self, machine: &Machine) -> Option<usize> {
+        machine.weight(self.commands()).filter(|_| self.is_stamped())
+    }
+
     /// Whether the entry carries its leader's clock.
     fn is_stamped(&self) -> bool {
         matches!(self.kind, ChangeKind::Commands(..))

@@ -29,7 +29,9 @@ use super::{access::Access, audit::Refusal, tables::Tables};
 use crate::{
     error::{Error, Result},
     observe::{Denial, Metrics},
-    service::{CHECKED_LEVEL, Cache, Consistency, Ctx, Shards, TxnResult, frontend::NO_KEYSPACE},
+    service::{
+        CHECKED_LEVEL, Cache, Consistency, Ctx, Shards, Tail, TxnResult, frontend::NO_KEYSPACE,
+    },
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
         ValueLimit,
@@ -249,6 +251,10 @@ impl Cache for Guard {
 
     fn value_limit(&self) -> ValueLimit {
         self.cache.value_limit()
+    }
+
+    fn tail(&self) -> Option<&Arc<Tail>> {
+        self.cache.tail()
     }
 
     fn has_slow_network(&self) -> bool {

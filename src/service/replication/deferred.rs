@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::{
     error::{Error, Result},
-    service::{Cache, Consistency, Ctx, TxnResult},
+    service::{Cache, Consistency, Ctx, Tail, TxnResult},
     state::{Answer, Applied, Command, Query, ValueLimit},
     time::UnixMillis,
 };
@@ -109,6 +109,10 @@ impl Cache for DeferredCache {
 
     fn value_limit(&self) -> ValueLimit {
         self.cache.get().map(|cache| cache.value_limit()).unwrap_or_default()
+    }
+
+    fn tail(&self) -> Option<&Arc<Tail>> {
+        self.cache.get()?.tail()
     }
 
     fn has_slow_network(&self) -> bool {

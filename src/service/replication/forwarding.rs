@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
@@ -32,6 +32,10 @@ threshold! {
 /// The leader gets only the latest deadline of a message. With the others so close to it, its
 /// refusal of a part that has waited too long still arrives in time.
 const DEADLINE_SPREAD: Duration = Duration::from_millis(200);
+
+/// On a slow network, parts in order gather while more arrive within this time, for a few times.
+const LINGER: Duration = Duration::from_millis(1);
+const MAX_LINGERS: usize = 8;
 
 /// What one message to the leader has many of.
 pub(crate) trait Forward: Clone + Send + Sync + 'static {
@@ -103,7 +107,14 @@ impl<T: Forward> Forwarder<T> {
     /// Starts to send what is queued.
     pub(crate) fn start(node: Arc<Node>) -> Self {
         let (sender, queue) = mpsc::channel(MAX_QUEUED);
-        tokio::spawn(forward_all(node, queue));
+        tokio::spawn(forward_all(node, queue, false));
+        Self(sender)
+    }
+
+    /// The same with one message in flight, so that the leader gets all parts in their order.
+    pub(crate) fn start_in_order(node: Arc<Node>) -> Self {
+        let (sender, queue) = mpsc::channel(MAX_QUEUED);
+        tokio::spawn(forward_all(node, queue, true));
         Self(sender)
     }
 
@@ -132,13 +143,19 @@ impl<T: Forward> Forwarder<T> {
 }
 
 /// Sends what is queued, many parts in one message.
-async fn forward_all<T: Forward>(node: Arc<Node>, mut queue: mpsc::Receiver<Forwarded<T>>) {
+async fn forward_all<T: Forward>(
+    node: Arc<Node>,
+    mut queue: mpsc::Receiver<Forwarded<T>>,
+    is_in_order: bool,
+) {
     let in_flight = Window::default();
     let mut carried = None;
     loop {
         MESSAGES_IN_FLIGHT.note_if(|| in_flight.count() >= MESSAGES_IN_FLIGHT.get());
         // A message takes two round trips: its own, and that of its entry.
-        in_flight.opens(MESSAGES_IN_FLIGHT.get(), 2 * node.peers().round_trips().overlap()).await;
+        let most = 2 * node.peers().round_trips().overlap();
+        let (always, most) = if is_in_order { (1, 1) } else { (MESSAGES_IN_FLIGHT.get(), most) };
+        in_flight.opens(always, most).await;
         let first = match carried.take() {
             Some(first) => first,
             None => match queue.recv().await {
@@ -146,6 +163,9 @@ async fn forward_all<T: Forward>(node: Arc<Node>, mut queue: mpsc::Receiver<Forw
                 None => return,
             },
         };
+        if is_in_order && node.peers().round_trips().are_slow() {
+            linger(&queue).await;
+        }
         let batch;
         (batch, carried) = gather(first, &mut queue);
         if batch.is_empty() {
@@ -161,6 +181,17 @@ async fn forward_all<T: Forward>(node: Arc<Node>, mut queue: mpsc::Receiver<Forw
             }
         });
         tokio::spawn(sent);
+    }
+}
+
+/// Waits while parts keep arriving. Those that miss a message wait two round trips for the next.
+async fn linger<T>(queue: &mpsc::Receiver<T>) {
+    for _ in 0..MAX_LINGERS {
+        let queued = queue.len();
+        sleep(LINGER).await;
+        if queue.len() == queued {
+            return;
+        }
     }
 }
 

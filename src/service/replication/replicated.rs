@@ -33,7 +33,7 @@ use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
-        Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, TxnResult, WriteOutcome,
+        Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
         wait_for_memory,
     },
     service::{
@@ -76,6 +76,8 @@ pub struct ReplicatedCache {
     /// For [drafts](crate::state::Txn::is_draft). The leader may hold back other commands until one
     /// of these has arrived, so they need messages of their own.
     forward_drafts: Forwarder<(Bytes, Parents)>,
+    /// For commands that must stay [in order](Ctx::in_order).
+    forward_in_order: Forwarder<(Bytes, Parents)>,
     /// For commands that no message shares with others, and the turn to encode and send one.
     forward_large: Forwarder<(Bytes, Parents)>,
     turn_of_large: Mutex<()>,
@@ -97,6 +99,8 @@ pub(crate) struct Encoded {
     pub(crate) answer_bytes: usize,
     /// See [`Txn::is_draft`](crate::state::Txn::is_draft).
     pub(crate) is_draft: bool,
+    /// See [`Ctx::in_order`].
+    pub(crate) is_in_order: bool,
 }
 
 /// The size of an answer without its values, in bytes. The limit on operations bounds the answers
@@ -124,6 +128,7 @@ impl ReplicatedCache {
         };
         let (remote_rounds, remote_leases) = (remote(false), remote(true));
         Arc::new(Self {
+            forward_in_order: Forwarder::start_in_order(node.clone()),
             forward_large: Forwarder::start(node.clone()),
             turn_of_large: Mutex::default(),
             node,
@@ -163,6 +168,7 @@ impl ReplicatedCache {
         let queue = match command.is_draft {
             _ if command.bytes.len() > MAX_BATCH_BYTES => &self.forward_large,
             true => &self.forward_drafts,
+            false if command.is_in_order => &self.forward_in_order,
             false => &self.forward,
         };
         let step = step("forward");
@@ -538,12 +544,16 @@ impl Cache for ReplicatedCache {
             self.evict_for(command.keyspace, txn, deadline).boxed().await;
         }
         command = stage(self, command, ctx).await?;
-        let answer_bytes = SMALL_ANSWER_BYTES + self.answer_bytes(&command);
+        let expected = ctx.in_order.map_or(usize::MAX, |bytes| bytes as usize);
+        let answer_bytes = SMALL_ANSWER_BYTES + self.answer_bytes(&command).min(expected);
         let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
         loop {
             let mut own = self.has_level(WriteNumber::LEVEL).then(|| self.node.begin_write());
             command.number = own.as_ref().map(OwnWrite::number);
-            let encoded = Encoded { bytes: encode_command(&command), answer_bytes, is_draft };
+            let encoded = {
+                let (bytes, is_in_order) = (encode_command(&command), ctx.in_order.is_some());
+                Encoded { bytes, answer_bytes, is_draft, is_in_order }
+            };
             // Frees the key and value, which would otherwise be in memory twice during the write.
             drop(command);
             let written = match &mut own {
@@ -599,7 +609,7 @@ impl Cache for ReplicatedCache {
             return Err(Error::NotLeader { leader: None });
         }
         round.number = Some(own.number());
-        let applied = self.node.propose(encode_command(&round), deadline).await?;
+        let applied = self.node.propose_as(encode_command(&round), true, deadline).await?;
         match applied.outcome {
             Outcome::Rejected(Rejection::TooLate) => Err(Error::NotLeader { leader: None }),
             _ => Ok(applied),
@@ -693,6 +703,10 @@ impl Cache for ReplicatedCache {
 
     fn value_limit(&self) -> ValueLimit {
         self.state().value_limit()
+    }
+
+    fn tail(&self) -> Option<&Arc<Tail>> {
+        Some(self.node.tail())
     }
 
     fn has_slow_network(&self) -> bool {

@@ -14,7 +14,7 @@ use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     proto::link::call::Request,
-    service::{Cache, Consistency, Ctx, TxnResult},
+    service::{Cache, Consistency, Ctx, Tail, TxnResult},
     state::{
         Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit,
         codec::{decode_applied, encode_command},
@@ -344,6 +344,10 @@ impl Cache for Routed {
 
     fn value_limit(&self) -> ValueLimit {
         self.shards.local.value_limit()
+    }
+
+    fn tail(&self) -> Option<&Arc<Tail>> {
+        self.shards.local.tail()
     }
 
     fn has_slow_network(&self) -> bool {

@@ -16,43 +16,56 @@
 //! 5. Once the entry is applied, each client gets its reply, and the next batch begins. On a slow
 //!    network, the next batch [does not wait](super::overlap) for that.
 //!
+//! After a conflict, the next batches of the keyspace avoid further ones. Each takes a [`Turn`], so
+//! that no write comes between its copy and its entry. And it copies the [`Tail`], which has the
+//! writes in flight.
+//!
 //! # Invariants
 //! - A transaction sees every write that was acknowledged before it arrived, because the copy is
 //!   made later.
-//! - No client learns a result before the whole batch is applied.
+//! - No client learns a result before the whole batch is applied, and all that it has read.
 //! - If the leader dies before it replies, the client's node finds the reply in the log.
 //! - No result depends on the leader's lease: a quorum confirms a batch that only reads.
 //! - A transaction that has not begun shortly before its deadline is refused, and not applied.
 //! - No transaction of a batch takes long. Long work runs solo ([`Step::Fallback`]).
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashSet, VecDeque},
     panic::AssertUnwindSafe,
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{FutureExt as _, future::join_all};
-use parking_lot::Mutex;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, join_all},
+};
 use tokio::{
     sync::{Notify, oneshot},
     task::yield_now,
     time::{Instant, timeout_at},
 };
 
-use super::overlap::Overlap;
+use super::{batch_queues::WaitingTxn, overlap::Overlap};
 use crate::{
     error::{Error, Rejection, Result},
-    observe::{self, Parents},
-    raft::is_disk_full,
+    observe::Parents,
+    planted::{self, Bug},
+    raft::{Tail, Turn, is_disk_full},
     service::{Consistency, Ctx, TxnResult, frontend::Frontend, request::KeyspaceName},
-    state::{Command, Fields, LoggedAnswer, Operation, OptimisticTxn, Outcome, WriteNumber},
+    state::{
+        Command, Fields, LogPosition, LoggedAnswer, Operation, OptimisticTxn, Outcome, View,
+        WriteNumber,
+    },
     threshold,
 };
 
 /// How long a batch takes more transactions. The others wait for the next batch.
 const LONGEST: Duration = Duration::from_millis(10);
+/// The same during a turn, for which plain writes wait too.
+const LONGEST_TURN: Duration = Duration::from_millis(5);
 /// The least share of that time for a transaction with several commands.
 const LEAST_SHARE: Duration = Duration::from_millis(2);
 /// The time slice of a batch. After it, other tasks of the thread run.
@@ -110,98 +123,8 @@ pub enum Step {
     Fallback,
 }
 
-/// The transactions that wait for a batch. A keyspace has an entry only while its worker runs.
-#[derive(Default)]
-pub(crate) struct BatchQueues(Mutex<HashMap<KeyspaceName, Queue>>);
-
-#[derive(Default)]
-struct Queue {
-    waiting: VecDeque<WaitingTxn>,
-    arrived: Arc<Notify>,
-}
-
 /// The batches in flight. Each returns its transactions that must run again.
 type InFlight = Overlap<VecDeque<WaitingTxn>>;
-
-struct WaitingTxn {
-    txn: QueuedTxn,
-    /// When it must have begun, and when its caller gives up.
-    begin_by: Instant,
-    deadline: Instant,
-    reply: oneshot::Sender<Result<TxnResult>>,
-    /// Whether it has failed together with others.
-    goes_alone: bool,
-    /// Whether its state must be frozen without the lease.
-    needs_quorum: bool,
-    /// Lasts until it is answered.
-    step: observe::Step,
-}
-
-impl WaitingTxn {
-    fn answer(self, result: Result<TxnResult>) {
-        drop(self.step);
-        // Its node may have given up.
-        drop(self.reply.send(result));
-    }
-
-    fn fall_back(self) {
-        self.answer(Ok(TxnResult::FALLBACK));
-    }
-}
-
-impl BatchQueues {
-    /// Adds transactions to the queue of a keyspace. For a new queue, returns what reports later
-    /// arrivals to its worker.
-    fn join(
-        &self,
-        keyspace: &KeyspaceName,
-        txns: impl Iterator<Item = WaitingTxn>,
-    ) -> Option<Arc<Notify>> {
-        let mut queues = self.0.lock();
-        let is_new = !queues.contains_key(keyspace);
-        let queue = queues.entry(keyspace.clone()).or_default();
-        queue.waiting.extend(txns);
-        queue.arrived.notify_one();
-        is_new.then(|| Arc::clone(&queue.arrived))
-    }
-
-    /// Refuses the transactions in a queue that have waited too long. None of them has had an
-    /// effect.
-    fn expire(&self, keyspace: &KeyspaceName) {
-        let (mut queues, now) = (self.0.lock(), Instant::now());
-        let Some(Queue { waiting: queue, .. }) = queues.get_mut(keyspace) else { return };
-        if queue.iter().all(|one| one.begin_by > now) {
-            return;
-        }
-        let expired: VecDeque<_>;
-        (*queue, expired) = queue.drain(..).partition(|one| one.begin_by > now);
-        let why = "the leader is busy with other scripts and transactions of this keyspace; \
-                   nothing was applied; try again";
-        expired.into_iter().for_each(|one| one.answer(Err(Error::ResourceExhausted(why.into()))));
-    }
-
-    /// Takes the transactions for the next batch. An idle queue ends if there are none.
-    fn next(&self, keyspace: &KeyspaceName, is_idle: bool) -> Option<VecDeque<WaitingTxn>> {
-        self.expire(keyspace);
-        let mut queues = self.0.lock();
-        let queue = &mut queues.get_mut(keyspace)?.waiting;
-        let together = queue.iter().position(|one| one.goes_alone).unwrap_or(queue.len());
-        let taken: VecDeque<_> = queue.drain(..together.max(1).min(queue.len())).collect();
-        if taken.is_empty() && is_idle {
-            queues.remove(keyspace);
-        }
-        Some(taken).filter(|taken| !taken.is_empty())
-    }
-
-    /// Returns transactions to the front of the queue.
-    fn put_back(&self, keyspace: &KeyspaceName, txns: VecDeque<WaitingTxn>) {
-        let mut queues = self.0.lock();
-        debug_assert!(queues.contains_key(keyspace), "a worker has outlived its queue");
-        if let Some(queue) = queues.get_mut(keyspace) {
-            txns.into_iter().rev().for_each(|one| queue.waiting.push_front(one));
-        }
-    }
-}
 
 /// The transactions of a batch that have not run: the cheap ones, and the expensive ones.
 struct Lanes {
@@ -229,17 +152,88 @@ impl Lanes {
     fn put_back(&mut self, one: WaitingTxn) {
         self.waiting[usize::from(one.txn.is_expensive)].push_front(one);
     }
+
+    /// Runs transactions of a term until the batch is full, or has taken its `longest` time. Also
+    /// returns the bytes of their answers in the log.
+    async fn run(
+        &mut self,
+        optimistic: &mut OptimisticTxn,
+        (term, longest): (Option<u64>, Duration),
+        conflicts: impl Fn(&OptimisticTxn) -> bool,
+    ) -> (Ran, usize) {
+        let begun = Instant::now();
+        let (mut ran, mut slice, mut answered) = (Ran::new(), begun, 0);
+        while let Some(mut next) = self.next() {
+            let started = Instant::now();
+            // If the first transaction uses a hot key, the others would probably run in vain too.
+            let is_over = started - begun >= longest
+                || !optimistic.has_room()
+                || ran.len() == 1 && conflicts(optimistic);
+            if !ran.is_empty()
+                && (is_over || MAX_ALL_LOGGED.reached_if(answered > MAX_ALL_LOGGED.get()))
+            {
+                self.put_back(next);
+                break;
+            }
+            if next.txn.number.is_some_and(|number| Some(number.term) < term) {
+                next.answer(Err(Error::NotLeader { leader: None }));
+                continue;
+            }
+            let left = longest.saturating_sub(started - begun);
+            let share = LEAST_SHARE.max(left / (self.len() as u32 + 1));
+            let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
+                Step::Done(answer) => Ok(answer),
+                other => Err(other),
+            });
+            let ended = Instant::now();
+            self.used[usize::from(next.txn.is_expensive)] += ended - started;
+            match done {
+                Ok(answer) => {
+                    answered += answer.len().min(MAX_LOGGED);
+                    ran.push_back((next, answer));
+                }
+                // It may fit into an empty batch.
+                Err(Step::Full) if !ran.is_empty() => {
+                    self.put_back(next);
+                    break;
+                }
+                Err(_) => next.fall_back(),
+            }
+            // Without a result so far, the batch goes on. Newer transactions must get their chance.
+            if ran.is_empty() && ended - begun >= longest {
+                break;
+            }
+            if ended - slice >= TIME_SLICE {
+                yield_now().await;
+                slice = Instant::now();
+            }
+        }
+        (ran, answered)
+    }
+}
+
+/// The transactions that have run, with their answers.
+type Ran = VecDeque<(WaitingTxn, Bytes)>;
+
+/// What proves that the copy of a batch without writes was current.
+enum Proof {
+    /// A quorum has confirmed it already.
+    Quorum,
+    /// It rests on the lease. A quorum must confirm its read set.
+    Lease,
+    /// It is the tail at this position. That must be applied, and a quorum must confirm its term.
+    Tail(Arc<Tail>, LogPosition),
 }
 
 /// Answers the transactions of a batch. None must run again.
-fn reply(ran: VecDeque<(WaitingTxn, Bytes)>, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
+fn reply(ran: Ran, revision: &Result<u64>) -> VecDeque<WaitingTxn> {
     for (waiting, answer) in ran {
         waiting.answer(revision.clone().map(|revision| TxnResult { revision, answer }));
     }
     VecDeque::new()
 }
 
-fn again(ran: VecDeque<(WaitingTxn, Bytes)>) -> VecDeque<WaitingTxn> {
+fn again(ran: Ran) -> VecDeque<WaitingTxn> {
     ran.into_iter().map(|(one, _)| one).collect()
 }
 
@@ -292,10 +286,10 @@ impl Frontend {
                 again
             } else if in_flight.is_full() {
                 in_flight.next().await.unwrap_or_default()
-            } else if let Some(txns) = queues.next(&keyspace, in_flight.is_empty()) {
+            } else if let Some(next) = self.next_batch(&keyspace, in_flight.is_empty()).await {
                 // A panic ends the transactions of one batch. Without the next one, all that come
                 // later would wait for ever.
-                let batch = AssertUnwindSafe(self.run_batch(&keyspace, txns, &mut in_flight));
+                let batch = AssertUnwindSafe(self.run_batch(&keyspace, next, &mut in_flight));
                 batch.catch_unwind().await.unwrap_or_default()
             } else if in_flight.is_empty() {
                 return;
@@ -305,15 +299,55 @@ impl Frontend {
                     () = arrived.notified() => continue,
                 }
             };
-            queues.put_back(&keyspace, again);
+            if !again.is_empty() {
+                queues.note_conflict(&keyspace);
+                queues.put_back(&keyspace, again);
+            }
         }
+    }
+
+    /// The transactions of the next batch, and its turn if it needs one.
+    async fn next_batch(
+        &self,
+        keyspace: &KeyspaceName,
+        is_idle: bool,
+    ) -> Option<(VecDeque<WaitingTxn>, Option<Turn>)> {
+        let turn = match self.cache.tail() {
+            Some(tail) if self.batch_queues.wants_turn(keyspace) => tail.turn().await,
+            _ => None,
+        };
+        Some((self.batch_queues.next(keyspace, is_idle)?, turn))
+    }
+
+    /// The keyspace's number, and its copy for a batch. That is the tail of `tail_term`, if any.
+    async fn copy(
+        &self,
+        keyspace: &KeyspaceName,
+        tail_term: Option<u64>,
+        needs_quorum: bool,
+        ctx: Ctx,
+    ) -> Result<(u32, View, Proof)> {
+        if let Some((tail, term)) = self.cache.tail().zip(tail_term) {
+            // This checks that the shard serves the keyspace.
+            let (id, _) = self.frozen(keyspace, None, Consistency::Lease, ctx).await?;
+            if let Some((view, at)) = tail.view(id, term) {
+                let now = self.ttl_clock(view.clock());
+                return Ok((id, view.counting_ttls_from(now), Proof::Tail(Arc::clone(tail), at)));
+            }
+        }
+        let (consistency, proof) = match needs_quorum {
+            true => (Consistency::Linearizable, Proof::Quorum),
+            false => (Consistency::Lease, Proof::Lease),
+        };
+        let (id, view) = self.frozen(keyspace, None, consistency, ctx).await?;
+        Ok((id, view, proof))
     }
 
     /// Runs some transactions together. Returns those that must run again, in their order.
     async fn run_batch(
         self: &Arc<Self>,
         keyspace: &KeyspaceName,
-        mut txns: VecDeque<WaitingTxn>,
+        (mut txns, turn): (VecDeque<WaitingTxn>, Option<Turn>),
         in_flight: &mut InFlight,
     ) -> VecDeque<WaitingTxn> {
         let term = txns.iter().filter_map(|one| Some(one.txn.number?.term)).max();
@@ -322,9 +356,9 @@ impl Frontend {
         txns.retain(|one| !one.reply.is_closed());
         let last = txns.iter().map(|one| one.deadline).max().unwrap_or(now);
         let ctx = Ctx::within(last.saturating_duration_since(now));
-        let is_confirmed = txns.iter().any(|one| one.needs_quorum);
-        let consistency = if is_confirmed { Consistency::Linearizable } else { Consistency::Lease };
-        let (id, view) = match self.frozen(keyspace, None, consistency, ctx).await {
+        let (tail_term, needs_quorum) =
+            (term.filter(|_| turn.is_some()), txns.iter().any(|one| one.needs_quorum));
+        let (id, view, proof) = match self.copy(keyspace, tail_term, needs_quorum, ctx).await {
             Ok(found) => found,
             // The client's node finds out the same, and whether the client may know it.
             Err(Error::Rejected(
@@ -338,82 +372,69 @@ impl Frontend {
                 return VecDeque::new();
             }
         };
-        let (mut optimistic, begun) = (OptimisticTxn::new(view), Instant::now());
-        let (mut ran, mut turn, mut answered) = (VecDeque::new(), begun, 0);
-        let mut lanes = Lanes::of(txns);
-        while let Some(mut next) = lanes.next() {
-            let started = Instant::now();
-            // If the first transaction uses a hot key, the others would probably run in vain too.
-            let is_over = started - begun >= LONGEST
-                || !optimistic.has_room()
-                || ran.len() == 1 && in_flight.conflicts_with(&optimistic);
-            if !ran.is_empty()
-                && (is_over || MAX_ALL_LOGGED.reached_if(answered > MAX_ALL_LOGGED.get()))
-            {
-                lanes.put_back(next);
-                break;
-            }
-            if next.txn.number.is_some_and(|number| Some(number.term) < term) {
-                next.answer(Err(Error::NotLeader { leader: None }));
-                continue;
-            }
-            debug_assert!(
-                !next.needs_quorum || matches!(consistency, Consistency::Linearizable),
-                "a transaction that needs a quorum runs on a copy that rests on the lease"
-            );
-            let left = LONGEST.saturating_sub(started - begun);
-            let share = LEAST_SHARE.max(left / (lanes.len() as u32 + 1));
-            let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
-                Step::Done(answer) => Ok(answer),
-                other => Err(other),
-            });
-            let ended = Instant::now();
-            lanes.used[usize::from(next.txn.is_expensive)] += ended - started;
-            match done {
-                Ok(answer) => {
-                    answered += answer.len().min(MAX_LOGGED);
-                    ran.push_back((next, answer));
-                }
-                // It may fit into an empty batch.
-                Err(Step::Full) if !ran.is_empty() => {
-                    lanes.put_back(next);
-                    break;
-                }
-                Err(_) => next.fall_back(),
-            }
-            // Without a result so far, the batch goes on. Newer transactions must get their chance.
-            if ran.is_empty() && ended - begun >= LONGEST {
-                break;
-            }
-            if ended - turn >= TIME_SLICE {
-                yield_now().await;
-                turn = Instant::now();
-            }
-        }
+        let is_tail = matches!(proof, Proof::Tail(..));
+        let turn = turn.filter(|_| is_tail);
+        let conflicts = |copy: &OptimisticTxn| !is_tail && in_flight.conflicts_with(copy);
+        let (mut optimistic, mut lanes) = (OptimisticTxn::new(view), Lanes::of(txns));
+        let longest = if is_tail { LONGEST_TURN } else { LONGEST };
+        let (ran, answered) = lanes.run(&mut optimistic, (term, longest), conflicts).await;
         self.batch_queues.put_back(keyspace, lanes.waiting.into_iter().flatten().collect());
-        if in_flight.conflicts_with(&optimistic) {
+        if conflicts(&optimistic) {
             drop(optimistic);
-            self.batch_queues.put_back(keyspace, ran.into_iter().map(|(one, _)| one).collect());
-            while let Some(again) = in_flight.next().await {
+            let may_take_turn = term.is_some() && !self.batch_queues.is_contended(keyspace);
+            self.batch_queues.note_conflict(keyspace);
+            self.batch_queues.put_back(keyspace, again(ran));
+            while !may_take_turn && let Some(again) = in_flight.next().await {
                 self.batch_queues.put_back(keyspace, again);
             }
             return VecDeque::new();
         }
-        if optimistic.writes() > 0 {
-            let is_small = optimistic.is_small() && answered < MAX_ALL_LOGGED.get() / 8;
-            if !(is_small && optimistic.is_complete() && self.has_slow_network()) {
-                return self.commit(id, optimistic, ran, term, ctx).await;
-            }
-            let (frontend, written) = (Arc::clone(self), optimistic.written(0).cloned().collect());
-            in_flight.start(written, async move {
-                frontend.commit(id, optimistic, ran, term, ctx).await
-            });
-            return VecDeque::new();
+        let overlaps = optimistic.is_small()
+            && answered < MAX_ALL_LOGGED.get() / 8
+            && (is_tail || optimistic.is_complete() && self.has_slow_network());
+        let written: Option<HashSet<_>> =
+            overlaps.then(|| optimistic.written(0).cloned().collect());
+        let (frontend, name) = (Arc::clone(self), keyspace.clone());
+        let mut finish: BoxFuture<'static, _> = match optimistic.writes() {
+            0 => async move { frontend.confirm(&name, optimistic, ran, proof, ctx).await }.boxed(),
+            _ => async move { frontend.commit(id, optimistic, ran, term, ctx).await }.boxed(),
+        };
+        // This queues the batch's command, which must happen before its turn ends.
+        if let Poll::Ready(again) = futures::poll!(&mut finish) {
+            return again;
         }
-        let confirmed = match optimistic.is_complete() {
-            _ if is_confirmed || ran.is_empty() => Ok(true),
-            true => self.is_present(keyspace, &optimistic.read().collect::<Vec<_>>(), ctx).await,
-            false => Ok(false),
+        drop(turn);
+        let Some(written) = written else { return finish.await };
+        in_flight.start(written, finish);
+        VecDeque::new()
+    }
+
+    /// Answers the transactions of a batch without writes, if its copy proves to be current.
+    /// Returns those that must run again.
+    async fn confirm(
+        &self,
+        keyspace: &KeyspaceName,
+        optimistic: OptimisticTxn,
+        ran: Ran,
+        proof: Proof,
+        ctx: Ctx,
+    ) -> VecDeque<WaitingTxn> {
+        let read: Option<Vec<_>> = optimistic.is_complete().then(|| optimistic.read().collect());
+        drop(optimistic);
+        let deadline = Instant::now() + ctx.timeout;
+        let confirmed = match (proof, read) {
+            _ if ran.is_empty() => Ok(true),
+            (Proof::Quorum, _) => Ok(true),
+            (Proof::Tail(..), _) if planted::has(Bug::DirtyRead) => Ok(true),
+            // If a later leader confirms this read, its entries get applied, and the term changes.
+            (Proof::Tail(tail, at), _) => {
+                match self.frozen(keyspace, None, Consistency::Linearizable, ctx).await.map(drop) {
+                    Ok(()) => Ok(tail.is_applied(at, deadline).await),
+                    Err(error) => Err(error),
+                }
+            }
+            (Proof::Lease, Some(read)) => self.is_present(keyspace, &read, ctx).await,
+            (Proof::Lease, None) => Ok(false),
         };
         match confirmed {
             Ok(true) => reply(ran, &Ok(0)),
@@ -431,7 +452,7 @@ impl Frontend {
         &self,
         id: u32,
         optimistic: OptimisticTxn,
-        ran: VecDeque<(WaitingTxn, Bytes)>,
+        ran: Ran,
         term: Option<u64>,
         ctx: Ctx,
     ) -> VecDeque<WaitingTxn> {

@@ -39,7 +39,7 @@ impl ReplicatedCache {
                 });
                 let bytes = encode_command(&Command { keyspace, ..Command::new(operation) });
                 let answer_bytes = MAX_BATCH_OPERATIONS;
-                let command = Encoded { bytes, answer_bytes, is_draft: false };
+                let command = Encoded { bytes, answer_bytes, is_draft: false, is_in_order: false };
                 match self.write_once(&command, deadline).await {
                     Ok(applied) if matches!(applied.outcome, Outcome::Txn { .. }) => {}
                     _ => return,

@@ -1,7 +1,8 @@
-//! The batches of a keyspace that are in flight while the next one runs, on a slow network.
+//! The batches of a keyspace that are in flight while the next one runs.
 //!
-//! A copy lacks the writes in flight. So a batch that has read one of their keys would conflict in
-//! the log. It waits for them instead, and runs again. A hot key thus has one batch in flight.
+//! A copy of the applied state lacks their writes. So a batch that has read one of their keys there
+//! would conflict in the log. It runs again on the leader's [tail](crate::raft::Tail) instead, or
+//! else waits for them.
 //!
 //! # Invariants
 //! - Only speed depends on the keys recorded here: the log checks the read set of each batch.
@@ -15,7 +16,7 @@ use crate::{state::OptimisticTxn, threshold};
 
 threshold! {
     /// The most batches in flight.
-    const MAX_IN_FLIGHT = 8, at least 1;
+    const MAX_IN_FLIGHT = 32, at least 1;
 }
 
 /// Batches in flight. Each ends with a `T`.

@@ -73,6 +73,7 @@ mod trimmed;
 mod value_limit;
 mod victims;
 mod view;
+mod weight;
 
 pub use assembly::{in_pieces, memory_to_apply};
 pub use codec::DecodeError;

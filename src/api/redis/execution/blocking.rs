@@ -5,7 +5,7 @@
 //! 2. It looks at the state of this node. If a key has more elements than older clients of the
 //!    queue wait for, it takes one like any other client.
 //! 3. Otherwise it waits until the key changes, which the notifications of this node tell. They
-//!    wake the oldest client, which wakes the next one once the leader has its own write.
+//!    wake the oldest client, which wakes the next one once its own write cannot be overtaken.
 //!
 //! So the leader knows nothing of clients that wait, and they keep their positions when it changes.
 //! A client that has joined before it looks misses no element. XREAD and XREADGROUP wait in the

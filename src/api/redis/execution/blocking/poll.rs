@@ -22,7 +22,7 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
-    state::{self, Answer, EntryId, Query, Take, ValueType, Versioned, partition},
+    state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned, partition},
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.
@@ -49,6 +49,11 @@ enum Pop {
     Nothing,
     /// The read is outdated, so nothing was taken.
     Conflict,
+}
+
+/// The most bytes that a pop can take from a key with this head.
+fn bytes_of(head: &Versioned) -> u32 {
+    Summary::decode(&head.value).and_then(|all| all.counted.try_into().ok()).unwrap_or(u32::MAX)
 }
 
 /// The values in an answer, and their elements if they have some.
@@ -182,15 +187,18 @@ impl Client {
             for (key, head) in wait.keys[..index].iter().zip(&heads).take(MAX_GUARDED_KEYS.get()) {
                 guards.skip(key, head.as_ref(), wait.value_type);
             }
-            let taking = self.writer().take(key.clone(), wait.value_type, take.clone(), guards);
+            let has_more = count_of(found) > older.saturating_add(wait.wants());
+            // Clients that have waited pop at the same time, and their writes must stay in order.
+            let is_in_order = !is_new && (has_more || older > 0) && self.is_on_own_shard(key);
+            let mut writer = self.writer();
+            writer.ctx.in_order = is_in_order.then(|| bytes_of(found));
+            let taking = writer.take(key.clone(), wait.value_type, take.clone(), guards);
             let mut taking = Taking(Some(taking.boxed()));
-            // The write is in the leader's queue now, so those of younger clients come later. On
-            // the way from another node, they could overtake it.
+            // The write is in its queue now, so those of younger clients come later.
             let begun = futures::poll!(&mut taking);
             if let Some(ticket) = ticket
-                && count_of(found) > older.saturating_add(wait.wants())
-                && self.node.leads()
-                && self.is_on_own_shard(key)
+                && has_more
+                && (is_in_order || self.node.leads() && self.is_on_own_shard(key))
             {
                 ticket.wake_next(key);
             }
