@@ -16,7 +16,7 @@ use crate::fake::{
 use larder::{
     history::Event,
     service::Consistency,
-    state::{ENTRY_OVERHEAD_BYTES, Range},
+    state::{self, ENTRY_OVERHEAD_BYTES, Operation, Range, database_id},
 };
 use larder_harness::{ApiServer, PATIENCE, eventually};
 use serde_json::{Value, json};
@@ -1364,7 +1364,7 @@ async fn a_dump_names_the_keyspaces_that_it_leaves_out() {
 async fn a_key_that_the_cluster_refuses_is_named_and_stops_no_other() {
     use larder::{
         backup::{Head, KeyspaceHead, Writer, key_parts},
-        state::{self, Found, LogPosition, Machine, Operation, Query, Stamp, Ttl, ValueType},
+        state::{Found, LogPosition, Machine, Query, Stamp, Ttl, ValueType},
     };
     // Apply checks no limit, so this state has a value that no cluster takes.
     let set = |(key, bytes): (&'static str, usize)| Operation::Set {
@@ -1420,4 +1420,53 @@ async fn a_load_takes_scores_as_numbers() {
     assert_eq!(exit(&output), 0, "{output:?}");
     let found = String::from_utf8(bed.feed(&["get", "k"], b"").stdout).unwrap();
     assert_eq!(found, "\"score\":1: -300\nexact: 0.21291890726713458\nscore: 12.5\ntext: inf\n");
+}
+
+/// A cluster whose max memory of 1 MiB is full, and whose database 1 has only a lock.
+async fn full_cache_with_a_lock() -> Bed {
+    let bed = Bed::new(1).await;
+    bed.ok(&["limits", "set", "--max-memory", "1MiB"]);
+    bed.cluster.insert("key", vec![0; (1 << 20) - 3 - ENTRY_OVERHEAD_BYTES as usize]);
+    let lock = Operation::Lock { name: "lock".into(), ttl_ms: 60_000, queue: false };
+    let keyspace = database_id("1").unwrap();
+    bed.cluster.cache.behind_its_back(state::Command { keyspace, ..state::Command::new(lock) });
+    assert!(has_lock(&bed));
+    bed
+}
+
+fn has_lock(bed: &Bed) -> bool {
+    let machine = bed.cluster.cache.machine.lock().unwrap();
+    let (keyspace, kind) = (machine.resolve("1").unwrap(), state::LeaseKind::Lock);
+    let found = machine.read(&state::Query::Claim { keyspace, kind, name: "lock".into() }).found;
+    matches!(found, state::Found::Claim { claim: Some(_), .. })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn creating_a_keyspace_that_cannot_fit_changes_nothing() {
+    let bed = full_cache_with_a_lock().await;
+    let before = bed.json(&["keyspace", "list"]);
+    for name in ["1", "2", "new"] {
+        let refused = bed.run(&["keyspace", "create", name, "--max-memory", "2MiB", "--evict"]);
+        assert_eq!(exit(&refused), 1);
+        assert!(has_lock(&bed), "{name}");
+        assert_eq!(bed.json(&["keyspace", "list"]), before, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn creating_a_keyspace_keeps_an_adopted_lock_if_its_last_step_fails() {
+    for (code, reason) in [
+        (Code::FailedPrecondition, "CAPS_TOO_LARGE"),
+        (Code::InvalidArgument, "INVALID"),
+        (Code::PermissionDenied, "PERMISSION_DENIED"),
+    ] {
+        let bed = full_cache_with_a_lock().await;
+        bed.cluster.nodes[0].fail([Fault::None, Fault::None, Fault::Refuse(code, reason, "NO")]);
+        let failed = bed.run(&["keyspace", "create", "1", "--max-memory", "64KiB", "--evict"]);
+        assert!(exit(&failed) == 1 && has_lock(&bed), "{reason}");
+        let said = stderr(&failed);
+        assert!(said.contains("larder keyspace set 1 --max-memory SIZE --evict"), "{said}");
+        bed.ok(&["keyspace", "set", "1", "--max-memory", "64KiB", "--evict"]);
+        assert!(has_lock(&bed));
+    }
 }

@@ -5,9 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::{keyspace_move, keyspace_spread};
 use crate::{
-    client::{
-        Client, ClientError, Header, Keyspace, KeyspaceChange, KeyspaceOptions, Limits, Policy,
-    },
+    client::{Client, ClientError, Header, KeyspaceChange, KeyspaceOptions, Limits, Policy},
     cmd::{
         Failure, MoveArgs, Printer, SpreadArgs,
         output::{count, table},
@@ -179,13 +177,15 @@ Examples:
     },
 }
 
+/// The command that shows the outcome of a change of a keyspace.
+const LIST: &str = "larder keyspace list";
+
 /// Runs `keyspace`.
 pub(crate) async fn keyspace(
     client: &Client,
     printer: Printer,
     args: KeyspaceArgs,
 ) -> Result<(), Failure> {
-    const LIST: &str = "larder keyspace list";
     match args.verb {
         KeyspaceVerb::List => list(client, printer).await,
         KeyspaceVerb::Move(args) => keyspace_move::run(client, printer, args).await,
@@ -193,12 +193,12 @@ pub(crate) async fn keyspace(
         KeyspaceVerb::Create { name, max_memory, policy, shard, evict } => {
             let options = KeyspaceOptions { cap_bytes: max_memory.0, policy: policy.into() };
             let created = match client.create_keyspace_on(&name, options, shard).await {
-                Err(error) if evict && options.cap_bytes > 0 && lacks_memory(&error) => {
+                Err(error) if evict && options.cap_bytes > 0 && eviction_helps(&error, shard) => {
                     create_by_eviction(client, &name, options, shard).await
                 }
-                created => created,
+                created => known(created, LIST),
             };
-            done(printer, "created", &name, known(created, LIST)?.revision)
+            done(printer, "created", &name, created?.revision)
         }
         KeyspaceVerb::Set { name, max_memory, policy, evict } => {
             let change = KeyspaceChange {
@@ -228,8 +228,10 @@ pub(crate) async fn keyspace(
     }
 }
 
-fn lacks_memory(error: &ClientError) -> bool {
-    error.is_cap_below_usage() || error.is_caps_too_large()
+/// Whether an eviction may free the memory for a refused keyspace. Shard 0 reports
+/// `CAPS_TOO_LARGE` only for a max memory that can never fit. Other shards report it for both.
+fn eviction_helps(refusal: &ClientError, shard: u32) -> bool {
+    refusal.is_cap_below_usage() || shard != 0 && refusal.is_caps_too_large()
 }
 
 /// Creates a keyspace that can hold no further key, and then evicts keys for its max memory.
@@ -238,20 +240,25 @@ async fn create_by_eviction(
     name: &str,
     options: KeyspaceOptions,
     shard: u32,
-) -> Result<Header, ClientError> {
+) -> Result<Header, Failure> {
     let placeholder = KeyspaceOptions { cap_bytes: PLACEHOLDER_CAP, ..options };
-    client.create_keyspace_on(name, placeholder, shard).await?;
+    known(client.create_keyspace_on(name, placeholder, shard).await, LIST)?;
     let change = KeyspaceChange { cap_bytes: Some(options.cap_bytes), policy: None, evict: true };
-    let raised = client.set_keyspace(name, change).await;
-    if raised.as_ref().is_err_and(|error| lacks_memory(error) || error.is_invalid()) {
-        // It may have adopted the keys of a database.
-        let has_keys = |one: &Keyspace| one.name == name && one.keys > 0;
-        if database_id(name).is_none() || !client.keyspaces().await?.keyspaces.iter().any(has_keys)
-        {
-            client.drop_keyspace(name).await?;
-        }
+    let cause = match client.set_keyspace(name, change).await {
+        Err(cause) if !cause.is_outcome_unknown() => cause,
+        raised => return known(raised, LIST),
+    };
+    // A drop would delete the keys and locks of an adopted database. Only shard 0 adopts.
+    let may_have_adopted = shard == 0 && database_id(name).is_some();
+    let is_final = cause.is_caps_too_large() || cause.is_invalid();
+    if is_final && !may_have_adopted && client.drop_keyspace(name).await.is_ok() {
+        return Err(cause.into());
     }
-    raised
+    let message = format!(
+        "created the keyspace {name}, but cannot raise its max memory: {cause}. The keyspace has \
+         no free memory until you run: larder keyspace set {name} --max-memory SIZE --evict"
+    );
+    Err(Failure::Stopped { cause, message })
 }
 
 /// For an unknown outcome, suggests the command `look`. Reading a key, as the usual message says,
