@@ -59,7 +59,16 @@ impl Shards {
         }
     }
 
-    pub(super) fn record_losses(&self, Outlook { empty, empty_partitions, .. }: Outlook) {
+    pub(super) fn record_losses(&self, outlook: Outlook) {
+        let Outlook { empty, empty_partitions, stale_keys, .. } = outlook;
+        for (database, keys) in stale_keys {
+            tracing::warn!(
+                database,
+                keys,
+                "discarded stale keys of a numbered database: a keyspace has adopted the database, \
+                 and the keys have since moved to another shard or were dropped"
+            );
+        }
         for keyspace in empty {
             let partitions = empty_partitions.get(&keyspace).map(|lost| lost.ranges());
             tracing::warn!(

@@ -220,25 +220,29 @@ impl Machine {
     }
 
     /// Removes a database whose name a keyspace has taken. If it still has keys, this is a
-    /// recovered cluster that lacked the adoption. The keyspace then gets them, if it is here.
+    /// recovered cluster that lacked the adoption. The keyspace then gets the keys of the
+    /// partitions that this shard has. The other keys are stale copies, which
+    /// [`Outlook::stale_keys`](super::Outlook::stale_keys) reports.
     fn replace_database(&mut self, number: u32) {
         let database = BASE_ID + number;
         if !self.keyspaces.contains_key(&database) {
             return;
         }
-        let heir = self.keyspace_id(&number.to_string()).and_then(|id| {
-            let one = self.keyspaces.get(&id).filter(|one| one.keys() == 0 && !one.is_divided())?;
-            Some((id, one.cap, one.policy, one.arrival))
-        });
-        let Some((id, cap, policy, arrival)) = heir else {
+        let heir = self.keyspace_id(&number.to_string());
+        let Some((id, heir)) = heir.and_then(|id| Some((id, self.keyspaces.get(&id)?.clone())))
+        else {
             return self.discard_keyspace(database);
         };
+        debug_assert_eq!(heir.keys(), 0, "a keyspace has keys beside the database of its name");
         self.discard_keyspace(id);
         if let Some(mut adopted) = self.keyspaces.remove(&database) {
-            (adopted.cap, adopted.policy, adopted.arrival) = (cap, policy, arrival);
+            (adopted.cap, adopted.policy, adopted.arrival) = (heir.cap, heir.policy, heir.arrival);
             self.keyspaces.insert(id, adopted);
         }
         self.hand_over(database, id);
+        if heir.is_divided() {
+            self.divide_adopted(id, &heir);
+        }
     }
 
     /// The first broken invariant of this module.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use larder_base::error::Rejection;
 use larder_state::state::{
-    Cause, Command, Condition, DATABASES_LEVEL, Found, HashedReadSet, KeyspaceInfo, LeaseKind,
-    Machine, Operation, Outcome, PLACEHOLDER_CAP, Policy, Position, Query, ShardStep, Ttl, Txn,
-    TxnOperation, ValueType, WatchedRange, database_id, hash_of_key,
+    Cause, Command, Condition, CopyRun, DATABASES_LEVEL, Found, HashedReadSet, KeyspaceInfo,
+    LeaseKind, Machine, Operation, Outcome, PLACEHOLDER_CAP, Policy, Position, Query, ShardStep,
+    Ttl, Txn, TxnOperation, ValueType, WatchedRange, database_id, hash_of_key, partition,
 };
 use proptest::prelude::*;
 
@@ -326,8 +326,69 @@ fn a_survivor_that_lacks_an_adoption_keeps_the_keys() {
     let mut survivor = first.clone();
     done(&mut first, create("1", 0));
     learn(&mut second, &first);
+    let outlook = survivor.outlook(&[second.told().unwrap()]);
+    assert_eq!((outlook.keys, outlook.empty.len()), (5, 0));
     learn(&mut survivor, &second);
     assert_eq!((survivor.resolve("1"), read(&survivor, 1, 0..5).0), (Some(1), 5));
+    assert_survives_a_snapshot(&survivor);
+}
+
+/// Moves the keyspace 1, or one of its partitions, from shard 0 to shard 1.
+fn move_away(source: &mut Machine, target: &mut Machine, partition: Option<u8>) {
+    let keyspace = 1;
+    learn(target, source);
+    let freeze = ShardStep::Freeze { keyspace, partition, target: 1, target_revision: 0 };
+    done(source, Operation::Step(freeze));
+    let departing = source.departing(keyspace, partition).unwrap();
+    let number = departing.freeze().unwrap();
+    let send = |batch| {
+        done(target, Operation::Copy(Box::new(batch)));
+        Ok::<_, ()>(())
+    };
+    CopyRun::new(7, 0).catch_up(departing, 64, send).unwrap();
+    let decide = ShardStep::Decide { keyspace, partition, number, shard: 0, cluster: [1; 16] };
+    done(target, Operation::Step(decide));
+}
+
+#[test]
+fn a_survivor_that_lacks_an_adoption_and_a_move_reports_its_stale_keys() {
+    let [mut first, mut second] = upgraded_shards();
+    fill(&mut first, id(1), 0..5, Ttl::Never);
+    let mut survivor = first.clone();
+    done(&mut first, create("1", 0));
+    done(&mut first, Operation::Step(ShardStep::Want { keyspace: 1, target: Some(1) }));
+    move_away(&mut first, &mut second, None);
+    let outlook = survivor.outlook(&[second.told().unwrap()]);
+    learn(&mut survivor, &second);
+    assert_eq!((outlook.keys, survivor.keys(), second.keys()), (0, 0, 5));
+    assert_eq!(outlook.stale_keys, [("1".to_owned(), 5)].into());
+    assert_survives_a_snapshot(&survivor);
+}
+
+#[test]
+fn a_survivor_that_lacks_an_adoption_and_a_spread_keeps_the_keys_of_its_partitions() {
+    let [mut first, mut second] = upgraded_shards();
+    let (moved, stays): (Vec<_>, Vec<_>) = (0..500).partition(|at| partition(&key(*at)) >= 128);
+    fill(&mut first, id(1), 0..500, Ttl::Never);
+    let lock = |at: u64| Operation::Lock { name: key(at), ttl_ms: 1000, queue: false };
+    run(&mut first, id(1), lock(moved[0]));
+    run(&mut first, id(1), lock(stays[0]));
+    let mut survivor = first.clone();
+    done(&mut first, create("1", 0));
+    done(&mut first, Operation::Step(ShardStep::Divide { keyspace: 1, splits_multi: false }));
+    apply_commands(&mut first, stamp(0), Vec::new());
+    done(&mut first, Operation::Step(ShardStep::SetActive(2)));
+    move_away(&mut first, &mut second, Some(partition(&key(moved[0]))));
+    learn(&mut first, &second);
+
+    let outlook = survivor.outlook(&[second.told().unwrap()]);
+    learn(&mut survivor, &second);
+    assert_eq!((survivor.keys() + second.keys(), survivor.keys()), (500, first.keys()));
+    assert_eq!((outlook.keys, outlook.empty.len()), (survivor.keys(), 0));
+    assert_eq!(outlook.stale_keys["1"], second.keys());
+    assert_eq!(survivor.limits().claims_bytes, first.limits().claims_bytes);
+    assert_eq!(read(&survivor, 1, stays[0]..stays[0] + 1).0, 1);
+    assert_eq!(run(&mut survivor, 1, lock(stays[0])), Outcome::Rejected(Rejection::Held));
     assert_survives_a_snapshot(&survivor);
 }
 

@@ -3,14 +3,17 @@
 //! They may know that a keyspace has come to this shard, of which this cluster has no data. The
 //! keyspace then begins empty, and an operator must be told.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::Unbounded,
+};
 
 use super::{
     partitions_at,
     rules::{LOST_REVISIONS, Records},
     table::ShardTable,
 };
-use crate::state::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet};
+use crate::state::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet, keyspace::Keyspace, partition};
 
 /// What a cluster will have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +24,9 @@ pub struct Outlook {
     pub empty: Vec<String>,
     /// For those that are spread, these partitions.
     pub empty_partitions: BTreeMap<String, PartitionSet>,
+    /// For each numbered database, how many of its keys the cluster discards. A keyspace has
+    /// adopted the database, and these keys have since moved to another shard or were dropped.
+    pub stale_keys: BTreeMap<String, u64>,
 }
 
 impl ShardTable {
@@ -28,6 +34,15 @@ impl ShardTable {
     /// serves already, or its shard is new.
     pub fn is_replacement(&self, told: &Self) -> bool {
         self.unheard().contains(&told.shard()) && told.revision >= LOST_REVISIONS
+    }
+
+    /// How many keys of a numbered database stay on this shard under this table.
+    fn kept_keys_of(&self, database: &Keyspace) -> u64 {
+        let Some(heir) = self.id_of(&database.name) else {
+            return if self.pending_drop(&database.name).is_some() { 0 } else { database.keys() };
+        };
+        let (owned, records) = (self.owned(heir), database.range(Unbounded, Unbounded));
+        records.filter(|record| owned.has(partition(record.key()))).count() as u64
     }
 }
 
@@ -55,8 +70,16 @@ impl Machine {
             kept.remove(&0);
         }
         let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
-        let keys = self.used_databases().map(|(_, database)| database.keys()).sum();
-        let mut outlook = Outlook { keys, ..Outlook::default() };
+        let (mut outlook, mut heirs) = (Outlook::default(), BTreeSet::new());
+        for (_, database) in self.used_databases().filter(|(_, database)| database.keys() > 0) {
+            let keys = table.kept_keys_of(database);
+            outlook.keys += keys;
+            heirs.extend(table.id_of(&database.name));
+            if keys < database.keys() {
+                outlook.stale_keys.insert(database.name.to_string(), database.keys() - keys);
+            }
+        }
+        let all = all.filter(|(id, _)| !heirs.contains(id));
         for (id, name) in [(0, DEFAULT_KEYSPACE_NAME)].into_iter().chain(all) {
             let (owned, kept) = (table.owned(id), kept.get(&id).copied().unwrap_or_default());
             if let Some(keyspace) = self.keyspaces.get(&id).filter(|_| !(owned & kept).is_empty()) {

@@ -8,7 +8,7 @@
 //! A shard that hears of a spread while it holds undivided keys of the keyspace, which a survivor
 //! or an abandoned copy can, divides them before it learns.
 
-use super::table::{Listed, ShardTable, SpreadSettings};
+use super::table::{Listed, ShardTable, SpreadSettings, part};
 use crate::{
     error::{Bounded, Rejection},
     state::{
@@ -64,6 +64,26 @@ impl Machine {
             }
         }
         has_any
+    }
+
+    /// Divides the keys that a spread keyspace has adopted from a database, and discards the
+    /// partitions of other shards. `empty` is the keyspace before the adoption. One entry does all
+    /// the work: only a recovered cluster gets here, and it serves no clients yet.
+    pub(in crate::state) fn divide_adopted(&mut self, id: u32, empty: &Keyspace) {
+        let owned = self.shard_table().map_or(PartitionSet::ALL, |table| table.owned(id));
+        let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
+        keyspace.divide();
+        while keyspace.is_dividing() {
+            keyspace.divide_some(DIVIDED_KEYS.1 as usize);
+        }
+        for place in owned.iter().map(Some) {
+            if let Some(trees) = empty.trees(place) {
+                keyspace.change_arrival(place, |arrival| *arrival = trees.arrival);
+            }
+        }
+        for number in (PartitionSet::ALL - owned).iter() {
+            self.discard(part(id, Some(number)));
+        }
     }
 
     /// Gives each partition the arrival of its keyspace, which has just got its rows.
