@@ -362,3 +362,17 @@ async fn more_large_writes_than_the_owner_has_room_for_get_clear_answers() {
     };
     futures::future::join_all((0..25).map(write)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_shard_shows_the_limit_for_values() {
+    let all = Installation::start(&[1, 1]).await;
+    for shard in 0..2 {
+        converges("a limit above 1 MiB", PATIENCE, async || {
+            let output = try_cli(all.node(shard), &["limits", "get", "--output", "json"]).await;
+            let limits: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+            let bytes = limits["fixed"]["value_bytes"].as_u64().unwrap();
+            if bytes > 1 << 20 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+        })
+        .await;
+    }
+}

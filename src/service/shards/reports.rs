@@ -16,7 +16,7 @@ use crate::{
     raft::Node,
     service::{Cache, Ctx, Member, ReadCounts},
     state::{
-        FEATURE_LEVEL, LimitsInfo, SPREAD_LEVEL, ShardTable,
+        FEATURE_LEVEL, LimitsInfo, SPREAD_LEVEL, ShardTable, ValueLimit,
         codec::{decode_table, encode_table},
     },
     store::ClusterId,
@@ -125,7 +125,7 @@ impl Shards {
             revision: machine.revision(),
             members,
             keyspaces: own.chain(machine.copies().map(copy)).collect(),
-            limits: numbers_of(&mut machine.limits()).map(|number| *number).into(),
+            limits: reported_limits(machine.limits()),
             available_bytes: machine.available_bytes(),
             disk_capacity_bytes: Some(node.disk_capacity()),
             problem: problem.unwrap_or_default(),
@@ -424,7 +424,7 @@ pub(super) fn counts(report: &Report, keyspace: u32) -> Option<&pb::Keyspace> {
     report.keyspaces.iter().find(|one| one.id == keyspace)
 }
 
-/// The limits in the order of a report.
+/// The limits in the order of a report. The limit for values follows them.
 fn numbers_of(limits: &mut LimitsInfo) -> [&mut u64; 11] {
     [
         &mut limits.cap,
@@ -441,8 +441,15 @@ fn numbers_of(limits: &mut LimitsInfo) -> [&mut u64; 11] {
     ]
 }
 
+fn reported_limits(mut limits: LimitsInfo) -> Vec<u64> {
+    let value_bytes = limits.value_limit.bytes() as u64;
+    numbers_of(&mut limits).into_iter().map(|number| *number).chain([value_bytes]).collect()
+}
+
 pub(super) fn limits_of(report: &Report) -> LimitsInfo {
-    let mut limits = LimitsInfo::default();
-    numbers_of(&mut limits).into_iter().zip(&report.limits).for_each(|(to, from)| *to = *from);
+    let (mut limits, mut reported) = (LimitsInfo::default(), report.limits.iter().copied());
+    numbers_of(&mut limits).into_iter().zip(&mut reported).for_each(|(to, from)| *to = from);
+    // A node of release 0.4 does not report it.
+    limits.value_limit = reported.next().map_or(ValueLimit::LEAST, ValueLimit::new);
     limits
 }
