@@ -1470,3 +1470,18 @@ async fn creating_a_keyspace_keeps_an_adopted_lock_if_its_last_step_fails() {
         assert!(has_lock(&bed));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_of_an_import_fails_if_it_cannot_read_the_limit_for_values() {
+    let (source, bed) = (Cluster::start(1, 0).await, Bed::new(1).await);
+    source.cache.behind_its_back(state::Command::new(Operation::SetValueLimit(8 << 20)));
+    source.insert("large", vec![0; 2 << 20]);
+    let url = format!("redis://{}", source.nodes[0].server.redis_address);
+    let informed = bed.run(&["import", "--dry-run", &url]);
+    assert_eq!(exit(&informed), 3, "{}", stderr(&informed));
+
+    bed.cluster.nodes[0].fail([Fault::Refuse(Code::PermissionDenied, "PERMISSION_DENIED", "NO")]);
+    let failed = bed.run(&["import", "--dry-run", &url]);
+    let said = stderr(&failed);
+    assert!(exit(&failed) == 1 && said.contains("cannot read the limit for values"), "{said}");
+}

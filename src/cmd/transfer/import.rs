@@ -256,11 +256,23 @@ async fn copy_all(
     result
 }
 
-/// The cluster's limit for values. Without an answer, the cluster refuses what is too large.
-async fn value_limit(client: &Client) -> ValueLimit {
-    let limits = client.limits().await.map(|limits| limits.fixed).unwrap_or_default();
-    let found = limits.into_iter().find(|(name, _)| name == "value_bytes");
-    found.map_or(ValueLimit::MOST, |(_, bytes)| ValueLimit::new(bytes))
+/// The cluster's limit for values. Only a dry run depends on it: in a copy, the cluster itself
+/// refuses a value that is too large.
+async fn value_limit(client: &Client, is_dry_run: bool) -> Result<ValueLimit, Failure> {
+    match client.limits().await {
+        Ok(limits) => {
+            let found = limits.fixed.into_iter().find(|(name, _)| name == "value_bytes");
+            Ok(found.map_or(ValueLimit::LEAST, |(_, bytes)| ValueLimit::new(bytes)))
+        }
+        Err(cause) if is_dry_run => {
+            let message = format!(
+                "cannot read the limit for values, which a dry run needs: {cause}; run the command \
+                 again when larder limits get works"
+            );
+            Err(Failure::Stopped { cause, message })
+        }
+        Err(_) => Ok(ValueLimit::MOST),
+    }
 }
 
 /// Copies one database to one keyspace.
@@ -282,7 +294,7 @@ async fn copy(
             replace: args.replace || args.follow,
             delete: args.delete,
             follow: args.follow,
-            value_limit: value_limit(client).await,
+            value_limit: value_limit(client, args.dry_run).await?,
         },
         evict: args.evict,
         patience: args.patience,
