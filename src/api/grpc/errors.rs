@@ -117,7 +117,7 @@ pub(super) fn status(error: &Error, cluster: &dyn ClusterView) -> Status {
     }
     let details =
         Details { reason: error.reason().to_owned(), metadata, retry_after: retry_after(error) };
-    let mut status = details.status(code(error), error.to_string());
+    let mut status = details.status(code(error), message(error));
     if status.code() == Code::Unimplemented {
         // A client whose compressed request is refused learns from this header what to send. The
         // gRPC specification requires it.
@@ -138,7 +138,7 @@ pub(super) fn in_batch(error: &Error) -> pb::BatchError {
     pb::BatchError {
         code: code(error).into(),
         reason: error.reason().to_owned(),
-        message: format!("{error}{applied}"),
+        message: message(error) + applied,
     }
 }
 
@@ -147,8 +147,18 @@ pub(super) fn in_pipeline(error: &Error) -> pb::PipelineError {
     pb::PipelineError {
         code: code(error).into(),
         reason: error.reason().to_owned(),
-        message: error.to_string(),
+        message: message(error),
         applied: applied(error).to_owned(),
+    }
+}
+
+/// The text of an error, with the advice that applies only to gRPC clients.
+fn message(error: &Error) -> String {
+    match error {
+        Error::Rejected(Rejection::AnswerTooLarge { .. }) => {
+            format!("{error}; read a large value with its own Get, Look or Take, without a session")
+        }
+        _ => error.to_string(),
     }
 }
 

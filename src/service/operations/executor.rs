@@ -579,7 +579,7 @@ impl Completed {
 pub fn too_many_values() -> Error {
     Error::ResourceExhausted(format!(
         "the batch's response would exceed {MAX_BATCH_ANSWER_BYTES} bytes of values; get this key \
-         in another request"
+         in another request, and a large value with its own Get or Look"
     ))
 }
 

@@ -16,8 +16,8 @@ use crate::{
         Completed, KeyspaceName, Read, Request, ValuePart, Write, too_many_values, wrong_outcome,
     },
     state::{
-        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation, Outcome, SessionId,
-        TxnOperation,
+        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, ONE_ELEMENT_BYTES, Operation,
+        Outcome, SessionId, TxnOperation,
     },
     time::UnixMillis,
 };
@@ -93,7 +93,7 @@ fn one_write(
     let mut keyspace = None;
     let mut writes = Vec::with_capacity(operations.len());
     for (i, (name, operation)) in operations.into_iter().enumerate() {
-        let TxnOperation::Write(operation) = operation else {
+        let TxnOperation::Write(mut operation) = operation else {
             return Err(Error::Invalid(format!(
                 "operation {i} of the batch (counted from 0) is a get, but in a session a batch \
                  may only write; send reads in another batch"
@@ -104,6 +104,10 @@ fn one_write(
                 "operation {i} of the batch (counted from 0) is in another keyspace than the \
                  first, but in a session a batch writes to one keyspace; split it"
             )));
+        }
+        if let Operation::Take { take, .. } = &mut operation {
+            // The session keeps the elements, so the limit is lower.
+            take.most_bytes = ONE_ELEMENT_BYTES as u64;
         }
         writes.push(operation);
     }
