@@ -1205,3 +1205,29 @@ async fn one_operation_of_unknown_outcome_does_not_end_a_pipeline() {
     assert_eq!(pipeline.increment("n", 1).await.unwrap().await.unwrap().value, 1);
     pipeline.finish().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_pipeline_takes_large_values_and_outlasts_one_that_is_too_large() {
+    const MIB: usize = 1 << 20;
+    let cluster = Cluster::start(1, 0).await;
+    let limit = larder::state::Operation::SetValueLimit(16 << 20);
+    cluster.cache.behind_its_back(larder::state::Command::new(limit));
+    let options = Options { timeout: larder_harness::PATIENCE, ..Options::default() };
+    let client = with(&cluster.endpoints(), options);
+    let pipeline = client.pipeline(PipelineOptions::default()).await.unwrap();
+    let mut sent = Vec::new();
+    for bytes in [1, 8 * MIB, 16 * MIB, 2] {
+        let set = pipeline.set("key", vec![7; bytes]).await.unwrap();
+        sent.push((bytes, set, pipeline.get("key").await.unwrap()));
+    }
+    for (bytes, set, get) in sent {
+        set.await.unwrap();
+        assert_eq!(get.await.unwrap().found.unwrap().value.len(), bytes);
+    }
+    let above_value_bytes = pipeline.set("key", vec![7; 17 * MIB]).await.unwrap();
+    assert!(above_value_bytes.await.unwrap_err().is_invalid());
+    let above_request_bytes = pipeline.set("key", vec![7; 33 * MIB]).await;
+    assert!(above_request_bytes.unwrap_err().is_invalid());
+    assert_eq!(pipeline.get("key").await.unwrap().await.unwrap().found.unwrap().value.len(), 2);
+    pipeline.finish().await.unwrap();
+}

@@ -3,8 +3,8 @@
 //! # Guarantees
 //! * Operations start in the order in which they are sent. A write is applied after every earlier
 //!   write of the pipeline.
-//! * At most [`PipelineOptions::in_flight`] operations and 8 MiB are unanswered. Sending waits
-//!   until there is room.
+//! * At most [`PipelineOptions::in_flight`] operations and 8 MiB are unanswered, or one larger
+//!   operation. Sending waits until there is room.
 //! * Nothing is sent twice. If the stream breaks, each unanswered operation reports whether it may
 //!   have been applied, and [`PipelineBroken`] lists them all. Only writes that the transport had
 //!   already taken have an unknown outcome.
@@ -20,7 +20,10 @@ use std::{
     collections::VecDeque,
     fmt,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -55,9 +58,8 @@ use crate::{
 const MAX_IN_FLIGHT: usize = 1024;
 /// The most bytes in flight: a node reads no further ahead.
 const MAX_BYTES: usize = 2 * MAX_BATCH_BYTES;
-/// The longest message: a full batch and its framing. A node may end the stream if a message is
-/// longer.
-const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + 512 * 1024;
+/// The longest message that every cluster takes: a full batch and its framing.
+const USUAL_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + 512 * 1024;
 
 /// Pipeline settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,7 +97,8 @@ pub struct PipelineBroken {
 ///
 /// Its operations are those of [`Client`]. A method returns once the operation is sent, and the
 /// returned [`Sent`] is a future for its outcome. The method itself fails if the pipeline is broken
-/// or the operation is too long; it was then not sent. A read sees all earlier writes of the
+/// or the operation is too long; it was then not sent. Before the first operation above 4.5 MiB,
+/// the pipeline reads the cluster's [limits](Client::limits). A read sees all earlier writes of the
 /// pipeline.
 ///
 /// Several tasks may share it; operations keep the order in which their send calls complete.
@@ -104,6 +107,10 @@ pub struct PipelineBroken {
 pub struct Pipeline {
     shared: Arc<Shared>,
     ended: watch::Receiver<bool>,
+    /// Reads the cluster's limits.
+    client: Client,
+    /// The longest message that the cluster is known to take.
+    message_bytes: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -285,7 +292,8 @@ impl Client {
         let (shared, answers) = self.open(Prefer::Leader, open).await?;
         let (end, ended) = watch::channel(false);
         tokio::spawn(receive(Arc::clone(&shared), answers, end));
-        Ok(Pipeline { shared, ended })
+        let message_bytes = AtomicUsize::new(USUAL_MESSAGE_BYTES);
+        Ok(Pipeline { shared, ended, client: self.clone(), message_bytes })
     }
 }
 
@@ -310,6 +318,23 @@ impl Pipeline {
         &self.shared.keyspace
     }
 
+    /// Checks a message against the cluster's limit. A node ends the stream at a longer message,
+    /// which would fail all later operations.
+    async fn check_length(&self, bytes: usize) -> Result<(), ClientError> {
+        let limits = self.client.limits().await?.fixed;
+        let limit = limits.into_iter().find(|(name, _)| name == "request_bytes");
+        let limit = limit.and_then(|(_, limit)| usize::try_from(limit).ok());
+        let limit = limit.unwrap_or(USUAL_MESSAGE_BYTES);
+        self.message_bytes.store(limit, Relaxed);
+        if bytes > limit {
+            return Err(ClientError::Invalid(format!(
+                "the operation has {bytes} bytes and the limit is {limit}; split it, or give the \
+                 nodes more memory"
+            )));
+        }
+        Ok(())
+    }
+
     pub(super) async fn send<Q: Piped, T>(
         &self,
         access: Access,
@@ -319,14 +344,12 @@ impl Pipeline {
         let operation = Some(request.operation());
         let mut request = pb::PipelineRequest { id: u64::MAX, operation };
         let bytes = request.encoded_len();
-        if bytes > MAX_MESSAGE_BYTES {
-            return Err(ClientError::Invalid(format!(
-                "the operation has {bytes} bytes and the limit is {MAX_MESSAGE_BYTES}; split it, or \
-                 send it without a pipeline"
-            )));
+        if bytes > self.message_bytes.load(Relaxed) {
+            Box::pin(self.check_length(bytes)).await?;
         }
         let shared = &self.shared;
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        // A larger operation is in flight alone.
+        let bytes = u32::try_from(bytes.min(MAX_BYTES)).unwrap_or(u32::MAX);
         let of_operations = Arc::clone(&shared.room).acquire_owned().await;
         let of_bytes = Arc::clone(&shared.bytes).acquire_many_owned(bytes).await;
         let (reply, answer) = oneshot::channel();
