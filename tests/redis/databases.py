@@ -30,7 +30,11 @@ def run(nodes: Nodes) -> None:
     assert 80_000 < there.pttl("text") <= 90_000 and there.llen("list") == 5000
     assert here.set("text", "new") and here.copy("text", "text", destination_db=1, replace=True)
     assert there.get("text") == b"new" and there.pttl("text") == -1
-    for wrong in (["MOVE", "text", "0"], ["MOVE", "text", "16"], ["COPY", "text", "text", "DB", "0"]):
+    for wrong in (
+        ["MOVE", "text", "0"],
+        ["MOVE", "text", "16"],
+        ["COPY", "text", "text", "DB", "0"],
+    ):
         try:
             here.execute_command(*wrong)
             raise AssertionError(f"{wrong} was accepted")

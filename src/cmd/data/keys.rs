@@ -409,8 +409,8 @@ fn read_value() -> Result<Bytes, Failure> {
         .map_err(|error| Failure::Io { what: "cannot read standard input".into(), error })?;
     if value.len() > LARGEST_VALUE_BYTES {
         return Err(Failure::Input(format!(
-            "standard input exceeds the limit for values ({LARGEST_VALUE_BYTES} bytes); split it over \
-             several keys"
+            "standard input exceeds the limit for values ({LARGEST_VALUE_BYTES} bytes); split it \
+             over several keys"
         )));
     }
     Ok(value.into())

@@ -66,9 +66,10 @@ impl Client {
             let first = cluster.installation().filter(|shards| shards.number() == 0);
             first.is_some_and(|shards| shards.implicit_databases().contains(&self.database))
         };
+        let is_here = || cluster.keyspaces().iter().any(|keyspace| keyspace.name == name);
         cluster.is_cut_off()
             && (command.may_write() || !matches!(consistency, Consistency::Local { .. }))
             // Another shard may still have its quorum.
-            && (cluster.keyspaces().iter().any(|keyspace| keyspace.name == name) || is_unused_here())
+            && (is_here() || is_unused_here())
     }
 }

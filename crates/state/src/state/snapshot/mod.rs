@@ -10,7 +10,7 @@
 //! | 1 header | magic `LARDERSN`, group (0), feature level |
 //! | 2 position | flags (1: last applied, 2: membership entry), \[term, index\], \[term, index\], `bytes` of a membership |
 //! | 3 state | clock (signed), revision, flags (1: open), state hash (8 bytes) |
-//! | 4 limits | memory cap (0: none), budget of the members (0: none), \[the limit for values, if it is above 1 MiB\] |
+//! | 4 limits | memory cap, members' budget (each 0: none), \[value limit, if above 1 MiB\] |
 //! | 5 keyspaces | next id, count; by ascending id: id, name, flags (1: dropped, 2: divided, 4: surcharge), cap, \[surcharge\], policy (one byte), keys, bytes, evictions, expirations, next order, hand of the lasting queue, hand of the expiring one, turn, ghost's buckets, \[for each of 256 partitions: next order, both hands, turn, the two revisions of its arrival\] |
 //! | 6 retired ids | count, ids ascending |
 //! | 7 boot records | count; name (ascending), Raft id, incarnation (16 bytes), boot counter, nonce (8 bytes) |
