@@ -16,6 +16,8 @@ use larder::{
 };
 use tokio::{sync::Mutex, time::timeout};
 
+use super::waitaof::WAITAOF;
+
 /// Allows a client a number of requests per minute.
 const LIMITER: &[u8] = b"local n = redis.call('INCR', KEYS[1]) \
     if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n";
@@ -162,27 +164,40 @@ impl CommandTarget {
                 Operation::Other(..) => return Err(ErrorKind::BAD_ANSWER),
             };
         }
-        if self.waits {
-            connection.send(&[b"WAITAOF", b"1", b"1", b"0"]);
-            sent += 1;
-        }
-        let jobs = replies(&mut connection, sent).await?;
+        let writes = operations.iter().any(|operation| matches!(operation, Operation::Set { .. }));
+        let jobs = finish(&mut connection, sent, self.waits && writes).await?;
         if self.command == Command::Job {
-            jobs.iter().for_each(|id| connection.send(&[b"XACK", b"jobs", b"workers", id]));
-            replies(&mut connection, jobs.len()).await?;
+            for id in &jobs {
+                connection.send(&[b"XACK", b"jobs", b"workers", id]);
+            }
+            finish(&mut connection, jobs.len(), self.waits).await?;
         }
         Ok(())
     }
 }
 
 /// A number that no other command has, so that each one changes something.
-fn new_number() -> u64 {
+pub(crate) fn new_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Relaxed)
 }
 
 fn with(prefix: &[u8], key: &[u8]) -> Vec<u8> {
     [prefix, key].concat()
+}
+
+/// As [`replies`]. With `waits`, the commands are followed by `WAITAOF`.
+async fn finish(
+    connection: &mut RedisConnection,
+    count: usize,
+    waits: bool,
+) -> Result<Vec<Bytes>, ErrorKind> {
+    if waits {
+        connection.send(&WAITAOF);
+    }
+    let entries = replies(connection, count).await;
+    replies(connection, usize::from(waits)).await?;
+    entries
 }
 
 /// Waits for replies with all their parts. Returns the IDs of the entries in arrays.

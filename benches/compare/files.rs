@@ -11,12 +11,13 @@ pub(crate) fn write(path: &Path, content: &str) -> Result<()> {
     fs::write(path, content).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Replaces the text between the marker `begin` and the next end marker of a document.
-pub(crate) fn insert(path: &Path, begin: &str, text: &str) -> Result<()> {
+/// Replaces the generated block with this name in a document.
+pub(crate) fn insert(path: &Path, name: &str, text: &str) -> Result<()> {
+    let begin = format!("<!-- written by benches/publish: {name} -->\n");
     let old =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let Some((before, (_, after))) =
-        old.split_once(begin).and_then(|(before, rest)| Some((before, rest.split_once(END)?)))
+        old.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(END)?)))
     else {
         bail!(
             "{} has no place for the tables; put these lines there:\n{begin}{END}",

@@ -7,8 +7,8 @@
 //! alike, so the ratio of neighbouring slices is what counts. The report has the median of these
 //! ratios, its confidence interval (see `ratio`), and the CPU time per operation.
 //!
-//! The group `zones` runs afterwards, with its own clusters, whose peer traffic is delayed. It
-//! measures latency in round trips: see `zones`.
+//! The groups `uses-zones` and `zones` run afterwards, each with its own clusters, whose peer
+//! traffic is delayed. `zones` measures latency in round trips.
 //!
 //! # Output
 //! Tables on standard output; `report.json` (the ratios), `bars.json` (the performance targets),
@@ -33,11 +33,14 @@ mod machine;
 mod measure;
 mod outcome;
 mod process;
+mod published;
 mod ratio;
 mod redis;
 mod resources;
 mod rows;
 mod system;
+mod uses;
+mod waitaof;
 mod zones;
 mod zones_report;
 
@@ -49,23 +52,26 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::{
     bars::Alone,
-    measure::{Pace, measure},
+    measure::{Measured, Pace, measure},
     outcome::{Conditions, Outcome},
-    rows::{GROUPS, KEYS, NEW_GROUPS, Row, VALUE_BYTES, rows},
+    rows::{GROUPS, KEYS, NEW_GROUPS, Row, VALUE_BYTES, ZONE_ROUND_TRIP, rows},
     system::{Programs, System, Systems},
+    waitaof::PERIOD_MS,
 };
 
-/// Slices per system in a row of the report, and their length.
-const FULL: (usize, f64) = (20, 1.0);
+/// The slices of a full run.
+const FULL: Pace =
+    Pace { rounds: 20, slice: Duration::from_secs(1), lead_in: Duration::from_millis(200) };
 
-/// The same with `--quick`.
-const QUICK: (usize, f64) = (10, 0.5);
+/// The slices with `--quick`.
+const QUICK: Pace = Pace { rounds: 10, slice: Duration::from_millis(500), ..FULL };
+
+/// The slices with `--docs`. A 95 % confidence interval needs at least six.
+const DOCS: Pace =
+    Pace { rounds: 6, slice: Duration::from_millis(250), lead_in: Duration::from_millis(100) };
 
 /// Time limit for a request to a node. etcd compacts its data for more than ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Time that a slice runs before it is measured.
-const LEAD_IN: Duration = Duration::from_millis(200);
 
 /// Compare Larder with other systems. Started by benches/compare/run.
 #[derive(Debug, clap::Parser)]
@@ -82,6 +88,9 @@ struct Args {
     /// The larder binary.
     #[arg(long)]
     larder: PathBuf,
+    /// That binary was built without profile-guided optimization. Only the report uses this.
+    #[arg(long)]
+    plain: bool,
     /// Another larder binary to compare with, instead of the other systems.
     #[arg(long)]
     before: Option<PathBuf>,
@@ -94,15 +103,15 @@ struct Args {
     /// The directory for the report.
     #[arg(long)]
     out: PathBuf,
-    /// The project's directory, whose documentation gets the tables. Requires a complete run, or
-    /// `--only zones`.
+    /// The project's directory, whose documentation gets the results. Measures only the published
+    /// rows, and allows no `--only` but `--only zones`.
     #[arg(long, conflicts_with = "before")]
     docs: Option<PathBuf>,
     /// An empty directory on a disk, for the nodes' data and logs.
     #[arg(long)]
     state: PathBuf,
-    /// Numbers of clients for Sets and Gets.
-    #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
+    /// Numbers of clients for Sets and Gets: by default 1, 64 and 256, and with `--docs` 1 and 64.
+    #[arg(long, value_delimiter = ',', conflicts_with = "docs")]
     clients: Vec<usize>,
     /// Clients per connection.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
@@ -121,7 +130,22 @@ struct Args {
 impl Args {
     fn wants(&self, group: &str) -> bool {
         let chosen = self.only.is_empty() || self.only.iter().any(|only| only == group);
-        chosen && !(self.before.is_some() && NEW_GROUPS.contains(&group))
+        chosen
+            && !(self.before.is_some() && NEW_GROUPS.contains(&group))
+            && !(self.docs.is_some() && group == "resources")
+    }
+
+    fn rows(&self) -> Vec<Row> {
+        let clients = match &self.clients[..] {
+            [] if self.docs.is_some() => &[1, 64],
+            [] => &[1, 64, 256][..],
+            given => given,
+        };
+        let per_connection = usize::from(self.clients_per_connection);
+        let mut rows =
+            rows(|group| self.wants(group), clients, per_connection, self.before.is_some());
+        rows.retain(|row| self.docs.is_none() || row.is_published());
+        rows
     }
 }
 
@@ -180,15 +204,19 @@ async fn compare(args: &Args) -> Result<()> {
     if args.docs.is_some() && args.only.iter().any(|group| group != "zones") {
         bail!("--docs requires a complete run, or --only zones");
     }
-    let (rounds, seconds) = if args.quick { QUICK } else { FULL };
-    let seconds = args.seconds.unwrap_or(seconds);
+    let usual = match (args.quick, &args.docs) {
+        (true, _) => QUICK,
+        (false, Some(_)) => DOCS,
+        (false, None) => FULL,
+    };
+    let seconds = args.seconds.unwrap_or(usual.slice.as_secs_f64());
     if !(0.1..=60.0).contains(&seconds) {
         bail!("a slice takes 0.1 to 60 seconds, not {seconds}");
     }
     let pace = Pace {
-        rounds: args.rounds.map_or(rounds, usize::from),
+        rounds: args.rounds.map_or(usual.rounds, usize::from),
         slice: Duration::from_secs_f64(seconds),
-        lead_in: LEAD_IN,
+        ..usual
     };
     let programs = Programs {
         larder: args.larder.clone(),
@@ -207,27 +235,21 @@ async fn compare(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Measures and reports the groups whose links have no delay.
+/// Measures and reports all groups but `zones`.
 async fn compare_rows(args: &Args, programs: &Programs, pace: Pace) -> Result<()> {
     let seconds = pace.slice.as_secs_f64();
-    let per_connection = usize::from(args.clients_per_connection);
-    let rows =
-        rows(|group| args.wants(group), &args.clients, per_connection, args.before.is_some());
+    let (in_zones, rows): (Vec<_>, Vec<_>) = args.rows().into_iter().partition(Row::is_in_zones);
     let systems = Systems::start(&wanted(&rows), programs, &args.state, None).await?;
+    if args.docs.is_some()
+        && [System::Valkey, System::Redis].iter().any(|it| systems.get(*it).is_none())
+    {
+        bail!("--docs requires Valkey and Redis, but one is not installed; see --help");
+    }
     let mut releases = Vec::new();
     for running in &systems.running {
         releases.push(running.release().await?);
     }
-    measure::load(&systems).await?;
-
-    let mut measured = Vec::with_capacity(rows.len());
-    for row in &rows {
-        eprintln!(
-            "{}, clients: {}, slices of {seconds} s: {} each",
-            row.name, row.clients, pace.rounds
-        );
-        measured.push(measure(&systems, row, pace).await?);
-    }
+    let mut measured = measure_rows(&systems, &rows, pace).await?;
     let mut alone = Alone::default();
     let resources = if args.wants("resources") {
         let loaded = (pace.slice + pace.lead_in) * (pace.rounds * rows.len()) as u32;
@@ -235,11 +257,31 @@ async fn compare_rows(args: &Args, programs: &Programs, pace: Pace) -> Result<()
     } else {
         None
     };
-    let text = conditions(pace, per_connection);
+    drop(systems);
+    if !in_zones.is_empty() {
+        let delay = Some(ZONE_ROUND_TRIP);
+        let systems = Systems::start(&wanted(&in_zones), programs, &args.state, delay).await?;
+        measured.extend(measure_rows(&systems, &in_zones, pace).await?);
+    }
+    let text = conditions(pace, usize::from(args.clients_per_connection));
     let mut facts = machine::describe(&args.state);
+    let guided = if args.plain { "without" } else { "with" };
+    facts.push(("Larder's build", format!("optimized, {guided} PGO")));
     facts.push(("slices", format!("{} of {seconds} s for each system and workload", pace.rounds)));
     let conditions = Conditions { machine: facts, releases, text };
     Outcome { conditions, rows: measured, alone, resources }.report(&args.out, args.docs.as_deref())
+}
+
+/// Preloads the keys, and measures one row after the other.
+async fn measure_rows(systems: &Systems, rows: &[Row], pace: Pace) -> Result<Vec<Measured>> {
+    measure::load(systems).await?;
+    let mut measured = Vec::with_capacity(rows.len());
+    for row in rows {
+        let (name, clients, rounds) = (&row.name, row.clients, pace.rounds);
+        eprintln!("{name}, clients: {clients}, slices of {:?}: {rounds} each", pace.slice);
+        measured.push(measure(systems, row, pace).await?);
+    }
+    Ok(measured)
 }
 
 /// Larder and all systems that a row compares.
@@ -262,8 +304,9 @@ Larder and etcd have three nodes each, and so has Valkey, with `appendfsync alwa
 server with `appendfsync always`, and redis-memory one that writes nothing to disk. The echo is one
 process that answers gRPC calls and does nothing else. All processes run at the same time on this
 machine and use loopback. Larder and etcd answer a write once a majority has it on disk. Clients of
-Valkey get the same by `WAITAOF 1 1` after each write, or after 32 that they send at once. Redis has
-no majority. The heartbeat is 100 ms, the election timeout 1 to 2 s.
+Valkey get the same by `WAITAOF 1 1` after each write, or after 32 that they send at once. One more
+client sends `WAIT 3 1` every {PERIOD_MS} ms, which makes Valkey's replicas report their syncs.
+Redis has no majority. The heartbeat is 100 ms, the election timeout 1 to 2 s.
 
 The load is a closed loop on {KEYS} keys of 16 bytes, chosen uniformly, with values of
 {VALUE_BYTES} bytes. It goes to the leader, with {per_connection} clients on each connection.
@@ -280,9 +323,11 @@ client. In those that end with 32, each client sends 32 commands at once.
 - redis-append, redis-mset: `APPEND`, and `MSET` of ten keys
 - redis-eval: a rate limiter in Lua for {KEYS} users
 - redis-multi: `MULTI`, `INCR`, `SET`, `HSET`, `LPUSH`, `EXPIRE` and `EXEC`
-- redis-setbit, redis-pfadd, redis-geoadd: `SETBIT`, `PFADD` and `GEOADD`, which all change something
+- redis-setbit, redis-pfadd, redis-geoadd: `SETBIT`, `PFADD` and `GEOADD` that change something
 - redis-fcall: the rate limiter as a function
 - redis-hsetex: `HSETEX`, a field that expires
+- use-*: sessions, rate limits, locks and job queues, which docs/benchmarks.md describes. The rows
+  that end with \"zones\" have a round trip of {ZONE_ROUND_TRIP:?} between the nodes
 
 One system at a time is loaded, in turn, for {rounds} slices of {slice} s in each row. The first
 {lead_in} ms of each slice are not measured. A ratio is the median of the ratios of neighbouring

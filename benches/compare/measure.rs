@@ -15,12 +15,15 @@ use super::{
     TIMEOUT,
     commands::{Command, CommandTarget},
     etcd::{self, EtcdTarget},
-    http, process,
+    http, process, ratio,
     rows::{Protocol, Row, workload},
     system::{Running, System, Systems},
+    uses::UseTarget,
+    waitaof::Prompter,
 };
 
-/// A slice is repeated with twice its length until it lasts so many median latencies.
+/// A slice is repeated with twice its length until it lasts so many median latencies. The later
+/// slices of that system and row keep the length.
 const WAVES: f64 = 3.0;
 const LONGEST_SLICE: Duration = Duration::from_secs(4);
 
@@ -76,6 +79,19 @@ impl Measured {
     pub(crate) fn of(&self, system: System) -> impl Iterator<Item = &Slice> {
         self.slices.iter().filter(move |slice| slice.system == system)
     }
+
+    /// The median of one figure over a system's slices.
+    pub(crate) fn median(&self, system: System, figure: fn(&Slice) -> f64) -> f64 {
+        let mut values: Vec<_> = self.of(system).map(figure).collect();
+        values.sort_by(f64::total_cmp);
+        ratio::median(&values).unwrap_or(f64::NAN)
+    }
+
+    /// The latencies of all of a system's slices in microseconds.
+    pub(crate) fn latencies(&self, system: System) -> Histogram<u64> {
+        let all = self.of(system).map(|slice| slice.latencies.clone()).reduce(|sum, one| sum + one);
+        all.unwrap_or_else(|| Histogram::new(3).expect("a histogram can have three digits"))
+    }
 }
 
 /// Open connections to a system.
@@ -84,6 +100,7 @@ pub(crate) enum Connections {
     Etcd(Vec<EtcdTarget>),
     Redis(Vec<RedisTarget>),
     Commands(Vec<CommandTarget>),
+    Uses(Vec<UseTarget>),
 }
 
 impl Connections {
@@ -94,36 +111,14 @@ impl Connections {
         protocol: Protocol,
     ) -> Result<Self> {
         if running.speaks_redis(protocol) {
-            let address = running.redis(node);
-            let waits = running.system == System::Valkey;
-            let command = match protocol {
-                Protocol::Commands(command) => Some(command),
-                _ => waits.then_some(Command::Set),
-            };
-            if let Some(command) = command {
-                let mut targets = Vec::with_capacity(count);
-                for _ in 0..count {
-                    targets.push(CommandTarget::open(&address, command, waits, TIMEOUT).await?);
-                }
-                return Ok(Self::Commands(targets));
-            }
-            let mut targets = Vec::with_capacity(count);
-            for number in 1..=count {
-                let address = match running.system {
-                    // The first one is a follower.
-                    System::Spread | System::ReadLeases => {
-                        running.redis((node + number) % running.nodes.len())
-                    }
-                    _ => address.clone(),
-                };
-                targets.push(RedisTarget::open(&address, running.keys.as_ref(), TIMEOUT).await?);
-            }
-            return Ok(Self::Redis(targets));
+            return Self::open_redis(running, node, count, protocol).await;
         }
         let address = running.client(node);
         let consistency = match protocol {
             Protocol::Grpc(consistency) => consistency,
-            Protocol::Redis | Protocol::Commands(_) => ReadConsistency::Linearizable,
+            Protocol::Redis | Protocol::Commands(_) | Protocol::Use(_) => {
+                ReadConsistency::Linearizable
+            }
         };
         Ok(match running.system {
             System::Etcd => {
@@ -149,6 +144,45 @@ impl Connections {
         })
     }
 
+    async fn open_redis(
+        running: &Running,
+        node: usize,
+        count: usize,
+        protocol: Protocol,
+    ) -> Result<Self> {
+        let addresses = (1..=count).map(|number| match running.system {
+            // The first one is a follower.
+            System::Spread | System::ReadLeases => {
+                running.redis((node + number) % running.nodes.len())
+            }
+            _ => running.redis(node),
+        });
+        let waits = running.system == System::Valkey;
+        let command = match protocol {
+            Protocol::Use(usage) => {
+                let mut targets = Vec::with_capacity(count);
+                for address in addresses {
+                    targets.push(UseTarget::open(&address, usage, waits).await?);
+                }
+                return Ok(Self::Uses(targets));
+            }
+            Protocol::Commands(command) => Some(command),
+            Protocol::Grpc(_) | Protocol::Redis => waits.then_some(Command::Set),
+        };
+        if let Some(command) = command {
+            let mut targets = Vec::with_capacity(count);
+            for address in addresses {
+                targets.push(CommandTarget::open(&address, command, waits, TIMEOUT).await?);
+            }
+            return Ok(Self::Commands(targets));
+        }
+        let mut targets = Vec::with_capacity(count);
+        for address in addresses {
+            targets.push(RedisTarget::open(&address, running.keys.as_ref(), TIMEOUT).await?);
+        }
+        Ok(Self::Redis(targets))
+    }
+
     pub(crate) async fn drive(
         &self,
         options: &Options,
@@ -159,6 +193,7 @@ impl Connections {
             Self::Etcd(targets) => bench::drive(targets, options, on_progress).await?,
             Self::Redis(targets) => bench::drive(targets, options, on_progress).await?,
             Self::Commands(targets) => bench::drive(targets, options, on_progress).await?,
+            Self::Uses(targets) => bench::drive(targets, options, on_progress).await?,
         })
     }
 }
@@ -169,12 +204,14 @@ pub(crate) async fn load(systems: &Systems) -> Result<()> {
     for running in &systems.running {
         let leader = running.leader().await?;
         let protocol = Protocol::Grpc(ReadConsistency::Linearizable);
+        let _prompter = Prompter::start(running).await?;
         match Connections::open(running, leader, 1, protocol).await? {
             Connections::Larder(_) if running.system == System::Echo => {}
             Connections::Larder(targets) => bench::load(&targets, &workload).await?,
             Connections::Etcd(targets) => bench::load(&targets, &workload).await?,
             Connections::Redis(targets) => bench::load(&targets, &workload).await?,
             Connections::Commands(targets) => bench::load(&targets, &workload).await?,
+            Connections::Uses(_) => unreachable!("the protocol names no use"),
         }
     }
     Ok(())
@@ -185,10 +222,12 @@ struct Lane<'a> {
     running: &'a Running,
     leader: usize,
     connections: Connections,
+    /// The length of its slices.
+    length: Duration,
 }
 
 impl<'a> Lane<'a> {
-    async fn open(running: &'a Running, row: &Row) -> Result<Self> {
+    async fn open(running: &'a Running, row: &Row, length: Duration) -> Result<Self> {
         let leader = running.leader().await?;
         let count = if running.speaks_redis(row.protocol) {
             row.clients
@@ -196,7 +235,7 @@ impl<'a> Lane<'a> {
             row.clients.div_ceil(row.clients_per_connection)
         };
         let connections = Connections::open(running, leader, count, row.protocol).await?;
-        Ok(Self { running, leader, connections })
+        Ok(Self { running, leader, connections, length })
     }
 }
 
@@ -209,7 +248,7 @@ pub(crate) async fn measure(systems: &Systems, row: &Row, pace: Pace) -> Result<
         if system == System::Etcd {
             etcd::compact(&running.client(0), TIMEOUT).await?;
         }
-        lanes.push(Lane::open(running, row).await?);
+        lanes.push(Lane::open(running, row, pace.slice).await?);
     }
     let larder = systems.get(row.larder).context("the row's cluster runs")?;
     let leader = larder.leader().await?;
@@ -222,7 +261,7 @@ pub(crate) async fn measure(systems: &Systems, row: &Row, pace: Pace) -> Result<
             };
             if lane.running.leader().await? != lane.leader {
                 eprintln!("  {system} has a new leader");
-                *lane = Lane::open(lane.running, row).await?;
+                *lane = Lane::open(lane.running, row, lane.length).await?;
             }
             slices.push(slice(systems, row, lane, round, pace).await?);
         }
@@ -241,7 +280,7 @@ pub(crate) async fn measure(systems: &Systems, row: &Row, pace: Pace) -> Result<
 async fn slice(
     systems: &Systems,
     row: &Row,
-    lane: &Lane<'_>,
+    lane: &mut Lane<'_>,
     round: usize,
     pace: Pace,
 ) -> Result<Slice> {
@@ -255,8 +294,9 @@ async fn slice(
             end = now;
         }
     };
-    let mut length = pace.slice;
+    let _prompter = Prompter::start(lane.running).await?.filter(|_| row.kind != WorkloadKind::Get);
     let report = loop {
+        let length = lane.length;
         let options = row.options(system, round, pace.lead_in, length);
         let report = lane.connections.drive(&options, &mut on_progress).await?;
         // Clients with deep pipelines finish in waves, and a slice must have several of them.
@@ -264,7 +304,7 @@ async fn slice(
         if report.operations > 0 && has_waves || length >= LONGEST_SLICE {
             break report;
         }
-        length *= 2;
+        lane.length *= 2;
     };
     if report.operations == 0 {
         bail!(

@@ -3,14 +3,14 @@
 use std::{fmt::Write as _, fs, path::Path};
 
 use anyhow::{Context as _, Result};
-use hdrhistogram::Histogram;
 use larder::table::{Style, Table};
 use serde::Serialize;
 
 use super::{
     bars::{self, Alone, Bar},
-    files::{insert, write},
+    files::write,
     measure::{Measured, Slice},
+    published::publish,
     ratio::{self, Entry, Samples},
     resources::Resources,
     rows::{BATCHING_CLIENTS, TOGETHER},
@@ -40,9 +40,6 @@ pub(crate) struct Outcome {
 /// One of a slice's figures.
 type Figure = fn(&Slice) -> f64;
 
-/// The marker in the documentation, after which the tables go.
-const BEGIN: &str = "<!-- written by benches/compare/run --docs -->\n";
-
 impl Outcome {
     /// Prints and writes everything. With `docs`, also updates the documentation below that
     /// directory.
@@ -61,15 +58,7 @@ impl Outcome {
         write(&out.join("report.svg"), &ratio::chart(&entries))?;
         eprintln!("written: {}", out.join("report.json").display());
         if let Some(root) = docs {
-            // The README shows these rows. The others are only in the tables.
-            let shown = |entry: &&Entry| match entry.name.as_str() {
-                "redis-set" => entry.peer_name != System::Etcd.name(),
-                "redis-set-32" | "redis-get" => entry.peer_name == System::Memory.name(),
-                name => !name.starts_with("redis") && !name.ends_with("-tls"),
-            };
-            let shown: Vec<_> = entries.iter().filter(shown).cloned().collect();
-            write(&root.join("docs/compare.svg"), &ratio::chart(&shown))?;
-            insert(&root.join("docs/benchmarks.md"), BEGIN, &self.for_manual(&entries)?)?;
+            publish(self, &entries, root)?;
         }
         Ok(())
     }
@@ -105,22 +94,9 @@ impl Outcome {
         let name = format!("set-batch-{TOGETHER}");
         let row =
             self.rows.iter().find(|row| row.name == name && row.clients == BATCHING_CLIENTS)?;
-        let latencies = together(row.of(system));
+        let latencies = row.latencies(system);
         let median = latencies.value_at_quantile(0.5).max(1);
         (!latencies.is_empty()).then(|| latencies.value_at_quantile(0.99) as f64 / median as f64)
-    }
-
-    /// The block in `docs/benchmarks.md`. The page around it explains the method.
-    fn for_manual(&self, entries: &[Entry]) -> Result<String> {
-        let mut text = String::new();
-        for (name, value) in &self.conditions.machine {
-            writeln!(text, "- {name}: {value}")?;
-        }
-        let products = [System::Larder, System::Etcd, System::Valkey, System::Redis];
-        let mut releases = self.conditions.releases.clone();
-        releases.retain(|release| products.iter().any(|it| release.starts_with(&format!("{it} "))));
-        writeln!(text, "- releases: {}\n\n{}", releases.join(", "), manual_table(entries))?;
-        Ok(text)
     }
 
     /// The conditions and the ratios.
@@ -181,12 +157,8 @@ impl Outcome {
         let mut table = Table::new(Style::Markdown, &columns, &columns[3..]);
         for row in &self.rows {
             for system in [row.larder].iter().chain(&row.peers) {
-                let median = |value: Figure| {
-                    let mut values: Vec<_> = row.of(*system).map(value).collect();
-                    values.sort_by(f64::total_cmp);
-                    ratio::median(&values).unwrap_or(f64::NAN)
-                };
-                let latencies = together(row.of(*system));
+                let median = |figure| row.median(*system, figure);
+                let latencies = row.latencies(*system);
                 let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
                 let per_sync = row.commands_per_sync.filter(|_| *system == row.larder);
                 table.add_row([
@@ -223,53 +195,6 @@ system, for its leader alone, and for the clients. \"others' CPU\" is the use of
 in the meantime, in percent of one core.
 ";
 
-/// The manual's table: one line for each workload and compared system, with its pipelined variant.
-fn manual_table(entries: &[Entry]) -> Table {
-    const PIPELINED: &str = "-32";
-    let columns = [
-        "workload",
-        "compared with",
-        "clients",
-        "ops/s",
-        "throughput",
-        "latency",
-        "CPU time",
-        "pipelined ops/s",
-        "pipelined throughput",
-    ];
-    let mut table = Table::new(Style::Markdown, &columns, &columns[2..]);
-    for entry in entries.iter().filter(|entry| entry.unit == "ops/s") {
-        if entry.name.ends_with(PIPELINED) || entry.name.ends_with("-direct") {
-            continue;
-        }
-        let find = |suffix: &str, unit: &str| {
-            let name = format!("{}{suffix}", entry.name);
-            entries.iter().find(|other| {
-                other.name == name
-                    && other.unit == unit
-                    && other.clients == entry.clients
-                    && other.peer_name == entry.peer_name
-            })
-        };
-        let ratio_of = |unit: &str| {
-            find("", unit).map_or_else(String::new, |other| format!("{:.2}", other.ratio))
-        };
-        let pipelined = find(PIPELINED, "ops/s");
-        table.add_row([
-            ratio::workload_label(&entry.name).to_owned(),
-            ratio::system_label(&entry.peer_name).to_owned(),
-            entry.clients.to_string(),
-            format!("{:.0}", entry.larder),
-            entry.shown(),
-            ratio_of("ms"),
-            ratio_of("cpu us"),
-            pipelined.map_or_else(String::new, |other| format!("{:.0}", other.larder)),
-            pipelined.map_or_else(String::new, Entry::shown),
-        ]);
-    }
-    table
-}
-
 fn idle_table(resources: &Resources) -> Table {
     let columns = ["system", "node", "CPU %", "written kB", "resident MB"];
     let mut table = Table::new(Style::Markdown, &columns, &columns[1..]);
@@ -283,11 +208,4 @@ fn idle_table(resources: &Resources) -> Table {
         ]);
     }
     table
-}
-
-/// The latencies of all slices in microseconds.
-fn together<'a>(slices: impl Iterator<Item = &'a Slice>) -> Histogram<u64> {
-    slices.map(|slice| slice.latencies.clone()).reduce(|sum, one| sum + one).unwrap_or_else(|| {
-        Histogram::new(3).expect("three digits are within what the histogram allows")
-    })
 }

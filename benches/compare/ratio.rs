@@ -4,13 +4,16 @@
 //! stays about the same. The median ignores pairs in which one slice was disturbed.
 
 use larder::{
-    bench::svg::{Chart, step},
+    bench::svg::Chart,
     table::{Style, Table},
 };
 use serde::Serialize;
 
 /// The confidence level of the intervals.
 const CONFIDENCE: f64 = 0.95;
+
+/// The end of a row's name if the links between the nodes have a delay.
+pub(crate) const IN_ZONES: &str = "-zones";
 
 /// One figure, measured for Larder and another system in neighbouring slices.
 #[derive(Debug, Clone, PartialEq)]
@@ -173,28 +176,23 @@ pub(crate) fn table(entries: &[Entry]) -> Table {
 
 /// A row's name in words, for the manual and the chart. Rows that neither shows keep their names.
 pub(crate) fn workload_label(name: &str) -> &str {
-    match name {
+    match name.trim_end_matches(IN_ZONES) {
+        "use-session" => "Session",
+        "use-limit" => "Rate limit",
+        "use-limit-hot" => "Rate limit, one hot key",
+        "use-lock" => "Lock",
+        "use-queue" => "Job queue, scripts",
+        "use-stream" => "Job queue, stream",
         "set" | "set-tls" => "gRPC Set",
         "get" | "get-tls" => "gRPC Get",
-        "get-lease" => "gRPC Get, lease read",
         "set-batch-64" => "gRPC Set, batch of 64",
-        "set-pipeline-64" => "gRPC Set, pipeline of 64",
-        "redis-set" => "RESP SET",
-        "redis-set-32" => "RESP SET, pipeline of 32",
-        "redis-get" => "RESP GET",
-        "redis-get-lease" => "RESP GET, lease read",
-        "redis-get-read-leases" => "RESP GET, lease, any node",
-        "redis-xadd" => "XADD to one stream",
-        "redis-job" => "XADD, XREADGROUP, XACK",
-        "redis-append" => "APPEND",
-        "redis-mset" => "MSET of 10 keys",
-        "redis-eval" => "EVAL of a rate limiter",
+        "redis-set" => "SET",
+        "redis-set-32" => "SET, pipeline of 32",
+        "redis-get" => "GET",
+        "redis-get-lease" => "GET, lease read",
+        "redis-eval-32" => "EVAL, pipeline of 32",
         "redis-multi" => "MULTI of 5 commands",
-        "redis-setbit" => "SETBIT",
-        "redis-pfadd" => "PFADD",
-        "redis-geoadd" => "GEOADD to one key",
-        "redis-fcall" => "FCALL of a rate limiter",
-        "redis-hsetex" => "HSETEX of one field",
+        "redis-fcall" => "FCALL",
         other => other,
     }
 }
@@ -206,66 +204,98 @@ pub(crate) fn system_label(name: &str) -> &str {
         "redis" => "Redis, fsync always",
         "redis-memory" => "Redis, no persistence",
         "echo" => "gRPC echo server",
-        "larder-tls" => "Larder with TLS",
+        "larder-tls" => "Larder, TLS",
+        "larder-any-node" => "Larder, all nodes",
         other => other,
     }
 }
 
 /// The lines below the chart's title.
 const CHART_NOTES: [&str; 4] = [
-    "1x (red line) means equal. Beyond it, Larder is faster. Whiskers: 95 % confidence interval.",
-    "Larder, etcd and Valkey: 3 nodes, which acknowledge a write after fsync on a majority.",
-    "Redis: 1 server, no replication. RESP is the Redis protocol. Larder's reads are never stale.",
-    "Load: closed loop, 10,000 keys, values of 256 bytes. All servers and clients share one host.",
+    "Larder, Valkey and etcd: 3 nodes that acknowledge a write after fsync on a majority. Redis: 1 \
+     server.",
+    "Zones: 2 ms round trip between the nodes, else none. All servers and clients share one host.",
+    "Sessions, rate limits, locks and queues send commands and scripts like those of libraries.",
+    "The axis is logarithmic. Whiskers: 95 % confidence interval.",
 ];
 
-/// Draws the throughput ratios with their intervals as an SVG bar chart.
+/// The colours of Valkey and Redis. Larder and etcd have those of the zones chart.
+const CHART_STYLE: &str = "<style>.valkey{fill:#1a7f37}.redis{fill:#6e7781}\
+    @media (prefers-color-scheme:dark){.valkey{fill:#3fb950}.redis{fill:#9198a1}}</style>";
+
+/// The class of a compared system's colour.
+fn colour(system: &str) -> &'static str {
+    match system {
+        "etcd" => "three",
+        "valkey" => "valkey",
+        "redis" | "redis-memory" => "redis",
+        _ => "one",
+    }
+}
+
+/// Draws the throughput ratios with their intervals as an SVG bar chart. The bars start at 1 on a
+/// logarithmic axis, so that a gain and a loss by the same factor have the same length.
 pub(crate) fn chart(entries: &[Entry]) -> String {
-    const ROW: f64 = 30.0;
-    const TOP: f64 = 126.0;
-    const LEFT: f64 = 440.0;
-    const RIGHT: f64 = 780.0;
+    const ROW: f64 = 19.0;
+    /// The space between two workloads.
+    const GAP: f64 = 12.0;
+    const TOP: f64 = 146.0;
+    const LEFT: f64 = 400.0;
+    const RIGHT: f64 = 770.0;
     let bars: Vec<_> = entries.iter().filter(|entry| entry.unit == "ops/s").collect();
-    let most = bars.iter().map(|entry| entry.interval[1]).fold(1.0, f64::max);
-    let step = step(most, 8);
-    let end = (most / step).ceil() * step;
-    let x = |ratio: f64| LEFT + (RIGHT - LEFT) * ratio / end;
-    let bottom = TOP + ROW * bars.len() as f64;
-    let title = "Throughput of a 3-node Larder cluster, relative to other systems";
-    let mut chart = Chart::new(850, bottom as u32 + 40, title);
+    let workload = |entry: &Entry| (workload_label(&entry.name).to_owned(), entry.clients);
+    let groups: Vec<_> = bars.chunk_by(|a, b| workload(a) == workload(b)).collect();
+    let clients = bars.first().map_or(0, |entry| entry.clients);
+    let same_clients = bars.iter().all(|entry| entry.clients == clients);
+    // The axis goes from one power of two to another, and at least from 1/4 to 4.
+    let exponents = bars.iter().flat_map(|entry| entry.interval).map(f64::log2);
+    let first = exponents.clone().fold(-2.0, f64::min).floor();
+    let last = exponents.fold(2.0, f64::max).ceil();
+    let x = |ratio: f64| LEFT + (RIGHT - LEFT) * (ratio.log2() - first) / (last - first);
+    let bottom = TOP + ROW * bars.len() as f64 + GAP * groups.len() as f64;
+    let mut title = "Throughput of a 3-node Larder cluster, relative to other systems".to_owned();
+    if same_clients {
+        title = format!("{title}, with {clients} clients");
+    }
+    let mut chart = Chart::new(850, bottom as u32 + 34, &title);
+    chart.add(CHART_STYLE);
     for (line, note) in CHART_NOTES.into_iter().enumerate() {
         chart.text(20.0, 52.0 + 18.0 * line as f64, "start", "soft", note);
     }
-    for number in 0..=(end / step).round() as u32 {
-        let ratio = f64::from(number) * step;
-        chart.line([x(ratio), TOP], [x(ratio), bottom], if number == 0 { "axis" } else { "grid" });
-        let digits = usize::from(step < 1.0) + usize::from(step < 0.1);
-        chart.text(x(ratio), bottom + 18.0, "middle", "soft", &format!("{ratio:.digits$}x"));
+    chart.text(x(1.0) - 8.0, TOP - 8.0, "end", "", "← Larder is slower");
+    chart.text(x(1.0) + 8.0, TOP - 8.0, "start", "", "Larder is faster →");
+    for exponent in first as i32..=last as i32 {
+        let (at, factor) = (x(2_f64.powi(exponent)), 2_f64.powi(exponent.abs()));
+        chart.line([at, TOP], [at, bottom], "grid");
+        let label = if exponent < 0 { format!("1/{factor}") } else { format!("{factor}x") };
+        chart.text(at, bottom + 18.0, "middle", "soft", &label);
     }
-    for (row, entry) in bars.iter().enumerate() {
-        let y = TOP + ROW * row as f64;
-        let noun = if entry.clients == 1 { "client" } else { "clients" };
-        let label = format!("{}, {} {noun}", workload_label(&entry.name), entry.clients);
-        chart.text(20.0, y + 20.0, "start", "", &label);
-        let peer = format!("vs. {}", system_label(&entry.peer_name));
-        chart.text(270.0, y + 20.0, "start", "", &peer);
-        let colour = match entry.peer_name.as_str() {
-            "etcd" => "one",
-            "redis" | "redis-memory" => "three",
-            _ => "two",
-        };
-        let width = x(entry.ratio) - LEFT;
-        // The tooltip is the row's name in the report.
-        chart.add(format_args!(
-            "<rect class=\"{colour}\" x=\"{LEFT}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"18\" \
-             fill-opacity=\".75\" stroke=\"none\"><title>{}</title></rect>",
-            y + 6.0,
-            entry.name
-        ));
-        let [low, high] = entry.interval.map(x);
-        chart.line([low, y + 15.0], [high, y + 15.0], "ink line");
-        chart.text(834.0, y + 20.0, "end", "", &format!("{:.2}x", entry.ratio));
+    let mut y = TOP + GAP / 2.0;
+    for group in groups {
+        let (label, clients) = workload(group[0]);
+        let label = if same_clients { label } else { format!("{label} ({clients})") };
+        chart.line([20.0, y - GAP / 2.0], [834.0, y - GAP / 2.0], "grid");
+        chart.text(20.0, y + 14.0, "start", "", &label);
+        for entry in group {
+            let zones = if entry.name.ends_with(IN_ZONES) { ", zones" } else { "" };
+            let peer = format!("vs. {}{zones}", system_label(&entry.peer_name));
+            chart.text(200.0, y + 14.0, "start", "", &peer);
+            let (left, width) = (x(entry.ratio.min(1.0)), (x(entry.ratio) - x(1.0)).abs());
+            // The tooltip is the row's name in the report.
+            chart.add(format_args!(
+                "<rect class=\"{}\" x=\"{left:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"14\" \
+                 fill-opacity=\".75\" style=\"stroke:none\"><title>{}</title></rect>",
+                colour(&entry.peer_name),
+                y + 2.5,
+                entry.name
+            ));
+            let [low, high] = entry.interval.map(x);
+            chart.line([low, y + 9.5], [high, y + 9.5], "ink");
+            chart.text(834.0, y + 14.0, "end", "", &format!("{:.2}x", entry.ratio));
+            y += ROW;
+        }
+        y += GAP;
     }
-    chart.line([x(1.0), TOP - 4.0], [x(1.0), bottom], "bad line");
+    chart.line([x(1.0), TOP - 20.0], [x(1.0), bottom], "ink");
     chart.finish()
 }

@@ -1,11 +1,9 @@
-//! A server of Redis or Valkey of this run: on a free port of the loopback, without files, ended
-//! with its owner.
+//! A server of Redis or Valkey of this run: on a port of the loopback, ended with its owner.
 
 use std::{
-    net::{Ipv4Addr, TcpListener, TcpStream},
+    net::{Ipv4Addr, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -15,8 +13,6 @@ use tokio::time::Instant;
 /// The program of Redis.
 pub(crate) const REDIS: &str = "redis-server";
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Held until a server listens on its port. Otherwise the next server might get the same port.
-static STARTING: Mutex<()> = Mutex::new(());
 
 /// A running server.
 pub(crate) struct Server {
@@ -34,9 +30,7 @@ impl Drop for Server {
 impl Server {
     /// Starts a server with these settings. If it is not installed, this says so and returns
     /// `None`.
-    pub(crate) fn start(program: &Path, settings: &[&str]) -> Result<Option<Self>> {
-        let _starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+    pub(crate) fn start(program: &Path, port: u16, settings: &[&str]) -> Result<Option<Self>> {
         let process = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
@@ -73,10 +67,5 @@ impl Server {
     /// The id of its process.
     pub(crate) fn id(&self) -> u32 {
         self.process.id()
-    }
-
-    /// Its port on the loopback.
-    pub(crate) fn port(&self) -> u16 {
-        self.port
     }
 }

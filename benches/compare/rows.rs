@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use larder::bench::{Distribution, Mode, Options, Pacing, ReadConsistency, Workload, WorkloadKind};
 
-use super::{TIMEOUT, commands::Command, system::System};
+use super::{TIMEOUT, commands::Command, ratio::IN_ZONES, system::System, uses::Use};
 
 /// Number of keys.
 pub(crate) const KEYS: u64 = 10_000;
@@ -30,9 +30,52 @@ const REDIS_CLIENTS: usize = 64;
 /// Commands that a Redis client sends at once, if it does not send them one by one.
 const REDIS_TOGETHER: u32 = 32;
 
+/// The round trip between the nodes in the group `uses-zones`.
+pub(crate) const ZONE_ROUND_TRIP: Duration = Duration::from_millis(2);
+
+/// The rows of the group `commands`.
+const COMMANDS: [(&str, Command); 11] = [
+    ("redis-xadd", Command::Xadd),
+    ("redis-job", Command::Job),
+    ("redis-append", Command::Append),
+    ("redis-mset", Command::Mset),
+    ("redis-eval", Command::Eval),
+    ("redis-multi", Command::Multi),
+    ("redis-setbit", Command::Setbit),
+    ("redis-pfadd", Command::Pfadd),
+    ("redis-geoadd", Command::Geoadd),
+    ("redis-fcall", Command::Fcall),
+    ("redis-hsetex", Command::Hsetex),
+];
+
+/// The rows of the groups `uses` and `uses-zones`.
+const USES: [(&str, Use); 6] = [
+    ("use-session", Use::Session),
+    ("use-limit", Use::RateLimit),
+    ("use-limit-hot", Use::HotRateLimit),
+    ("use-lock", Use::Lock),
+    ("use-queue", Use::ScriptQueue),
+    ("use-stream", Use::StreamQueue),
+];
+
+/// The rows that `--docs` measures beside the uses. With all rows, a run takes an hour.
+const PUBLISHED: [&str; 11] = [
+    "set",
+    "get",
+    "set-tls",
+    "set-batch-64",
+    "redis-set",
+    "redis-set-32",
+    "redis-get",
+    "redis-get-lease",
+    "redis-multi",
+    "redis-fcall",
+    "redis-eval-32",
+];
+
 /// The groups for `--only`. `resources` (disk and memory) and `zones` have no rows: see the modules
 /// of these names.
-pub(crate) const GROUPS: [&str; 12] = [
+pub(crate) const GROUPS: [&str; 14] = [
     "set",
     "get",
     "lease",
@@ -42,6 +85,8 @@ pub(crate) const GROUPS: [&str; 12] = [
     "read-leases",
     "direct",
     "commands",
+    "uses",
+    "uses-zones",
     "tls",
     "resources",
     "zones",
@@ -58,6 +103,8 @@ pub(crate) enum Protocol {
     Redis,
     /// The same, with other commands than GET and SET.
     Commands(Command),
+    /// The same, with the commands and scripts of a use.
+    Use(Use),
 }
 
 /// One row.
@@ -132,7 +179,7 @@ pub(crate) fn rows(
                 _ => &[System::Valkey, System::Redis, System::Memory],
             };
             rows.push(row("redis-set", WorkloadKind::Set, peers));
-            rows.push(row("redis-get", WorkloadKind::Get, &[System::Memory]));
+            rows.push(row("redis-get", WorkloadKind::Get, &[System::Valkey, System::Memory]));
             if !before {
                 let lease = row("redis-get-lease", WorkloadKind::Get, &[System::Memory]);
                 rows.push(Row { larder: System::Leased, ..lease });
@@ -157,19 +204,7 @@ pub(crate) fn rows(
         }
     }
     if chosen("commands") {
-        for (name, command) in [
-            ("redis-xadd", Command::Xadd),
-            ("redis-job", Command::Job),
-            ("redis-append", Command::Append),
-            ("redis-mset", Command::Mset),
-            ("redis-eval", Command::Eval),
-            ("redis-multi", Command::Multi),
-            ("redis-setbit", Command::Setbit),
-            ("redis-pfadd", Command::Pfadd),
-            ("redis-geoadd", Command::Geoadd),
-            ("redis-fcall", Command::Fcall),
-            ("redis-hsetex", Command::Hsetex),
-        ] {
+        for (name, command) in COMMANDS {
             for (mode, end) in redis_modes() {
                 rows.push(Row {
                     mode,
@@ -178,10 +213,22 @@ pub(crate) fn rows(
                         &format!("{name}{end}"),
                         WorkloadKind::Set,
                         REDIS_CLIENTS,
-                        &[System::Redis],
+                        &[System::Valkey, System::Redis],
                     )
                 });
             }
+        }
+    }
+    // The uses come last, because sessions give the preloaded keys a TTL.
+    for (group, end, peers) in [
+        ("uses", "", &[System::Spread, System::Valkey, System::Memory][..]),
+        ("uses-zones", IN_ZONES, &[System::Valkey]),
+    ] {
+        if chosen(group) {
+            rows.extend(USES.map(|(name, usage)| Row {
+                protocol: Protocol::Use(usage),
+                ..row(&format!("{name}{end}"), WorkloadKind::Set, REDIS_CLIENTS, peers)
+            }));
         }
     }
     rows
@@ -193,6 +240,16 @@ fn redis_modes() -> [(Mode, &'static str); 2] {
 }
 
 impl Row {
+    /// Whether docs/benchmarks.md has this row.
+    pub(crate) fn is_published(&self) -> bool {
+        matches!(self.protocol, Protocol::Use(_)) || PUBLISHED.contains(&self.name.as_str())
+    }
+
+    /// Whether the row needs clusters with [`ZONE_ROUND_TRIP`] between their nodes.
+    pub(crate) fn is_in_zones(&self) -> bool {
+        self.name.ends_with(IN_ZONES)
+    }
+
     /// The order of systems in a round. Larder is in the middle, next to two others at most. Every
     /// second round is reversed, so that a machine that slows down favours no system.
     pub(crate) fn order(&self, round: usize) -> Vec<System> {

@@ -162,7 +162,7 @@ pub(crate) struct Systems {
 impl Systems {
     /// Starts the systems with empty data directories under `state`, and waits until all are ready.
     /// Leaves out Redis if it is not installed. With `round_trip`, proxies delay the peer traffic
-    /// of Larder and etcd.
+    /// of Larder, etcd and Valkey.
     pub(crate) async fn start(
         wanted: &[System],
         programs: &Programs,
@@ -230,12 +230,11 @@ impl Systems {
                         self.running.pop();
                         return Ok(());
                     };
-                    let running = self.running.last().context("a system is being started")?;
-                    let primary = running.nodes.first().map(|node| node.ports.redis.port());
-                    let primary = primary.map(|port| port.to_string());
+                    let primary = ports[0].advertised.port().to_string();
                     let mut settings = SYNCED.to_vec();
-                    if let Some(port) = &primary {
-                        settings.extend(["--replicaof", "127.0.0.1", port]);
+                    settings.extend(["--repl-diskless-sync-delay", "0"]);
+                    if number > 0 {
+                        settings.extend(["--replicaof", "127.0.0.1", &primary]);
                     }
                     self.start_redis(valkey, &settings, *own, log, data)?;
                     continue;
@@ -283,11 +282,12 @@ impl Systems {
     ) -> Result<()> {
         let directory = data.to_str().context("the directory's name is not UTF-8")?;
         let settings = [settings, &["--dir", directory]].concat();
-        let Some(server) = Server::start(program, &settings)? else {
+        // Clients and replicas share one port. Replicas connect to its advertised address.
+        let client = ports.peer;
+        let Some(server) = Server::start(program, client.port(), &settings)? else {
             self.running.pop();
             return Ok(());
         };
-        let client = SocketAddr::from((Ipv4Addr::LOCALHOST, server.port()));
         let pid = server.id();
         self.redis.push(server);
         let ports = Ports { client, redis: client, ..ports };
@@ -357,6 +357,10 @@ impl Running {
                 System::Etcd => {
                     let health = http::get(node.ports.client, "/health").await;
                     matches!(health, Ok((200, body)) if body.contains("true"))
+                }
+                System::Valkey if missing == 0 => {
+                    let info = redis_info(&node.ports.client.to_string(), "replication").await;
+                    info.is_ok_and(|info| info.matches("state=online").count() == 2)
                 }
                 System::Valkey | System::Redis | System::Memory | System::Echo => {
                     TcpStream::connect(node.ports.client).await.is_ok()
@@ -466,12 +470,17 @@ impl Running {
     }
 }
 
+/// A section of a Redis server's `INFO`.
+async fn redis_info(address: &str, section: &str) -> Result<String> {
+    let target = RedisTarget::open(address, None, TIMEOUT).await?;
+    let info = target.ask(&[b"INFO", section.as_bytes()]).await;
+    let info = info.map_err(|kind| anyhow::anyhow!("Redis' INFO: {kind}"))?;
+    Ok(String::from_utf8_lossy(&info).into_owned())
+}
+
 /// The release of a Redis server.
 async fn redis_version(address: &str) -> Result<String> {
-    let target = RedisTarget::open(address, None, TIMEOUT).await?;
-    let info = target.ask(&[b"INFO", b"server"]).await;
-    let info = info.map_err(|kind| anyhow::anyhow!("Redis' INFO: {kind}"))?;
-    let info = String::from_utf8_lossy(&info);
+    let info = redis_info(address, "server").await?;
     // Valkey also names the release of Redis that it resembles.
     let release = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
     let line = release("valkey_version:").or_else(|| release("redis_version:"));

@@ -14,9 +14,6 @@ use super::{
     system::System,
 };
 
-/// The marker in the documentation, after which the table goes.
-const BEGIN: &str = "<!-- written by benches/compare/run --docs --only zones -->\n";
-
 /// A measured round trip above this multiple of the configured one means that threads wait for the
 /// CPU. The nodes then wait too, which inflates their latency.
 const DISTURBED: f64 = 1.1;
@@ -83,7 +80,7 @@ impl Report {
         eprintln!("written: {}", out.join("zones.json").display());
         if let Some(root) = docs {
             write(&root.join("docs/zones.svg"), &chart)?;
-            insert(&root.join("docs/benchmarks.md"), BEGIN, &text)?;
+            insert(&root.join("docs/benchmarks.md"), "zones", &text)?;
         }
         Ok(())
     }
@@ -111,8 +108,8 @@ impl Report {
     fn notes(&self) -> [String; 3] {
         [
             format!(
-                "Shorter is better. One node in each zone, with a simulated round trip of {:.0} ms \
-                 between zones.",
+                "Shorter is better. One node in each zone. The simulated round trip is long, \
+                 {:.0} ms, so that CPU and disk hardly count.",
                 self.configured_round_trip_ms
             ),
             format!(

@@ -303,7 +303,7 @@ def measure_collections(installation, options, judge):
 
 
 def turn(installation, options, protocol, workload, nodes):
-    """The operations per second of the keyspace default, which is on shard 0."""
+    """The rate and the latencies in ms of the keyspace default, which is on shard 0."""
     kind, spread = (CLIENT, ["--spread"]) if protocol == "grpc" else (REDIS, [])
     # 12 connections of gRPC divide evenly among three nodes.
     connections = ["--connections", 12] if protocol == "grpc" else []
@@ -315,7 +315,9 @@ def turn(installation, options, protocol, workload, nodes):
     )
     if any(report["errors"].values()):
         raise Failure(f"{protocol} {workload} had errors: {report['errors']}")
-    return report["throughput_ops_per_s"]
+    latency = report["latency_ms"]
+    rate = report["throughput_ops_per_s"]
+    return {"ops_per_s": rate, "p50": latency["p50"], "p99": latency["p99"]}
 
 
 def measure_hop(installation, options, judge):
@@ -326,9 +328,13 @@ def measure_hop(installation, options, judge):
             places = list(zip(turns, [SHARDS[1], SHARDS[0], [installation.leader()]]))
             for place, nodes in places[number % 3 :] + places[: number % 3]:
                 turns[place].append(turn(installation, options, protocol, workload, nodes))
-        other, owner, leader = map(statistics.median, turns.values())
+        medians = {
+            place: {key: statistics.median(one[key] for one in seen) for key in seen[0]}
+            for place, seen in turns.items()
+        }
+        other, owner, leader = (figures["ops_per_s"] for figures in medians.values())
         ratios = {"to_owner": other / owner, "to_leader": other / leader}
-        report[f"{protocol}_{workload}"] = {**ratios, "turns": turns}
+        report[f"{protocol}_{workload}"] = {**ratios, "medians": medians, "turns": turns}
         print(
             f"{protocol} {workload}, operations per second: {other:,.0f} through another shard, "
             f"{owner:,.0f} at the owner's nodes, {leader:,.0f} at its leader"
