@@ -103,7 +103,7 @@ pub use shards::{
     SpreadProgress, consistency_of, freshness,
 };
 pub(crate) use shards::{Pieces, route};
-pub use txn::batch::{CHECKED_LEVEL, EXPENSIVE, QueuedTxn, RunTxn, Step, is_expensive};
+pub use txn::batch::{CHECKED_LEVEL, EXPENSIVE, QueuedTxn, RunTxn, Share, Step, is_expensive};
 pub use txn::checked::CheckedTxn;
 pub use txn::large::stage;
 pub use txn::reach::Reach;

@@ -108,9 +108,17 @@ pub struct QueuedTxn {
     pub parents: Parents,
 }
 
-/// Runs a transaction on a copy of its keyspace, perhaps several times. It gets its share of the
-/// batch's time.
-pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, Duration) -> Step + Send>;
+/// Runs a transaction on a copy of its keyspace, perhaps several times.
+pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, Share) -> Step + Send>;
+
+/// What a transaction has of its batch.
+#[derive(Debug, Clone, Copy)]
+pub struct Share {
+    /// After this time, its remaining commands should wait for the next batch.
+    pub time: Duration,
+    /// Whether its writes will precede all that this node proposes from now on.
+    pub goes_first: bool,
+}
 
 /// The result of a transaction on a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,15 +161,15 @@ impl Lanes {
         self.waiting[usize::from(one.txn.is_expensive)].push_front(one);
     }
 
-    /// Runs transactions of a term until the batch is full, or has taken its `longest` time. Also
-    /// returns the bytes of their answers in the log.
+    /// Runs transactions of a term until the batch is full, or its time is over. Also returns
+    /// the bytes of their answers in the log.
     async fn run(
         &mut self,
         optimistic: &mut OptimisticTxn,
-        (term, longest): (Option<u64>, Duration),
+        (term, has_turn): (Option<u64>, bool),
         conflicts: impl Fn(&OptimisticTxn) -> bool,
     ) -> (Ran, usize) {
-        let begun = Instant::now();
+        let (begun, longest) = (Instant::now(), if has_turn { LONGEST_TURN } else { LONGEST });
         let (mut ran, mut slice, mut answered) = (Ran::new(), begun, 0);
         while let Some(mut next) = self.next() {
             let started = Instant::now();
@@ -180,7 +188,8 @@ impl Lanes {
                 continue;
             }
             let left = longest.saturating_sub(started - begun);
-            let share = LEAST_SHARE.max(left / (self.len() as u32 + 1));
+            let time = LEAST_SHARE.max(left / (self.len() as u32 + 1));
+            let share = Share { time, goes_first: has_turn };
             let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
                 Step::Done(answer) => Ok(answer),
                 other => Err(other),
@@ -376,8 +385,7 @@ impl Frontend {
         let turn = turn.filter(|_| is_tail);
         let conflicts = |copy: &OptimisticTxn| !is_tail && in_flight.conflicts_with(copy);
         let (mut optimistic, mut lanes) = (OptimisticTxn::new(view), Lanes::of(txns));
-        let longest = if is_tail { LONGEST_TURN } else { LONGEST };
-        let (ran, answered) = lanes.run(&mut optimistic, (term, longest), conflicts).await;
+        let (ran, answered) = lanes.run(&mut optimistic, (term, is_tail), conflicts).await;
         self.batch_queues.put_back(keyspace, lanes.waiting.into_iter().flatten().collect());
         if conflicts(&optimistic) {
             drop(optimistic);

@@ -6,6 +6,8 @@
 //!    queue wait for, it takes one like any other client.
 //! 3. Otherwise it waits until the key changes, which the notifications of this node tell. They
 //!    wake the oldest client, which wakes the next one once its own write cannot be overtaken.
+//!    On a slow network, the leader's clients do not wait until the element is committed: their
+//!    pops follow the batch that writes it into the log.
 //!
 //! So the leader knows nothing of clients that wait, and they keep their positions when it changes.
 //! A client that has joined before it looks misses no element. XREAD and XREADGROUP wait in the

@@ -51,6 +51,16 @@ enum Pop {
     Conflict,
 }
 
+/// The key from which a client pops, and how.
+struct NextPop<'a> {
+    key: &'a Bytes,
+    guards: Guards,
+    /// See [`Ctx::in_order`].
+    in_order: Option<u32>,
+    /// Whether the key has enough for the next client too.
+    wakes_next: bool,
+}
+
 /// The most bytes that a pop can take from a key with this head.
 fn bytes_of(head: &Versioned) -> u32 {
     Summary::decode(&head.value).and_then(|all| all.counted.try_into().ok()).unwrap_or(u32::MAX)
@@ -164,6 +174,15 @@ impl Client {
         ticket: Option<&Ticket>,
         consistency: Consistency,
     ) -> Result<Pop> {
+        if let (Some(ticket), [key, ..]) = (ticket, &wait.keys[..])
+            && ticket.expects(key)
+        {
+            let next =
+                NextPop { key, guards: Guards::default(), in_order: None, wakes_next: false };
+            if let taken @ Pop::Taken(_) = self.pop(wait, take, Some(ticket), next).await? {
+                return Ok(taken);
+            }
+        }
         let heads =
             self.node.frontend.heads(&self.keyspace, &wait.keys, consistency, self.ctx()).await?;
         let is_new = ticket.is_none_or(Ticket::is_new);
@@ -190,38 +209,53 @@ impl Client {
             let has_more = count_of(found) > older.saturating_add(wait.wants());
             // Clients that have waited pop at the same time, and their writes must stay in order.
             let is_in_order = !is_new && (has_more || older > 0) && self.is_on_own_shard(key);
-            let mut writer = self.writer();
-            writer.ctx.in_order = is_in_order.then(|| bytes_of(found));
-            let taking = writer.take(key.clone(), wait.value_type, take.clone(), guards);
-            let mut taking = Taking(Some(taking.boxed()));
-            // The write is in its queue now, so those of younger clients come later.
-            let begun = futures::poll!(&mut taking);
-            if let Some(ticket) = ticket
-                && has_more
-                && (is_in_order || self.node.leads() && self.is_on_own_shard(key))
+            let in_order = is_in_order.then(|| bytes_of(found));
+            let wakes_next =
+                has_more && (is_in_order || self.node.leads() && self.is_on_own_shard(key));
+            match self
+                .pop(wait, take, ticket, NextPop { key, guards, in_order, wakes_next })
+                .await?
             {
-                ticket.wake_next(key);
-            }
-            let taken = match begun {
-                Poll::Ready(taken) => taken,
-                Poll::Pending => taking.await,
-            };
-            match taken {
-                Ok(None) => return Ok(Pop::Conflict),
-                Ok(Some(taken)) => {
-                    self.wrote(taken.revision);
-                    if !taken.picked.elements.is_empty() {
-                        return Ok(Pop::Taken(Box::new(taken)));
-                    }
-                }
-                // The key has another type by now, unless it is that of the target.
-                Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => {
-                    return Ok(Pop::Conflict);
-                }
-                Err(error) => return Err(error),
+                Pop::Nothing => {}
+                popped => return Ok(popped),
             }
         }
         Ok(Pop::Nothing)
+    }
+
+    /// Pops from one key.
+    async fn pop(
+        &mut self,
+        wait: &Wait,
+        take: &Take,
+        ticket: Option<&Ticket>,
+        NextPop { key, guards, in_order, wakes_next }: NextPop<'_>,
+    ) -> Result<Pop> {
+        let mut writer = self.writer();
+        writer.ctx.in_order = in_order;
+        let taking = writer.take(key.clone(), wait.value_type, take.clone(), guards);
+        let mut taking = Taking(Some(taking.boxed()));
+        // The write is in its queue now, so those of younger clients come later.
+        let begun = futures::poll!(&mut taking);
+        let _popping = ticket.map(|ticket| ticket.pops(key));
+        if let Some(ticket) = ticket.filter(|_| wakes_next) {
+            ticket.wake_next(key);
+        }
+        let taken = match begun {
+            Poll::Ready(taken) => taken,
+            Poll::Pending => taking.await,
+        };
+        match taken {
+            Ok(None) => Ok(Pop::Conflict),
+            Ok(Some(taken)) => {
+                self.wrote(taken.revision);
+                let is_empty = taken.picked.elements.is_empty();
+                Ok(if is_empty { Pop::Nothing } else { Pop::Taken(Box::new(taken)) })
+            }
+            // The key has another type by now, unless it is that of the target.
+            Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => Ok(Pop::Conflict),
+            Err(error) => Err(error),
+        }
     }
 
     /// Pops in a transaction, which reads all keys again.

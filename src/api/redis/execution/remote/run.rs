@@ -3,7 +3,7 @@
 //! Each key and each Pub/Sub channel is checked against the client's role. A command that is denied
 //! falls back to the client's node, which makes the error and the audit record.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -19,7 +19,7 @@ use crate::{
         },
         node::{Node, costs::CHEAP},
         planning::command::Run,
-        protocol::reply::Reply,
+        protocol::{databases::database_of_keyspace, reply::Reply},
         scripting::stored_libraries,
         session::caller::{Caller, ScriptCalls},
     },
@@ -28,7 +28,7 @@ use crate::{
     planted::{self, Bug},
     service::{
         self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn,
-        Published, QueuedTxn, RoleId, TxnResult, WorkBudget,
+        Published, QueuedTxn, RoleId, Share, TxnResult, WorkBudget,
     },
     state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},
     threshold,
@@ -174,7 +174,7 @@ fn run_all(
     all: &RemoteCommands,
     role: RoleId,
     optimistic: &mut OptimisticTxn,
-    share: Duration,
+    share: Share,
 ) -> service::Step {
     let (mut answer, begun, mut bytes) = (RemoteReplies::default(), Instant::now(), 0);
     let (mut elapsed, now) = (Duration::ZERO, optimistic.clock());
@@ -211,16 +211,32 @@ fn run_all(
             Err(_) if answer.replies.is_empty() => return service::Step::Fallback,
             Err(_) => break,
         }
+        if share.goes_first && node.wait_queues.clients() > 0 && node.frontend.has_slow_network() {
+            wake_blocked(node, &all.keyspace, optimistic, others);
+        }
         if all.names_written {
             answer.written.extend(optimistic.written(others).cloned());
         }
         let before = std::mem::replace(&mut elapsed, begun.elapsed());
         answer.expensive.extend((elapsed - before > CHEAP).then_some(index));
-        if elapsed >= share {
+        if elapsed >= share.time {
             break;
         }
     }
     service::Step::Done(answer.encode())
+}
+
+/// Lets blocked clients pop what a command has written, which follows the writes of `others`.
+fn wake_blocked(
+    node: &Node,
+    keyspace: &KeyspaceName,
+    optimistic: &mut OptimisticTxn,
+    others: usize,
+) {
+    let Some(database) = keyspace.other().map_or(Some(0), database_of_keyspace) else { return };
+    for key in optimistic.written(others).cloned().collect::<BTreeSet<_>>() {
+        node.wait_queues.expect(database, &key, || Some(optimistic.get(&key)?.value));
+    }
 }
 
 /// The reply, the messages, and the commands that scripts have called.
