@@ -13,7 +13,10 @@ use rand::{RngExt, random, random_range, random_ratio};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
-    BALLAST, backups, list_searches, messages, pending, pick, pipelines, places, plan::Plan, roles,
+    BALLAST, backups, list_searches, messages, pending, pick, pipelines, places,
+    plan::Plan,
+    roles,
+    scripts::{Endpoint, Scripts},
 };
 use crate::{
     harness::{Failure, Installation, PATIENCE, Rpc, converges, only, within},
@@ -66,6 +69,8 @@ pub enum Judge {
     Pipelines,
     /// A backup has all earlier writes, and no half of a transaction.
     Backups,
+    /// Scripts and plain commands on a hot key are linearizable.
+    Scripts,
 }
 
 impl Judge {
@@ -102,6 +107,7 @@ pub struct Judges {
     leaders: RefCell<BTreeMap<(u32, u64), String>>,
     /// By shard and applied index.
     hashes: RefCell<BTreeMap<(u32, u64), u64>>,
+    scripts: Scripts,
     last_failure: RefCell<Option<Failure>>,
 }
 
@@ -121,6 +127,7 @@ impl Judges {
             notifying: Cell::new(0),
             leaders: RefCell::default(),
             hashes: RefCell::default(),
+            scripts: Scripts::default(),
             last_failure: RefCell::default(),
         }
     }
@@ -144,10 +151,13 @@ impl Judges {
         self.alerted.notify_waiters();
     }
 
-    /// A lease outlasts a fault only briefly, so the reads hurry then.
+    /// A lease outlasts a fault only briefly, so the reads hurry then. So do the scripts, while a
+    /// leader that is cut off still appends entries.
     async fn pause(&self, judge: Judge) {
         let length = Duration::from_millis(random_range(0..500));
-        if judge != Judge::FreshReads {
+        if judge == Judge::Scripts {
+            let _ = timeout(3 * length, self.alerted.notified()).await;
+        } else if judge != Judge::FreshReads {
             endure(length).await;
         } else if let Some(left) = self.hurried_steps.get().checked_sub(1) {
             self.hurried_steps.set(left);
@@ -165,6 +175,12 @@ impl Judges {
             })
             .await;
         }
+    }
+
+    /// Judges the final state. The faults and the moves must have ended.
+    pub async fn finish(&self) {
+        let verdict = self.scripts.judge_final_state(self.endpoint()).await;
+        verdict.unwrap_or_else(|wrong| panic!("{:?}: at the end, {wrong}", Judge::Scripts));
     }
 
     async fn step(&self, judge: Judge) -> Step {
@@ -197,6 +213,7 @@ impl Judges {
             Judge::Backups => {
                 timeout(4 * ATTEMPT, backups::judge(socket(), self.client())).await.ok()?
             }
+            Judge::Scripts => self.scripts.judge(&[(); 3].map(|()| self.endpoint())).await,
             Judge::Roles => match random_range(0..4) {
                 0 => roles::judge_protected_keys(self.client()).await,
                 1 => roles::judge_grpc(self.client()).await,
@@ -211,6 +228,11 @@ impl Judges {
 
     fn redis_socket(&self) -> &str {
         &self.redis_sockets[random_range(0..self.redis_sockets.len())]
+    }
+
+    fn endpoint(&self) -> Endpoint<'_> {
+        let node = random_range(0..self.clients.len());
+        (&self.redis_sockets[node], &self.clients[node])
     }
 
     async fn send<M: Unary + 'static>(&self, message: M) -> Result<M::Answer, Failure> {

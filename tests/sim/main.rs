@@ -27,6 +27,7 @@ mod plan;
 mod recovery;
 mod rig;
 mod roles;
+mod scripts;
 mod shards;
 mod spread_drop;
 
@@ -164,6 +165,7 @@ async fn a_random_run() {
     for verdict in verdicts {
         report(verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
     }
+    judges.finish().await;
     at_most_once::judge(&rig.all).await;
     let mut kept = dump(&rig.all.at(0), "").await;
     kept.retain(|entry| entry.key.starts_with(b"key-"));

@@ -117,6 +117,9 @@ impl Plan {
         let changes_limits = random_ratio(1, 4) && !plan.spread_drops;
         plan.operations.extend(changes_limits.then_some(Operation::ChangeLimits));
         plan.operations.extend((plan.shards[0].voters == 5).then_some(Operation::ScaleVoters));
+        // Batches overlap only on a slow network, and runs with several shards cost the most.
+        let odds = if plan.round_trip_ms > 0 && count == 1 { 2 } else { 8 };
+        plan.judges.extend((random_range(1..=odds) == odds).then_some(Judge::Scripts));
         plan
     }
 
