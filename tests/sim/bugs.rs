@@ -71,6 +71,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
             judges(Judge::Backups) && !has_shards && has_followers && lags
         }
         Bug::RepeatedChanges => judges(Judge::Watch),
+        Bug::DirtyRead => has_followers && plan.round_trip_ms > 0 && judges(Judge::Scripts),
         Bug::UncheckedBatch => judges(Judge::Roles),
         Bug::KeptKeyspace => judges(Judge::Drop) && !has_shards,
         Bug::ClaimedLead => judges(Judge::Replication) && has_followers,

@@ -3,8 +3,8 @@
 //! The leader of a term forks its applied state, and applies the rest of its own log to the fork.
 //! That fork is the *tail*. A batch copies the tail, which then covers the log up to some index.
 //! - A batch that writes becomes an entry. Its conditions are its read set and the tail's term.
-//! - A batch that only reads is answered once a quorum has confirmed the term, the node has applied
-//!   that index, and the node still leads that term.
+//! - A batch that only reads is answered once the node has applied that index and a later read
+//!   index, if its last applied entry still has the tail's term.
 //!
 //! A version alone does not identify a value: if uncommitted entries are lost, a later leader gives
 //! their revisions to other writes.
@@ -80,7 +80,6 @@ fn planted_bugs_are_found() {
         (Bug::NoQuorum, READER, STALE),
         (Bug::NotApplied, READER, DIRTY),
         (Bug::NoFinalCheck, READER, DIRTY),
-        (Bug::FinalCheckIgnoresTerm, READER, DIRTY),
     ] {
         let model = Tails { bug: Some(bug), ..model };
         let finish = HasDiscoveries::AnyOf([property].into());

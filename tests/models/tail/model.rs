@@ -37,10 +37,8 @@ pub(crate) enum Bug {
     NoQuorum,
     /// A batch that only reads does not wait until its index is applied.
     NotApplied,
-    /// A batch that only reads is answered although its node no longer leads.
+    /// A batch that only reads is answered although its node has applied a later term.
     NoFinalCheck,
-    /// A batch that only reads is answered if its node leads any term.
-    FinalCheckIgnoresTerm,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,7 +129,8 @@ struct ReadBatch {
     copy: Tail,
     /// The commit index at the arrival of its transaction. Only the properties know it.
     arrival: usize,
-    is_confirmed: bool,
+    /// The commit index that a quorum has confirmed since, for whichever leader.
+    read_index: Option<usize>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -173,10 +172,14 @@ pub(crate) enum Action {
         client: usize,
         node: usize,
     },
-    /// A quorum confirms the term of a batch that only reads.
+    /// A batch that only reads gets a read index.
     Confirm {
         client: usize,
     },
+}
+
+fn last_term(entries: &[Entry]) -> usize {
+    entries.last().map_or(1, |last| last.term)
 }
 
 impl World {
@@ -252,7 +255,7 @@ impl Tails {
                 node,
                 copy,
                 arrival: world.committed.len(),
-                is_confirmed: false,
+                read_index: None,
             })),
         }
     }
@@ -318,8 +321,9 @@ impl Tails {
             }
             Action::Confirm { client } => {
                 let Client::Reading(batch) = &mut world.clients[client] else { return None };
-                (batch.copy.term == world.term).then_some(())?;
-                batch.is_confirmed = true;
+                // A leader gives none before it has committed an entry of its term.
+                (last_term(&world.committed) == world.term).then_some(())?;
+                batch.read_index.get_or_insert(world.committed.len());
             }
         }
         Some(())
@@ -329,13 +333,13 @@ impl Tails {
     fn replies<'a>(&'a self, world: &'a World) -> impl Iterator<Item = ReadBatch> + 'a {
         world.clients.iter().filter_map(move |client| {
             let Client::Reading(batch) = *client else { return None };
-            let node = &world.nodes[batch.node];
-            let is_confirmed = batch.is_confirmed || self.has(Bug::NoQuorum);
             let applied = world.applied(batch.node);
+            let is_confirmed =
+                batch.read_index.is_some_and(|index| applied >= index) || self.has(Bug::NoQuorum);
             let is_applied = applied >= batch.copy.index || self.has(Bug::NotApplied);
-            let is_same_term = node.term == batch.copy.term || self.has(Bug::FinalCheckIgnoresTerm);
-            let still_leads = (node.leads && is_same_term) || self.has(Bug::NoFinalCheck);
-            (is_confirmed && is_applied && still_leads).then_some(batch)
+            let is_same_term = last_term(&world.committed[..applied]) == batch.copy.term
+                || self.has(Bug::NoFinalCheck);
+            (is_confirmed && is_applied && is_same_term).then_some(batch)
         })
     }
 
