@@ -172,7 +172,7 @@ mod tests {
             "function @.f() end",
             "local t = @ t.x = 1",
             "local t = @ local u = t.x",
-            "local t, u = @, 1 t = t.x",
+            "local t, u = @, 1 t.x = u",
             "rawset(@, 'x', 1)",
             "table.insert(@, 1)",
             "setmetatable(@, {})",
