@@ -80,7 +80,7 @@ impl Queue {
 
     /// Moves the batches in front of the other commands. Each kind keeps its order.
     pub(crate) fn put_batches_first(&mut self) {
-        for _ in 0..self.arriving.len() {
+        for _ in 0..self.arriving.len().min((2 * MAX_QUEUED).saturating_sub(self.first.len())) {
             self.first.extend(self.arriving.try_recv().ok());
         }
         self.first.make_contiguous().sort_by_key(|queued| !queued.is_batch);

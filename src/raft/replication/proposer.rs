@@ -226,12 +226,16 @@ struct ProposerTask {
 
 impl ProposerTask {
     async fn run(mut self, mut queue: Queue) {
+        let mut had_turn = false;
         loop {
             // While the window is full the queue fills, and the next entry carries more.
             self.in_flight.opens(1, self.peers.round_trips().overlap()).await;
+            // A batch may fill its entry, and so may the other commands. Then they alternate.
+            let allows_turn = !(std::mem::take(&mut had_turn) && queue.has_leftovers());
             let first = tokio::select! {
                 biased;
-                Some(request) = self.turn_requests.next(), if !queue.has_leftovers() => {
+                Some(request) = self.turn_requests.next(), if allows_turn => {
+                    had_turn = true;
                     self.turn_requests.grant(request).await;
                     queue.put_batches_first();
                     let first = queue.try_next();

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Only speed depends on a turn: the log still checks the read set of each batch.
-//! - Other commands wait for one turn at most, and not longer than [`LONGEST`].
+//! - Other commands get at least every second entry. No turn takes longer than [`LONGEST`].
 
 use std::time::Duration;
 
