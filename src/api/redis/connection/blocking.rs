@@ -12,13 +12,14 @@ use crate::{
         node::wait_queues::Ticket,
         planning::{
             command::{Command, Flag, Run},
-            wait::{After, Wait},
+            wait::{After, Aim, Wait},
         },
         protocol::reply::Reply,
         session::client::TIMEOUT,
     },
     error::{Error, Rejection},
     service::{Consistency, run_with_restarts},
+    state::Take,
 };
 
 impl Handler<'_> {
@@ -111,6 +112,9 @@ impl Handler<'_> {
         }
         let (database, keys) = (self.client.database, &wait.keys);
         let ticket = self.node.wait_queues.join(database, keys, wait.kind(), wait.wants());
+        if let Aim::Take(take @ Take { to: None, .. }, _) = &wait.aim {
+            ticket.allow_early(self.client.role(), take.from);
+        }
         let end = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         // Until then, the client looks at the state once a second.
         let notifications = Arc::clone(&self.node.notifications);

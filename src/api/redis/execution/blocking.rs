@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //! - Clients of one node get the elements of a key in the order in which they came. Clients of
-//!   other nodes may be faster.
+//!   other nodes may be faster, and pops in flight may change places when the leader changes.
 //! - A client takes only what the older ones leave: `BLMPOP ... COUNT 3` leaves nothing of three.
 //! - What was taken reaches its client, or goes back ([`taken`]), whatever ends the connection.
 

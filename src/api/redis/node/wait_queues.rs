@@ -1,5 +1,7 @@
 //! The blocked clients of this node, in a queue for each key.
 
+mod early_pops;
+
 use std::{
     collections::{HashMap, HashSet, VecDeque},
     sync::{
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use self::early_pops::Early;
 use crate::state::{PartitionSet, Summary, ValueType, partition};
 
 /// Clients with the same kind get elements in the order in which they came: the type for which they
@@ -36,34 +39,11 @@ struct WaitingClient {
     kind: WaitKind,
     /// How many elements it wants.
     wants: usize,
-    has_one_key: bool,
-    stage: Stage,
+    early: Early,
     wake: Arc<Notify>,
 }
 
-/// How far a client is with the next element of a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Waiting,
-    /// A write in flight brings one, so its pop may follow that write into the log.
-    Expecting,
-    /// Its pop is on the way, and cannot be overtaken.
-    Popping,
-}
-
 impl WaitQueue {
-    /// The oldest client that waits for this, and is not popping.
-    fn next_to_pop(&self, kind: &WaitKind) -> Option<&WaitingClient> {
-        self.waiting_for(kind).find(|client| client.stage != Stage::Popping)
-    }
-
-    /// Wakes that client if it expects an element.
-    fn wake_expecting(&self, kind: &WaitKind) {
-        if let Some(next) = self.next_to_pop(kind).filter(|next| next.stage == Stage::Expecting) {
-            next.wake.notify_one();
-        }
-    }
-
     /// Those who wait for this.
     fn waiting_for(&self, kind: &WaitKind) -> impl Iterator<Item = &WaitingClient> {
         self.waiting.iter().filter(move |client| client.kind == *kind)
@@ -122,8 +102,7 @@ impl WaitQueues {
             queue.waiting.push_back(WaitingClient {
                 kind: kind.clone(),
                 wants,
-                has_one_key: keys.len() == 1,
-                stage: Stage::Waiting,
+                early: Early::default(),
                 wake: Arc::clone(&wake),
             });
         }
@@ -150,24 +129,6 @@ impl WaitQueues {
             if *of == database && partitions.has(partition(key)) {
                 queue.waiting.iter().for_each(|client| client.wake.notify_one());
             }
-        }
-    }
-
-    /// Lets one more client pop at once, because a write that precedes its pop in the log gives the
-    /// key this value. Otherwise only one client would be served in each round trip.
-    pub(crate) fn expect(&self, database: u32, key: &Bytes, value: impl FnOnce() -> Option<Bytes>) {
-        let mut queues = self.lock();
-        let Some(queue) = queues.get_mut(&(database, key.clone())) else { return };
-        let Some(summary) = value().and_then(|value| Summary::decode(&value)) else { return };
-        let kind = (summary.value_type, None);
-        let mut same = queue.waiting.iter_mut().filter(|client| client.kind == kind);
-        // A client with several keys must look at all of them.
-        if let Some(next) = same.find(|client| client.stage == Stage::Waiting)
-            && next.has_one_key
-            && next.wants > 0
-        {
-            next.stage = Stage::Expecting;
-            queue.wake_expecting(&kind);
         }
     }
 
@@ -209,29 +170,6 @@ impl Ticket {
         }
     }
 
-    /// Whether the client should pop from this key without a look: see [`WaitQueues::expect`].
-    pub(crate) fn expects(&self, key: &Bytes) -> bool {
-        let queues = self.queues.lock();
-        let next =
-            queues.get(&(self.database, key.clone())).and_then(|q| q.next_to_pop(&self.kind));
-        next.is_some_and(|next| self.has(next) && next.stage == Stage::Expecting)
-    }
-
-    /// Notes that the client's pop is on the way, until the result is dropped.
-    pub(crate) fn pops<'a>(&'a self, key: &'a Bytes) -> Popping<'a> {
-        self.enter(key, Stage::Popping);
-        Popping { ticket: self, key }
-    }
-
-    fn enter(&self, key: &Bytes, stage: Stage) {
-        let mut queues = self.queues.lock();
-        let Some(queue) = queues.get_mut(&(self.database, key.clone())) else { return };
-        if let Some(own) = queue.waiting.iter_mut().find(|client| self.has(client)) {
-            own.stage = stage;
-        }
-        queue.wake_expecting(&self.kind);
-    }
-
     fn has(&self, client: &WaitingClient) -> bool {
         Arc::ptr_eq(&client.wake, &self.wake)
     }
@@ -245,18 +183,6 @@ impl Ticket {
     }
 }
 
-/// A pop that is on the way.
-pub(crate) struct Popping<'a> {
-    ticket: &'a Ticket,
-    key: &'a Bytes,
-}
-
-impl Drop for Popping<'_> {
-    fn drop(&mut self) {
-        self.ticket.enter(self.key, Stage::Waiting);
-    }
-}
-
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut queues = self.queues.lock();
@@ -267,7 +193,7 @@ impl Drop for Ticket {
             if self.wants > 0 {
                 // The next one may have its turn now.
                 queue.wake_first(&self.kind);
-                queue.wake_expecting(&self.kind);
+                queue.wake_early(&self.kind);
             }
             if queue.waiting.is_empty() {
                 queues.remove(&client);
@@ -283,27 +209,6 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-
-    #[test]
-    fn clients_that_expect_elements_pop_in_their_order() {
-        let (queues, keys) = (Arc::new(WaitQueues::default()), ["a", "b"].map(Bytes::from));
-        let join = |count| queues.join(0, &keys[..count], (ValueType::List, None), 1);
-        let tickets = [1, 1, 2, 1].map(join);
-        let value_type = ValueType::List;
-        let list = Summary { value_type, count: 1, counted: 0, digest: 0, soonest: None };
-        let list = Bytes::copy_from_slice(list.encode(&mut Summary::buffer()));
-        let expecting = || tickets.each_ref().map(|ticket| ticket.expects(&keys[0]));
-        queues.expect(0, &keys[0], || None);
-        assert_eq!(expecting(), [false; 4]);
-        (0..4).for_each(|_| queues.expect(0, &keys[0], || Some(list.clone())));
-        assert_eq!(expecting(), [true, false, false, false]);
-        assert!(tickets[1].woken().now_or_never().is_none());
-        let _first = tickets[0].pops(&keys[0]);
-        assert_eq!(expecting(), [false, true, false, false]);
-        assert!(tickets[1].woken().now_or_never().is_some());
-        let _second = tickets[1].pops(&keys[0]);
-        assert_eq!(expecting(), [false; 4], "nobody passes a client with several keys");
-    }
 
     #[test]
     fn the_oldest_clients_are_woken_first() {

@@ -51,14 +51,16 @@ enum Pop {
     Conflict,
 }
 
-/// The key from which a client pops, and how.
-struct NextPop<'a> {
-    key: &'a Bytes,
+/// How a client pops from a key.
+#[derive(Default)]
+struct NextPop {
     guards: Guards,
     /// See [`Ctx::in_order`].
     in_order: Option<u32>,
     /// Whether the key has enough for the next client too.
     wakes_next: bool,
+    /// Whether the client expects an element that it has not seen.
+    is_early: bool,
 }
 
 /// The most bytes that a pop can take from a key with this head.
@@ -174,13 +176,18 @@ impl Client {
         ticket: Option<&Ticket>,
         consistency: Consistency,
     ) -> Result<Pop> {
-        if let (Some(ticket), [key, ..]) = (ticket, &wait.keys[..])
-            && ticket.expects(key)
-        {
-            let next =
-                NextPop { key, guards: Guards::default(), in_order: None, wakes_next: false };
-            if let taken @ Pop::Taken(_) = self.pop(wait, take, Some(ticket), next).await? {
-                return Ok(taken);
+        if let (Some(ticket), [key, ..]) = (ticket, &wait.keys[..]) {
+            if let Some(passed) = ticket.take_passed::<Taken>(key) {
+                self.wrote(passed.revision);
+                return Ok(Pop::Taken(passed));
+            }
+            if ticket.expects(key) {
+                let next = NextPop { is_early: true, ..NextPop::default() };
+                if let taken @ Pop::Taken(_) =
+                    self.pop((wait, take), key, Some(ticket), next).await?
+                {
+                    return Ok(taken);
+                }
             }
         }
         let heads =
@@ -212,10 +219,8 @@ impl Client {
             let in_order = is_in_order.then(|| bytes_of(found));
             let wakes_next =
                 has_more && (is_in_order || self.node.leads() && self.is_on_own_shard(key));
-            match self
-                .pop(wait, take, ticket, NextPop { key, guards, in_order, wakes_next })
-                .await?
-            {
+            let next = NextPop { guards, in_order, wakes_next, is_early: false };
+            match self.pop((wait, take), key, ticket, next).await? {
                 Pop::Nothing => {}
                 popped => return Ok(popped),
             }
@@ -226,10 +231,10 @@ impl Client {
     /// Pops from one key.
     async fn pop(
         &mut self,
-        wait: &Wait,
-        take: &Take,
+        (wait, take): (&Wait, &Take),
+        key: &Bytes,
         ticket: Option<&Ticket>,
-        NextPop { key, guards, in_order, wakes_next }: NextPop<'_>,
+        NextPop { guards, in_order, wakes_next, is_early }: NextPop,
     ) -> Result<Pop> {
         let mut writer = self.writer();
         writer.ctx.in_order = in_order;
@@ -237,7 +242,7 @@ impl Client {
         let mut taking = Taking(Some(taking.boxed()));
         // The write is in its queue now, so those of younger clients come later.
         let begun = futures::poll!(&mut taking);
-        let _popping = ticket.map(|ticket| ticket.pops(key));
+        let popping = ticket.map(|ticket| ticket.pops(key));
         if let Some(ticket) = ticket.filter(|_| wakes_next) {
             ticket.wake_next(key);
         }
@@ -249,8 +254,17 @@ impl Client {
             Ok(None) => Ok(Pop::Conflict),
             Ok(Some(taken)) => {
                 self.wrote(taken.revision);
-                let is_empty = taken.picked.elements.is_empty();
-                Ok(if is_empty { Pop::Nothing } else { Pop::Taken(Box::new(taken)) })
+                let taken = Box::new(taken);
+                let kept = match popping {
+                    _ if taken.picked.elements.is_empty() => None,
+                    Some(popping) if is_early => popping.pass_on(taken).await,
+                    Some(popping) => {
+                        popping.keep();
+                        Some(taken)
+                    }
+                    None => Some(taken),
+                };
+                Ok(kept.map_or(Pop::Nothing, Pop::Taken))
             }
             // The key has another type by now, unless it is that of the target.
             Err(Error::Rejected(Rejection::WrongType)) if take.to.is_none() => Ok(Pop::Conflict),
