@@ -7,8 +7,7 @@ use tokio::time::{Instant, interval};
 
 use super::{ROUND_TRIP, SAMPLES, start};
 use crate::harness::{
-    Cluster, PATIENCE,
-    redis::Redis,
+    Cluster, PATIENCE, Redis,
     wait::{assert_in_time, eventually},
 };
 
