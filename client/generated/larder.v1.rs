@@ -5,7 +5,8 @@ pub struct ResponseHeader {
     /// The revision of the state that the answer reflects.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The cluster's id: 32 lower-case hexadecimal digits. It never changes.
+    /// The cluster's id: 32 lower-case hexadecimal digits. All shards report the same id.
+    /// `larder recover` gives a new id to a cluster that has only one shard.
     #[prost(string, tag = "2")]
     pub cluster_id: ::prost::alloc::string::String,
     /// The node that answered the client.
@@ -48,17 +49,21 @@ impl ::prost::Name for Node {
 }
 /// Makes a write exactly-once. If the same sequence number arrives again, on any node and under any
 /// leader, the server returns the first outcome. SESSION_EXPIRED means that the session was idle for
-/// too long. This attempt was not applied, but an earlier attempt may have been.
+/// too long. This attempt was not applied, but an earlier attempt may have been. Open a new session
+/// for new writes only: resending a pending write in it may apply that write twice.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Session {
     /// The id from OpenSession. It is a secret: each client that knows it can use the session.
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// The number of this write in the session, starting at 1.
+    /// The number of this write in the session, starting at 1. Give each new write a new number. The
+    /// server does not compare requests: a reused number returns the first outcome and writes nothing,
+    /// even for another key.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
     /// The lowest sequence number whose answer the client has not seen. The server deletes the
-    /// outcomes below it.
+    /// outcomes below it, and refuses those numbers with SEQUENCE_EXPIRED. With concurrent writes, it
+    /// is the lowest number in flight among all threads, not the `sequence` of this write.
     #[prost(uint64, tag = "3")]
     pub first_unacknowledged: u64,
 }
@@ -127,8 +132,8 @@ impl ::prost::Name for GetRequest {
 /// and with any other write or deletion of the key, which may mean that the loaded value is outdated
 /// already. Then the next caller gets one.
 ///
-/// A node serves 256 calls at a time on each connection. If all of them wait, the Set that they wait
-/// for cannot be sent there. So send such calls on a connection of their own.
+/// A node serves 512 calls at a time on each connection. At most 480 of them may wait or be streams,
+/// so the Set that they wait for can always be sent.
 ///
 /// The caller needs the right to write the key. The call ends with DEADLINE_EXCEEDED if nobody has
 /// filled the key in time.
@@ -280,7 +285,7 @@ impl ::prost::Name for Element {
 pub struct Elements {
     #[prost(enumeration = "ElementsType", tag = "1")]
     pub r#type: i32,
-    /// 1 to 65,000, with at most 4 MiB.
+    /// At least one, with at most 4 MiB. A request has at most 70,000 nested messages in total.
     #[prost(message, repeated, tag = "2")]
     pub elements: ::prost::alloc::vec::Vec<Element>,
 }
@@ -393,13 +398,13 @@ pub struct EditRequest {
     pub r#type: i32,
     #[prost(message, optional, tag = "10")]
     pub session: ::core::option::Option<Session>,
-    /// Exactly one. Each has at most 65,000 elements with 4 MiB.
+    /// Exactly one, with at most 4 MiB. A request has at most 70,000 nested messages in total.
     #[prost(oneof = "edit_request::Edit", tags = "4, 5, 6, 7, 8, 9")]
     pub edit: ::core::option::Option<edit_request::Edit>,
 }
 /// Nested message and enum types in `EditRequest`.
 pub mod edit_request {
-    /// Exactly one. Each has at most 65,000 elements with 4 MiB.
+    /// Exactly one, with at most 4 MiB. A request has at most 70,000 nested messages in total.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Edit {
         /// Adds members, sets the scores of present ones, or adds elements to the end of a list.
@@ -700,7 +705,7 @@ pub struct IncrementRequest {
     /// "" is "default".
     #[prost(string, tag = "2")]
     pub keyspace: ::prost::alloc::string::String,
-    /// The number to add; may be negative.
+    /// The number to add; may be negative. Unset, it adds 0, whereas `larder incr` adds 1.
     #[prost(int64, tag = "3")]
     pub delta: i64,
     /// The initial value of a missing key; default 0.
@@ -1428,7 +1433,7 @@ pub struct WatchRange {
     /// entries: a later keyspace with the same name has a history of its own.
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
-    /// Only keys with this prefix.
+    /// Only keys with this prefix. In a spread keyspace, it needs a whole hash tag: {user7}:
     #[prost(bytes = "bytes", tag = "2")]
     pub prefix: ::prost::bytes::Bytes,
     /// Only keys from this one on, inclusive.
@@ -2035,7 +2040,8 @@ pub mod cache_client {
             self.inner.unary(req, path, codec).await
         }
         /// Streams the keys of a range in byte order, all as of one read point (revision and clock). If
-        /// clients write too much before the scan ends, the stream ends with PAGE_EXPIRED.
+        /// clients write too much before the scan ends, the stream ends with PAGE_EXPIRED. In a spread
+        /// keyspace, each partition has its own read point.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -4311,8 +4317,9 @@ pub struct LockRequest {
     /// The lock is lost after this time, unless it is kept: 1 second to 1 hour.
     #[prost(int64, tag = "3")]
     pub ttl_ms: i64,
-    /// Wait up to this long, and at most until the deadline of the call. 0: fail with HELD if another
-    /// client has the lock.
+    /// Wait up to this long, and then return `held` false. The call returns shortly before its
+    /// deadline at the latest: after 9 s if it has none. 0: do not enter the queue, and fail with HELD
+    /// if another client has the lock.
     #[prost(int64, tag = "4")]
     pub wait_ms: i64,
     /// Wait again, in the place that an earlier response with `held` false gave.
@@ -4339,7 +4346,7 @@ pub struct LockResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// Whether the caller has the lock. If not, it has a place in the queue for `ttl_ms`: call again
-    /// with the token.
+    /// with the token, or Unlock to give up.
     #[prost(bool, tag = "2")]
     pub held: bool,
     /// The token for all further calls.
@@ -4449,8 +4456,8 @@ pub mod locks_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Any node serves these calls. Lock may wait, and a node serves 256 calls at a time on each
-    /// connection. So a client that waits for many locks needs another connection for the other calls.
+    /// Any node serves these calls. A node serves 512 calls at a time on each connection. At most 480 of
+    /// them may wait or be streams, so KeepAlive and Unlock can always be sent.
     #[derive(Debug, Clone)]
     pub struct LocksClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4534,6 +4541,9 @@ pub mod locks_client {
         /// Takes a lock, or waits for it. Clients get the lock in the order of their calls. An error
         /// with `applied` NO means that the call has not got the lock. A place in the queue that it has
         /// taken may stay until its TTL ends.
+        ///
+        /// A waiter that gives up must call Unlock. Otherwise it still gets the lock, and blocks all other
+        /// clients until its TTL ends.
         pub async fn lock(
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,

@@ -98,7 +98,7 @@ Exit codes: 0 success, 1 error, 2 wrong usage, 3 not found or condition not met.
 Every flag also has an environment variable, shown in brackets; the flag wins.
 `larder help COMMAND` shows more about a command.";
 
-/// A replicated in-memory cache: acknowledged writes are on disk at a majority, reads never stale.
+/// A replicated in-memory cache with durable writes, and linearizable reads by default.
 #[derive(Debug, Parser)]
 #[command(name = "larder", version, after_help = AFTER_HELP, max_term_width = 100,
       arg_required_else_help = true, mut_subcommands(environment::name_variables))]

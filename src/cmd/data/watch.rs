@@ -28,7 +28,7 @@ Examples:
   larder watch user:
   larder watch user: --present             first the keys that are there, with the reason present
   larder watch --after 1207                continue after this revision
-  larder watch job:7 --present --limit 1   wait until this key exists
+  larder watch job: --present --limit 1    wait until a key with this prefix exists
   larder watch user: --output json         includes positions, versions and TTLs")]
 pub struct WatchArgs {
     /// Only keys with this prefix [default: all].

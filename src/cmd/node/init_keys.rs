@@ -25,8 +25,8 @@ pub struct InitKeysArgs {
     /// The directory to create. It must not exist.
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// The host of a node, or *.DOMAIN for all of them. Redis Cluster clients and web browsers
-    /// verify it against the certificate. May be given several times.
+    /// The host of a node, or *.DOMAIN for all of them. Redis Cluster clients verify it against
+    /// the certificate. May be given several times.
     #[arg(long, value_name = "HOST")]
     pub host: Vec<String>,
 }
