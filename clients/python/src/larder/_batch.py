@@ -1,0 +1,114 @@
+"""Batches whose writes are applied exactly once.
+
+A Batch in a session has only writes, and in a spread keyspace only keys of one hash slot. So a
+batch is sent as its runs of reads and of writes, in order. A run of writes that a spread keyspace
+refuses is sent again as one Batch for each slot.
+"""
+
+import binascii
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
+from itertools import groupby
+from typing import cast
+
+import grpc
+
+from ._cluster import Cluster
+from ._status import is_busy, is_node_failure, refusal
+from .errors import Applied, BatchFailed, LarderError, OutcomeUnknown
+from .operations import Get, Operation, Result, encode, operation_message, result_of
+from .v1 import cache_pb2 as pb
+
+_CODES = {code.value[0]: code.name for code in grpc.StatusCode}
+_SLOTS = 16384
+
+
+def hash_slot(key: bytes) -> int:
+    """The hash slot of Redis Cluster."""
+    tag, closed, _ = key.partition(b"{")[2].partition(b"}")
+    return binascii.crc_hqx(tag if tag and closed else key, 0) % _SLOTS
+
+
+class Batch:
+    def __init__(self, cluster: Cluster, keyspace: str, operations: Sequence[Operation]) -> None:
+        self._cluster, self._operations = cluster, operations
+        self._messages = [operation_message(operation, keyspace) for operation in operations]
+        self._results: list[Result | LarderError] = [None] * len(operations)
+        self._deadline = cluster.deadline()
+
+    async def execute(self) -> list[Result]:
+        for reads, run in groupby(range(len(self._operations)), self._is_read):
+            await (self._read if reads else self._write)(list(run))
+        errors = [result for result in self._results if isinstance(result, LarderError)]
+        if not errors:
+            return cast(list[Result], self._results)
+        first = errors[0]
+        message = f"{len(errors)} of {len(self._results)} operations failed, the first: {first}"
+        failure = BatchFailed(message, first.reason, first.code, self._applied())
+        failure.results = self._results
+        raise failure
+
+    def _is_read(self, index: int) -> bool:
+        return isinstance(self._operations[index], Get)
+
+    def _applied(self) -> Applied:
+        outcomes = {
+            result.applied if isinstance(result, LarderError) else Applied.YES
+            for index, result in enumerate(self._results)
+            if not self._is_read(index)
+        }
+        return next((a for a in (Applied.UNKNOWN, Applied.YES) if a in outcomes), Applied.NO)
+
+    def _request(self, indexes: list[int]) -> pb.BatchRequest:
+        return pb.BatchRequest(operations=[self._messages[index] for index in indexes])
+
+    async def _read(self, indexes: list[int]) -> None:
+        call = self._cluster.calls.call
+        try:
+            self._record(indexes, await call("Batch", self._request(indexes), self._deadline))
+        except LarderError as error:
+            self._fail(indexes, error)
+            return
+        for index in indexes:
+            result = self._results[index]
+            # The value did not fit into the response, or a node failed midway.
+            if isinstance(result, LarderError) and (is_busy(result) or is_node_failure(result)):
+                try:
+                    response = await call("Get", self._messages[index].get, self._deadline)
+                    self._results[index] = result_of(pb.BatchResult(get=response))
+                except LarderError as error:
+                    self._results[index] = error
+
+    async def _write(self, indexes: list[int]) -> None:
+        try:
+            request = self._request(indexes)
+            response = await self._cluster.session.write("Batch", request, self._deadline)
+        except LarderError as error:
+            slots = defaultdict(list)
+            for index in indexes:
+                slots[hash_slot(encode(self._operations[index].key))].append(index)
+            if error.reason == "CROSS_SLOT" and len(slots) > 1:
+                await self._cluster.runtime.gather(
+                    [partial(self._write, slot) for slot in slots.values()]
+                )
+            else:
+                self._fail(indexes, error)
+        else:
+            self._record(indexes, response)
+
+    def _fail(self, indexes: list[int], error: LarderError) -> None:
+        for index in indexes:
+            self._results[index] = error
+
+    def _record(self, indexes: list[int], response: pb.BatchResponse) -> None:
+        for index, result in zip(indexes, response.results, strict=True):
+            failed = result.HasField("error")
+            self._results[index] = _error(result.error) if failed else result_of(result)
+
+
+def _error(error: pb.BatchError) -> LarderError:
+    code = _CODES.get(error.code, "UNKNOWN")
+    if error.reason in ("OUTCOME_UNKNOWN", "STORAGE"):
+        return OutcomeUnknown(error.message, error.reason, code, Applied.UNKNOWN)
+    return refusal(error.message, error.reason, code, Applied.NO)

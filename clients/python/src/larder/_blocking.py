@@ -1,0 +1,199 @@
+"""The blocking client: the asyncio client's methods, run by the runtime `Threads`."""
+
+import functools
+import json
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+
+from . import aio
+from ._cluster import Cluster
+from ._runtime import Threads, run
+from ._settings import Options, resolve
+from ._streams import Change, _Stream
+from .operations import Compare, Data, Duration, Entry
+
+P = ParamSpec("P")
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """A blocking method with the signature and the documentation of an asyncio method."""
+
+    @functools.wraps(method)
+    def blocking(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return run(method(self._inner, *args, **kwargs))
+
+    return blocking
+
+
+def _converted(
+    method: Callable[Concatenate[Any, P], T], convert: Callable[[T], U]
+) -> Callable[Concatenate[Any, P], U]:
+    """Like `_blocking`, for a method whose result is an asyncio object."""
+
+    @functools.wraps(method)
+    def converted(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return convert(method(self._inner, *args, **kwargs))
+
+    return converted
+
+
+class Stream(Generic[T]):
+    """An iterator over a watch or a scan. `with` closes it."""
+
+    def __init__(self, inner: _Stream[T]) -> None:
+        self._inner = inner
+
+    def close(self) -> None:
+        """Ends the iteration, also in another thread."""
+        self._inner.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        try:
+            return run(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Lock:
+    """A lock for one holder. `with` acquires and releases it. It is not reentrant."""
+
+    def __init__(self, inner: aio.Lock) -> None:
+        self._inner = inner
+
+    acquire = _blocking(aio.Lock.acquire)
+    release = _blocking(aio.Lock.release)
+    wait_lost = _blocking(aio.Lock.wait_lost)
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is higher than those of all earlier holders."""
+        return self._inner.token
+
+    @property
+    def held(self) -> bool:
+        """Whether the lease certainly lasts at this moment."""
+        return self._inner.held
+
+    def is_mine(self) -> Compare:
+        """The condition that this holder has the lock, for a transaction in the same keyspace."""
+        return self._inner.is_mine()
+
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        run(self._inner.__aexit__(kind, error, traceback))
+
+
+def _scan(inner: aio.Scan) -> Stream[Entry]:
+    return Stream(inner)
+
+
+def _watch(beginning: Coroutine[Any, Any, aio.Watch]) -> Stream[Change]:
+    return Stream(run(beginning))
+
+
+class Client:
+    """A client of one keyspace, which all threads of a process may share.
+
+    Each write is applied exactly once, also across a failover.
+    """
+
+    def __init__(self, inner: aio.Client) -> None:
+        self._inner = inner
+
+    get = _blocking(aio.Client.get)
+    get_entry = _blocking(aio.Client.get_entry)
+    set = _blocking(aio.Client.set)
+    delete = _blocking(aio.Client.delete)
+    increment = _blocking(aio.Client.increment)
+    touch = _blocking(aio.Client.touch)
+    batch = _blocking(aio.Client.batch)
+    txn = _blocking(aio.Client.txn)
+    close = _blocking(aio.Client.close)
+    scan = _converted(aio.Client.scan, _scan)
+    watch = _converted(aio.Client.watch, _watch)
+    lock = _converted(aio.Client.lock, Lock)
+
+    def keyspace(self, name: str) -> Self:
+        """A client of another keyspace, with the same connections and session."""
+        return type(self)(self._inner.keyspace(name))
+
+    def get_or_load(
+        self,
+        key: Data,
+        load: Callable[[], Data],
+        *,
+        ttl: Duration | None = None,
+        lease: Duration = 10,
+        refresh: Duration = 0,
+    ) -> bytes:
+        """Returns the value. If the key is missing, one of all clients loads and stores it.
+
+        `larder.aio.Client.get_or_load` describes the arguments.
+        """
+        loading = _coroutine(load)
+        return run(self._inner.get_or_load(key, loading, ttl=ttl, lease=lease, refresh=refresh))
+
+    def cached(
+        self,
+        key: str,
+        *,
+        ttl: Duration | None = None,
+        lease: Duration = 10,
+        refresh: Duration = 0,
+        dumps: Callable[[Any], Data] = json.dumps,
+        loads: Callable[[bytes], Any] = json.loads,
+    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`."""
+
+        def decorate(function: Callable[P, T]) -> Callable[P, T]:
+            inner = self._inner.cached(
+                key, ttl=ttl, lease=lease, refresh=refresh, dumps=dumps, loads=loads
+            )(_coroutine(function))
+
+            @functools.wraps(function)
+            def cached(*args: P.args, **kwargs: P.kwargs) -> T:
+                return run(inner(*args, **kwargs))
+
+            return cached
+
+        return decorate
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def _coroutine(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+    @functools.wraps(function)
+    async def coroutine(*args: P.args, **kwargs: P.kwargs) -> T:
+        return function(*args, **kwargs)
+
+    return coroutine
+
+
+def connect(endpoints: str | Sequence[str] | None = None, **options: Unpack[Options]) -> Client:
+    """Returns a client, which connects with its first call.
+
+    `endpoints` are `host:port`, in a list or separated by commas. The default is
+    `LARDER_ENDPOINTS`, or the nodes of `larder dev`. `Options` lists the other arguments.
+    """
+    settings = resolve(endpoints, options)
+    return Client(aio.Client(Cluster(settings, Threads()), settings.keyspace))
