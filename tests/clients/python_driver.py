@@ -1,0 +1,198 @@
+"""The driver of the Python library for scenarios.py, which defines the protocol.
+
+    python_driver.py blocking|asyncio
+
+Each command is written once, as a coroutine. With the blocking client, `call` runs the library's
+method in a thread, so concurrent coroutines are concurrent threads.
+"""
+
+import asyncio
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python/src"))
+
+import larder  # noqa: E402
+
+BLOCKING = {"blocking": True, "asyncio": False}[sys.argv[1]]
+MAX_THREADS = 512
+
+
+async def call(method, *args, **kwargs):
+    if BLOCKING:
+        return await asyncio.to_thread(method, *args, **kwargs)
+    return await method(*args, **kwargs)
+
+
+async def items(stream):
+    if BLOCKING:
+        while item := await asyncio.to_thread(next, stream, None):
+            yield item
+    else:
+        async for item in stream:
+            yield item
+
+
+def word(value) -> str:
+    if isinstance(value, bytes):
+        return value.decode()
+    return "-" if value is None else str(value).lower()
+
+
+class LoadFailed(Exception):
+    pass
+
+
+class Driver:
+    """A method for each command. It returns the words of the reply."""
+
+    def __init__(self):
+        self.client = self.stream = None
+        self.locks = {}
+
+    async def close(self):
+        if self.stream:
+            self.stream.close()
+        if self.client:
+            await call(self.client.close)
+
+    async def connect(self, keyspace, timeout_ms, idle_ms):
+        await self.close()
+        self.client = (larder if BLOCKING else larder.aio).connect(
+            keyspace=keyspace, timeout=int(timeout_ms) / 1000, session_idle=int(idle_ms) / 1000
+        )
+
+    async def get(self, key):
+        value = await call(self.client.get, key)
+        return [] if value is None else [value]
+
+    async def set(self, key, value):
+        await call(self.client.set, key, value)
+
+    async def create(self, key, value):
+        await call(self.client.set, key, value, if_absent=True)
+
+    async def delete(self, key):
+        return [await call(self.client.delete, key)]
+
+    async def incr(self, key):
+        return [await call(self.client.increment, key)]
+
+    async def set_many(self, value, *keys):
+        await call(self.client.batch, [larder.Set(key, value) for key in keys])
+
+    async def get_many(self, *keys):
+        return await call(self.client.batch, map(larder.Get, keys))
+
+    async def swap(self, key, old, new):
+        when = [larder.Compare.value(key, "==", old)]
+        return [(await call(self.client.txn, when, [larder.Set(key, new)])).succeeded]
+
+    async def scan(self, prefix):
+        return [entry.key async for entry in items(self.client.scan(prefix))]
+
+    async def count_start(self, key, threads):
+        self.sums, self.failed, self.counting = [], 0, True
+
+        async def count():
+            while self.counting:
+                try:
+                    self.sums.append(await call(self.client.increment, key))
+                except larder.LarderError as error:
+                    print(f"incr {key}: {error}", file=sys.stderr)
+                    self.failed += 1
+
+        self.counters = asyncio.gather(*(count() for _ in range(int(threads))))
+
+    async def count_progress(self):
+        return [len(self.sums)]
+
+    async def count_stop(self):
+        self.counting = False
+        await self.counters
+        return [len(self.sums), len(set(self.sums)), self.failed]
+
+    async def lock(self, name, ttl_ms, wait_ms):
+        lock = self.client.lock(name, ttl=int(ttl_ms) / 1000, wait=int(wait_ms) / 1000)
+        await call(lock.acquire)
+        self.locks[name] = lock
+        return [lock.token]
+
+    async def lock_cancel(self, name, ttl_ms, after_ms):
+        ttl, after = int(ttl_ms) / 1000, int(after_ms) / 1000
+        lock = self.client.lock(name, ttl=ttl, wait=after if BLOCKING else None)
+        with suppress(larder.LockHeld if BLOCKING else TimeoutError):
+            async with asyncio.timeout(None if BLOCKING else after):
+                await call(lock.acquire)
+            raise AssertionError("the lock was free")
+
+    async def lock_lost(self, name):
+        return [await call(self.locks[name].wait_lost, 0)]
+
+    async def lock_set(self, name, key, value):
+        done = await call(self.client.txn, [self.locks[name].is_mine()], [larder.Set(key, value)])
+        return [done.succeeded]
+
+    async def unlock(self, name):
+        await call(self.locks.pop(name).release)
+
+    async def watch(self, prefix):
+        if self.stream:
+            self.stream.close()
+        self.stream = stream = await call(self.client.watch, prefix=prefix)
+        self.values = values = []
+
+        async def follow():
+            async for change in items(stream):
+                values.append(change.value)
+
+        self.following = asyncio.create_task(follow())
+
+    async def watch_values(self):
+        if self.following.done():
+            self.following.result()
+        return self.values
+
+    async def load(self, key, value, threads, load_ms):
+        loads = []
+
+        def load():
+            loads.append(key)
+            if not BLOCKING:
+                return asyncio.sleep(int(load_ms) / 1000, value)
+            time.sleep(int(load_ms) / 1000)
+            return value
+
+        calls = (call(self.client.get_or_load, key, load) for _ in range(int(threads)))
+        values = await asyncio.gather(*calls)
+        return [len(loads), *values]
+
+    async def load_fail(self, key):
+        def load():
+            raise LoadFailed
+
+        with suppress(LoadFailed):
+            await call(self.client.get_or_load, key, load, lease=600)
+            raise AssertionError("the loader's error is lost")
+
+
+async def main():
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS))
+    driver = Driver()
+    try:
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            command, *arguments = line.split()
+            try:
+                words = await getattr(driver, command.replace("-", "_"))(*arguments)
+                print(" ".join(["ok", *map(word, words or [])]), flush=True)
+            except larder.LarderError as error:
+                print("error", error.applied.name, error.reason, *str(error).split(), flush=True)
+    finally:
+        driver.counting = False
+        await driver.close()
+
+
+asyncio.run(main())
