@@ -1,0 +1,87 @@
+"""Tests that docs/recipes.md has each program of examples/recipes, with its real output.
+
+The page's commands create the keyspaces. Each program runs twice: on a healthy cluster, and right
+after the leader was killed.
+"""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(ROOT / "tests/foreign"), str(ROOT / "tests/redis")]
+
+from nodes import Nodes, run_test, verdict  # noqa: E402
+from service import leader  # noqa: E402
+
+LIMIT = 120.0  # seconds for one command
+SECTION = re.compile(
+    r"```python\n(.*?)```\s+```sh\nlarder (.*?)\npython (\S+)\n```\s+```text\n(.*?)```", re.DOTALL
+)
+
+
+@dataclass
+class Recipe:
+    source: str
+    create: str  # the arguments of `larder keyspace create`
+    path: str
+    output: str
+
+
+def execute(command: list[str], endpoints: list[str]) -> str:
+    env = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
+    env["LARDER_ENDPOINTS"] = ",".join(endpoints)
+    done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, timeout=LIMIT)
+    assert done.returncode == 0, f"{command} ended with {done.returncode}:\n{done.stderr}"
+    return done.stdout
+
+
+def passes(recipe: Recipe, case: str, endpoints: list[str]) -> bool:
+    name = f"clients::recipes::{Path(recipe.path).stem}::{case}"
+    try:
+        assert recipe.source == (ROOT / recipe.path).read_text(), "the page has another program"
+        output = execute([sys.executable, recipe.path], endpoints)
+        assert output == recipe.output, f"the page has another output than:\n{output}"
+    except (AssertionError, subprocess.TimeoutExpired) as error:
+        sys.stdout.write(f"{traceback.format_exc()}test {name} ... {verdict(error)}\n")
+        return False
+    sys.stdout.write(f"test {name} ... ok\n")
+    return True
+
+
+def main() -> None:
+    recipes = [Recipe(*found) for found in SECTION.findall((ROOT / "docs/recipes.md").read_text())]
+    programs = set((ROOT / "examples/recipes").glob("*.py"))
+    assert {ROOT / recipe.path for recipe in recipes} == programs, "the page lacks a program"
+    with (
+        tempfile.TemporaryDirectory(prefix="larder-recipes-") as home,
+        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
+        ThreadPoolExecutor(len(recipes)) as threads,
+    ):
+        nodes.start_all()
+        endpoints = [nodes.endpoint(ordinal) for ordinal in range(3)]
+        for recipe in recipes:
+            execute([nodes.binary, *recipe.create.split()], endpoints)
+        results = list(threads.map(lambda recipe: passes(recipe, "healthy", endpoints), recipes))
+
+        for recipe in recipes:
+            keyspace = recipe.create.split()[2]
+            execute([nodes.binary, "keyspace", "flush", keyspace], endpoints)
+        victim = leader(nodes)
+        nodes.kill(victim)
+        endpoints.insert(0, endpoints.pop(victim))
+        results += threads.map(lambda recipe: passes(recipe, "failover", endpoints), recipes)
+    if not all(results):
+        sys.exit(1)
+
+
+# Ends the nodes, too.
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+run_test(main)
