@@ -28,7 +28,7 @@ PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
 ELSEWHERE = {
     r"helm |kubectl |ssh -L": "chart and k8s",
     r"docker ": "image",
-    r"python3 -m venv|venv/": "clients",
+    r"python3 -m venv|venv/|pip install |python examples/|go (get|mod|run) ": "clients",
     r"sudo |systemctl ": "packages",
     r'(\w+=(\w+|"[^"]*") )?(cargo |tests/|benches/)': "the test run itself",
     r"alias larder|larder dev|larder serve .* \.\.\.": "the nodes of this test",
