@@ -1480,12 +1480,11 @@ def the_notes_say_what_to_type_and_what_it_means():
             [
                 *always,
                 "larder-shard1: 5 nodes, 5 voting. Shard 1 survives the loss of 2.",
-                "larder upgrade finish",
                 "larder keyspace move",
                 "delete pvc -l 'app.kubernetes.io/instance=larder,app.kubernetes.io/component in "
                 "(node,node-shard1,node-shard2)'",
             ],
-            ["scale statefulset"],
+            ["scale statefulset", "larder upgrade finish"],
         ),
         (bases()["full-shards"], ["volumes of shards other than 0 remain", "delete pvc"], []),
         ({"shards": 3, "activeShards": 2}, ["shards from 2 on are drained", "set shards=2"], []),
