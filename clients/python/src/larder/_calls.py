@@ -45,18 +45,23 @@ class Caller:
         self.pool = Pool(settings, runtime, health)
 
     async def call(self, method: str, request: Any, deadline: float, writes: bool = False) -> Any:
-        attempts = Attempts(self, deadline, writes)
+        # Most calls need no `Attempts`, which would cost a Get several percent.
+        attempts = None
         while True:
-            connection = await attempts.connect()
+            if (connection := self.pool.ready) is None:
+                attempts = attempts or Attempts(self, deadline, writes)
+                connection = await attempts.connect()
             # Half of the time is saved for another node.
-            left = deadline - monotonic()
-            limit = max(min(left, self.settings.timeout) / 2, min(left, _LEAST_ATTEMPT))
+            limit = deadline - monotonic()
+            if limit > 2 * _LEAST_ATTEMPT:
+                limit = min(limit, self.settings.timeout) / 2
             try:
                 return await self.runtime.call(
                     connection.methods[method], request, limit, connection.metadata
                 )
             except (grpc.RpcError, LarderError) as error:
                 failure = error
+            attempts = attempts or Attempts(self, deadline, writes)
             await attempts.failed(connection, failure)
 
 
@@ -77,7 +82,7 @@ class Attempts:
                 connection = pool.connection()
             except LarderError as error:
                 raise self._conclude(error) from None
-            if connection.has_replied:
+            if connection is pool.ready:
                 return connection
             limit = min(pool.connect_timeout(), self._deadline - monotonic())
             try:
@@ -88,7 +93,7 @@ class Attempts:
                     pool.discard(connection)
                     await self._back_off(failure)
                     continue
-            connection.has_replied = True
+            pool.has_replied(connection)
             return connection
 
     async def failed(self, connection: Connection, cause: Exception) -> None:

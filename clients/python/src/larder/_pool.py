@@ -58,7 +58,6 @@ class Connection:
         for stub in _STUBS:
             self.methods |= vars(stub(self.channel))
         self.check_health = self.channel.unary_unary("/grpc.health.v1.Health/Check")
-        self.has_replied = False
         self.finalizer = weakref.finalize(self, runtime.closer(self.channel))
 
 
@@ -72,6 +71,9 @@ class Pool:
         self._unreached = 0  # consecutive connections without a reply
         self._process: int | None = None
         self._closed = False
+        # The current connection, once its node has replied. Calls read it without the mutex.
+        self.ready: Connection | None = None
+        _POOLS.add(self)
 
     def connection(self) -> Connection:
         if self._process not in (None, os.getpid()):
@@ -89,6 +91,11 @@ class Pool:
                 self._process = os.getpid()
             return self._current
 
+    def has_replied(self, connection: Connection) -> None:
+        with self._mutex:
+            if self._current is connection:
+                self.ready, self._unreached = connection, 0
+
     def connect_timeout(self) -> float:
         return _CONNECT_TIMEOUT * (1 + self._unreached // len(self._settings.endpoints))
 
@@ -96,13 +103,25 @@ class Pool:
         """Moves on to the next endpoint, unless another call has done so."""
         with self._mutex:
             if self._current is connection:
-                self._current = None
+                self._unreached += self.ready is None
+                self._current = self.ready = None
                 self._index = (self._index + 1) % len(self._settings.endpoints)
-                self._unreached = 0 if connection.has_replied else self._unreached + 1
 
     async def close(self) -> None:
         with self._mutex:
-            self._closed, connections, self._current = True, list(self._open), None
+            self._closed, connections = True, list(self._open)
+            self._current = self.ready = None
         for connection in connections:
             if connection.finalizer.detach():
                 await self._runtime.close(connection.channel)
+
+
+def _after_fork() -> None:
+    """Sends the child's calls through `Pool.connection`, which refuses them."""
+    for pool in _POOLS:
+        pool.ready = None
+
+
+_POOLS: weakref.WeakSet[Pool] = weakref.WeakSet()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -29,7 +29,7 @@ class Runtime(Protocol):
     Event: Any
     Mutex: Any
 
-    async def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Any:
+    def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Awaitable[Any]:
         """Makes a unary call."""
 
     async def read(self, stream: Any) -> Any:
@@ -109,8 +109,8 @@ class Asyncio:
         # The event loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Any:
-        return await _reply(method(request, timeout=timeout, metadata=metadata))
+    def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Awaitable[Any]:
+        return _reply(method(request, timeout=timeout, metadata=metadata))
 
     async def read(self, stream: Any) -> Any:
         message = await _reply(stream.read())

@@ -72,7 +72,9 @@ class Client:
         return entry_of(encode(key), response) if response.found else None
 
     def _get(self, key: Data, consistency: Consistency) -> Awaitable[pb.GetResponse]:
-        cluster, request = self._cluster, pb.GetRequest(key=encode(key), keyspace=self._keyspace)
+        cluster, request = self._cluster, pb.GetRequest(key=encode(key))
+        if self._keyspace:
+            request.keyspace = self._keyspace
         if consistency != "linearizable":
             if consistency not in _CONSISTENCIES:
                 raise ValueError(f"{consistency!r} is not linearizable, lease or local")

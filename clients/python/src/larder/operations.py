@@ -25,12 +25,12 @@ _RELATIONS = {
 
 
 def encode(data: Data) -> bytes:
+    if isinstance(data, bytes):
+        return data
     if isinstance(data, str):
         return data.encode()
     # protobuf would take None as an empty value.
-    if not isinstance(data, bytes):
-        raise TypeError(f"a key or a value is bytes or str, not {type(data).__name__}")
-    return data
+    raise TypeError(f"a key or a value is bytes or str, not {type(data).__name__}")
 
 
 def seconds(duration: Duration) -> float:
@@ -170,11 +170,12 @@ def entry_of(key: bytes, found: pb.Entry | pb.GetResponse) -> Entry:
 
 
 def value_of(response: pb.GetResponse) -> bytes | None:
-    value = response.value
-    if not value and response.HasField("hash"):
+    if value := response.value:
+        return value
+    if response.HasField("hash"):
         message = "the key holds a hash; read it with get_entry"
         raise LarderError(message, "WRONG_TYPE", "FAILED_PRECONDITION")
-    return value if response.found else None
+    return b"" if response.found else None
 
 
 def operation_message(operation: Operation, keyspace: str) -> pb.BatchOperation:
