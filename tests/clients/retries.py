@@ -59,7 +59,7 @@ def guide_policy(directory: Path) -> dict:
         found = json.loads((directory.parent / file).read_text())
         assert found == names[name], f"{file} differs from `{name}` in docs/guide.md"
     (rule,) = re.findall(r"^def not_applied.*\n(?: +.*\n)+", guide, re.MULTILINE)
-    example = (TESTS.parent / "examples/python/counters.py").read_text()
+    example = (TESTS / "clients/stubs/counters.py").read_text()
     assert f"\n{rule}\n\n" in example, "`not_applied` differs in counters.py and docs/guide.md"
     return names["retries"]
 
