@@ -46,9 +46,10 @@ def sell(cache: larder.Client) -> None:
 
 
 with larder.connect() as cache, ThreadPoolExecutor() as background:
-    # Deletes an earlier sale.
+    # Opens the sale, and deletes the keys of an earlier one.
     cache.delete(CLOSED)
-    cache.txn(then=[Delete(entry.key) for entry in cache.scan("concert/", keys_only=True)])
+    if earlier := [Delete(entry.key) for entry in cache.scan("concert/", keys_only=True)]:
+        cache.txn(then=earlier)
 
     # The watch continues at another node, so each change arrives once and in order.
     with cache.watch(prefix="concert/") as changes:
