@@ -1,0 +1,87 @@
+package larder
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+
+	pb "larder.example/larder/larderpb"
+)
+
+// maxBatch is the number of operations that a node accepts in one request.
+const maxBatch = 1024
+
+// Batch executes operations in order, and returns the result of each. It is not atomic, so check
+// each [Result.Err]. Up to 1,024 adjacent reads, or adjacent writes, share a round trip, and may
+// have 4 MiB together. In a spread keyspace, the order holds only among keys with one hash tag.
+func (c *Client) Batch(ctx context.Context, ops ...Op) []Result {
+	ctx, cancel := context.WithDeadline(ctx, c.deadline(ctx))
+	defer cancel()
+	results := make([]Result, 0, len(ops))
+	for len(ops) > 0 {
+		// A request in a session cannot have reads.
+		count := 1
+		for count < min(len(ops), maxBatch) && ops[count].isRead == ops[0].isRead {
+			count++
+		}
+		part, err := c.sendBatch(ctx, ops[:count])
+		if errors.Is(err, ErrCrossSlot) {
+			part = c.sendByHashTag(ctx, ops[:count])
+		}
+		results, ops = append(results, part...), ops[count:]
+	}
+	return results
+}
+
+// sendBatch sends only reads, or only writes. If the request fails, each result has its error.
+func (c *Client) sendBatch(ctx context.Context, ops []Op) (results []Result, err error) {
+	request := &pb.BatchRequest{Operations: encodeOps(c.keyspace, ops)}
+	var reply *pb.BatchResponse
+	if ops[0].isRead {
+		reply, err = read(ctx, c, c.calls.cache.Batch, request)
+	} else {
+		reply, err = write(ctx, c, c.calls.cache.Batch, request, &request.Session)
+	}
+	if err == nil {
+		return decodeResults(ops, reply.Results), nil
+	}
+	for _, op := range ops {
+		results = append(results, Result{Item: Item{Key: op.key}, Err: err})
+	}
+	return results, err
+}
+
+// sendByHashTag sends concurrent requests, because a request in a session needs one hash slot.
+func (c *Client) sendByHashTag(ctx context.Context, ops []Op) []Result {
+	groups := map[string][]int{}
+	for index, op := range ops {
+		tag := hashTag(op.key)
+		groups[tag] = append(groups[tag], index)
+	}
+	results := make([]Result, len(ops))
+	var requests sync.WaitGroup
+	for _, indexes := range groups {
+		requests.Go(func() {
+			group := make([]Op, len(indexes))
+			for position, index := range indexes {
+				group[position] = ops[index]
+			}
+			part, _ := c.sendBatch(ctx, group)
+			for position, index := range indexes {
+				results[index] = part[position]
+			}
+		})
+	}
+	requests.Wait()
+	return results
+}
+
+// hashTag returns the part of a key that decides its hash slot, as in Redis Cluster.
+func hashTag(key string) string {
+	_, rest, _ := strings.Cut(key, "{")
+	if tag, _, closed := strings.Cut(rest, "}"); closed && tag != "" {
+		return tag
+	}
+	return key
+}

@@ -1,0 +1,146 @@
+// Package larder is the Go client of Larder, a replicated cache.
+//
+// A [Client] fails over between nodes, and applies each write exactly once. If a write fails,
+// [WasApplied] reports whether it took effect.
+//
+// A call ends at the deadline of its context, or after [Config.Timeout] if the context has none.
+// Lock and Watch wait until their context ends.
+package larder
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "larder.example/larder/larderpb"
+)
+
+// devEndpoints are the nodes of `larder dev`.
+const devEndpoints = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420"
+
+// Config holds the settings of a client. An empty field takes its default.
+type Config struct {
+	// Endpoints is a comma-separated list of host:port. A DNS name may have an address for each
+	// node. The default is $LARDER_ENDPOINTS, or else the nodes of `larder dev`.
+	Endpoints string
+	// KeysDir enables TLS. The directory has ca.crt, and a token or a client certificate. The files
+	// may be replaced at any time. The default is $LARDER_KEYS_DIR.
+	KeysDir string
+	// TLSName is the name in the nodes' certificate. The default is $LARDER_TLS_NAME, or "larder".
+	TLSName string
+	// Token authenticates the client if KeysDir has no token. The default is $LARDER_TOKEN. Without
+	// KeysDir nothing verifies the node, so the token goes only to loopback addresses.
+	Token string
+	// Plaintext connects without TLS, and sends the token to any address. The nodes need
+	// `--plaintext clients`.
+	Plaintext bool
+	// Timeout limits a call and its retries if the context has no deadline. The default is 10 s.
+	Timeout time.Duration
+	// SessionIdle is the idle time after which the cluster drops the client's session: 1 s to 24 h.
+	// The next write opens a new session. The default is 10 minutes.
+	SessionIdle time.Duration
+}
+
+// Client is a client of one cluster. It is safe for concurrent use, and a process needs only one.
+type Client struct {
+	*shared
+	keyspace string
+}
+
+// shared is the state that the clients of all keyspaces have in common.
+type shared struct {
+	timeout time.Duration
+	calls   *channel
+	// waits carries the calls that wait for other clients. A connection has a limit of concurrent
+	// calls, and waiters must not block the write that they wait for.
+	waits    *channel
+	sessions *sessions
+}
+
+// Connect returns a client with the settings of the environment variables: see [Config].
+func Connect() (*Client, error) {
+	return Config{}.Connect()
+}
+
+// Connect returns a client with these settings. The first call opens the connections.
+func (config Config) Connect() (*Client, error) {
+	config.Endpoints = cmp.Or(config.Endpoints, os.Getenv("LARDER_ENDPOINTS"), devEndpoints)
+	config.KeysDir = cmp.Or(config.KeysDir, os.Getenv("LARDER_KEYS_DIR"))
+	config.TLSName = cmp.Or(config.TLSName, os.Getenv("LARDER_TLS_NAME"), "larder")
+	config.Token = cmp.Or(config.Token, os.Getenv("LARDER_TOKEN"))
+	if config.Timeout < 0 {
+		return nil, invalid("the timeout is %v; choose a positive one", config.Timeout)
+	}
+	credentials, err := loadCredentials(config)
+	if err != nil {
+		return nil, err
+	}
+	state := &shared{timeout: cmp.Or(config.Timeout, 10*time.Second)}
+	if state.calls, err = newChannel(config.Endpoints, credentials); err != nil {
+		return nil, err
+	}
+	if state.waits, err = newChannel(config.Endpoints, credentials); err != nil {
+		return nil, errors.Join(err, state.calls.conn.Close())
+	}
+	state.sessions = newSessions(state.calls, config.SessionIdle)
+	return &Client{shared: state}, nil
+}
+
+// Keyspace returns a client for another keyspace. Both share their connections and their session.
+func (c *Client) Keyspace(name string) *Client {
+	return &Client{shared: c.shared, keyspace: name}
+}
+
+// Conn returns the gRPC channel, for the other methods in package larderpb. Calls on it are
+// authenticated and balanced, but not retried.
+func (c *Client) Conn() grpc.ClientConnInterface {
+	return c.calls.conn
+}
+
+// Close closes the session and the connections, also for the clients from [Client.Keyspace]. A lock
+// that is still held expires after its TTL.
+func (c *Client) Close() error {
+	c.sessions.close()
+	return errors.Join(c.calls.conn.Close(), c.waits.conn.Close())
+}
+
+// deadline returns the end of a call that begins now.
+func (c *Client) deadline(ctx context.Context) time.Time {
+	if deadline, ok := ctx.Deadline(); ok {
+		return deadline
+	}
+	return time.Now().Add(c.timeout)
+}
+
+// read sends a request that is safe to repeat.
+func read[Request, Response any](
+	ctx context.Context, c *Client, method unary[Request, Response], request Request,
+) (Response, error) {
+	return invoke(ctx, call{channel: c.calls, deadline: c.deadline(ctx)}, method, request)
+}
+
+// write applies a request exactly once. The parameter session points to the request's own field.
+func write[Request, Response any](
+	ctx context.Context, c *Client, method unary[Request, Response], request Request,
+	session **pb.Session,
+) (response Response, err error) {
+	once := call{channel: c.calls, deadline: c.deadline(ctx), isWrite: true}
+	err = c.sessions.run(ctx, once.deadline, func(number *pb.Session) error {
+		*session = number
+		response, err = invoke(ctx, once, method, request)
+		return err
+	})
+	return response, err
+}
+
+// millis rounds up, so that a short duration does not become 0, which means "none".
+func millis(duration time.Duration) int64 {
+	if duration%time.Millisecond > 0 {
+		return duration.Milliseconds() + 1
+	}
+	return duration.Milliseconds()
+}

@@ -1,0 +1,82 @@
+package larder
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	pb "larder.example/larder/larderpb"
+)
+
+// Item is the state of a key.
+type Item struct {
+	Key   string
+	Found bool
+	Value []byte
+	// Version is the revision of the value's last change.
+	Version uint64
+	// TTL is the time until the key expires, or 0 if it never does.
+	TTL time.Duration
+}
+
+// Get reads a key with linearizable consistency. A missing key is no error: see [Item.Found].
+func (c *Client) Get(ctx context.Context, key string) (Item, error) {
+	request := &pb.GetRequest{Key: []byte(key), Keyspace: c.keyspace}
+	reply, err := read(ctx, c, c.calls.cache.Get, request)
+	if err != nil {
+		return Item{}, err
+	}
+	return itemOfGet(key, reply)
+}
+
+// Set writes a key, and returns its new version. Without [TTL] or [KeepTTL], the key never expires.
+func (c *Client) Set(
+	ctx context.Context, key string, value []byte, options ...SetOption,
+) (version uint64, err error) {
+	request := setRequest(c.keyspace, key, value, options)
+	reply, err := write(ctx, c, c.calls.cache.Set, request, &request.Session)
+	return reply.GetVersion(), err
+}
+
+// Delete deletes a key, and reports whether it existed.
+func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) (bool, error) {
+	request := deleteRequest(c.keyspace, key, options)
+	reply, err := write(ctx, c, c.calls.cache.Delete, request, &request.Session)
+	return reply.GetDeleted(), err
+}
+
+// Increment adds delta to a counter, and returns the sum. A missing key counts as 0.
+func (c *Client) Increment(
+	ctx context.Context, key string, delta int64, options ...IncrementOption,
+) (int64, error) {
+	request := incrementRequest(c.keyspace, key, delta, options)
+	reply, err := write(ctx, c, c.calls.cache.Increment, request, &request.Session)
+	return reply.GetValue(), err
+}
+
+// DeletePrefix deletes all keys with a prefix. It is not atomic, and not exactly-once: a retry also
+// deletes the keys that were written meanwhile. After an error, some keys may be gone.
+func (c *Client) DeletePrefix(ctx context.Context, prefix string) error {
+	request := &pb.DeletePrefixRequest{Prefix: []byte(prefix), Keyspace: c.keyspace}
+	deleting := call{channel: c.calls, deadline: c.deadline(ctx), isWrite: true}
+	_, err := invoke(ctx, deleting, c.calls.cache.DeletePrefix, request)
+	return err
+}
+
+func itemOfGet(key string, reply *pb.GetResponse) (Item, error) {
+	if reply.Hash != nil {
+		return Item{Key: key}, &Error{
+			Code: codes.FailedPrecondition, Reason: ErrWrongType, Applied: No,
+			Message: "the key holds a hash; read it with package larderpb or a Redis client",
+		}
+	}
+	ttl := time.Duration(reply.GetTtlMs()) * time.Millisecond
+	return Item{key, reply.Found, reply.Value, reply.Version, ttl}, nil
+}
+
+func itemOfEntry(entry *pb.Entry) Item {
+	ttl := time.Duration(entry.GetTtlMs()) * time.Millisecond
+	version := entry.GetVersion()
+	return Item{string(entry.GetKey()), version != 0, entry.GetValue(), version, ttl}
+}

@@ -1,0 +1,52 @@
+package larder
+
+import (
+	"context"
+	"iter"
+
+	pb "larder.example/larder/larderpb"
+)
+
+// ScanOptions selects the keys of a scan. The zero value selects all keys.
+type ScanOptions struct {
+	Prefix string
+	// After skips the keys up to this one, inclusive. It continues an interrupted scan.
+	After    string
+	Limit    uint64
+	Reverse  bool
+	KeysOnly bool
+}
+
+// Scan yields keys in byte order, all as of one revision (in a spread keyspace, one revision for
+// each partition). If the node fails midway, the last element is an error.
+func (c *Client) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Item, error] {
+	request := &pb.ScanRequest{
+		Keyspace: c.keyspace, Prefix: []byte(options.Prefix), StartAfter: []byte(options.After),
+		Limit: options.Limit, Reverse: options.Reverse, KeysOnly: options.KeysOnly,
+	}
+	return func(yield func(Item, error) bool) {
+		chunks, chunk, err := openStream(ctx, c, c.calls.cache.Scan, request)
+		if err != nil {
+			yield(Item{}, err)
+			return
+		}
+		defer chunks.cancel()
+		for {
+			for _, entry := range chunk.Entries {
+				if !yield(itemOfEntry(entry), nil) {
+					return
+				}
+			}
+			if chunk.Done {
+				return
+			}
+			if chunk, err = chunks.receive(c.timeout); err != nil {
+				failure := classify(err, false)
+				failure.Message = "the scan was interrupted: " + failure.Message
+				failure.cause = ctx.Err()
+				yield(Item{}, failure)
+				return
+			}
+		}
+	}
+}
