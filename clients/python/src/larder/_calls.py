@@ -21,6 +21,8 @@ from .errors import Applied, LarderError, OutcomeUnknown, Unavailable
 
 # Seconds. An attempt that has less time could only make the outcome unknown.
 _LEAST_ATTEMPT = 0.1
+# The most seconds for a first attempt, so that a long timeout does not delay a failover.
+_FIRST_ATTEMPT = 5.0
 # Seconds between attempts, doubled after each round through the endpoints.
 _FIRST_BACKOFF, _MAX_BACKOFF = 0.02, 0.5
 # The errors that a session stores as the outcome of a write.
@@ -43,10 +45,11 @@ class Caller:
     def __init__(self, settings: Settings, runtime: Runtime, health: bool = True) -> None:
         self.settings, self.runtime = settings, runtime
         self.pool = Pool(settings, runtime, health)
+        self.first_attempt = min(settings.timeout / 2, _FIRST_ATTEMPT)
 
     async def call(self, method: str, request: Any, deadline: float, writes: bool = False) -> Any:
         # Most calls need no `Attempts`, which would cost a Get several percent.
-        attempts = None
+        attempts, longest = None, self.first_attempt
         while True:
             if (connection := self.pool.ready) is None:
                 attempts = attempts or Attempts(self, deadline, writes)
@@ -54,7 +57,7 @@ class Caller:
             # Half of the time is saved for another node.
             limit = deadline - monotonic()
             if limit > 2 * _LEAST_ATTEMPT:
-                limit = min(limit, self.settings.timeout) / 2
+                limit = min(limit / 2, longest)
             try:
                 return await self.runtime.call(
                     connection.methods[method], request, limit, connection.metadata
@@ -63,6 +66,8 @@ class Caller:
                 failure = error
             attempts = attempts or Attempts(self, deadline, writes)
             await attempts.failed(connection, failure)
+            # A large value may need more time.
+            longest += self.first_attempt
 
 
 class Attempts:

@@ -143,7 +143,8 @@ class Lock:
         cluster, ttl_ms = self._cluster, milliseconds(self._ttl)
         request = lock_pb2.LockRequest(ttl_ms=ttl_ms, token=self._token, **self._address)
         if self._token:
-            request.wait_ms = milliseconds(min(wait, self._ttl / _RENEWALS, cluster.timeout / 4))
+            longest = min(self._ttl / _RENEWALS, cluster.waiting.first_attempt / 2)
+            request.wait_ms = milliseconds(min(wait, longest))
             return await cluster.waiting.call("Lock", request, cluster.deadline())
         request.wait_ms = 1 if wait else 0
         return await cluster.session.write(
