@@ -202,3 +202,41 @@ async fn documented_limits_and_reported_limits_are_the_same() {
     assert_eq!(sorted, fixed.keys().collect::<Vec<_>>());
     server.stop().await;
 }
+
+/// The value of a cell such as "4,032 KiB"; `None` if the cell is a formula.
+fn figure(cell: &str) -> Option<u64> {
+    let (number, unit) = cell.split_once(' ').unwrap_or((cell, ""));
+    let factor: u64 = match unit {
+        "" => 1,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "s" => 1000,
+        "hour" | "hours" => 3_600_000,
+        "years" => 366 * 24 * 3_600_000,
+        _ => return None,
+    };
+    Some(number.replace(',', "").parse::<u64>().ok()? * factor)
+}
+
+#[tokio::test]
+async fn documented_figures_are_those_of_a_node() {
+    let server = Server::start_with(MachineCache::open(), Limits::default()).await;
+    let fixed = fixed(&server).await;
+    let page = std::fs::read_to_string("docs/limits.md").unwrap();
+    let mut compared = 0;
+    for (name, cells) in page.lines().filter_map(|row| row.strip_prefix("| `")?.split_once("` | "))
+    {
+        if let Some(documented) = cells.split(" |").next().and_then(figure) {
+            assert_eq!(documented, fixed[name], "`{name}` in docs/limits.md");
+            compared += 1;
+        }
+    }
+    assert!(compared >= 28, "only {compared} rows of docs/limits.md have a figure");
+    let calls = format!("serves {} calls at a time", fixed["streams_per_connection"]);
+    let parts = format!("at most {} nested messages", fixed["request_parts"]);
+    for (file, sentence) in [("cache", &calls), ("lock", &calls), ("cache", &parts)] {
+        let text = std::fs::read_to_string(format!("proto/larder/v1/{file}.proto")).unwrap();
+        assert!(text.replace(',', "").contains(sentence), "{file}.proto lacks `{sentence}`");
+    }
+    server.stop().await;
+}
