@@ -1,6 +1,6 @@
 //! Locks: [`Client::lock`].
 
-use std::{fmt, time::Duration};
+use std::{fmt, panic, time::Duration};
 
 use bytes::Bytes;
 use tokio::{
@@ -17,6 +17,8 @@ use crate::proto::v1 as pb;
 const PAUSE: Duration = Duration::from_millis(50);
 /// A lock is renewed this many times within its time to live.
 const RENEWALS: u32 = 3;
+/// The wait of the call that joins the queue. Only its response has the token for leaving again.
+const FIRST_WAIT: Duration = Duration::from_millis(1);
 
 /// How to take a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,24 +42,73 @@ impl Default for LockOptions {
 /// A paused process cannot know that it has lost its lock. So check the lock where it matters: a
 /// transaction with [`Lock::is_mine`] changes nothing if the lock is lost.
 pub struct Lock {
-    client: Client,
-    name: Bytes,
-    token: u64,
+    claim: Claim,
     /// Until when the lock is certainly held; `None` once it is lost.
     until: watch::Receiver<Option<Instant>>,
     renewal: JoinHandle<()>,
-    released: bool,
+}
+
+/// A lock, or a position in its queue. Dropping the claim releases either.
+struct Claim {
+    client: Client,
+    name: Bytes,
+    /// 0 if there is nothing to release.
+    token: u64,
+}
+
+impl Claim {
+    fn new(client: &Client, name: &Bytes) -> Self {
+        Self { client: client.clone(), name: name.clone(), token: 0 }
+    }
+
+    /// Sends a request. One that joins the queue runs to its end even if the caller is cancelled,
+    /// so that the new token is released.
+    async fn request(&mut self, request: pb::LockRequest) -> Result<bool, ClientError> {
+        let waiting = self.client.waiting();
+        if self.token != 0 {
+            return Ok(waiting.write(request).await?.held);
+        }
+        let mut joined = Self::new(&self.client, &self.name);
+        let joining = tokio::spawn(async move {
+            let answer = waiting.write(request).await?;
+            joined.token = answer.token;
+            Ok::<_, ClientError>((joined, answer.held))
+        });
+        let (joined, held) = match joining.await {
+            Ok(result) => result?,
+            Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
+            Err(_) => return Err(ClientError::OutcomeUnknown("the runtime has stopped".into())),
+        };
+        *self = joined;
+        Ok(held)
+    }
+
+    async fn release(&mut self) -> Result<(), ClientError> {
+        let released = self.client.unlock(&self.name, self.token).await;
+        self.token = 0;
+        released
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if let (1.., Ok(runtime)) = (self.token, Handle::try_current()) {
+            let (client, name, token) = (self.client.clone(), self.name.clone(), self.token);
+            // If this fails, the claim ends with its time to live.
+            runtime.spawn(async move { client.unlock(&name, token).await });
+        }
+    }
 }
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lock").field("token", &self.token).finish_non_exhaustive()
+        f.debug_struct("Lock").field("token", &self.claim.token).finish_non_exhaustive()
     }
 }
 
 impl Client {
     /// Takes a lock, or waits for it. Clients get it in the order in which they asked. The name
-    /// follows the rules of keys.
+    /// follows the rules of keys. Dropping the future leaves the queue.
     ///
     /// With [`Client::exactly_once`], a waiting client keeps its place if its node fails. Otherwise
     /// its old place delays the others for the time to live.
@@ -83,63 +134,55 @@ impl Client {
     ) -> Result<Lock, ClientError> {
         let name = name.into();
         let end = Instant::now() + options.wait;
-        let (token, until) = self.take_lock(&name, options.ttl, end).await?;
+        let (claim, until) = self.take_lock(&name, options.ttl, end).await?;
         let (sender, receiver) = watch::channel(Some(until));
-        let renewal = renew(self.clone(), name.clone(), token, options.ttl, sender);
-        Ok(Lock {
-            client: self.clone(),
-            name,
-            token,
-            until: receiver,
-            renewal: tokio::spawn(renewal),
-            released: false,
-        })
+        let renewal = renew(self.clone(), name, claim.token, options.ttl, sender);
+        Ok(Lock { claim, until: receiver, renewal: tokio::spawn(renewal) })
     }
 
-    /// Returns the token, and until when the lock is certainly held.
+    /// Returns the claim, and until when the lock is certainly held.
     async fn take_lock(
         &self,
         name: &Bytes,
         ttl: Duration,
         end: Instant,
-    ) -> Result<(u64, Instant), ClientError> {
+    ) -> Result<(Claim, Instant), ClientError> {
         let ttl_ms = millis("the TTL", ttl)?;
-        // Each call waits for a part of the time limit, so that its answer is not late.
-        let (waiting, longest) = (self.waiting(), self.timeout / 4);
-        let mut token = 0;
+        let mut claim = Claim::new(self, name);
         loop {
             let begun = Instant::now();
+            // Each call waits for a part of the time limit, so that its answer is not late.
+            let longest = if claim.token == 0 { FIRST_WAIT } else { self.timeout / 4 };
             let wait = end.saturating_duration_since(begun).min(longest);
             let request = pb::LockRequest {
                 name: name.clone(),
                 keyspace: self.keyspace.to_string(),
                 ttl_ms,
                 wait_ms: wait.as_millis() as i64,
-                token,
+                token: claim.token,
                 session: None,
             };
-            match waiting.write(request).await {
-                Ok(answer) if answer.held => {
+            match claim.request(request).await {
+                Ok(true) => {
                     // The time to live counts from some moment since the call began.
                     if begun.elapsed() < ttl / RENEWALS {
-                        return Ok((answer.token, begun + ttl));
+                        return Ok((claim, begun + ttl));
                     }
                     let kept = Instant::now();
-                    match self.keep_lock(name, answer.token, ttl).await {
-                        Err(error) if error.is_not_held() => token = 0,
-                        done => return done.map(|()| (answer.token, kept + ttl)),
+                    match self.keep_lock(name, claim.token, ttl).await {
+                        Err(error) if error.is_not_held() => claim.token = 0,
+                        done => return done.map(|()| (claim, kept + ttl)),
                     }
                 }
-                Ok(answer) if Instant::now() < end => token = answer.token,
+                Ok(false) if Instant::now() < end => {}
                 // The next call does not wait, and reports that another client has the lock.
-                Ok(answer) => match self.unlock(name, answer.token).await {
+                Ok(false) => match claim.release().await {
                     Err(error) if !error.is_not_held() => return Err(error),
-                    _ => token = 0,
+                    _ => {}
                 },
                 // The place in the queue is lost. Others may have it for its time to live.
-                Err(error) if error.is_not_held() => token = 0,
+                Err(error) if error.is_not_held() => claim.token = 0,
                 Err(error) if error.is_outcome_unknown() && begun + PAUSE < end => {
-                    token = 0;
                     sleep(PAUSE).await;
                 }
                 Err(error) => return Err(error),
@@ -194,7 +237,7 @@ impl Lock {
     /// The token, which is higher than those of all earlier holders. Other systems can refuse a
     /// token that is lower than one they have seen.
     pub fn token(&self) -> u64 {
-        self.token
+        self.claim.token
     }
 
     /// Whether the lock is certainly held at this moment.
@@ -223,7 +266,7 @@ impl Lock {
 
     /// The condition that this lock is held, for a transaction in the same keyspace.
     pub fn is_mine(&self) -> Compare {
-        Compare::locked(self.name.clone(), self.token)
+        Compare::locked(self.claim.name.clone(), self.claim.token)
     }
 
     /// Gives the lock back.
@@ -231,19 +274,13 @@ impl Lock {
     /// # Errors
     /// [`ClientError::is_not_held`] if it was lost before, and as [`Client::set`].
     pub async fn unlock(mut self) -> Result<(), ClientError> {
-        self.released = true;
         self.renewal.abort();
-        self.client.unlock(&self.name, self.token).await
+        self.claim.release().await
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
         self.renewal.abort();
-        if let (false, Ok(runtime)) = (self.released, Handle::try_current()) {
-            let (client, name, token) = (self.client.clone(), self.name.clone(), self.token);
-            // If this fails, the lock ends with its time to live.
-            runtime.spawn(async move { client.unlock(&name, token).await });
-        }
     }
 }
