@@ -1,0 +1,165 @@
+package larder_test
+
+// These tests cover what only the Go client has. tests/clients/scenarios.py covers failures.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"net"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"larder.example/larder"
+)
+
+func connect(t *testing.T, config larder.Config) *larder.Client {
+	if os.Getenv("LARDER_ENDPOINTS") == "" {
+		t.Skip("needs an empty cluster in LARDER_ENDPOINTS; run tests/clients/run go")
+	}
+	config.Timeout = time.Minute
+	client := must(config.Connect())
+	t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func equal(t *testing.T, found, expected any) {
+	t.Helper()
+	if !reflect.DeepEqual(found, expected) {
+		t.Errorf("found %v, expected %v", found, expected)
+	}
+}
+
+func refused(t *testing.T, err error, reason error) {
+	t.Helper()
+	if !errors.Is(err, reason) || larder.WasApplied(err) != larder.No {
+		t.Errorf("found %v, expected %v", err, reason)
+	}
+}
+
+func first(changes iter.Seq2[larder.Change, error]) (larder.Change, error) {
+	next, stop := iter.Pull2(changes)
+	defer stop()
+	change, err, _ := next()
+	return change, err
+}
+
+func TestConditionsAndTTL(t *testing.T) {
+	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
+	failed := larder.ErrConditionFailed
+	refused(t, errorOf(client.Set(ctx, key, nil, larder.IfPresent)), failed)
+	version := must(client.Set(ctx, key, nil, larder.IfVersion(0), larder.TTL(time.Hour)))
+	refused(t, errorOf(client.Set(ctx, key, nil, larder.IfVersion(0))), failed)
+	version = must(client.Set(ctx, key, nil, larder.IfVersion(version), larder.KeepTTL))
+	item := must(client.Get(ctx, key))
+	equal(t, []any{item.Found, item.Version, item.TTL > time.Minute}, []any{true, version, true})
+	refused(t, errorOf(client.Delete(ctx, key, larder.IfVersion(0))), failed)
+	equal(t, must(client.Delete(ctx, key, larder.IfVersion(version))), true)
+	equal(t, must(client.Increment(ctx, key, -2, larder.TTL(time.Hour))), int64(-2))
+	equal(t, must(client.Get(ctx, key)).TTL > time.Minute, true)
+}
+
+func TestBatchKeepsTheOrderOfReadsAndWrites(t *testing.T) {
+	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
+	var ops []larder.Op
+	for range 1500 {
+		ops = append(ops, larder.Increment(key, 1))
+	}
+	ops = append(ops, larder.Get(key), larder.Set(key, nil, larder.IfAbsent), larder.Delete(key))
+	results := client.Batch(ctx, ops...)
+	equal(t, results[1499].Sum, int64(1500))
+	equal(t, string(results[1500].Value), "1500")
+	refused(t, results[1501].Err, larder.ErrConditionFailed)
+	equal(t, results[1502].Found, true)
+}
+
+func TestTxnReturnsTheResultsOfItsBranch(t *testing.T) {
+	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
+	version := must(client.Set(ctx, key, []byte("old")))
+	result := must(client.Txn(ctx, larder.Txn{
+		If:   []larder.Compare{larder.Exists(key), larder.Version(key, larder.Greater, version)},
+		Then: []larder.Op{larder.Delete(key)},
+		Else: []larder.Op{larder.Get(key)},
+	}))
+	equal(t, []any{result.Succeeded, string(result.Results[0].Value)}, []any{false, "old"})
+}
+
+func TestScanContinuesAfterAKey(t *testing.T) {
+	ctx, client := t.Context(), connect(t, larder.Config{})
+	for number := range 5 {
+		must(client.Set(ctx, fmt.Sprint("scan/", number), nil))
+	}
+	var keys []string
+	options := larder.ScanOptions{Prefix: "scan/", After: "scan/3", Reverse: true, Limit: 2}
+	for item, err := range client.Scan(ctx, options) {
+		keys = append(keys, must(item, err).Key)
+	}
+	equal(t, keys, []string{"scan/2", "scan/1"})
+}
+
+func TestWatchBeginsWithPresentKeysOrAfterAPosition(t *testing.T) {
+	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
+	changes := must(client.Watch(ctx, larder.WatchOptions{Key: key}))
+	must(client.Set(ctx, key, []byte("1")))
+	must(client.Set(ctx, key, []byte("2")))
+	after := larder.WatchOptions{Key: key, After: must(first(changes)).Position, Previous: true}
+	change := must(first(must(client.Watch(ctx, after))))
+	equal(t, string(change.Previous.Value)+string(change.Value), "12")
+	change = must(first(must(client.Watch(ctx, larder.WatchOptions{Key: key, Present: true}))))
+	equal(t, change.Reason, "present")
+}
+
+func TestWatchEndsWithItsContextOrItsClient(t *testing.T) {
+	client, options := connect(t, larder.Config{}), larder.WatchOptions{Key: t.Name()}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancelled, closed := must(client.Watch(ctx, options)), must(client.Watch(t.Context(), options))
+	cancel()
+	refused(t, errorOf(first(cancelled)), context.Canceled)
+	_ = client.Close()
+	refused(t, errorOf(first(closed)), larder.ErrUnreachable)
+}
+
+func TestLoadThatIsOvertakenByAWriteIsDiscarded(t *testing.T) {
+	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
+	value := must(client.GetOrLoad(ctx, key, larder.LoadOptions{Lease: time.Hour},
+		func(context.Context) ([]byte, error) {
+			return []byte("stale"), errorOf(client.Set(ctx, key, []byte("new")))
+		}))
+	equal(t, string(value), "new")
+}
+
+func TestInvalidSettingsFailAtOnce(t *testing.T) {
+	for _, config := range []larder.Config{
+		{Endpoints: "no-port"}, {KeysDir: t.TempDir()}, {Timeout: -1},
+	} {
+		refused(t, errorOf(config.Connect()), larder.ErrInvalid)
+	}
+}
+
+func TestTokenWithoutCAGoesOnlyToLoopback(t *testing.T) {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	// This address leads to the listener, but is no loopback address.
+	endpoint := strings.Replace(listener.Addr().String(), "127.0.0.1", "0.0.0.0", 1)
+	client := must(larder.Config{Endpoints: endpoint, Token: "a-token-of-a-test"}.Connect())
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	err := errorOf(client.Get(ctx, "key"))
+	if err == nil || !strings.Contains(err.Error(), "a token without ca.crt is not sent") {
+		t.Errorf("found %v", err)
+	}
+}

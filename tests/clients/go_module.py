@@ -1,0 +1,102 @@
+"""Tests the Go module as a user gets it, against three nodes.
+
+    go_module.py [--long]
+
+Installs the module from a git repository with the commands of docs/go.md, and compares the output
+of that page's examples. Then runs the module's own tests. --long also measures the cost of a Get.
+"""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT / "tests/foreign"))
+
+from nodes import Nodes, run_test  # noqa: E402
+
+LIMIT = 600.0  # seconds for a command
+MAX_LINES = 35  # of the program with the four tasks
+PACKAGES = ["context", "errors", "fmt", "sync", "time"]
+
+
+def run(command: str, directory: Path, env: dict[str, str]) -> str:
+    done = subprocess.run(
+        ["bash", "-ec", command],
+        cwd=directory,
+        env=os.environ | env,
+        capture_output=True,
+        text=True,
+        timeout=LIMIT,
+    )
+    assert done.returncode == 0, f"`{command}` failed:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def publish(home: Path) -> dict[str, str]:
+    """Makes a repository with the module. Returns the variables that lead git there."""
+    repository = home / "larder.git"
+    shutil.copytree(ROOT / "clients/go", repository / "clients/go")
+    # With a fixed date, the same files give the same version, which Go compiles only once.
+    dates = {f"GIT_{who}_DATE": "2000-01-01T00:00:00Z" for who in ("AUTHOR", "COMMITTER")}
+    commit = "git -c user.name=tests -c user.email=tests@localhost commit -q -m Module"
+    run(f"git init -q -b main; git add --all; {commit}", repository, dates)
+    settings = {
+        f"url.file://{home}/.insteadOf": "https://git.example/",
+        "protocol.allow": "never",
+        "protocol.file.allow": "always",
+    }
+    env = {"REPOSITORY": "git.example/larder.git", "GOPRIVATE": "git.example,larder.example"}
+    for number, (key, value) in enumerate(settings.items()):
+        env |= {f"GIT_CONFIG_KEY_{number}": key, f"GIT_CONFIG_VALUE_{number}": value}
+    return env | {"GIT_CONFIG_COUNT": str(len(settings))}
+
+
+def with_body(program: str, body: str) -> str:
+    """Replaces `main` after its first two lines, and the imports."""
+    head, rest = program[program.index("func main") :].split("client.Close()\n")
+    code = head + "client.Close()\n" + body + rest[rest.index("\n}") :]
+    used = [name for name in PACKAGES if f"{name}." in code] + ["larder.example/larder"]
+    return "package main\n" + "".join(f'import "{name}"\n' for name in used) + code
+
+
+def check_page(home: Path, env: dict[str, str]) -> None:
+    page = (ROOT / "docs/go.md").read_text()
+    examples = re.findall(r"```go\n(.*?)```\n\n```text\n(.*?)```", page, re.DOTALL)
+    assert len(examples) == page.count("```go\n"), "an example of docs/go.md has no output"
+    first = examples[0][0]
+    lines = first.count("\n")
+    assert lines <= MAX_LINES, f"the four tasks take {lines} lines"
+    application = home / "application"
+    for number, (code, _) in enumerate(examples):
+        (application / f"example{number}").mkdir(parents=True)
+        program = with_body(first, code) if number else code
+        (application / f"example{number}/main.go").write_text(program)
+    install = page.split("```sh\n")[1].split("```")[0]
+    run(f"go mod init application\n{install}go build -o bin/ ./...", application, publish(home))
+    for number, (code, expected) in enumerate(examples):
+        output = run(f"bin/example{number}", application, env)
+        assert output == expected, f"this example of docs/go.md:\n{code}printed:\n{output}"
+    print(f"go: installed from git; {len(examples)} examples; the four tasks take {lines} lines")
+
+
+def main() -> None:
+    with (
+        tempfile.TemporaryDirectory(prefix="larder-go-") as home,
+        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
+    ):
+        nodes.start_all()
+        env = {"LARDER_ENDPOINTS": ",".join(map(nodes.endpoint, range(3)))}
+        check_page(Path(home), env)
+        short = "" if sys.argv[1:] == ["--long"] else "-short"
+        print(run(f"go test -count 1 -v {short} .", ROOT / "clients/go", env), end="")
+
+
+# Ends the nodes, too.
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+run_test(main)
