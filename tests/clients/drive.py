@@ -1,62 +1,57 @@
-"""Runs the commands in a directory's README.md against three nodes, and kills the leader meanwhile.
+"""Runs the commands in a directory's README.md against three nodes, and kills one meanwhile.
 
     drive.py DIRECTORY [BYTES]
 
-The program reaches the leader through a relay. The relay kills the leader once the program has sent
-that many bytes, so the program is always at work at that moment. The programs send 200,000 bytes
-or more, nearly all of them in the pipeline.
+The program reaches each node through a relay. Once the program has sent that many bytes, the node
+that is about to receive them is killed, so the program is always at work there. The programs send
+150,000 bytes or more, nearly all of them in pipelines or batches.
 """
 
 import os
 import random
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
+sys.path.insert(0, str(TESTS / "foreign"))
 
 from nodes import Nodes, exit_with  # noqa: E402
-from service import leader  # noqa: E402
+from relay import Relay  # noqa: E402
 
 LIMIT = 600.0  # seconds for installing packages, generating code, and the program
 RESULT = "sold 5000 tickets; the watch saw each of them once"
 
 
-def relay(listener: socket.socket, nodes: Nodes, ordinal: int, limit: int) -> None:
-    """Connects a client with a node, and kills the node after so many bytes of the client."""
-    client, _ = listener.accept()
-    node = socket.create_connection((nodes.address, nodes.port(ordinal, 0)))
+class Fuse:
+    """Counts the bytes to all nodes, and kills the node whose bytes exceed the limit."""
 
-    def answers() -> None:
-        with suppress(OSError):
-            while data := node.recv(65536):
-                client.sendall(data)
+    def __init__(self, nodes: Nodes, limit: int):
+        self.nodes, self.left, self.lock = nodes, limit, threading.Lock()
+        self.victim: int | None = None
 
-    threading.Thread(target=answers, daemon=True).start()
-    while limit > 0 and (data := client.recv(min(limit, 65536))):
-        node.sendall(data)
-        limit -= len(data)
-    if limit == 0:
-        nodes.kill(ordinal)
-    listener.close()
-    client.shutdown(socket.SHUT_RDWR)
+    def count(self, ordinal: int, data: bytes) -> None:
+        with self.lock:
+            self.left -= len(data)
+            if self.left <= 0 and self.victim is None:
+                self.victim = ordinal
+                self.nodes.kill(ordinal)
 
 
 def run(directory: Path, limit: int, nodes: Nodes, output: Path) -> None:
     commands = (directory / "README.md").read_text().split("```sh\n")[1].split("```")[0]
-    first = leader(nodes)
-    listener = socket.create_server((nodes.address, 0))
-    threading.Thread(target=relay, args=(listener, nodes, first, limit), daemon=True).start()
-    # The programs use the first address that works.
-    endpoints = [f"{nodes.address}:{listener.getsockname()[1]}"]
-    endpoints += [nodes.endpoint(ordinal) for ordinal in nodes.processes if ordinal != first]
+    fuse, endpoints = Fuse(nodes, limit), []
+    for ordinal in range(3):
+        relay = Relay(nodes.address, [nodes.port(ordinal, 0)], partial(fuse.count, ordinal))
+        endpoints.append(relay.endpoint)
+        # The Rust client also connects to the addresses that the nodes advertise.
+        nodes.extra[ordinal] = {"ADVERTISE_CLIENT": relay.endpoint}
+    nodes.start_all()
     with open(output, "wb") as file:
         program = subprocess.Popen(
             ["bash", "-ec", commands],
@@ -74,8 +69,8 @@ def run(directory: Path, limit: int, nodes: Nodes, output: Path) -> None:
             program.wait()
     assert code == 0, f"the program ended with {code}"
     assert RESULT in output.read_text(), f"the program did not print `{RESULT}`"
-    assert first not in nodes.processes, "the program did not need another node"
-    nodes.start(first)
+    assert fuse.victim is not None, "the program did not need another node"
+    nodes.start(fuse.victim)
     nodes.wait_ready()
 
 
@@ -85,19 +80,18 @@ def main(directory: Path, limit: int) -> None:
         output = Path(home) / "output"
         with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
             try:
-                nodes.start_all()
                 run(directory, limit, nodes, output)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 said = output.read_text() if output.exists() else ""
                 exit_with(
                     error,
                     f"the nodes said:\n{nodes.logs()}\n{said}\n"
-                    f"FAILED: {directory.name}, leader killed after {limit} bytes: {error}",
+                    f"FAILED: {directory.name}, node killed after {limit} bytes: {error}",
                 )
     seconds = time.monotonic() - begun
-    print(f"{directory.name}: {RESULT}; leader killed after {limit} bytes ({seconds:.0f} s)")
+    print(f"{directory.name}: {RESULT}; node killed after {limit} bytes ({seconds:.0f} s)")
 
 
 # Ends the nodes and the program, too.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-main(Path(sys.argv[1]), int(sys.argv[2]) if sys.argv[2:] else random.randrange(1, 190_000))
+main(Path(sys.argv[1]), int(sys.argv[2]) if sys.argv[2:] else random.randrange(1, 140_000))

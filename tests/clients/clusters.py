@@ -1,0 +1,170 @@
+"""The two installations of scenarios.py, and their faults."""
+
+import hashlib
+import shutil
+import signal
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import permutations
+from pathlib import Path
+
+from nodes import Nodes, eventually
+from relay import Relay
+from wire import Connection
+
+ROLE_TOKEN = "the-token-of-the-role-shop"
+
+
+class Installation(Nodes):
+    """Nodes, with the environment variables that lead a client to them."""
+
+    variables: dict[str, str]
+
+    def begin(self) -> None:
+        """Starts the nodes, and sets `variables`."""
+        raise NotImplementedError
+
+
+class Cluster(Installation):
+    """Three nodes, with a relay between each pair of them and in front of each."""
+
+    def begin(self) -> None:
+        host, ordinals = self.address, range(3)
+        self.links = {
+            (source, target): Relay(host, [self.port(target, 1)])
+            for source, target in permutations(ordinals, 2)
+        }
+        self.fronts = [Relay(host, [self.port(ordinal, 0)]) for ordinal in ordinals]
+        for source in ordinals:
+            peers = {to: link.endpoint for (of, to), link in self.links.items() if of == source}
+            peers[source] = f"{host}:{self.port(source, 1)}"
+            self.extra[source] = {
+                "PEERS": ",".join(f"{name}={peers[name]}" for name in ordinals),
+                # The Rust client also connects to the addresses that the nodes advertise.
+                "ADVERTISE_CLIENT": self.fronts[source].endpoint,
+            }
+        self.variables = {"LARDER_ENDPOINTS": ",".join(front.endpoint for front in self.fronts)}
+        self.start_all()
+
+    def redis(self, *words: str) -> bytes:
+        """Uses the Redis port, which has no relay."""
+        connection = Connection(self.address, self.port(0, 3))
+        try:
+            return connection.ask(*words)
+        finally:
+            connection.close()
+
+    def stored(self, key: str) -> str:
+        """The key's value, or "" if the key is missing."""
+        return self.redis("GET", key).split(b"\r\n")[1].decode()
+
+    def let_pass(self, seconds: int) -> None:
+        """Waits for the replicated clock, by which sessions expire."""
+        assert self.redis("SET", "timer", "running", "EX", str(seconds)) == b"+OK\r\n"
+        eventually("the timer", lambda: self.redis("EXISTS", "timer") == b":0\r\n", 90)
+
+    def leader(self) -> int:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+        def leads(ordinal: int) -> bool:
+            url = f"http://{self.address}:{self.port(ordinal, 2)}/metrics"
+            return b'larder_raft_role{role="leader"} 1' in opener.open(url, timeout=10).read()
+
+        return eventually("a leader", lambda: list(filter(leads, self.processes)))[0]
+
+    @contextmanager
+    def killed(self, ordinal: int) -> Iterator[None]:
+        self.kill(ordinal)
+        try:
+            yield
+        finally:
+            self.start(ordinal)
+        self.wait_ready()
+
+    @contextmanager
+    def paused(self, *ordinals: int) -> Iterator[None]:
+        with stopped([self.processes[ordinal] for ordinal in ordinals]):
+            yield
+        self.wait_ready()
+
+    @contextmanager
+    def cut_off(self, ordinal: int) -> Iterator[None]:
+        """The node loses its peers, and keeps its clients."""
+        links = [link for pair, link in self.links.items() if ordinal in pair]
+        for link in links:
+            link.cut()
+        try:
+            yield
+        finally:
+            for link in links:
+                link.heal()
+        self.wait_ready()
+
+    def restart(self, ordinal: int) -> None:
+        self.processes[ordinal].terminate()
+        assert self.processes[ordinal].wait(90) == 0, f"node {ordinal} did not stop cleanly"
+        self.start(ordinal)
+        self.wait_ready()
+
+
+class SecureShards(Installation):
+    """Two shards of one node each, with TLS. The clients' role may write the keyspace `shop`."""
+
+    def begin(self) -> None:
+        keys, client_keys = self.home / "keys", self.home / "client-keys"
+        self.admin = {}
+        self.larder("--tls-name", "cache.example", "init-keys", str(keys))
+        client_keys.mkdir()
+        shutil.copy(keys / "ca.crt", client_keys)
+        (client_keys / "token").write_text(f"# a comment\n{ROLE_TOKEN}\n")
+        digest = hashlib.sha256(ROLE_TOKEN.encode()).hexdigest()
+        roles = self.home / "roles.toml"
+        roles.write_text(f'[roles.shop]\nwrite = ["shop"]\ntokens = ["sha256:{digest}"]\n')
+        for shard in range(2):
+            self.extra[shard] = {
+                "NAME": 0,
+                "PEERS": f"0={self.address}:{self.port(shard, 1)}",
+                "SHARD": shard,
+                "SHARDS": f"0={self.endpoint(0)},1={self.endpoint(1)}",
+                "KEYS_DIR": keys,
+                "ACCESS_FILE": roles,
+                "PLAINTEXT": "clients",  # as in the chart, for clients with only a token
+            }
+            self.start(shard)
+        self.wait_ready()
+        self.admin = {"LARDER_ENDPOINTS": self.endpoint(0), "LARDER_KEYS_DIR": str(keys)}
+        self.variables = {
+            "LARDER_ENDPOINTS": self.endpoint(0),
+            "LARDER_KEYS_DIR": str(client_keys),
+            "LARDER_TLS_NAME": "cache.example",
+        }
+        self.larder("keyspace", "create", "shop", "--max-memory", "64MiB")
+        # It is refused until the shards have reached each other.
+        eventually("the spread", lambda: self.larder("keyspace", "spread", "shop") is None, 90)
+
+    def larder(self, *arguments: str) -> None:
+        """Runs the command line as an administrator."""
+        command = [self.binary, "--timeout", "30s", *arguments]
+        done = subprocess.run(command, env=self.admin, capture_output=True, text=True, timeout=90)
+        assert done.returncode == 0, f"larder {' '.join(arguments)}: {done.stderr}"
+
+    def other_authority(self) -> Path:
+        """A directory with the role's token, and the CA of another cluster."""
+        other = self.home / "other-keys"
+        subprocess.run([self.binary, "init-keys", other], env={}, capture_output=True, check=True)
+        (other / "admin-token").unlink()
+        (other / "token").write_text(ROLE_TOKEN)
+        return other
+
+
+@contextmanager
+def stopped(processes: list[subprocess.Popen]) -> Iterator[None]:
+    for process in processes:
+        process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for process in processes:
+            process.send_signal(signal.SIGCONT)
