@@ -1,12 +1,16 @@
 """Endpoints and credentials."""
 
 import os
+import shutil
 import socket
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from unittest.mock import patch
 
-from support import raises
+from nodes import Nodes
+from support import command, raises
 
 import larder
 from larder._settings import resolve
@@ -50,3 +54,52 @@ def test_a_silent_endpoint_is_skipped(nodes, cache):
         endpoints = [f"localhost:{silent.getsockname()[1]}", nodes.endpoint(0)]
         with larder.connect(endpoints, timeout=60) as client:
             assert client.increment("skipped") == 1
+
+
+def test_a_replaced_token_and_a_client_certificate(nodes, cache):
+    home = nodes.home / "secure"
+    keys, mounted = home / "keys", home / "mounted"
+    mounted.mkdir(parents=True)
+    command(nodes, "init-keys", str(keys))
+    shutil.copy(keys / "ca.crt", mounted)
+    (mounted / "token").write_text("an-expired-token-of-some-length")
+    (home / "roles.toml").write_text('[roles.cart]\nwrite = ["*"]\ncertificates = ["larder"]\n')
+    with Nodes(nodes.binary, home) as secure:
+        secure.address = nodes.address.removesuffix("251") + "252"
+        secure.peers = f"0={secure.address}:{secure.port(0, 1)}"
+        secure.extra[0] = {"KEYS_DIR": keys, "ACCESS_FILE": home / "roles.toml"}
+        secure.start(0)
+        secure.wait_ready()
+        with larder.connect(secure.endpoint(0), keys_dir=mounted, timeout=60) as client:
+            with raises(larder.LarderError) as caught:
+                client.increment("secure")
+            assert caught.error.code == "UNAUTHENTICATED"
+            shutil.copy(keys / "token", mounted)
+            assert client.increment("secure") == 1
+        (mounted / "token").unlink()
+        for name in "tls.crt", "tls.key":
+            shutil.copy(keys / name, mounted)
+        with larder.connect(secure.endpoint(0), keys_dir=mounted, timeout=60) as client:
+            assert client.increment("secure") == 2
+
+
+FORK = """
+import os, larder
+cache = larder.connect(timeout=60)
+cache.increment("forked")
+if os.fork() == 0:
+    try:
+        cache.increment("forked")
+    except larder.LarderError as error:
+        print(error.reason, error.applied.name, flush=True)
+    os._exit(0)
+os.wait()
+print(cache.increment("forked"))
+"""
+
+
+def test_a_child_process_cannot_use_the_session_of_its_parent(nodes, cache):
+    # gRPC's own handling of a fork is not under test.
+    env = os.environ | {"GRPC_ENABLE_FORK_SUPPORT": "0"}
+    printed = subprocess.check_output([sys.executable, "-c", FORK], env=env, text=True, timeout=120)
+    assert printed == "FORKED NO\n2\n", printed
