@@ -23,6 +23,10 @@ const connect = (configFile) => new GrpcTransport({
     "grpc.service_config": readFileSync(configFile, "utf8"),
     // A name for all nodes, because a list of addresses is not a valid authority.
     "grpc.default_authority": "larder",
+    // A paused or unreachable node does not close its connections. Only pings detect it.
+    "grpc.keepalive_time_ms": 2000,
+    "grpc.keepalive_timeout_ms": 2000,
+    "grpc.keepalive_permit_without_calls": 1,
   },
 });
 

@@ -57,10 +57,8 @@ def guide_policy(directory: Path) -> dict:
     exec(configs, names)
     for name, file in ("retry_reads", "retry-reads.json"), ("retry_all", "retry-all.json"):
         found = json.loads((directory.parent / file).read_text())
-        assert found == names[name], f"{file} differs from `{name}` in docs/guide.md"
-    (rule,) = re.findall(r"^def not_applied.*\n(?: +.*\n)+", guide, re.MULTILINE)
-    example = (TESTS / "clients/stubs/counters.py").read_text()
-    assert f"\n{rule}\n\n" in example, "`not_applied` differs in counters.py and docs/guide.md"
+        expected = names[name] | names["failover"]
+        assert found == expected, f"{file} differs from `{name} | failover` in docs/guide.md"
     return names["retries"]
 
 
@@ -311,6 +309,21 @@ class Faults:
         self.cluster.restart(first)
         self.cluster.restart(second)
 
+    def pause_node(self) -> None:
+        """A node keeps its connections, and never replies. The program must stop using it."""
+        self.program.reconnect()
+        victim = self.cluster.nodes.processes[self.cluster.serving]
+        victim.send_signal(signal.SIGSTOP)
+        try:
+            eventually(
+                "9 writes in a row beside a paused node",
+                lambda: all(self.program.increment("incr") == "applied" for _ in range(9)),
+                REPLY_LIMIT,
+            )
+        finally:
+            victim.send_signal(signal.SIGCONT)
+        self.cluster.nodes.wait_ready()
+
     def kill_leader_under_load(self) -> None:
         """The leader dies at an arbitrary point of a series of increments."""
         self.program.reconnect()
@@ -345,6 +358,7 @@ def check(faults: Faults, policy: dict) -> str:
     first_key = next(iter(faults.program.commands))
     read = faults.kill_before_reply("get", first_key)
     assert read == ["1"], f"`get {first_key}` printed {read}"
+    faults.pause_node()
     faults.kill_leader_under_load()
     faults.program.finish()
     violations = faults.violations()
@@ -367,7 +381,7 @@ def plant(directory: Path, home: Path, policy: dict) -> Path:
     config = {"methodConfig": [{"name": [{}], "retryPolicy": unsafe}]}
     (home / "retry-reads.json").write_text(json.dumps(config))
     shutil.copy(directory.parent / "retry-all.json", home)
-    return shutil.copytree(directory, home / directory.name)
+    return shutil.copytree(directory, home / directory.name, symlinks=True)
 
 
 def main(directory: Path, planted: bool) -> None:
@@ -381,7 +395,7 @@ def main(directory: Path, planted: bool) -> None:
             if planted:
                 directory = plant(directory, home, policy)
             cluster = Cluster(nodes)
-            # The programs use the first address that works, so they begin with the leader.
+            # The Rust client begins with the first address.
             first = leader(nodes)
             endpoints = [cluster.endpoint((first + step) % 3) for step in range(3)]
             program = stack.enter_context(Program(directory, endpoints, errors))

@@ -15,9 +15,10 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
 
-/** Lets gRPC use the first node that answers of {@code nodes:///address:port,address:port}. */
+/** Resolves the target {@code nodes:///address:port,address:port} for gRPC. */
 class Nodes extends NameResolverProvider {
     static {
         NameResolverRegistry.getDefaultRegistry().register(new Nodes());
@@ -30,7 +31,13 @@ class Nodes extends NameResolverProvider {
         var config = new Gson().fromJson(
                 Files.readString(Path.of(configFile)), new TypeToken<Map<String, Object>>() {});
         return Grpc.newChannelBuilder("nodes:///" + endpoints, InsecureChannelCredentials.create())
-                .defaultServiceConfig(config).build();
+                .defaultServiceConfig(config)
+                // A paused or unreachable node does not close its connections. Only pings detect
+                // it, and grpc-java sends at most one in 10 s.
+                .keepAliveTime(10, TimeUnit.SECONDS)
+                .keepAliveTimeout(2, TimeUnit.SECONDS)
+                .keepAliveWithoutCalls(true)
+                .build();
     }
 
     @Override
