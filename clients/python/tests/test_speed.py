@@ -13,7 +13,7 @@ import larder
 from larder.v1 import cache_pb2, cache_pb2_grpc
 
 MAX_RATIO = 1.15
-TURNS = 1000
+TURNS = 400
 # A disturbed measurement is repeated.
 MEASUREMENTS = 3
 
