@@ -179,9 +179,12 @@ impl Dependent {
 }
 
 /// The node that will try the change again if a key has changed. `None` for other commands.
+///
+/// The leader's batches count as another node. Otherwise they would starve its long scripts.
 fn node_of_draft(command: &Command) -> Option<u64> {
     let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
-    command.number.filter(|_| is_draft).map(|number| number.start)
+    let is_batch = !command.answers.is_empty();
+    command.number.filter(|_| is_draft).map(|number| number.start ^ (u64::from(is_batch) << 63))
 }
 
 /// The hashes of the keys that a command writes or compares.
@@ -215,7 +218,7 @@ fn touched_keys(command: &Command) -> HashSet<u64> {
 mod tests {
     use super::*;
     use crate::{
-        state::{Compare, Test, WriteNumber, codec::encode_command},
+        state::{Compare, LoggedAnswer, Test, WriteNumber, codec::encode_command},
         time::UnixMillis,
     };
 
@@ -264,6 +267,15 @@ mod tests {
         apply(&held, 2, "hot", true);
         assert!(!is_stopped(&held, 3, "hot", false));
         assert_eq!(held.ended(), 2);
+    }
+
+    #[test]
+    fn a_long_script_of_the_leader_comes_before_its_batches() {
+        let held = KeyLocks::default();
+        apply(&held, 1, "hot", false);
+        let answers = vec![LoggedAnswer { start: 1, number: 2, answer: "reply".into() }];
+        assert!(held.stop(&encode_command(&Command { answers, ..write(1, "hot", true) })));
+        assert!(!is_stopped(&held, 1, "hot", true));
     }
 
     #[tokio::test(start_paused = true)]
