@@ -39,6 +39,7 @@ async fn scripts_wait_for_no_round_trips_of_others() {
     conflicts(&cluster, leader).await;
     pipeline(&cluster, leader).await;
     functions(&cluster, leader).await;
+    busy_worker(&cluster, leader).await;
     workers(&cluster, leader).await;
 }
 
@@ -83,7 +84,7 @@ async fn pipeline(cluster: &Cluster, leader: usize) {
         assert_eq!(client.pipeline(&commands).await.pop(), Some(Ok((250 * sample).to_string())));
         times.push(begun.elapsed());
     }
-    assert_round_trips("250 scripts in a pipeline", times, 4.5);
+    assert_round_trips("250 scripts in a pipeline", times, 4.0);
 }
 
 async fn functions(cluster: &Cluster, leader: usize) {
@@ -107,6 +108,27 @@ async fn functions(cluster: &Cluster, leader: usize) {
     }
     assert_eq!(clients[0].ask(&["GET", "called"]).await.unwrap(), "2");
     assert_round_trips("FCALL", times, 1.2);
+}
+
+/// A lone worker finds a job each time that it asks.
+async fn busy_worker(cluster: &Cluster, leader: usize) {
+    let mut worker = connect(cluster, leader).await;
+    let mut jobs = vec![vec!["XGROUP", "CREATE", "stream", "g", "0", "MKSTREAM"]];
+    for _ in 0..3 {
+        jobs.extend([vec!["RPUSH", "list", "job"], vec!["XADD", "stream", "*", "job", "1"]]);
+    }
+    assert!(worker.pipeline(&jobs).await.iter().all(Result::is_ok));
+    for command in ["BLPOP list 5", "XREADGROUP GROUP g c COUNT 1 BLOCK 5000 STREAMS stream >"] {
+        let (words, mut times) = (Vec::from_iter(command.split(' ')), Vec::new());
+        for _ in 0..3 {
+            let (reply, took) = timed(&mut worker, &words).await;
+            assert!(reply.contains("job"), "{reply}");
+            times.push(took);
+            // The node stops its notifications once a change finds nobody waiting.
+            worker.ask(&["RPUSH", "list", "job"]).await.unwrap();
+        }
+        assert_round_trips(words[0], times, 1.4);
+    }
 }
 
 /// Workers wait at a follower, and get the jobs in their order.

@@ -116,9 +116,13 @@ impl Handler<'_> {
             ticket.allow_early(self.client.role(), take.from);
         }
         let end = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        // Until then, the client looks at the state once a second.
+        // Notifications may take a round trip to begin, and a busy worker finds its element without
+        // them. If they fail, the client looks at the state once a second.
         let notifications = Arc::clone(&self.node.notifications);
-        let _notifications = notifications.begin_for(database, keys, TIMEOUT).await;
+        let mut notified = None;
+        if wait.wants() == 0 {
+            notified = Some(notifications.begin_for(database, keys, TIMEOUT).await);
+        }
         let peer = Arc::clone(&self.client.peer);
         let mut unblocked = peer.begin_wait();
         let inbox = self.client.subscriber.as_ref().map(|subscriber| subscriber.inbox.clone());
@@ -152,6 +156,14 @@ impl Handler<'_> {
             }
             if is_last_look {
                 return Ok(Reply::NullArray.into());
+            }
+            if notified.is_none() {
+                notified = Some(notifications.begin_for(database, keys, TIMEOUT).await);
+                // Only the next look is sure to see a key of the wrong type.
+                if matches!(wait.aim, Aim::Take(..)) {
+                    ticket.renew();
+                }
+                continue;
             }
             let again = Instant::now() + LOOK_AGAIN;
             let is_last = end.is_some_and(|end| end <= again);

@@ -178,6 +178,11 @@ impl Ticket {
         self.looks.load(Relaxed) == 0
     }
 
+    /// Makes the next look count as the first one.
+    pub(crate) fn renew(&self) {
+        self.looks.store(0, Relaxed);
+    }
+
     pub(crate) fn has_looked(&self) {
         self.looks.fetch_add(1, Relaxed);
     }
