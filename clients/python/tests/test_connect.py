@@ -40,6 +40,15 @@ def test_credentials(nodes, cache):
         assert settings.token() == "new#1"
 
 
+def test_a_proxy_for_http_is_not_used(nodes, cache):
+    program = "import larder; print(larder.connect(timeout=20).get('proxied'))"
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        proxy = f"http://127.0.0.1:{refusing.getsockname()[1]}"
+        env = os.environ | {"grpc_proxy": proxy, "no_grpc_proxy": "", "no_proxy": ""}
+        assert subprocess.check_output([sys.executable, "-c", program], env=env) == b"None\n"
+
+
 def test_a_write_to_no_node_is_not_applied(nodes, cache):
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))

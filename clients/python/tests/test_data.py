@@ -69,14 +69,16 @@ def test_a_transaction_takes_one_branch(nodes, cache):
     assert not again and again.results == [b"1"]
 
 
-def test_a_broken_scan_continues_after_its_last_key(nodes, cache):
+def test_a_broken_scan_fails_instead_of_mixing_revisions(nodes, cache):
     keys = [b"scan:%d" % number for number in range(9)]
     for key in keys:
         cache.set(key, bytes(700_000))
-    scan = cache.scan("scan:", reverse=True, limit=8)
-    found = [next(scan).key]
+    assert [entry.key for entry in cache.scan("scan:", reverse=True, limit=8)] == keys[:0:-1]
+    scan = cache.scan("scan:")
+    assert next(scan).key == keys[0]
     assert scan._inner._call.cancel(), "the stream had ended"
-    assert found + [entry.key for entry in scan] == keys[:0:-1]
+    with raises(larder.Unavailable, "interrupted"):
+        list(scan)
 
 
 def test_hash_slots_are_those_of_redis_cluster(nodes, cache):

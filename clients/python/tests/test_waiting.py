@@ -23,6 +23,13 @@ def test_a_lost_lock_is_reported(nodes, cache):
         assert not cache.txn([lock.is_mine()], [larder.Set("lost", "x")])
 
 
+def test_a_lock_that_seemed_lost_is_reported_although_its_lease_has_lasted(nodes, cache):
+    with raises(larder.LockLost), cache.lock("doubted", ttl=3600) as lock:
+        # As if the replies to its renewals were lost.
+        lock._inner._held_until = 0
+        assert not lock.held
+
+
 def test_close_releases_locks(nodes, cache):
     with larder.connect(timeout=60) as other:
         other.lock("closed", ttl=3600).acquire()

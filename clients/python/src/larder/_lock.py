@@ -83,15 +83,17 @@ class Lock:
             request = lock_pb2.UnlockRequest(token=self._token, **self._address)
             await self._cluster.write("Unlock", request)
         except LarderError as error:
-            if error.reason == "NOT_HELD" or not was_held:
-                raise LockLost(
-                    f"the lock {self._name!r} was lost, so another client may have held it; "
-                    "guard writes with is_mine() or the fencing token",
-                    "NOT_HELD",
-                    "FAILED_PRECONDITION",
-                ) from error
+            was_held = was_held and error.reason != "NOT_HELD"
         finally:
             self._in_use = False
+        # Also if the lease has lasted: the holder may have stopped its work halfway.
+        if not was_held:
+            raise LockLost(
+                f"the lock {self._name!r} was lost, so another client may have held it; "
+                "guard writes with is_mine() or the fencing token",
+                "NOT_HELD",
+                "FAILED_PRECONDITION",
+            )
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lock is released or may be lost. False after `timeout` seconds."""

@@ -35,6 +35,8 @@ _OPTIONS = [
     # Otherwise gRPC shares one TCP connection between channels with the same target.
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.service_config_disable_resolution", 1),
+    # Otherwise `http_proxy` would get a token in plaintext, also one for this host.
+    ("grpc.enable_http_proxy", 0),
 ]
 
 

@@ -1,4 +1,4 @@
-"""Watches and scans: streams that continue at another node."""
+"""Watches, which continue at another node, and scans."""
 
 import math
 from collections import deque
@@ -11,7 +11,7 @@ from ._calls import Attempts, Caller
 from ._cluster import Cluster
 from ._pool import Connection
 from ._status import broken
-from .errors import LarderError
+from .errors import LarderError, Unavailable
 from .operations import Entry, entry_of
 from .v1 import cache_pb2 as pb
 
@@ -149,19 +149,22 @@ class Watch(_Stream[Change]):
 
 
 class Scan(_Stream[Entry]):
-    """Keys in byte order. After a failover, the remaining keys are as of a later revision."""
+    """Keys in byte order, as of one revision. Raises `Unavailable` if its node fails midway."""
 
     _method = "Scan"
+    _has_begun = False
 
     def _take(self, response: pb.ScanResponse) -> None:
-        request, entries = self._request, response.entries
-        self._items.extend(entry_of(entry.key, entry) for entry in entries)
-        # On the wire, a limit of 0 means all keys.
-        if response.done or 0 < request.limit <= len(entries):
+        self._items.extend(entry_of(entry.key, entry) for entry in response.entries)
+        self._has_begun = self._has_begun or bool(response.entries)
+        if response.done:
             self.close()
-        elif entries:
-            request.start_after = entries[-1].key
-            request.limit -= len(entries) if request.limit else 0
+
+    def _interrupted(self) -> None:
+        if self._has_begun:
+            self.close()
+            why = "the scan was interrupted; scan again, or start after the last key"
+            raise Unavailable(why, "UNAVAILABLE", "UNAVAILABLE")
 
 
 def _change(change: pb.WatchedChange) -> Change:
