@@ -152,6 +152,7 @@ type socket struct {
 	net.Conn
 	opened   time.Time
 	lastRead atomic.Int64 // nanoseconds after opened
+	received atomic.Int64 // bytes
 }
 
 // socketAddress leads from the peer of a call to its connection.
@@ -163,6 +164,7 @@ type socketAddress struct {
 func (s *socket) Read(buffer []byte) (int, error) {
 	count, err := s.Conn.Read(buffer)
 	s.lastRead.Store(int64(time.Since(s.opened)))
+	s.received.Add(int64(count))
 	return count, err
 }
 

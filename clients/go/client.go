@@ -27,6 +27,8 @@ type Config struct {
 	// Endpoints is a comma-separated list of host:port. A DNS name may have an address for each
 	// node. The default is $LARDER_ENDPOINTS, or else the nodes of `larder dev`.
 	Endpoints string
+	// Keyspace is the client's keyspace. The default is $LARDER_KEYSPACE, or else "default".
+	Keyspace string
 	// KeysDir enables TLS. The directory has ca.crt, and a token or a client certificate. The files
 	// may be replaced at any time. The default is $LARDER_KEYS_DIR.
 	KeysDir string
@@ -87,7 +89,7 @@ func (config Config) Connect() (*Client, error) {
 		return nil, errors.Join(err, state.calls.conn.Close())
 	}
 	state.sessions = newSessions(state.calls, config.SessionIdle)
-	return &Client{shared: state}, nil
+	return &Client{state, cmp.Or(config.Keyspace, os.Getenv("LARDER_KEYSPACE"))}, nil
 }
 
 // Keyspace returns a client for another keyspace. Both share their connections and their session.

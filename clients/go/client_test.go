@@ -163,3 +163,21 @@ func TestTokenWithoutCAGoesOnlyToLoopback(t *testing.T) {
 		t.Errorf("found %v", err)
 	}
 }
+
+func TestTheKeyspaceComesFromTheEnvironment(t *testing.T) {
+	ctx, key := t.Context(), t.Name()
+	must(connect(t, larder.Config{}).Keyspace("3").Set(ctx, key, []byte("three")))
+	t.Setenv("LARDER_KEYSPACE", "3")
+	equal(t, string(must(connect(t, larder.Config{}).Get(ctx, key)).Value), "three")
+}
+
+func TestALockEndsWithItsContextWhileNoNodeAnswers(t *testing.T) {
+	silent := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer silent.Close()
+	client := must(larder.Config{Endpoints: silent.Addr().String(), Timeout: time.Hour}.Connect())
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	_, err := client.Lock(ctx, t.Name(), time.Minute)
+	equal(t, errors.Is(err, context.DeadlineExceeded), true)
+}

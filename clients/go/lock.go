@@ -33,7 +33,8 @@ type Lock struct {
 }
 
 // Lock waits for a lock until the context ends, and then fails with [ErrHeld]. Clients get the lock
-// in the order of their calls. A waiter that gives up leaves the queue before Lock returns.
+// in the order of their calls. A waiter that gives up leaves the queue: before Lock returns, or
+// as soon as its first request has a reply.
 //
 // If this client fails, the lock is free after the TTL: 1 s to 1 h.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
@@ -85,10 +86,7 @@ func (l *Lock) acquire(ctx context.Context, waits bool) (expiry time.Time, err e
 		case err == nil && held:
 			return begun.Add(l.ttl), nil
 		case l.token != 0 && ctx.Err() != nil:
-			return expiry, &Error{
-				Code: codes.FailedPrecondition, Reason: ErrHeld, Applied: No, cause: ctx.Err(),
-				Message: fmt.Sprintf("the wait for the lock %q has ended: %v", l.name, ctx.Err()),
-			}
+			return expiry, l.waitEnded(ctx)
 		case errors.Is(err, ErrNotHeld):
 			l.token = 0
 		case l.token != 0 && errors.Is(err, context.DeadlineExceeded):
@@ -101,18 +99,42 @@ func (l *Lock) acquire(ctx context.Context, waits bool) (expiry time.Time, err e
 }
 
 // enqueue takes the lock or a place in its queue, exactly once. It does not wait, because a pending
-// write holds up the session. It ignores cancellation, because only the reply has the token that
-// can leave the queue again.
+// write holds up the session. The write outlives the context, because only its reply has the token
+// that can leave the queue again.
 func (l *Lock) enqueue(ctx context.Context, waits bool) (held bool, err error) {
 	request := l.request(0)
 	if waits {
 		request.WaitMs = 1
 	}
-	c := l.client
-	ctx = context.WithoutCancel(ctx)
-	reply, err := write(ctx, c, c.calls.locks.Lock, request, &request.Session)
-	l.token = reply.GetToken()
-	return reply.GetHeld(), err
+	var reply *pb.LockResponse
+	c, lasting, replied := l.client, context.WithoutCancel(ctx), make(chan error)
+	abandoned := make(chan struct{})
+	go func() {
+		var err error
+		reply, err = write(lasting, c, c.calls.locks.Lock, request, &request.Session)
+		select {
+		case replied <- err:
+		case <-abandoned:
+			if err == nil {
+				_ = (&Lock{client: c, name: l.name, token: reply.Token}).release(lasting)
+			}
+		}
+	}()
+	select {
+	case err = <-replied:
+		l.token = reply.GetToken()
+		return reply.GetHeld(), err
+	case <-ctx.Done():
+		close(abandoned)
+		return false, l.waitEnded(ctx)
+	}
+}
+
+func (l *Lock) waitEnded(ctx context.Context) *Error {
+	return &Error{
+		Code: codes.FailedPrecondition, Reason: ErrHeld, Applied: No, cause: ctx.Err(),
+		Message: fmt.Sprintf("the wait for the lock %q has ended: %v", l.name, ctx.Err()),
+	}
 }
 
 // await waits in the queue for a while, which also renews the place.

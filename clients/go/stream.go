@@ -9,6 +9,12 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
+// The bytes may be those of other calls, so the extensions of a timeout have a limit.
+const (
+	muchBytes     = 1 << 20
+	maxExtensions = 8
+)
+
 // stream is a server stream that notices a silent node.
 type stream[Response any] struct {
 	channel   *channel
@@ -46,12 +52,36 @@ func openStream[Request, Response any](
 	return opened, first, err
 }
 
-// receive returns the next response. It ends the stream if none arrives within the timeout.
+// receive returns the next response. It ends the stream if none arrives within the timeout. A large
+// response may take longer, so the timeout begins again while the connection receives much.
 func (s *stream[Response]) receive(timeout time.Duration) (*Response, error) {
+	done := make(chan struct{})
+	defer close(done)
+	before := s.received()
 	timer := time.AfterFunc(timeout, func() {
+		for range maxExtensions {
+			now := s.received()
+			if now-before < muchBytes {
+				break
+			}
+			before = now
+			select {
+			case <-done:
+				return
+			case <-time.After(timeout):
+			}
+		}
 		s.channel.dropUnresponsive(s.node, timeout)
 		s.cancel()
 	})
 	defer timer.Stop()
 	return s.responses.Recv()
+}
+
+// received returns the bytes that the stream's connection has received.
+func (s *stream[Response]) received() int64 {
+	if address, ok := s.node.(socketAddress); ok {
+		return address.socket.received.Load()
+	}
+	return 0
 }

@@ -25,7 +25,8 @@ type WatchOptions struct {
 	Key string
 	// After continues after the [Change.Position] of an earlier watch.
 	After *Position
-	// Present begins with the existing keys. It excludes After.
+	// Present begins with the existing keys. It excludes After. Those keys have no position, so
+	// resume with Present again while the stored position is nil.
 	Present bool
 	// Previous fills [Change.Previous].
 	Previous bool
