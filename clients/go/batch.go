@@ -6,30 +6,69 @@ import (
 	"strings"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "larder.example/larder/larderpb"
 )
 
-// maxBatch is the number of operations that a node accepts in one request.
-const maxBatch = 1024
+// The most operations that a node accepts in one request, and their most bytes.
+const (
+	maxBatch      = 1024
+	maxBatchBytes = 4 << 20
+)
 
 // Batch executes operations in order, and returns the result of each. It is not atomic, so check
-// each [Result.Err]. Up to 1,024 adjacent reads, or adjacent writes, share a round trip, and may
-// have 4 MiB together. In a spread keyspace, the order holds only among keys with one hash tag.
+// each [Result.Err]. Up to 1,024 adjacent reads, or adjacent writes, share a round trip if they
+// have at most 4 MiB. In a spread keyspace, the order holds only among keys with one hash tag.
 func (c *Client) Batch(ctx context.Context, ops ...Op) []Result {
 	ctx, cancel := context.WithDeadline(ctx, c.deadline(ctx))
 	defer cancel()
+	if err := checkOps(ops); err != nil {
+		return failAll(ops, err)
+	}
 	results := make([]Result, 0, len(ops))
 	for len(ops) > 0 {
-		// A request in a session cannot have reads.
-		count := 1
-		for count < min(len(ops), maxBatch) && ops[count].isRead == ops[0].isRead {
-			count++
-		}
+		count := requestLength(ops)
 		part, err := c.sendBatch(ctx, ops[:count])
 		if errors.Is(err, ErrCrossSlot) {
 			part = c.sendByHashTag(ctx, ops[:count])
 		}
+		if ops[0].isRead && err == nil {
+			c.readAgain(ctx, part)
+		}
 		results, ops = append(results, part...), ops[count:]
+	}
+	return results
+}
+
+// requestLength returns how many of the first operations share a request. A request in a session
+// cannot have reads.
+func requestLength(ops []Op) int {
+	bytes := 0
+	for count, op := range ops {
+		bytes += proto.Size(op.encode(""))
+		if count > 0 && (count == maxBatch || bytes > maxBatchBytes || op.isRead != ops[0].isRead) {
+			return count
+		}
+	}
+	return len(ops)
+}
+
+// readAgain gets the values that did not fit into the response, or whose node has failed midway.
+func (c *Client) readAgain(ctx context.Context, results []Result) {
+	for index, result := range results {
+		var failure *Error
+		if errors.As(result.Err, &failure) && failure.isTransient() {
+			item, err := c.Get(ctx, result.Key)
+			item.Key = result.Key
+			results[index] = Result{Item: item, Err: err}
+		}
+	}
+}
+
+func failAll(ops []Op, err error) (results []Result) {
+	for _, op := range ops {
+		results = append(results, Result{Item: Item{Key: op.key}, Err: err})
 	}
 	return results
 }
@@ -46,10 +85,7 @@ func (c *Client) sendBatch(ctx context.Context, ops []Op) (results []Result, err
 	if err == nil {
 		return decodeResults(ops, reply.Results), nil
 	}
-	for _, op := range ops {
-		results = append(results, Result{Item: Item{Key: op.key}, Err: err})
-	}
-	return results, err
+	return failAll(ops, err), err
 }
 
 // sendByHashTag sends concurrent requests, because a request in a session needs one hash slot.

@@ -58,7 +58,11 @@ func newChannel(endpoints string, credentials *credentials) (*channel, error) {
 	c := &channel{credentials: credentials, sockets: map[string]*socket{}, dials: map[string]int{}}
 	var state resolver.State
 	for endpoint := range strings.SplitSeq(endpoints, ",") {
-		endpoint = strings.TrimSpace(endpoint)
+		endpoint = strings.TrimPrefix(strings.TrimSpace(endpoint), "http://")
+		endpoint = strings.TrimSuffix(endpoint, "/")
+		if endpoint == "" && len(state.Endpoints) > 0 {
+			continue
+		}
 		host, port, err := net.SplitHostPort(endpoint)
 		_, portErr := strconv.ParseUint(port, 10, 16)
 		if err != nil || portErr != nil || host == "" {

@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -89,12 +90,14 @@ func (config Config) Connect() (*Client, error) {
 		return nil, errors.Join(err, state.calls.conn.Close())
 	}
 	state.sessions = newSessions(state.calls, config.SessionIdle)
-	return &Client{state, cmp.Or(config.Keyspace, os.Getenv("LARDER_KEYSPACE"))}, nil
+	keyspace := cmp.Or(config.Keyspace, os.Getenv("LARDER_KEYSPACE"))
+	return (&Client{shared: state}).Keyspace(keyspace), nil
 }
 
 // Keyspace returns a client for another keyspace. Both share their connections and their session.
 func (c *Client) Keyspace(name string) *Client {
-	return &Client{shared: c.shared, keyspace: name}
+	// gRPC cannot send invalid UTF-8, and a node refuses the replacement with a clear error.
+	return &Client{shared: c.shared, keyspace: strings.ToValidUTF8(name, "?")}
 }
 
 // Conn returns the gRPC channel, for the other methods in package larderpb. Calls on it are

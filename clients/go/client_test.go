@@ -181,3 +181,25 @@ func TestALockEndsWithItsContextWhileNoNodeAnswers(t *testing.T) {
 	_, err := client.Lock(ctx, t.Name(), time.Minute)
 	equal(t, errors.Is(err, context.DeadlineExceeded), true)
 }
+
+func TestBatchTakesMoreThanOneRequestHolds(t *testing.T) {
+	ctx, client := t.Context(), connect(t, larder.Config{})
+	var sets, gets []larder.Op
+	for index := range 5 {
+		key := fmt.Sprint(t.Name(), index)
+		sets = append(sets, larder.Set(key, make([]byte, 1<<20)))
+		gets = append(gets, larder.Get(key))
+	}
+	for index, result := range client.Batch(ctx, append(sets, gets...)...) {
+		equal(t, []any{result.Err, len(result.Value)}, []any{nil, index / 5 << 20})
+	}
+}
+
+func TestCarelessArguments(t *testing.T) {
+	endpoints := "http://" + os.Getenv("LARDER_ENDPOINTS") + ","
+	ctx, client := t.Context(), connect(t, larder.Config{Endpoints: endpoints})
+	must(client.Get(ctx, t.Name()))
+	refused(t, client.Batch(ctx, larder.Op{})[0].Err, larder.ErrInvalid)
+	refused(t, errorOf(client.Txn(ctx, larder.Txn{Then: []larder.Op{{}}})), larder.ErrInvalid)
+	equal(t, larder.WasApplied(errorOf(client.Keyspace("\xff").Set(ctx, "k", nil))), larder.No)
+}

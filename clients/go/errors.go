@@ -151,8 +151,8 @@ func (e *Error) isOutcome() bool {
 func outcomeUnknown(last *Error) *Error {
 	message := last.Message
 	if last.Reason != ErrOutcomeUnknown {
-		message = "the outcome of the write is unknown: " + message +
-			"; read the key before writing again"
+		message = "the outcome of the write is unknown; read the key before writing again; " +
+			"the last attempt ended with: " + message
 	}
 	return &Error{
 		Code: codes.Unknown, Reason: ErrOutcomeUnknown, Applied: Unknown, Message: message,

@@ -55,6 +55,15 @@ func Increment(key string, delta int64, options ...IncrementOption) Op {
 	}}
 }
 
+func checkOps(ops []Op) error {
+	for index, op := range ops {
+		if op.encode == nil {
+			return invalid("operation %d is empty; use Get, Set, Delete or Increment", index)
+		}
+	}
+	return nil
+}
+
 func encodeOps(keyspace string, ops []Op) []*pb.BatchOperation {
 	encoded := make([]*pb.BatchOperation, len(ops))
 	for index, op := range ops {

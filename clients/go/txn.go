@@ -1,6 +1,7 @@
 package larder
 
 import (
+	"cmp"
 	"context"
 
 	pb "larder.example/larder/larderpb"
@@ -61,6 +62,9 @@ func Version(key string, relation Relation, version uint64) Compare {
 // Txn executes a transaction. A false compare is no error. If an operation is refused, nothing is
 // applied.
 func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
+	if err := cmp.Or(checkOps(txn.Then), checkOps(txn.Else)); err != nil {
+		return TxnResult{}, err
+	}
 	request := &pb.TxnRequest{
 		Keyspace: c.keyspace, Then: encodeOps("", txn.Then), Otherwise: encodeOps("", txn.Else),
 	}

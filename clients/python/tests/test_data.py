@@ -81,6 +81,17 @@ def test_a_broken_scan_fails_instead_of_mixing_revisions(nodes, cache):
         list(scan)
 
 
+def test_a_batch_takes_more_than_one_request_holds(nodes, cache):
+    cache.batch([Set(f"wide:{number}", bytes(1 << 20)) for number in range(5)])
+    assert cache.batch([Increment("many") for _ in range(1025)])[-1] == 1025
+    assert cache.batch([Get("many") for _ in range(1025)]) == [b"1025"] * 1025
+
+
+def test_an_unknown_relation_is_refused(nodes, cache):
+    with raises(ValueError, "=="):
+        Compare.value("key", "=", "value")
+
+
 def test_hash_slots_are_those_of_redis_cluster(nodes, cache):
     assert hash_slot(b"123456789") == hash_slot(b"a{123456789}{b}") == 0x31C3
     assert hash_slot(b"{}a") != hash_slot(b"{}b") and hash_slot(b"{a") != hash_slot(b"a")

@@ -7,7 +7,7 @@ refuses is sent again as one Batch for each slot.
 
 import binascii
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
 from typing import cast
@@ -22,6 +22,9 @@ from .v1 import cache_pb2 as pb
 
 _CODES = {code.value[0]: code.name for code in grpc.StatusCode}
 _SLOTS = 16384
+# The most that a node accepts in one request.
+_MAX_OPERATIONS = 1024
+_MAX_BYTES = 4 << 20
 
 
 def hash_slot(key: bytes) -> int:
@@ -39,7 +42,8 @@ class Batch:
 
     async def execute(self) -> list[Result]:
         for reads, run in groupby(range(len(self._operations)), self._is_read):
-            await (self._read if reads else self._write)(list(run))
+            for indexes in self._requests(run):
+                await (self._read if reads else self._write)(indexes)
         errors = [result for result in self._results if isinstance(result, LarderError)]
         if not errors:
             return cast(list[Result], self._results)
@@ -48,6 +52,19 @@ class Batch:
         failure = BatchFailed(message, first.reason, first.code, self._applied())
         failure.results = self._results
         raise failure
+
+    def _requests(self, run: Iterable[int]) -> Iterator[list[int]]:
+        """Splits a run into the parts that fit into one request."""
+        indexes: list[int] = []
+        size = 0
+        for index in run:
+            more = self._messages[index].ByteSize()
+            if indexes and (len(indexes) == _MAX_OPERATIONS or size + more > _MAX_BYTES):
+                yield indexes
+                indexes, size = [], 0
+            indexes.append(index)
+            size += more
+        yield indexes
 
     def _is_read(self, index: int) -> bool:
         return isinstance(self._operations[index], Get)

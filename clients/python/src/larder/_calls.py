@@ -136,8 +136,8 @@ class Attempts:
             return error
         then = "" if error is self._unknown else f", and then: {error}"
         return OutcomeUnknown(
-            f"the outcome of the write is unknown: {self._unknown}{then}; read the key before "
-            "writing again",
+            "the write may have been applied, so read the key before writing again: "
+            f"{self._unknown}{then}",
             "OUTCOME_UNKNOWN",
             "UNKNOWN",
             Applied.UNKNOWN,

@@ -133,12 +133,12 @@ class Compare:
     @classmethod
     def value(cls, key: Data, relation: Relation, value: Data) -> Self:
         """Compares byte by byte. Every comparison with a missing key fails."""
-        return cls(pb.Compare(key=encode(key), value=encode(value), relation=_RELATIONS[relation]))
+        return cls(pb.Compare(key=encode(key), value=encode(value), relation=_relation(relation)))
 
     @classmethod
     def version(cls, key: Data, relation: Relation, version: int) -> Self:
         """A missing key has version 0."""
-        return cls(pb.Compare(key=encode(key), version=version, relation=_RELATIONS[relation]))
+        return cls(pb.Compare(key=encode(key), version=version, relation=_relation(relation)))
 
 
 @dataclass(frozen=True)
@@ -167,6 +167,12 @@ def entry_of(key: bytes, found: pb.Entry | pb.GetResponse) -> Entry:
     ttl = found.ttl_ms / 1000 if found.HasField("ttl_ms") else None
     fields = {f.name: f.value for f in found.hash.fields} if found.HasField("hash") else None
     return Entry(key, found.value, found.version, ttl, fields)
+
+
+def _relation(relation: Relation) -> "pb.Relation":
+    if relation not in _RELATIONS:
+        raise ValueError(f"the relation is {relation!r}; write one of {', '.join(_RELATIONS)}")
+    return _RELATIONS[relation]
 
 
 def value_of(response: pb.GetResponse) -> bytes | None:
