@@ -287,7 +287,8 @@ def no_node_replies(stage: Stage) -> None:
 def survive(stage: Stage, fault: AbstractContextManager) -> None:
     """Increments from 8 threads, a watch and a lock all continue while the fault lasts."""
     stage.expect("watch @", "ok")
-    stage.each(lambda driver, key: driver.ok("lock", key, 30_000, 0))
+    # A call of the Rust client may lose half of its timeout at a cut-off node, also an Unlock.
+    stage.each(lambda driver, key: driver.ok("lock", key, 120_000, 0))
     stage.expect("count-start @ 8", "ok")
     stage.each(await_increments)
 
