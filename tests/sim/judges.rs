@@ -196,8 +196,7 @@ impl Judges {
                 let start = random_range(0..self.noise.len() - NOISE_BYTES);
                 let value = self.noise.slice(start..start + NOISE_BYTES);
                 let request = pb::SetRequest { value, ..set(FULL, random::<u8>(), "") };
-                // Shrunk thresholds may cut it into 240 pieces, each with a commit of its own.
-                self.send_within(8 * ATTEMPT, request).await.ok().map(|_| Ok(()))
+                self.send(request).await.ok().map(|_| Ok(()))
             }
             Judge::Drop => self.drop_and_create().await,
             Judge::Expiry => timeout(2 * ATTEMPT, self.expiry()).await.ok()?,
@@ -237,15 +236,7 @@ impl Judges {
     }
 
     async fn send<M: Unary + 'static>(&self, message: M) -> Result<M::Answer, Failure> {
-        self.send_within(ATTEMPT, message).await
-    }
-
-    async fn send_within<M: Unary + 'static>(
-        &self,
-        time: Duration,
-        message: M,
-    ) -> Result<M::Answer, Failure> {
-        let reply = self.client().send(within(time, message)).await;
+        let reply = self.client().send(within(ATTEMPT, message)).await;
         reply.inspect_err(|failure| *self.last_failure.borrow_mut() = Some(failure.clone()))
     }
 

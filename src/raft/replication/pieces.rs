@@ -24,8 +24,9 @@ use crate::{
 
 threshold! {
     /// The most bytes of a command that is not cut.
-    const WHOLE_BYTES = MAX_BATCH_BYTES + 256 * 1024, at least 1024;
+    const WHOLE_BYTES = USUAL_WHOLE_BYTES, at least 1024;
 }
+const USUAL_WHOLE_BYTES: usize = MAX_BATCH_BYTES + 256 * 1024;
 /// A piece has this part of those bytes.
 const PIECES: usize = 4;
 /// A command with more bytes and a higher [cost](apply_cost) takes much memory, so it is cut too.
@@ -87,8 +88,8 @@ impl Node {
         let whole = whole.map_err(|error| Error::Invalid(error.to_string()))?;
         let dependent = Dependent::among(std::slice::from_ref(&whole));
         let needed = memory_to_apply(whole.operation.count(), command.len());
-        let (pieces, last) =
-            in_pieces((whole, command), rand::random(), WHOLE_BYTES.get() / PIECES);
+        let piece_bytes = piece_bytes(command.len(), WHOLE_BYTES.get());
+        let (pieces, last) = in_pieces((whole, command), rand::random(), piece_bytes);
         timeout_at(deadline, wait_for_memory(needed)).await.map_err(late)?;
         for piece in pieces {
             match self.proposer.propose(piece, deadline).await {
@@ -103,10 +104,31 @@ impl Node {
     }
 }
 
+/// The size of the pieces of a command, if commands above `whole_bytes` are cut. Each piece takes a
+/// commit, so a shrunk threshold must not multiply them: the write would miss its deadline.
+fn piece_bytes(command_bytes: usize, whole_bytes: usize) -> usize {
+    command_bytes.div_ceil(PIECES).clamp(whole_bytes / PIECES, USUAL_WHOLE_BYTES / PIECES)
+}
+
 /// The error of a command whose last step was never proposed.
 fn interrupted(deadline: Instant) -> Error {
     match Instant::now() < deadline {
         true => Error::NotLeader { leader: None },
         false => Error::DeadlineExceeded("only a part of the large write was replicated".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shrunk_threshold_cuts_small_commands_into_few_pieces() {
+        let pieces = |bytes: usize, whole| bytes.div_ceil(piece_bytes(bytes, whole));
+        assert_eq!([1025, 60_000, 1 << 20].map(|bytes| pieces(bytes, 1024)), [4; 3]);
+        assert_eq!(pieces(8 << 20, 1024), pieces(8 << 20, USUAL_WHOLE_BYTES));
+        for bytes in [MANY_OPERATIONS.0, 8 << 20] {
+            assert_eq!(piece_bytes(bytes, USUAL_WHOLE_BYTES), USUAL_WHOLE_BYTES / PIECES);
+        }
     }
 }
