@@ -445,6 +445,11 @@ def same(command: list, ours: bytes, theirs: bytes, begun: float) -> bool:
     return close and times.sub(b"", ours) == times.sub(b"", theirs)
 
 
+def abridged(text: str) -> str:
+    """Large values would hide the difference in a log."""
+    return re.sub(r"(.)\1{99,}", lambda run: f"{run[1]}*{len(run[0])}", text)
+
+
 def run(larder: tuple, redis: tuple, sequences: int, first_seed: int = 0, families: list = FAMILIES) -> None:
     by_seed = {seed: sequence(seed, families) for seed in range(first_seed, first_seed + sequences)}
     for version in (2, 3):
@@ -455,7 +460,7 @@ def run(larder: tuple, redis: tuple, sequences: int, first_seed: int = 0, famili
                 connection.send(*sent, ["DISCARD"], ["UNWATCH"])
             for at, command in enumerate([*sent, ["DISCARD"], ["UNWATCH"]]):
                 ours, theirs = (connection.reply() for connection in both)
-                assert same(command, ours, theirs, begun), (
+                assert same(command, ours, theirs, begun), abridged(
                     f"version {version}, seed {seed}, command {at}: {command}\n"
                     f"Larder: {ours!r}\nRedis:  {theirs!r}\n"
                     f"before: {sent[max(0, at - 12):at]}"
