@@ -5,7 +5,8 @@
 //!   [`ClientError::OutcomeUnknown`] and the caller decides.
 //! * A write through [`Client::exactly_once`] is retried until its outcome is known or its deadline
 //!   passes. It is applied once.
-//! * A read moves on to another endpoint when one fails, within the deadline.
+//! * A read moves on to another endpoint when one fails, within the deadline. So does a write in a
+//!   session. Both also leave a node that has lost its quorum (`readiness`).
 //! * Every call ends at its deadline ([`Options::timeout`]). The node learns the deadline too
 //!   (`grpc-timeout`).
 //! * One reachable endpoint is enough to find the rest of the cluster.
@@ -60,6 +61,7 @@ mod pipeline;
 mod placement;
 mod pool;
 mod random;
+mod readiness;
 mod remote;
 mod retry;
 mod scan;

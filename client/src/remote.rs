@@ -32,6 +32,7 @@ use tower_service::Service;
 use super::{
     Applied, ClientError, Endpoint, Options, Refusal,
     error::{Failure, chain, classify},
+    readiness::LastCheck,
 };
 use crate::terms::LARGE_VALUES_HEADER;
 use crate::{
@@ -98,6 +99,7 @@ pub(super) struct Remote {
     pub(super) endpoint: Endpoint,
     /// Given by the caller, not learned from the members.
     pub(super) configured: bool,
+    pub(super) last_check: LastCheck,
     connections: Vec<Mutex<Arc<OnceCell<Channel>>>>,
     next: AtomicUsize,
     state: Mutex<State>,
@@ -140,6 +142,7 @@ impl Remote {
         Self {
             endpoint,
             configured,
+            last_check: LastCheck::default(),
             connections: (0..connections).map(|_| Mutex::default()).collect(),
             next: AtomicUsize::new(0),
             state: Mutex::default(),

@@ -142,13 +142,20 @@ impl Client {
             attempts.count += 1;
             let limit = attempts.attempt_limit(kind, self.pool.len());
             let left = limit.saturating_duration_since(Instant::now());
-            let failure = match timeout_at(limit, send(connection.channel.clone(), left)).await {
-                Ok(Ok(answer)) => {
+            let sent = send(connection.channel.clone(), left);
+            let may_leave =
+                kind != Kind::Write && !matches!(prefer, Prefer::First | Prefer::Node(_));
+            let answered = match may_leave {
+                true => self.pool.while_ready(&connection, limit, sent).await,
+                false => timeout_at(limit, sent).await.ok(),
+            };
+            let failure = match answered {
+                Some(Ok(answer)) => {
                     connection.remote.mark_up();
                     return Ok(answer);
                 }
-                Ok(Err(status)) => classify(&status),
-                Err(_) => Failure::TimedOut,
+                Some(Err(status)) => classify(&status),
+                None => Failure::TimedOut,
             };
             if let Failure::Answered(refusal) = &failure
                 && connection.shows_old_token(refusal, &self.pool.options)

@@ -287,8 +287,7 @@ def no_node_replies(stage: Stage) -> None:
 def survive(stage: Stage, fault: AbstractContextManager) -> None:
     """Increments from 8 threads, a watch and a lock all continue while the fault lasts."""
     stage.expect("watch @", "ok")
-    # A call of the Rust client may lose half of its timeout at a cut-off node, also an Unlock.
-    stage.each(lambda driver, key: driver.ok("lock", key, 120_000, 0))
+    stage.each(lambda driver, key: driver.ok("lock", key, 30_000, 0))
     stage.expect("count-start @ 8", "ok")
     stage.each(await_increments)
 
@@ -327,10 +326,7 @@ def paused_node(stage: Stage) -> None:
 
 
 def cut_off_node(stage: Stage) -> None:
-    leader = start_at_leader(stage)
-    # The Rust client gives the cut-off leader half of its timeout.
-    stage.each(lambda driver, _: driver.connect(timeout_ms=24_000))
-    survive(stage, stage.nodes.cut_off(leader))
+    survive(stage, stage.nodes.cut_off(start_at_leader(stage)))
 
 
 def cut_off_behind_load_balancer(stage: Stage) -> None:

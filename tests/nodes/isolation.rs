@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use larder::proto::v1 as pb;
+use larder::{
+    client::{self, Client, Endpoint},
+    proto::v1 as pb,
+};
 use tokio::time::timeout;
 
 use crate::harness::{
@@ -50,4 +53,23 @@ async fn only_admins_and_local_readers_stay_on_an_isolated_node() {
     }
     assert_eq!(local.ask(&["GET", "key"]).await.unwrap(), "1");
     admin.ask(&["CLIENT", "ID"]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_patient_client_leaves_an_isolated_leader() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 3, ..Options::default() });
+    let network = Network::between(&mut cluster, 1);
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let leader = cluster.leader().await;
+    let endpoints = (0..3).map(|step| cluster.nodes[(leader + step) % 3].socket(0));
+    let endpoints = Endpoint::list(&endpoints.collect::<Vec<_>>().join(",")).unwrap();
+    let options = client::Options { timeout: 10 * PATIENCE, ..client::Options::default() };
+    let client = Client::new(endpoints, options).unwrap().exactly_once();
+    assert_eq!(client.increment("visits", 1).await.unwrap().value, 1);
+
+    network.around(leader, Way::Cut);
+    // The node itself gives up after a minute.
+    let second = timeout(PATIENCE / 2, client.increment("visits", 1)).await;
+    assert_eq!(second.expect("the call stays at the isolated leader").unwrap().value, 2);
 }
