@@ -19,6 +19,8 @@ use tokio::{
 const LONGEST: Duration = Duration::from_millis(20);
 /// How long a batch waits for its turn. Without a quorum, the proposer begins no entry.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The most requests that wait. Those of batches that have given up stay until the next turn.
+const MAX_REQUESTS: usize = 1024;
 
 /// The proposer waits until this is dropped. All its earlier entries are in the log.
 #[derive(Debug)]
@@ -28,15 +30,15 @@ pub struct Turn {
 
 pub(super) type TurnRequest = oneshot::Sender<Turn>;
 
-/// The side of the batches. Each keyspace has at most one request waiting.
+/// The side of the batches.
 #[derive(Debug, Clone)]
-pub(crate) struct Turns(mpsc::UnboundedSender<TurnRequest>);
+pub(crate) struct Turns(mpsc::Sender<TurnRequest>);
 
 /// The side of the proposer.
-pub(super) struct TurnRequests(mpsc::UnboundedReceiver<TurnRequest>);
+pub(super) struct TurnRequests(mpsc::Receiver<TurnRequest>);
 
 pub(super) fn channel() -> (Turns, TurnRequests) {
-    let (turns, requests) = mpsc::unbounded_channel();
+    let (turns, requests) = mpsc::channel(MAX_REQUESTS);
     (Turns(turns), TurnRequests(requests))
 }
 
@@ -44,7 +46,7 @@ impl Turns {
     /// Waits for a turn. `None` if none comes soon.
     pub(super) async fn take(&self) -> Option<Turn> {
         let (request, turn) = oneshot::channel();
-        self.0.send(request).ok()?;
+        self.0.try_send(request).ok()?;
         timeout(PATIENCE, turn).await.ok()?.ok()
     }
 }
@@ -86,5 +88,17 @@ mod tests {
             assert_eq!(begun.elapsed(), lasts);
         }
         assert!(turns.take().await.is_none(), "the proposer is busy");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_do_not_pile_up_while_the_proposer_is_stuck() {
+        let (turns, mut requests) = channel();
+        for _ in 0..2 * MAX_REQUESTS {
+            assert!(turns.take().await.is_none());
+        }
+        assert_eq!(requests.0.len(), MAX_REQUESTS);
+        let first = requests.next().await.unwrap();
+        requests.grant(first).await;
+        assert!(requests.0.is_empty());
     }
 }
