@@ -427,6 +427,10 @@ impl Frontend {
         proof: Proof,
         ctx: Ctx,
     ) -> VecDeque<WaitingTxn> {
+        debug_assert!(
+            !matches!(proof, Proof::Lease) || ran.iter().all(|(one, _)| !one.needs_quorum),
+            "a transaction that needs a quorum ran on a copy that rests on the lease"
+        );
         let read: Option<Vec<_>> = optimistic.is_complete().then(|| optimistic.read().collect());
         drop(optimistic);
         let deadline = Instant::now() + ctx.timeout;
