@@ -87,19 +87,21 @@ async fn run(
         let keyspace = commands.keyspace.clone();
         // Release 0.3 names no role, and sends only commands of roles that may write everything.
         let login = commands.role.as_ref().map(|name| node.access.login_as(name));
-        let mut role = login.map_or(Some(RoleId::NODE), |login| Some(login.ok()?.role));
+        let role = login.map_or(Some(RoleId::NODE), |login| Some(login.ok()?.role));
+        let mut is_outdated = false;
         if !commands.libraries.is_empty() {
             // The commit of the batch in the message's term will confirm the lease.
-            if commands.libraries == libraries
-                || are_current(&commands.libraries, Consistency::Lease).await
-            {
+            is_outdated = commands.libraries != libraries
+                && !are_current(&commands.libraries, Consistency::Lease).await;
+            if !is_outdated {
                 libraries.clone_from(&commands.libraries);
                 callers.push((index, commands.libraries.clone()));
-            } else {
-                role = None;
             }
         }
-        let txn = queued(&node, commands, role, Some(number), parents);
+        let txn = match role {
+            Some(role) if !is_outdated => queued(&node, commands, role, Some(number), parents),
+            _ => falling_back(number, parents),
+        };
         match queues.iter_mut().find(|(name, ..)| *name == keyspace) {
             Some((_, indexes, txns)) => {
                 indexes.push(index);
@@ -143,7 +145,7 @@ pub(super) async fn run_here(
         return Ok(TxnResult::FALLBACK);
     }
     let (keyspace, deadline) = (message.keyspace.clone(), Instant::now() + ctx.timeout);
-    let txn = queued(node, message, Some(ctx.role), None, Parents::current());
+    let txn = queued(node, message, ctx.role, None, Parents::current());
     match node.frontend.run_batched(&keyspace, vec![txn], deadline).await.pop() {
         // The batch also had transactions for this node as the leader. Nothing was applied.
         Some(Err(Error::NotLeader { .. })) | None => Ok(TxnResult::FALLBACK),
@@ -155,16 +157,22 @@ pub(super) async fn run_here(
 fn queued(
     node: &Arc<Node>,
     message: RemoteCommands,
-    role: Option<RoleId>,
+    role: RoleId,
     number: Option<WriteNumber>,
     parents: Parents,
 ) -> QueuedTxn {
     let (node, is_expensive) = (Arc::clone(node), message.is_expensive);
-    let run = Box::new(move |optimistic: &mut OptimisticTxn, share| match role {
-        Some(role) => run_all(&node, &message, role, optimistic, share),
-        None => service::Step::Fallback,
+    let run = Box::new(move |optimistic: &mut OptimisticTxn, share| {
+        run_all(&node, &message, role, optimistic, share)
     });
     QueuedTxn { number, is_expensive, run, parents }
+}
+
+/// A transaction that its client's node must run: the leader does not know its role, or has newer
+/// function libraries.
+fn falling_back(number: WriteNumber, parents: Parents) -> QueuedTxn {
+    let run = Box::new(|_: &mut OptimisticTxn, _| service::Step::Fallback);
+    QueuedTxn { number: Some(number), is_expensive: false, run, parents }
 }
 
 /// Runs the commands of a client one after another, as far as the batch takes them. After its
