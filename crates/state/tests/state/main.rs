@@ -29,3 +29,4 @@ mod spread_golden;
 mod staged;
 mod support;
 mod tombstones;
+mod weight;
