@@ -1,6 +1,7 @@
 """Runs the shell blocks of the manual, and the commands that its text and the errors quote.
 
-A command that neither runs here nor matches ELSEWHERE fails the test.
+A command that neither runs here nor matches ELSEWHERE fails the test. The README's Python block
+runs too, and procedures.py compares the output of procedures.
 """
 
 import os
@@ -8,8 +9,10 @@ import re
 import shlex
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -17,26 +20,36 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "tests/harness"))
 
-from timeouts import converges, verdict  # noqa: E402
+from procedures import PROCEDURES  # noqa: E402
+from timeouts import EXIT_CODE, TimedOut, converges, verdict  # noqa: E402
 
 LARDER = os.environ["LARDER_BIN"]
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
 ENV |= {"LARDER_BENCH_DURATION": "300ms", "LARDER_BENCH_WARM_UP": "0s", "no_proxy": "*"}
+# pip finds all dependencies in this Python's packages. It reads the second variable inverted.
+ENV |= {"PIP_NO_INDEX": "1", "PIP_NO_BUILD_ISOLATION": "0", "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
+ENV |= {"PYTHON": sys.executable, "PACKAGES": sysconfig.get_path("purelib"), "CLONE": str(ROOT)}
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
 
 #: Lines that need Kubernetes, Docker, systemd or a compiler, and the part that covers them.
 ELSEWHERE = {
     r"helm |kubectl |ssh -L": "chart and k8s",
     r"docker ": "image",
-    r"python3 -m venv|venv/|pip install |python examples/|go (get|mod|run) ": "clients",
     r"sudo |systemctl ": "packages",
     r'(\w+=(\w+|"[^"]*") )?(cargo |tests/|benches/)': "the test run itself",
     r"alias larder|larder dev|larder serve .* \.\.\.": "the nodes of this test",
+}
+#: Lines that another test reads from this page, and runs.
+ELSEWHERE_ON_PAGE = {
+    "recipes": r"python examples/recipes/\w+\.py$",  # tests/recipes/recipes.py
+    "go": r"go mod (edit|tidy)",  # tests/clients/go_module.py
 }
 #: What a reader replaces.
 PLACEHOLDERS = {
     "LARDER_IMPORT_PASSWORD=...": "LARDER_IMPORT_PASSWORD=",
     "/FOLDER": ".",
+    "git+URL": "git+file://$PWD/larder.git",
+    "python3 -m venv": "new_venv",
     "larder-2026-12-21T03-00-00Z.backup": "monday.backup",
     "--keys 1000000": "--keys 100000",
 }
@@ -46,6 +59,24 @@ set -e -o pipefail
 # The next test needs the ports of these jobs.
 trap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT
 aws() { if [ "$3" = - ]; then cat > s3; else cat s3; fi; }
+# The parts of a clone that Python's commands need, and a repository with them.
+clone() {
+    mkdir clients && cp -r "$CLONE/clients/python" clients && cp -r "$CLONE/proto" .
+    git init -q --bare larder.git
+    local git=(git --git-dir larder.git --work-tree . -c user.name=a -c user.email=a@localhost)
+    "${git[@]}" add clients && "${git[@]}" commit -q -m Client
+}
+new_venv() {
+    "$PYTHON" -m venv --clear --without-pip "$1"
+    echo "$PACKAGES" > "$(echo "$1"/lib/python*/site-packages)/tools.pth"
+    echo 'exec "$(dirname "$0")/python" -m pip "$@"' > "$1/bin/pip" && chmod +x "$1/bin/pip"
+}
+# Each way to install the client starts from an environment without it.
+pip() {
+    new_venv venv
+    venv/bin/pip "$@"
+    [ "$1" != install ] || venv/bin/python -c 'from larder import connect'
+}
 until_it_says() {
     local words=$1 && shift
     : > said # Here, not in the background: grep must not find the words of the previous command.
@@ -84,6 +115,7 @@ redis-cli() {
 #: Blocks that need keys have no cluster. This comes before them.
 WITH_KEYS = {
     "larder serve --name": "larder init-keys keys\n",
+    "larder serve --keys-dir": "larder init-keys keys\n",
     "larder init-keys": "",
     "keys/token": "[ -e keys ] || larder init-keys keys\n",
     "--tls --cacert": """larder init-keys keys
@@ -97,9 +129,10 @@ WITH_KEYS = {
 def blocks(page: Path) -> list[str]:
     """The shell blocks of a page, without the lines that run elsewhere."""
     found = []
+    own = [ELSEWHERE_ON_PAGE[page.stem]] if page.stem in ELSEWHERE_ON_PAGE else []
+    elsewhere = re.compile("|".join([*ELSEWHERE, *own]))
     for indent, block in re.findall(r"(?ms)^( *)```sh\n(.*?)^ *```", page.read_text()):
         lines = re.sub(r"\\\n\s*|(?<=\|)\n\s*", " ", re.sub(f"(?m)^{indent}", "", block))
-        elsewhere = re.compile("|".join(ELSEWHERE))
         block = "".join(line for line in lines.splitlines(True) if not elsewhere.match(line))
         for placeholder, value in PLACEHOLDERS.items():
             block = block.replace(placeholder, value)
@@ -146,17 +179,45 @@ def servers(home: Path):
         yield
 
 
+def prints_its_comments(program: str, printed: str) -> None:
+    """Each `print` gives one line. Its comment, up to a colon, is that line."""
+    calls = [line for line in program.splitlines() if "print(" in line]
+    assert calls and len(calls) == len(printed.splitlines()), f"{program}printed:\n{printed}"
+    for call, line in zip(calls, printed.splitlines(), strict=True):
+        comment = call.partition("# ")[2].split(":")[0]
+        assert comment in ("", line), f"`{call}` printed {line}"
+
+
 def page_works(page: Path, home: Path) -> None:
     plain, with_keys = [], []
     for block in blocks(page):
         before = next((lines for sign, lines in WITH_KEYS.items() if sign in block), None)
         plain.append(block) if before is None else with_keys.append(before + block)
+    text, program = page.read_text(), ""
+    # The text quotes how to install or build the Python client.
+    plain[:0] = [f"{line}\n" for line in re.findall(r"`(pip [^`]*clients/python)`", text)]
+    if any("pip " in block for block in plain):
+        plain.insert(0, "clone\n")
+    if page.stem == "README":
+        (program,) = re.findall(r"(?s)```python\n(.*?)```", text)
+        plain.append(f"venv/bin/python -c {shlex.quote(program)} > printed\n")
     if plain:
         with servers(home):
             # The README has written this key before the guide reads it.
             succeeds("larder set greeting hello\n" + "".join(plain), home)
+    if program:
+        prints_its_comments(program, (home / "printed").read_text())
     for script in with_keys:
         succeeds(script, home)
+
+
+def steps_work(page: str, home: Path) -> None:
+    isolated = ["unshare", "--net", "bash", "-ec", 'ip link set lo up; exec "$@"', "bash"]
+    command = [*isolated, sys.executable, ROOT / "tests/manual/procedures.py", page]
+    env = ENV | {"LARDER_BIN": LARDER}
+    done = subprocess.run(command, cwd=home, env=env, capture_output=True, text=True)
+    if done.returncode != 0:
+        raise (TimedOut if done.returncode == EXIT_CODE else AssertionError)(done.stderr)
 
 
 #: The values of the placeholders in quoted commands.
@@ -173,7 +234,7 @@ VALUES = {
     r"SIZE": "16MiB",
     r"POLICY": "volatile",
     r"HOST \.\.\.": "a.example",
-    r"LIST|HOST:7400": "127.0.0.1:7400",
+    r"LIST": "127.0.0.1:7400",
     r"COMMAND": "get",
     r"SHELL": "bash",
     r"DIR": "directory",
@@ -223,15 +284,22 @@ def quoted_commands_work(home: Path) -> None:
 
 
 def main() -> int:
-    with tempfile.TemporaryDirectory(prefix="larder-manual-") as directory:
+    with (
+        tempfile.TemporaryDirectory(prefix="larder-manual-") as directory,
+        ThreadPoolExecutor(1) as background,
+    ):
         home = Path(directory)
         tests = {page.stem: partial(page_works, page) for page in PAGES if blocks(page)}
         tests["quoted_commands"] = quoted_commands_work
-        chosen, failed = sys.argv[1:] or list(tests), 0
+        steps = {f"{page}_steps": partial(steps_work, page) for page in PROCEDURES}
+        chosen, failed = sys.argv[1:] or [*tests, *steps], 0
         for name in chosen:
             (home / name).mkdir()
+        # Procedures mostly wait for elections, so they run beside the other tests.
+        begun = {one: background.submit(steps[one], home / one) for one in chosen if one in steps}
+        for name in chosen:
             try:
-                tests[name](home / name)
+                begun[name].result() if name in begun else tests[name](home / name)
                 print(f"test manual::{name} ... ok", flush=True)
             except Exception as error:
                 failed += 1
