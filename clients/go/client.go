@@ -75,8 +75,11 @@ func (config Config) Connect() (*Client, error) {
 	config.KeysDir = cmp.Or(config.KeysDir, os.Getenv("LARDER_KEYS_DIR"))
 	config.TLSName = cmp.Or(config.TLSName, os.Getenv("LARDER_TLS_NAME"), "larder")
 	config.Token = cmp.Or(config.Token, os.Getenv("LARDER_TOKEN"))
-	if config.Timeout < 0 {
-		return nil, invalid("the timeout is %v; choose a positive one", config.Timeout)
+	if err := cmp.Or(
+		checkOptionalDuration("Config.Timeout", config.Timeout),
+		checkOptionalDuration("Config.SessionIdle", config.SessionIdle),
+	); err != nil {
+		return nil, err
 	}
 	credentials, err := loadCredentials(config)
 	if err != nil {
@@ -142,7 +145,28 @@ func write[Request, Response any](
 	return response, err
 }
 
-// millis rounds up, so that a short duration does not become 0, which means "none".
+// checkDuration refuses a duration below the resolution of the protocol. The usual cause is a
+// constant without a unit, which the compiler accepts as nanoseconds.
+func checkDuration(name string, duration time.Duration) error {
+	switch {
+	case duration <= 0:
+		return invalid("%s is %v; choose at least 1 ms", name, duration)
+	case duration < time.Millisecond:
+		return invalid("%s is %v, but the minimum is 1 ms; a number without a unit counts "+
+			"nanoseconds, so write %d*time.Second if you mean seconds", name, duration, duration)
+	}
+	return nil
+}
+
+// checkOptionalDuration also accepts 0, which selects the default.
+func checkOptionalDuration(name string, duration time.Duration) error {
+	if duration == 0 {
+		return nil
+	}
+	return checkDuration(name, duration)
+}
+
+// millis rounds up, so that a TTL or a lease never ends early.
 func millis(duration time.Duration) int64 {
 	if duration%time.Millisecond > 0 {
 		return duration.Milliseconds() + 1

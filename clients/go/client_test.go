@@ -3,12 +3,15 @@ package larder_test
 // These tests cover what only the Go client has. tests/clients/scenarios.py covers failures.
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"net"
 	"os"
+	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
@@ -202,4 +205,129 @@ func TestCarelessArguments(t *testing.T) {
 	refused(t, client.Batch(ctx, larder.Op{})[0].Err, larder.ErrInvalid)
 	refused(t, errorOf(client.Txn(ctx, larder.Txn{Then: []larder.Op{{}}})), larder.ErrInvalid)
 	equal(t, larder.WasApplied(errorOf(client.Keyspace("\xff").Set(ctx, "k", nil))), larder.No)
+}
+
+func mentions(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("found %v, expected an error with %q", err, text)
+	}
+}
+
+func TestADurationWithoutAUnitIsRefused(t *testing.T) {
+	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
+	load := func(options larder.LoadOptions) error {
+		return errorOf(client.GetOrLoad(ctx, key, options, func(context.Context) ([]byte, error) {
+			return nil, errors.New("the load has begun")
+		}))
+	}
+	set := larder.Set(key, nil, larder.TTL(300))
+	increment := larder.Increment(key, 1, larder.TTL(300))
+	for name, err := range map[string]error{
+		"Set":         errorOf(client.Set(ctx, key, nil, larder.TTL(300))),
+		"Increment":   errorOf(client.Increment(ctx, key, 1, larder.TTL(300))),
+		"Batch":       client.Batch(ctx, set)[0].Err,
+		"Then":        errorOf(client.Txn(ctx, larder.Txn{Then: []larder.Op{increment}})),
+		"Else":        errorOf(client.Txn(ctx, larder.Txn{Else: []larder.Op{set}})),
+		"Lock":        errorOf(client.Lock(ctx, key, 300)),
+		"TryLock":     errorOf(client.TryLock(ctx, key, 300)),
+		"LoadTTL":     load(larder.LoadOptions{TTL: 300}),
+		"Lease":       load(larder.LoadOptions{Lease: 300}),
+		"Refresh":     load(larder.LoadOptions{Refresh: 300}),
+		"Timeout":     errorOf(larder.Config{Timeout: 300}.Connect()),
+		"SessionIdle": errorOf(larder.Config{SessionIdle: 300}.Connect()),
+	} {
+		t.Run(name, func(t *testing.T) {
+			refused(t, err, larder.ErrInvalid)
+			mentions(t, err, "write 300*time.Second")
+		})
+	}
+	refused(t, errorOf(client.Set(ctx, key, nil, larder.TTL(0))), larder.ErrInvalid)
+	must(client.Set(ctx, key, nil, larder.TTL(time.Millisecond)))
+}
+
+// fixture returns an environment variable that tests/clients/go_module.py sets.
+func fixture(t *testing.T, name string) string {
+	value := os.Getenv(name)
+	if value == "" {
+		t.Skipf("needs %s; run tests/clients/run go", name)
+	}
+	return value
+}
+
+func TestAPeerPortIsNamedAsTheCause(t *testing.T) {
+	ctx, endpoint := t.Context(), fixture(t, "TEST_PEER_ENDPOINT")
+	client := connect(t, larder.Config{Endpoints: endpoint})
+	for _, err := range []error{
+		errorOf(client.Get(ctx, "key")),
+		errorOf(client.Set(ctx, "key", nil)),
+		errorOf(client.Watch(ctx, larder.WatchOptions{})),
+	} {
+		refused(t, err, larder.ErrUnreachable)
+		mentions(t, err, endpoint)
+		mentions(t, err, "peer port")
+	}
+}
+
+func TestAClientCertificateAuthenticates(t *testing.T) {
+	ctx, keys := t.Context(), fixture(t, "TEST_TLS_KEYS_DIR")
+	incrementWith := func(files ...string) (int64, error) {
+		config := larder.Config{Endpoints: fixture(t, "TEST_TLS_ENDPOINT"), KeysDir: t.TempDir()}
+		for _, name := range files {
+			content := must(os.ReadFile(filepath.Join(keys, name)))
+			equal(t, os.WriteFile(filepath.Join(config.KeysDir, name), content, 0o600), nil)
+		}
+		return connect(t, config).Increment(ctx, t.Name(), 1)
+	}
+	refused(t, errorOf(incrementWith("ca.crt")), larder.Reason("UNAUTHENTICATED"))
+	equal(t, must(incrementWith("ca.crt", "tls.crt", "tls.key")), int64(1))
+}
+
+// slowWriter takes at least perByte for each byte.
+type slowWriter struct {
+	io.Writer
+	perByte time.Duration
+}
+
+func (w slowWriter) Write(data []byte) (int, error) {
+	time.Sleep(time.Duration(len(data)) * w.perByte)
+	return w.Writer.Write(data)
+}
+
+// slowLink returns the endpoint of a proxy that limits the bandwidth of the node's replies.
+func slowLink(t *testing.T, endpoint string, perByte time.Duration) string {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	t.Cleanup(func() { _ = listener.Close() })
+	forward := func(sink io.Writer, source, other net.Conn) {
+		_, _ = io.Copy(sink, source)
+		_, _ = source.Close(), other.Close()
+	}
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			node := must(net.Dial("tcp", endpoint))
+			go forward(node, client, node)
+			go forward(slowWriter{client, perByte}, node, client)
+		}
+	}()
+	return listener.Addr().String()
+}
+
+// A watch leaves a node after 4 s without a response. If a response in transit counted as silence,
+// the watch would request the value again and again.
+func TestWatchReceivesALargeValueOverASlowLink(t *testing.T) {
+	const size, transfer = 8 << 20, 4500 * time.Millisecond
+	direct, key := connect(t, larder.Config{}), t.Name()
+	node, _, _ := strings.Cut(os.Getenv("LARDER_ENDPOINTS"), ",")
+	slow := connect(t, larder.Config{Endpoints: slowLink(t, node, transfer/size)})
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	changes := must(slow.Watch(ctx, larder.WatchOptions{Key: key}))
+	value := bytes.Repeat([]byte("01234567"), size/8)
+	must(direct.Set(ctx, key, value))
+	change, err := first(changes)
+	equal(t, []any{err, bytes.Equal(change.Value, value)}, []any{nil, true})
 }

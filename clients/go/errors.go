@@ -3,6 +3,7 @@ package larder
 import (
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -122,6 +123,15 @@ func classify(err error, mayBeApplied bool) *Error {
 		}
 	}
 	return failure
+}
+
+// wrongPort explains an UNIMPLEMENTED without an ErrorInfo. A peer port sends it with no message.
+func wrongPort(server net.Addr, message string) string {
+	if message != "" {
+		message = " (" + message + ")"
+	}
+	return fmt.Sprintf("%v does not have the method%s, so it may be a node's peer port or another "+
+		"gRPC server; use the client port of a Larder node (7400 by default)", server, message)
 }
 
 // isTransient reports whether another attempt can succeed.

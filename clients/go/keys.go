@@ -34,6 +34,9 @@ func (c *Client) Get(ctx context.Context, key string) (Item, error) {
 func (c *Client) Set(
 	ctx context.Context, key string, value []byte, options ...SetOption,
 ) (version uint64, err error) {
+	if err := checkOptions(options); err != nil {
+		return 0, err
+	}
 	request := setRequest(c.keyspace, key, value, options)
 	reply, err := write(ctx, c, c.calls.cache.Set, request, &request.Session)
 	return reply.GetVersion(), err
@@ -50,6 +53,9 @@ func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption
 func (c *Client) Increment(
 	ctx context.Context, key string, delta int64, options ...IncrementOption,
 ) (int64, error) {
+	if err := checkOptions(options); err != nil {
+		return 0, err
+	}
 	request := incrementRequest(c.keyspace, key, delta, options)
 	reply, err := write(ctx, c, c.calls.cache.Increment, request, &request.Session)
 	return reply.GetValue(), err

@@ -28,6 +28,13 @@ func (c *Client) GetOrLoad(
 	ctx context.Context, key string, options LoadOptions,
 	load func(context.Context) ([]byte, error),
 ) ([]byte, error) {
+	if err := cmp.Or(
+		checkOptionalDuration("LoadOptions.TTL", options.TTL),
+		checkOptionalDuration("LoadOptions.Lease", options.Lease),
+		checkOptionalDuration("LoadOptions.Refresh", options.Refresh),
+	); err != nil {
+		return nil, err
+	}
 	options.Lease = cmp.Or(options.Lease, 10*time.Second)
 	request := &pb.GetRequest{
 		Key: []byte(key), Keyspace: c.keyspace,

@@ -49,6 +49,9 @@ func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*
 func (c *Client) lock(
 	ctx context.Context, name string, ttl time.Duration, waits bool,
 ) (*Lock, error) {
+	if err := checkDuration("the lock's TTL", ttl); err != nil {
+		return nil, err
+	}
 	if err := ctx.Err(); err != nil {
 		failure := invalid("the context has ended before the lock was requested")
 		failure.cause = err

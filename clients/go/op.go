@@ -10,6 +10,7 @@ import (
 type Op struct {
 	key    string
 	isRead bool
+	err    error // of an invalid option
 	encode func(keyspace string) *pb.BatchOperation
 }
 
@@ -25,7 +26,7 @@ type Result struct {
 
 // Get is the operation of [Client.Get].
 func Get(key string) Op {
-	return Op{key, true, func(keyspace string) *pb.BatchOperation {
+	return Op{key, true, nil, func(keyspace string) *pb.BatchOperation {
 		request := &pb.GetRequest{Keyspace: keyspace, Key: []byte(key)}
 		return &pb.BatchOperation{Operation: &pb.BatchOperation_Get{Get: request}}
 	}}
@@ -33,7 +34,7 @@ func Get(key string) Op {
 
 // Set is the operation of [Client.Set].
 func Set(key string, value []byte, options ...SetOption) Op {
-	return Op{key, false, func(keyspace string) *pb.BatchOperation {
+	return Op{key, false, checkOptions(options), func(keyspace string) *pb.BatchOperation {
 		request := setRequest(keyspace, key, value, options)
 		return &pb.BatchOperation{Operation: &pb.BatchOperation_Set{Set: request}}
 	}}
@@ -41,7 +42,7 @@ func Set(key string, value []byte, options ...SetOption) Op {
 
 // Delete is the operation of [Client.Delete].
 func Delete(key string, options ...DeleteOption) Op {
-	return Op{key, false, func(keyspace string) *pb.BatchOperation {
+	return Op{key, false, nil, func(keyspace string) *pb.BatchOperation {
 		request := deleteRequest(keyspace, key, options)
 		return &pb.BatchOperation{Operation: &pb.BatchOperation_Delete{Delete: request}}
 	}}
@@ -49,7 +50,7 @@ func Delete(key string, options ...DeleteOption) Op {
 
 // Increment is the operation of [Client.Increment].
 func Increment(key string, delta int64, options ...IncrementOption) Op {
-	return Op{key, false, func(keyspace string) *pb.BatchOperation {
+	return Op{key, false, checkOptions(options), func(keyspace string) *pb.BatchOperation {
 		request := incrementRequest(keyspace, key, delta, options)
 		return &pb.BatchOperation{Operation: &pb.BatchOperation_Increment{Increment: request}}
 	}}
@@ -59,6 +60,9 @@ func checkOps(ops []Op) error {
 	for index, op := range ops {
 		if op.encode == nil {
 			return invalid("operation %d is empty; use Get, Set, Delete or Increment", index)
+		}
+		if op.err != nil {
+			return op.err
 		}
 	}
 	return nil

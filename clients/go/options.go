@@ -15,7 +15,8 @@ type DeleteOption interface{ applyToDelete(*pb.DeleteRequest) }
 // IncrementOption is [TTL].
 type IncrementOption interface{ applyToIncrement(*pb.IncrementRequest) }
 
-// TTL lets the key expire. An increment applies it only to a key that it creates.
+// TTL lets the key expire, as in TTL(5*time.Minute). Below 1 ms, the write fails with [ErrInvalid].
+// An increment applies the TTL only to a key that it creates.
 type TTL time.Duration
 
 // IfVersion fails the write with [ErrConditionFailed] unless the key has this version. In a set,
@@ -75,6 +76,17 @@ func (flag setFlag) applyToSet(request *pb.SetRequest) {
 
 func (token fillToken) applyToSet(request *pb.SetRequest) {
 	request.Condition = &pb.Condition{Condition: &pb.Condition_FillToken{FillToken: uint64(token)}}
+}
+
+func checkOptions[Option any](options []Option) error {
+	for _, option := range options {
+		if ttl, ok := any(option).(TTL); ok {
+			if err := checkDuration("the TTL", time.Duration(ttl)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func setRequest(keyspace, key string, value []byte, options []SetOption) *pb.SetRequest {

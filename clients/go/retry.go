@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 )
 
@@ -65,6 +66,9 @@ func (c call) retry(ctx context.Context, attempt func(context.Context, *peer.Pee
 		}
 
 		failure := classify(err, c.isWrite && node.Addr != nil)
+		if failure.Code == codes.Unimplemented && !failure.fromNode {
+			failure.Message = wrongPort(node.Addr, failure.Message)
+		}
 		mayBeApplied = mayBeApplied || failure.Applied == Unknown
 		// A node's reply explains more than a later attempt without one.
 		if last == nil || !last.fromNode || failure.fromNode || !failure.isTransient() {

@@ -2,8 +2,9 @@
 
     go_module.py [--long]
 
-Installs the module from a git repository with the commands of docs/go.md, and compares the output
-of that page's examples. Then runs the module's own tests. --long also measures the cost of a Get.
+Installs the module from a git URL and from a clone with the commands of docs/go.md, and compares
+the output of that page's examples. Then runs the module's own tests. --long also measures the cost
+of a Get.
 """
 
 import os
@@ -51,7 +52,7 @@ def publish(home: Path) -> dict[str, str]:
         "protocol.allow": "never",
         "protocol.file.allow": "always",
     }
-    env = {"REPOSITORY": "git.example/larder.git", "GOPRIVATE": "git.example,larder.example"}
+    env = dict.fromkeys(["REPOSITORY", "GOPRIVATE"], "git.example/larder.git")
     for number, (key, value) in enumerate(settings.items()):
         env |= {f"GIT_CONFIG_KEY_{number}": key, f"GIT_CONFIG_VALUE_{number}": value}
     return env | {"GIT_CONFIG_COUNT": str(len(settings))}
@@ -77,21 +78,41 @@ def check_page(home: Path, env: dict[str, str]) -> None:
         (application / f"example{number}").mkdir(parents=True)
         program = with_body(first, code) if number else code
         (application / f"example{number}/main.go").write_text(program)
-    install = page.split("```sh\n")[1].split("```")[0]
-    run(f"go mod init application\n{install}go build -o bin/ ./...", application, publish(home))
+    from_git, from_clone = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    git = publish(home)
+    run(f"go mod init application\n{from_git}go build -o bin/ ./...", application, git)
+    beside_clone = shutil.copytree(application / "example0", home / "beside-clone")
+    clone = 'git clone -q "https://$REPOSITORY" ../larder'
+    run(f"{clone}\ngo mod init application\n{from_clone}go list -deps", beside_clone, git)
     for number, (code, expected) in enumerate(examples):
         output = run(f"bin/example{number}", application, env)
         assert output == expected, f"this example of docs/go.md:\n{code}printed:\n{output}"
     print(f"go: installed from git; {len(examples)} examples; the four tasks take {lines} lines")
 
 
+def start_with_tls(node: Nodes) -> dict[str, str]:
+    """Starts a cluster of one node, with a role for a certificate. Returns the tests' variables."""
+    keys, roles = node.home / "keys", node.home / "roles.toml"
+    subprocess.run([node.binary, "init-keys", keys], env={}, capture_output=True, check=True)
+    roles.write_text('[roles.cart]\nwrite = ["*"]\ncertificates = ["larder"]\n')
+    node.address = node.address.removesuffix("251") + "252"
+    node.peers = f"0={node.address}:{node.port(0, 1)}"
+    node.extra[0] = {"KEYS_DIR": keys, "ACCESS_FILE": roles}
+    node.start(0)
+    return {"TEST_TLS_ENDPOINT": node.endpoint(0), "TEST_TLS_KEYS_DIR": str(keys)}
+
+
 def main() -> None:
     with (
         tempfile.TemporaryDirectory(prefix="larder-go-") as home,
         Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
+        Nodes(os.environ["LARDER_BIN"], Path(tempfile.mkdtemp(dir=home))) as secure,
     ):
+        env = start_with_tls(secure)
         nodes.start_all()
-        env = {"LARDER_ENDPOINTS": ",".join(map(nodes.endpoint, range(3)))}
+        secure.wait_ready()
+        env["LARDER_ENDPOINTS"] = ",".join(map(nodes.endpoint, range(3)))
+        env["TEST_PEER_ENDPOINT"] = f"{nodes.address}:{nodes.port(0, 1)}"
         check_page(Path(home), env)
         short = "" if sys.argv[1:] == ["--long"] else "-short"
         print(run(f"go test -count 1 -v {short} .", ROOT / "clients/go", env), end="")

@@ -58,6 +58,15 @@ def test_a_write_to_no_node_is_not_applied(nodes, cache):
     assert caught.error.applied is larder.Applied.NO and endpoint in str(caught.error)
 
 
+def test_a_peer_port_is_named_as_the_cause(nodes, cache):
+    endpoint = f"{nodes.address}:{nodes.port(0, 1)}"
+    with larder.connect(endpoint, timeout=60) as client:
+        for call in client.get, client.increment, client.watch:
+            with raises(larder.LarderError, "peer port") as caught:
+                call("peer")
+            assert caught.error.applied is larder.Applied.NO and endpoint in str(caught.error)
+
+
 def test_a_silent_endpoint_is_skipped(nodes, cache):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"localhost:{silent.getsockname()[1]}", nodes.endpoint(0)]

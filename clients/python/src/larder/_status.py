@@ -37,8 +37,13 @@ def from_rpc(error: Any, endpoint: str) -> LarderError:
         applied = Applied.__members__.get(info.metadata["applied"], Applied.UNKNOWN)
         return refusal(message, info.reason, code, applied)
     # A server without the method has done nothing, and gRPC itself never reports this code.
-    applied = Applied.NO if code == "UNIMPLEMENTED" else Applied.UNKNOWN
-    return LarderError(f"{endpoint}: {message} ({code})", BROKEN, code, applied)
+    if code == "UNIMPLEMENTED":
+        message = (
+            f"{endpoint} does not have the method ({message or code}), so it may be a node's peer "
+            "port or another gRPC server; use the client port of a Larder node (7400 by default)"
+        )
+        return LarderError(message, BROKEN, code, Applied.NO)
+    return LarderError(f"{endpoint}: {message} ({code})", BROKEN, code, Applied.UNKNOWN)
 
 
 def _error_info(error: Any) -> Any:
