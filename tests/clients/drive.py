@@ -2,9 +2,10 @@
 
     drive.py DIRECTORY [BYTES]
 
-The program reaches each node through a relay. Once the program has sent that many bytes, the node
-that is about to receive them is killed, so the program is always at work there. The programs send
-150,000 bytes or more, nearly all of them in pipelines or batches.
+The program reaches each node through a relay. Once the program has sent that many bytes, the leader
+is killed, and the relay that carries those bytes closes for good. So the program always loses both
+the leader and the node at which it is at work. The programs send 150,000 bytes or more, nearly all
+of them in pipelines or batches.
 """
 
 import os
@@ -19,28 +20,32 @@ from functools import partial
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(TESTS / "foreign"))
+sys.path[:0] = [str(TESTS / name) for name in ("foreign", "redis")]
 
 from nodes import Nodes, exit_with  # noqa: E402
 from relay import Relay  # noqa: E402
+from service import leader  # noqa: E402
 
 LIMIT = 600.0  # seconds for installing packages, generating code, and the program
 RESULT = "sold 5000 tickets; the watch saw each of them once"
 
 
 class Fuse:
-    """Counts the bytes to all nodes, and kills the node whose bytes exceed the limit."""
+    """Counts the bytes to all nodes, and at the limit ends the leader and the relay in use."""
 
     def __init__(self, nodes: Nodes, limit: int):
         self.nodes, self.left, self.lock = nodes, limit, threading.Lock()
         self.victim: int | None = None
+        self.relays: list[Relay] = []
 
     def count(self, ordinal: int, data: bytes) -> None:
         with self.lock:
             self.left -= len(data)
             if self.left <= 0 and self.victim is None:
-                self.victim = ordinal
-                self.nodes.kill(ordinal)
+                self.victim = leader(self.nodes)
+                self.nodes.kill(self.victim)
+                self.relays[ordinal].close()
+                self.relays[ordinal].disconnect()
 
 
 def run(directory: Path, limit: int, nodes: Nodes, output: Path) -> None:
@@ -48,6 +53,7 @@ def run(directory: Path, limit: int, nodes: Nodes, output: Path) -> None:
     fuse, endpoints = Fuse(nodes, limit), []
     for ordinal in range(3):
         relay = Relay(nodes.address, [nodes.port(ordinal, 0)], partial(fuse.count, ordinal))
+        fuse.relays.append(relay)
         endpoints.append(relay.endpoint)
         # The Rust client also connects to the addresses that the nodes advertise.
         nodes.extra[ordinal] = {"ADVERTISE_CLIENT": relay.endpoint}
@@ -86,10 +92,10 @@ def main(directory: Path, limit: int) -> None:
                 exit_with(
                     error,
                     f"the nodes said:\n{nodes.logs()}\n{said}\n"
-                    f"FAILED: {directory.name}, node killed after {limit} bytes: {error}",
+                    f"FAILED: {directory.name}, leader killed after {limit} bytes: {error}",
                 )
     seconds = time.monotonic() - begun
-    print(f"{directory.name}: {RESULT}; node killed after {limit} bytes ({seconds:.0f} s)")
+    print(f"{directory.name}: {RESULT}; leader killed after {limit} bytes ({seconds:.0f} s)")
 
 
 # Ends the nodes and the program, too.

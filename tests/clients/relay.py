@@ -56,10 +56,13 @@ class Relay:
 
     def heal(self) -> None:
         """Ends the connections that have lost bytes, and forwards new ones."""
-        damaged = list(self.sockets) if self.drops_requests or self.drops_replies else []
-        for connection in damaged:
-            shut_down(connection)
+        if self.drops_requests or self.drops_replies:
+            self.disconnect()
         self.drops_requests = self.drops_replies = False
+
+    def disconnect(self) -> None:
+        for connection in list(self.sockets):
+            shut_down(connection)
 
     def close(self) -> None:
         shut_down(self.listener)

@@ -32,13 +32,15 @@ sys.path[:0] = [str(TESTS / name) for name in ("foreign", "harness", "redis")]
 
 from nodes import Nodes  # noqa: E402
 from service import leader  # noqa: E402
-from timeouts import TimedOut, eventually, exit_with  # noqa: E402
+from timeouts import TimedOut, converges, eventually, exit_with  # noqa: E402
 from wire import Connection  # noqa: E402
 
 BUILD_LIMIT = 600.0  # seconds for compiling and starting the program
 REPLY_LIMIT = 60.0  # seconds for one command, above all deadlines of the programs together
 TRIES = 10  # how often a fault is repeated until it has the intended effect
 KEY = re.compile(rb"counters/\d{6}")
+# The gRPC messages of a health watch, with their length prefix.
+SERVING, NOT_SERVING = b"\0\0\0\0\2\x08\1", b"\0\0\0\0\2\x08\2"
 # The values that a key may have, by command and by the outcome that the program has printed.
 ALLOWED = {
     ("incr", "applied"): [1],
@@ -86,6 +88,7 @@ class Cluster:
         self.serving = 0  # the node that has received the latest command
         self.target: tuple[bytes, int] = (b"", 0)  # a key, and how many of its replies to drop
         self.dropping: list[Link] = []
+        self.hides_unreadiness = False  # health watches then report SERVING
         for ordinal in range(3):
             self.start(ordinal)
         nodes.wait_ready()
@@ -139,11 +142,12 @@ class Cluster:
                 link.drops_replies = True
                 self.dropping.append(link)
 
-    @staticmethod
-    def forward_replies(link: Link) -> None:
+    def forward_replies(self, link: Link) -> None:
         client, node = link.sockets
         with suppress(OSError):
             while data := node.recv(65536):
+                if self.hides_unreadiness:
+                    data = data.replace(NOT_SERVING, SERVING)
                 if not link.drops_replies:
                     client.sendall(data)
         link.cut()
@@ -185,8 +189,6 @@ class Program:
                 start_new_session=True,
             )
         self.errors = errors
-        # grpc-java sends nothing to an unready node, and its own error proves no outcome.
-        self.checks_health = directory.name == "java"
         self.lines: queue.Queue[bytes | None] = queue.Queue()
         self.commands: dict[str, str] = {}  # of the increments, by key
         self.outcomes: dict[str, str] = {}
@@ -303,12 +305,17 @@ class Faults:
         """The program's node is left alone, until the program reports a write as not applied."""
         self.program.reconnect()
         first, second = sorted(set(range(3)) - {self.cluster.serving})
+        # grpc-java sends nothing to an unready node, so it meets a refusal only until the health
+        # watch reports the loss of the quorum. The proxy keeps that window open.
+        self.cluster.hides_unreadiness = True
         self.cluster.kill(first)
         self.cluster.kill(second)
-        refused = any(self.program.increment("incr") == "not-applied" for _ in range(TRIES))
-        assert refused or self.program.checks_health, (
-            f"without a quorum, none of {TRIES} writes was reported as not applied"
+        converges(
+            "a write that is reported as not applied, without a quorum",
+            lambda: self.program.increment("incr") == "not-applied",
+            REPLY_LIMIT,
         )
+        self.cluster.hides_unreadiness = False
         # With one node back, the survivor's longer log wins, and its pending writes are committed.
         self.cluster.restart(first)
         self.cluster.restart(second)
@@ -399,8 +406,9 @@ def main(directory: Path, planted: bool) -> None:
             if planted:
                 directory = plant(directory, home, policy)
             cluster = Cluster(nodes)
-            # The Rust client begins with the first address.
-            first = leader(nodes)
+            # The Rust client begins with the first address, and so does gRPC with the planted
+            # policy. There it is a follower's, so that the retry waits for no election.
+            first = leader(nodes) + planted
             endpoints = [cluster.endpoint((first + step) % 3) for step in range(3)]
             program = stack.enter_context(Program(directory, endpoints, errors))
             summary = (check_planted if planted else check)(Faults(cluster, program), policy)

@@ -12,7 +12,7 @@ from larder.v1 import cache_pb2 as pb, cache_pb2_grpc
 ENDPOINTS = os.environ.get("LARDER_ENDPOINTS", "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420")
 MAX_CALLS = 3
 # Deadlines in seconds. A deadline covers all attempts that gRPC makes for one call.
-ONE_ATTEMPT, ALL_ATTEMPTS = 1, 10
+ONE_ATTEMPT, ALL_ATTEMPTS = 10, 30
 TRANSIENT = [grpc.StatusCode[name] for name in ("UNAVAILABLE", "UNKNOWN", "DEADLINE_EXCEEDED")]
 
 
