@@ -12,7 +12,7 @@ import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -113,16 +113,15 @@ def check_renewal_and_loss(guide: SimpleNamespace) -> None:
             assert not lost.is_set(), "a renewal has failed"
             guide.locks.Unlock(guide.lk.UnlockRequest(name=b"lost", token=token))
             eventually("the report of the loss", lost.is_set)
+            raise InterruptedError
 
+    # The last Unlock fails with NOT_HELD, which must not hide the error of the block.
     with (
         patch.object(guide.locks, "KeepAlive", renew),
         patch.object(threading.Event, "wait", wait_briefly),
+        suppress(InterruptedError),
     ):
-        error = error_of(lose_lock)
-    # The last Unlock fails with NOT_HELD, which would hide an error of the block.
-    if error.__context__:
-        raise error.__context__
-    assert error.code() == grpc.StatusCode.FAILED_PRECONDITION, error
+        lose_lock()
 
 
 def main() -> None:
