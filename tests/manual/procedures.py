@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "tests/harness"))
 
-from timeouts import converges, run_test  # noqa: E402
+from timeouts import converges, eventually, run_test  # noqa: E402
 
 LARDER = os.environ["LARDER_BIN"]
 HOSTS = "abcd"
@@ -29,7 +29,8 @@ def masked(line: str) -> str:
     """A line of output without what differs between runs."""
     line = re.sub(r"\b[0-9a-f]{32}\b", "ID", " ".join(line.split()))
     line = re.sub(rf"({FIXED})|\d[\d.]*(?:KiB|B)?", lambda found: found[1] or "N", line)
-    line = re.sub(r"(?<=^\d N )(leader|follower)", "ROLE", line)
+    line = re.sub(r"(^\d N |is node \d, )(?:leader|follower|candidate)", r"\1ROLE", line)
+    line = re.sub(r"(N[a-z]+ )+ago", "TIME ago", line.replace("N keys", "N key"))
     return re.sub(r"^(\d N (?:yes|no)) (?:yes|no)", r"\1 LEADER", line)
 
 
@@ -88,7 +89,7 @@ class Reader:
                 self.nodes[name] = subprocess.Popen(serve, env=self.env, stdout=log, stderr=log)
         for name in names:
             ready = f"curl -sS --fail-with-body http://{HOSTS[name]}:7402/readyz"
-            converges(f"node {name}", lambda ready=ready: self.do(ready) or True, SECONDS)
+            eventually(f"node {name}", lambda ready=ready: self.do(ready) or True, SECONDS)
 
     def kill(self, *names: int) -> None:
         for name in names:
@@ -115,6 +116,8 @@ def membership(reader: Reader) -> None:
     reader.start(3)
     reader.types("member list")
     reader.lose(3)
+    # From here on, a command that timed out may have taken effect, and cannot be repeated.
+    reader.env["LARDER_TIMEOUT"] = "30s"
     reader.types("member retire")
     reader.lose(2)
     reader.types("status")
@@ -166,7 +169,7 @@ def failures(reader: Reader) -> None:
     # The page's survivor is a follower that knows of a write.
     reader.do("larder --timeout 1m transfer-leader 1")
     reader.do("larder check --expect-voters 3 --timeout 1m")
-    reader.lose(1, 2)
+    reader.lose(2, 1)
     reader.types("status")
     cluster_id = re.findall("[0-9a-f]{32}", reader.types("recover"))[0]
     reader.types("--confirm", cluster_id)
@@ -183,6 +186,10 @@ def main() -> None:
     try:
         PROCEDURES[page](reader)
         assert not reader.commands, f"no step of this test types `{reader.commands[0][0]}`"
+    except Exception:
+        for log in sorted(Path().glob("node-*.log")):
+            print(f"{log}:", *log.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
+        raise
     finally:
         reader.kill(*reader.nodes)
 
