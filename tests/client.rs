@@ -957,6 +957,24 @@ async fn a_lost_session_is_replaced_only_where_that_is_safe() {
 }
 
 #[tokio::test]
+async fn a_write_that_has_left_an_unready_node_still_learns_its_reply() {
+    let cluster = Cluster::start(2, 0).await;
+    let once = client(&cluster.endpoints()).with_timeout(120 * SECOND).exactly_once();
+    once.increment("n", 1).await.unwrap();
+    cluster.nodes[0].fail([Fault::Isolate]);
+    cluster.nodes[1].fail([Fault::Refuse(Code::Aborted, "SESSION_EXPIRED", "NO")]);
+    let give_up = async {
+        while cluster.nodes[1].requests() == 0 {
+            tokio::time::sleep(SECOND / 100).await;
+        }
+        cluster.nodes[0].give_up();
+    };
+    // Neither node has applied it, so it may move to a new session.
+    let (second, ()) = tokio::join!(once.increment("n", 1), give_up);
+    assert_eq!(second.unwrap().value, 2);
+}
+
+#[tokio::test]
 async fn an_unknown_outcome_is_returned_at_the_deadline_and_fenced_by_the_next_write() {
     let cluster = Cluster::start(2, 0).await;
     let patient = client(&cluster.endpoints()).exactly_once();

@@ -6,7 +6,7 @@
 //! * A write through [`Client::exactly_once`] is retried until its outcome is known or its deadline
 //!   passes. It is applied once.
 //! * A read moves on to another endpoint when one fails, within the deadline. So does a write in a
-//!   session. Both also leave a node that has lost its quorum (`readiness`).
+//!   session. Both also leave a node that reports that it is not ready (`readiness`).
 //! * Every call ends at its deadline ([`Options::timeout`]). The node learns the deadline too
 //!   (`grpc-timeout`).
 //! * One reachable endpoint is enough to find the rest of the cluster.

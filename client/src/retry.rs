@@ -134,20 +134,20 @@ impl Client {
     ) -> Result<A, ClientError> {
         self.pool.refresh_if_due();
         let mut attempts = Attempts::new(deadline);
-        loop {
+        let may_leave = kind != Kind::Write && !matches!(prefer, Prefer::First | Prefer::Node(_));
+        let mut left_behind = Vec::new();
+        let error = loop {
             let connection = match self.next_connection(&mut attempts, prefer).await {
                 Ok(connection) => connection,
-                Err(error) => return Err(attempts.conclude(error).naming(&self.keyspace)),
+                Err(error) => break error,
             };
             attempts.count += 1;
             let limit = attempts.attempt_limit(kind, self.pool.len());
             let left = limit.saturating_duration_since(Instant::now());
-            let sent = send(connection.channel.clone(), left);
-            let may_leave =
-                kind != Kind::Write && !matches!(prefer, Prefer::First | Prefer::Node(_));
+            let mut sent = send(connection.channel.clone(), left);
             let answered = match may_leave {
-                true => self.pool.while_ready(&connection, limit, sent).await,
-                false => timeout_at(limit, sent).await.ok(),
+                true => self.pool.while_ready(&connection, limit, &mut sent).await,
+                false => timeout_at(limit, &mut sent).await.ok(),
             };
             let failure = match answered {
                 Some(Ok(answer)) => {
@@ -155,8 +155,19 @@ impl Client {
                     return Ok(answer);
                 }
                 Some(Err(status)) => classify(&status),
+                None if Instant::now() < limit => {
+                    self.note(&connection, &Failure::TimedOut);
+                    let why = format!("{} is not ready", connection.remote.endpoint);
+                    attempts.failed(&connection.remote, ClientError::Unreachable(why));
+                    if kind == Kind::Once {
+                        left_behind.push((connection.remote, limit, sent));
+                    }
+                    continue;
+                }
                 None => Failure::TimedOut,
             };
+            // This cancels the request.
+            drop(sent);
             if let Failure::Answered(refusal) = &failure
                 && connection.shows_old_token(refusal, &self.pool.options)
             {
@@ -164,9 +175,36 @@ impl Client {
                 continue;
             }
             if let Err(error) = self.after(&mut attempts, kind, &connection, failure).await {
-                return Err(attempts.conclude(error).naming(&self.keyspace));
+                break error;
+            }
+        };
+        self.fail(attempts, error, left_behind).await.map_err(|error| error.naming(&self.keyspace))
+    }
+
+    /// Ends a call whose last attempt has failed. Unless that proves the outcome, only the replies
+    /// of the nodes that a write has left can tell whether it was applied.
+    async fn fail<A>(
+        &self,
+        mut attempts: Attempts,
+        mut error: ClientError,
+        left_behind: Vec<(Arc<Remote>, Instant, Attempt<A>)>,
+    ) -> Result<A, ClientError> {
+        for (remote, limit, sent) in left_behind {
+            if is_outcome(&error) {
+                break;
+            }
+            let failure = match timeout_at(limit, sent).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(status)) => classify(&status),
+                Err(_) => Failure::TimedOut,
+            };
+            match decide(Kind::Once, &remote, failure, self.timeout) {
+                Next::Resend(why) => attempts.unknown = Some(why),
+                Next::Fail(outcome) if is_outcome(&outcome) => error = outcome,
+                Next::OtherEndpoint(_) | Next::Wait(..) | Next::Fail(_) => {}
             }
         }
+        Err(attempts.conclude(error))
     }
 
     /// Prepares the next attempt after a failed one.

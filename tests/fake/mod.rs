@@ -13,7 +13,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -33,6 +33,7 @@ use prost::Message;
 use support::{FakeCluster, MachineCache, Server};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
+    sync::Notify,
     task::AbortHandle,
 };
 use tokio_util::sync::CancellationToken;
@@ -59,6 +60,9 @@ pub(crate) enum Fault {
     ApplyThenHang,
     /// Neither passes it on nor answers.
     Hang,
+    /// From now on, the node reports that it is not ready. It refuses the request at
+    /// [`Node::give_up`].
+    Isolate,
     /// Passes it on, then cuts the connections.
     ApplyThenCut,
     /// Cuts the connections without passing it on.
@@ -175,6 +179,8 @@ impl Node {
             node: server.channel(),
             faults: Mutex::default(),
             requests: AtomicU64::new(0),
+            is_isolated: AtomicBool::new(false),
+            gives_up: Notify::new(),
             connections: Mutex::default(),
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -186,6 +192,11 @@ impl Node {
     /// Queues faults, one for each of the next data requests.
     pub(crate) fn fail(&self, faults: impl IntoIterator<Item = Fault>) {
         self.relay.faults.lock().unwrap().extend(faults);
+    }
+
+    /// Refuses the request that [`Fault::Isolate`] holds.
+    pub(crate) fn give_up(&self) {
+        self.relay.gives_up.notify_one();
     }
 
     /// Removes the faults that are left.
@@ -234,6 +245,8 @@ struct Relay {
     node: Channel,
     faults: Mutex<VecDeque<Fault>>,
     requests: AtomicU64,
+    is_isolated: AtomicBool,
+    gives_up: Notify,
     /// Cancelled to cut the connections. Later ones get a new token.
     connections: Mutex<CancellationToken>,
 }
@@ -300,6 +313,10 @@ impl Relay {
         let message = messages.message().await?.unwrap_or_default();
         let asked = self.ask(path, metadata, stream::once(ready(message)));
         match &method[..] {
+            // In a message without fields, `ready` is false.
+            "Status" if self.is_isolated.load(Ordering::SeqCst) => {
+                Ok(stream::once(ready(Ok(Bytes::new()))).boxed())
+            }
             // The client sends these on its own account, so tests cannot tell when.
             "Members" | "Status" | "ListShards" | "OpenSession" | "CloseSession" => asked.await,
             _ => self.run(asked).await,
@@ -342,6 +359,11 @@ impl Relay {
         match fault {
             Fault::None => return asked.await,
             Fault::Refuse(code, reason, applied) => return Err(refusal(code, reason, applied)),
+            Fault::Isolate => {
+                self.is_isolated.store(true, Ordering::SeqCst);
+                self.gives_up.notified().await;
+                return Err(refusal(Code::Unavailable, "UNAVAILABLE", "NO"));
+            }
             Fault::Bare => return Err(Status::unavailable("no healthy upstream")),
             // A message without fields.
             Fault::Lose => return Ok(stream::once(ready(Ok(Bytes::new()))).boxed()),
