@@ -118,9 +118,9 @@ pub(crate) fn operation() -> impl Strategy<Value = Operation> {
             let take = Take { from, count, seed, most_bytes: 500, to: None };
             Operation::Take { key, value_type, take }
         });
-    let moved = (key(), key(), end(), end()).prop_map(|(key, to, from, end)| {
-        let take =
-            Take { from: Some(from), count: 1, seed: 0, most_bytes: 500, to: Some((to, end)) };
+    let room = prop::sample::select(vec![500, 5000]);
+    let moved = (key(), key(), end(), end(), room).prop_map(|(key, to, from, end, most_bytes)| {
+        let take = Take { from: Some(from), count: 1, seed: 0, most_bytes, to: Some((to, end)) };
         Operation::Take { key, value_type: ValueType::List, take }
     });
     prop_oneof![
@@ -705,4 +705,24 @@ fn consumers_can_empty_a_full_keyspace() {
     let refused = apply_one(&mut machine, mark(50)).outcome;
     assert!(matches!(refused, Outcome::Rejected(Rejection::NoRoom { .. })), "{refused:?}");
     machine.check_invariants();
+}
+
+/// A thousand clients may wait for memory to send such a reply.
+#[test]
+fn the_outcomes_of_moves_share_one_copy_of_a_large_element() {
+    let (mut machine, value_type) = (machine(), ValueType::List);
+    let large = Bytes::from(vec![b'x'; 100_000]);
+    let edit = Edit::Push { end: End::Last, elements: vec![large.clone()], creates: true };
+    apply_one(&mut machine, Operation::Edit { key: "a".into(), value_type, edit });
+    let moves = [("a", "a"), ("a", "b"), ("b", "b"), ("b", "a"), ("a", "a")].map(|(key, to)| {
+        let to = Some((to.into(), End::First));
+        let take = Take { from: Some(End::Last), count: 1, seed: 0, most_bytes: 200_000, to };
+        Operation::Take { key: key.into(), value_type, take }
+    });
+    let outcomes = apply(&mut machine, 0, moves.into());
+    let addresses = outcomes.iter().map(|applied| match &applied.outcome {
+        Outcome::Collection(moved) if moved.elements[0].0 == large => moved.elements[0].0.as_ptr(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(addresses.collect::<std::collections::BTreeSet<_>>().len(), 1);
 }

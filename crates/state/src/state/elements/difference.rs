@@ -1,6 +1,6 @@
 //! The edits that turn an earlier copy of a collection into a later one, for a keyspace that moves.
 
-use std::{cmp::Ordering::Equal, collections::BTreeMap, ops::Range};
+use std::{cmp::Ordering::Equal, collections::BTreeMap, iter::successors, ops::Range};
 
 use bytes::Bytes;
 
@@ -31,6 +31,40 @@ impl ElementEdit {
             Self::Cut(..) => b"",
         }
     }
+}
+
+/// Elements that two copies of a list share, with the index of the first one in each.
+#[derive(Clone, Copy)]
+struct CommonPart {
+    old: usize,
+    new: usize,
+    count: usize,
+}
+
+/// The most elements that have the same order in both copies: the heaviest increasing subsequence
+/// of these parts. `LMOVE` takes a large element to the other end without a copy.
+fn in_order(parts: &[CommonPart]) -> Vec<CommonPart> {
+    // By where a subsequence ends in the old list: its count, which only rises, and its last part.
+    let mut best = BTreeMap::<usize, (usize, usize)>::new();
+    let mut previous = Vec::with_capacity(parts.len());
+    for (index, part) in parts.iter().enumerate() {
+        let until = |end| best.range(..=end).next_back().map(|(_, found)| *found);
+        let (before, end) = (until(part.old), part.old + part.count);
+        previous.push(before.map(|(_, last)| last));
+        let elements = before.map_or(0, |(elements, _)| elements) + part.count;
+        if until(end).is_some_and(|(others, _)| others >= elements) {
+            continue;
+        }
+        while let Some((&later, _)) = best.range(end..).next().filter(|(_, one)| one.0 <= elements)
+        {
+            best.remove(&later);
+        }
+        best.insert(end, (elements, index));
+    }
+    let last = best.values().next_back().map(|(_, last)| *last);
+    let mut chosen: Vec<_> = successors(last, |at| previous[*at]).map(|at| parts[at]).collect();
+    chosen.reverse();
+    chosen
 }
 
 impl Elements {
@@ -84,8 +118,13 @@ impl Elements {
             places.insert(address, end);
             end += count;
         }
+        let (mut common, mut at) = (Vec::new(), 0);
+        for (address, count) in new_parts {
+            common.extend(places.get(&address).map(|&old| CommonPart { old, new: at, count }));
+            at += count;
+        }
         // The copy has the new elements before `done`, and then the old ones from `kept` on.
-        let (mut done, mut kept, mut at) = (0, 0, 0);
+        let (mut done, mut kept) = (0, 0);
         let mut replace = |old: Range<usize>, new: Range<usize>| {
             if !old.is_empty() {
                 take(ElementEdit::Cut(new.start as u64, old.len() as u64))?;
@@ -95,12 +134,9 @@ impl Elements {
                 take(ElementEdit::Insert(at as u64, Bytes::copy_from_slice(element)))
             })
         };
-        for (address, count) in new_parts {
-            if let Some(&place) = places.get(&address).filter(|place| **place >= kept) {
-                replace(kept..place, done..at)?;
-                (kept, done) = (place + count, at + count);
-            }
-            at += count;
+        for CommonPart { old, new, count } in in_order(&common) {
+            replace(kept..old, done..new)?;
+            (kept, done) = (old + count, new + count);
         }
         replace(kept..end, done..at)
     }
@@ -118,6 +154,45 @@ impl Elements {
                 drop(self.list.remove_range(places));
             }
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::state::{End, Take};
+
+    proptest! {
+        #[test]
+        fn a_rotation_of_large_elements_sends_only_those_that_moved(
+            len in 1_usize..200,
+            moves in prop::collection::vec(any::<[bool; 2]>(), 0..12),
+        ) {
+            let mut old = Elements::new(ValueType::List);
+            (0..len).for_each(|number| old.push(format!("{number:2000}").as_bytes(), End::Last));
+            let mut new = old.clone();
+            for ends in &moves {
+                let [from, to] = ends.map(|is_first| if is_first { End::First } else { End::Last });
+                let take =
+                    Take { from: Some(from), count: 1, seed: 0, most_bytes: u64::MAX, to: None };
+                let large = take.large_element(&new);
+                prop_assert!(large.is_some());
+                let taken = take.apply(&mut new).unwrap();
+                new.push_moved(&taken, large, to);
+            }
+            new.list.check_invariants();
+            let (mut copy, mut sent) = (old.clone(), 0);
+            let mut apply = |edit| {
+                sent += usize::from(matches!(edit, ElementEdit::Insert(..)));
+                copy.apply_edit(&edit);
+                Ok::<_, ()>(())
+            };
+            new.edits_since(&old, 0, &mut apply).unwrap();
+            prop_assert!(copy.range(0..copy.len()).eq(new.range(0..len)));
+            prop_assert!(sent <= moves.len(), "{sent} elements are sent");
         }
     }
 }

@@ -8,7 +8,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{CollectionResult, Element, Elements, Score, Span, random::Random, share};
+use super::{
+    CollectionResult, Element, Elements, Score, Span, list::LargeElement, random::Random, share,
+};
 use crate::state::{ANY_ELEMENT_ROOM, value_limit::one_large};
 use crate::{error::Rejection, state::ValueType};
 
@@ -326,6 +328,13 @@ impl Take {
         self.most_bytes >= ANY_ELEMENT_ROOM as u64
     }
 
+    /// The element that it takes, if that is a single large one of a list. A move must not copy
+    /// it: each unsent reply would keep a copy, for which no request and no key has paid.
+    pub(in crate::state) fn large_element(&self, from: &Elements) -> Option<LargeElement> {
+        let at = if self.from == Some(End::Last) { from.len().checked_sub(1)? } else { 0 };
+        from.list.large(at).filter(|_| self.count == 1)
+    }
+
     /// Removes the elements, and returns them.
     ///
     /// # Errors
@@ -359,7 +368,10 @@ impl Take {
         if (bytes - large) as u64 > self.most_bytes {
             return too_large;
         }
-        let elements = share(&taken);
+        let elements = match self.large_element(from) {
+            Some(large) => vec![(Bytes::from_owner(large), Score::default())],
+            None => share(&taken),
+        };
         match end {
             Some(End::First) => from.remove_places(0..count),
             Some(End::Last) => from.remove_places(len - count..len),
@@ -412,6 +424,19 @@ impl Elements {
     pub(in crate::state) fn push(&mut self, element: &[u8], end: End) {
         let at = if end == End::First { 0 } else { self.len() };
         self.list.insert(at, element);
+    }
+
+    /// Adds what a move has taken. `large` is its [`Take::large_element`].
+    pub(in crate::state) fn push_moved(
+        &mut self,
+        taken: &CollectionResult,
+        large: Option<LargeElement>,
+        end: End,
+    ) {
+        match large {
+            Some(large) => self.list.push_large(large, end == End::First),
+            None => taken.elements.iter().for_each(|(element, _)| self.push(element, end)),
+        }
     }
 
     /// Gives a member of a sorted set a score, and adds it if it is new.

@@ -23,6 +23,16 @@ const MANY_ELEMENTS: usize = 1000;
 #[derive(Clone)]
 pub(super) struct Run(ThinArc<Sum, u8>);
 
+/// An element with a run of its own. Replies and other lists share its allocation.
+#[derive(Clone)]
+pub(in crate::state) struct LargeElement(Run);
+
+impl AsRef<[u8]> for LargeElement {
+    fn as_ref(&self) -> &[u8] {
+        self.0.first()
+    }
+}
+
 /// Elements by position. A clone is a cheap, frozen copy.
 #[derive(Clone, Default)]
 pub(super) struct List(Sequence<Run>);
@@ -177,6 +187,17 @@ impl List {
     pub(super) fn get(&self, at: usize) -> Option<&[u8]> {
         let (run, offset) = self.0.place_of_item(at)?;
         self.0.get(run)?.iter().nth(offset)
+    }
+
+    /// The element at a position, if no other one can share its run.
+    pub(super) fn large(&self, at: usize) -> Option<LargeElement> {
+        let run = self.0.get(self.0.place_of_item(at)?.0)?;
+        (run.len() == 1 && run.first().len() >= MAX_RUN_BYTES).then(|| LargeElement(run.clone()))
+    }
+
+    /// Adds an element at the beginning or at the end.
+    pub(super) fn push_large(&mut self, element: LargeElement, is_first: bool) {
+        self.0.insert(if is_first { 0 } else { self.0.len() }, element.0);
     }
 
     pub(super) fn range(&self, places: Range<usize>) -> impl Iterator<Item = &[u8]> {

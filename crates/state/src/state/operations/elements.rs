@@ -204,8 +204,9 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         check_type(ValueType::List, target.as_ref())?;
         if key == to {
             return change.change_elements(key, value_type, Some(source), true, |elements| {
+                let large = take.large_element(elements);
                 let result = take.apply(elements)?;
-                result.elements.iter().for_each(|(element, _)| elements.push(element, *end));
+                elements.push_moved(&result, large, *end);
                 Ok(result)
             });
         }
@@ -222,11 +223,15 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         }
         let target = change.current(to);
         change.at_one_revision(|change| {
-            let taken = |from: &mut Elements| take.apply(from);
+            let mut large = None;
+            let taken = |from: &mut Elements| {
+                large = take.large_element(from);
+                take.apply(from)
+            };
             let taken = change.change_elements(key, value_type, Some(source), false, taken)?;
-            if let Outcome::Collection(CollectionResult { elements, .. }) = &taken {
+            if let Outcome::Collection(result) = &taken {
                 change.change_elements(to, ValueType::List, target, false, |list| {
-                    elements.iter().for_each(|(element, _)| list.push(element, *end));
+                    list.push_moved(result, large, *end);
                     Ok(CollectionResult::default())
                 })?;
             }
