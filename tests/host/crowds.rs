@@ -88,7 +88,12 @@ impl Crowd {
             ) | (RedisMset, Prompt, 17.., Setup::SMALLEST | Setup::EMPTY)
                 | (GrpcSet | RedisTransaction | Monitor, Prompt, 17.., Setup::TLS)
                 | (BlockedSubscriber | GrpcLargeSets, Prompt, 17.., Setup::SMALLEST)
-                | (RedisLargestSwap, Prompt, 17.., Setup::SMALLEST)
+                | (
+                    RedisLargestSwap | RedisLargeMove | RedisLargeTouch,
+                    Prompt,
+                    17..,
+                    Setup::SMALLEST
+                )
                 | (RedisMset, Slow, 17.., Setup::TLS)
                 | (RedisWorker, Stalled, 17.., Setup::TLS)
                 | (SlotWatch | RedisSet, Prompt, 17.., Setup::SPREAD)

@@ -19,6 +19,7 @@ mod grpc;
 mod histories;
 mod hotkeys;
 mod interrupted;
+mod large_replies;
 mod losses;
 mod misuse;
 mod moves;

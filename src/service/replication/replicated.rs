@@ -28,7 +28,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::forwarding::Forwarder;
+use super::{
+    copy_budget::{CopyBudget, copied_bytes},
+    forwarding::Forwarder,
+};
 use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
@@ -81,6 +84,7 @@ pub struct ReplicatedCache {
     /// For commands that no message shares with others, and the turn to encode and send one.
     forward_large: Forwarder<(Bytes, Parents)>,
     turn_of_large: Mutex<()>,
+    copies: CopyBudget,
     /// For cheap changes, and for expensive ones. A message is answered when its last change is.
     forward_changes: [Forwarder<NumberedTxn>; 2],
     /// Requests for the leader's read index, each shared by many reads.
@@ -131,6 +135,7 @@ impl ReplicatedCache {
             forward_in_order: Forwarder::start_in_order(node.clone()),
             forward_large: Forwarder::start(node.clone()),
             turn_of_large: Mutex::default(),
+            copies: CopyBudget::default(),
             node,
             forward,
             forward_drafts,
@@ -533,6 +538,12 @@ impl Cache for ReplicatedCache {
         self.validate(&command, ctx)?;
         self.check(&command)?;
         let deadline = Instant::now() + ctx.timeout;
+        let returns = command.operation.answer_bytes() > 0;
+        let copied = if returns { copied_bytes(&self.state(), &command) } else { 0 };
+        let reservation = match copied >= LARGE_BYTES {
+            true => Some(self.copies.reserve(copied, ctx.timeout / 2).boxed().await?),
+            false => None,
+        };
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
         let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
             true => Some(self.turn_to_send(memory_to_apply(count, bytes), deadline).boxed().await?),
@@ -565,7 +576,11 @@ impl Cache for ReplicatedCache {
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline, error).boxed().await?;
                 }
-                other => return other,
+                Ok(mut applied) => {
+                    reservation.into_iter().for_each(|one| one.keep_for(&mut applied.outcome));
+                    return Ok(applied);
+                }
+                Err(error) => return Err(error),
             }
             // The next attempt needs a number of its own, and perhaps another term.
             command =

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
@@ -28,7 +28,7 @@ use crate::{
         Overflow, Published, ResponsePermit, TxnResult, WorkBudget, offload,
     },
     state::{
-        KeyChange, Operation, Outcome, SPREAD_LEVEL,
+        Command, KeyChange, Operation, Outcome, SPREAD_LEVEL, Touched,
         codec::{decode_command, encode_applied},
     },
     store::ClusterId,
@@ -201,12 +201,41 @@ impl Answering {
         if let Operation::Copy(batch) = &command.operation {
             self.shards.check_own_disks(batch.bytes() as u64)?;
         }
-        let applied = self.frontend.cache.write(command, ctx).await?;
+        let (begun, expected) = (Instant::now(), self.expected_bytes(&command));
+        let mut permit = None;
+        if ResponsePermit::is_needed(expected) {
+            // An outcome may keep a value that the write has replaced, so it must not wait for
+            // memory: all calls could do that at once.
+            let why = "too many large replies are waiting for other shards; nothing was applied; \
+                       try again";
+            let reserved = Box::pin(timeout(ctx.timeout / 2, self.reserve(expected, asker))).await;
+            permit = reserved.map_err(|_| Error::ResourceExhausted(why.into()))?;
+        }
+        let applied = self.frontend.cache.write(command, ctx.remaining(begun)).await?;
         if applied.outcome == Outcome::Rejected(Rejection::NoKeyspace) {
             return Err(Rejection::NoKeyspace.into());
         }
-        let permit = self.reserve(applied.outcome.value_bytes(), asker).await;
+        let bytes = applied.outcome.value_bytes();
+        if permit.is_none() || bytes > expected {
+            // Nobody may hold memory while waiting for more.
+            drop(permit);
+            permit = self.reserve(bytes, asker).await;
+        }
         Ok((encode_applied(&applied), permit))
+    }
+
+    /// The bytes of the values that a command would return now, at most. Elements do not count:
+    /// they leave the state, or stay shared with it.
+    fn expected_bytes(&self, command: &Command) -> usize {
+        let node = self.shards.host.node().filter(|_| command.operation.answer_bytes() > 0);
+        let Some(state) = node.map(|node| node.state().read()) else { return 0 };
+        let mut bytes = 0;
+        command.operation.touches(&mut |touched| {
+            if let Touched::Data(extent, _) = touched {
+                bytes += extent.only_key().map_or(0, |key| state.value_len(command.keyspace, key));
+            }
+        });
+        bytes
     }
 
     async fn read(&self, read: pb::Read, asker: &Asker, ctx: Ctx) -> Result<Answered> {

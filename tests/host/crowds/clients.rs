@@ -20,7 +20,7 @@ use tonic_prost::ProstCodec;
 
 use super::{
     ports::Ports,
-    redis::{Refused, command, in_turn, read_replies, redis, send},
+    redis::{Refused, begin, command, in_turn, read_replies, redis, send},
     waiters::{Broadcast, listener, worker},
 };
 use crate::{
@@ -77,6 +77,10 @@ pub enum Kind {
     RedisScript,
     /// It waits for a job of 200 kB, with one of all blocking commands.
     RedisWorker,
+    /// It rotates a list with an element of 1 MB, which the reply has.
+    RedisLargeMove,
+    /// It gives a value of 1 MB a TTL of its own, and gets the value.
+    RedisLargeTouch,
     /// A value of the node's limit: it writes one, swaps one, or passes one through a script.
     RedisLargestSet,
     RedisLargestSwap,
@@ -123,7 +127,7 @@ pub type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 35] = [
+    pub const ALL: [(Self, usize); 37] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisSet, 4000),
@@ -136,6 +140,8 @@ impl Kind {
         (Self::RedisHugeMget, 20),
         (Self::RedisScript, 300),
         (Self::RedisWorker, 900),
+        (Self::RedisLargeMove, 400),
+        (Self::RedisLargeTouch, 400),
         (Self::RedisLargestSet, 64),
         (Self::RedisLargestSwap, 64),
         (Self::RedisLargestScript, 64),
@@ -267,6 +273,22 @@ impl Kind {
                     }
                     done => Ok(done.map(|_| Box::new(cache) as Open)?),
                 }
+            }
+            Self::RedisLargeMove | Self::RedisLargeTouch => {
+                let (ring, seconds) = (|| Bytes::from("ring"), (1000 + number).to_string().into());
+                let request = match self {
+                    Self::RedisLargeMove => command("RPOPLPUSH", [ring(), ring()]),
+                    _ => command("GETEX", [set(number).key, "EX".into(), seconds]),
+                };
+                let stream = match number {
+                    0 => begin(&ports, &[command("RPUSH", [ring(), LARGE.clone()])]).await,
+                    _ => ports.redis().await,
+                };
+                together.wait().await;
+                let mut stream = stream?;
+                send(&mut stream, &request).await?;
+                read_replies(&mut stream, manner.reads().into(), false).await?;
+                Ok(Box::new(stream))
             }
             Self::RedisWorker => worker(&ports, number, &together, manner).await,
             Self::GrpcPing => {
