@@ -965,7 +965,7 @@ async fn a_write_that_has_left_an_unready_node_still_learns_its_reply() {
     cluster.nodes[1].fail([Fault::Refuse(Code::Aborted, "SESSION_EXPIRED", "NO")]);
     let give_up = async {
         while cluster.nodes[1].requests() == 0 {
-            tokio::time::sleep(SECOND / 100).await;
+            tokio::task::yield_now().await;
         }
         cluster.nodes[0].give_up();
     };
