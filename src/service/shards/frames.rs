@@ -1,6 +1,6 @@
 //! Rows of messages in the bodies of an HTTP/2 stream. Each follows its length.
 
-use std::{collections::VecDeque, convert::Infallible, sync::Arc};
+use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::unfold;
@@ -8,14 +8,17 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::{sync::Notify, task::yield_now};
+use tokio::{sync::Notify, task::yield_now, time::timeout};
 use tonic::body::Body;
 
-use crate::{proto::link::Reply, service::ResponsePermit};
+use crate::{proto::link::Reply, raft::wait_for_memory, service::ResponsePermit};
 
 const LENGTH_BYTES: usize = 4;
 /// The longest reply. The elements in the answer to one read take at most half of it.
 const MAX_REPLY_BYTES: usize = 256 * 1024 * 1024;
+/// How long a large reply waits for memory, and all behind it. The node closes stalled clients
+/// meanwhile.
+const MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
 #[derive(Default)]
@@ -145,9 +148,12 @@ impl Inbox {
         Self { body, rest: Bytes::new() }
     }
 
-    /// The next reply.
+    /// The next reply. The caller of a write cannot know its size, so a large one waits for memory.
     pub(super) async fn reply(&mut self) -> Option<Reply> {
         let length = self.length().await.filter(|length| *length <= MAX_REPLY_BYTES)?;
+        if ResponsePermit::is_needed(length) {
+            let _ = Box::pin(timeout(MEMORY_TIMEOUT, wait_for_memory(length as u64))).await;
+        }
         Reply::decode(self.take(length).await?).ok()
     }
 

@@ -300,7 +300,6 @@ impl Link {
             };
             open.cluster.get_or_init(|| id.to_be_bytes());
         }
-        // Callers count the replies. One that waited for memory here would stop those behind it.
         let inbox = Inbox::new(response.into_body());
         tokio::spawn(Arc::clone(&open).receive(inbox));
         Ok(open)
