@@ -41,7 +41,7 @@ spec:
               type: RuntimeDefault
           initContainers:
             - name: backup
-              image: larder:0.5.0
+              image: larder:0.6.0
               imagePullPolicy: IfNotPresent
               command: [/usr/local/bin/larder]
               # A directory: the file is named by the time.

@@ -40,7 +40,7 @@ spec:
                     app.kubernetes.io/name: larder
       containers:
         - name: bench
-          image: larder:0.5.0
+          image: larder:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/larder]
           args: [bench, --workload, ycsb-b, --max-p99, 20ms]
