@@ -51,6 +51,8 @@ pub use summary::Summary;
 
 /// What an element of an answer takes besides its own bytes, until it is sent.
 const ANSWERED_BYTES: usize = 64;
+/// From this size on, a reply shares an element instead of copying it.
+const SHARED_BYTES: usize = 1000;
 
 /// An element. It is immutable and shared: a clone only counts a reference.
 #[derive(Clone)]
@@ -104,6 +106,12 @@ impl Element {
 
     fn score(&self) -> Score {
         self.shared.header.header.score
+    }
+}
+
+impl AsRef<[u8]> for Element {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
     }
 }
 
@@ -268,6 +276,19 @@ impl Elements {
         }
     }
 
+    /// The same without a copy, if the element has an allocation of its own.
+    fn shared(&self, place: usize) -> Option<Bytes> {
+        match self.value_type.is_list() {
+            true => self.list.large(place).map(Bytes::from_owner),
+            false => self.ordered().get(place).cloned().map(Bytes::from_owner),
+        }
+    }
+
+    /// The same for a place in the order of scans.
+    fn shared_member(&self, place: usize) -> Option<Bytes> {
+        self.items.get(place).cloned().map(Bytes::from_owner)
+    }
+
     /// The elements at some places, in the order that users see.
     pub fn range(&self, places: Range<usize>) -> impl Iterator<Item = &[u8]> {
         self.scored(places).map(|(element, _)| element)
@@ -315,7 +336,7 @@ impl Elements {
             }
             part.push(element);
         }
-        share(&part)
+        for_reply(&part, |nth| self.shared(from + nth))
     }
 
     /// About how many bytes an answer with so many elements takes until it is sent: each element
@@ -422,10 +443,24 @@ fn by_score(one: &Element, score: Score, name: &[u8]) -> Ordering {
     (one.score(), one.bytes()).cmp(&(score, name))
 }
 
-/// Copies elements into one buffer, which they share.
-fn share(elements: &[(&[u8], Score)]) -> Vec<(Bytes, Score)> {
-    let mut buffer = BytesMut::with_capacity(elements.iter().map(|(one, _)| one.len()).sum());
-    elements.iter().for_each(|(one, _)| buffer.extend_from_slice(one));
+/// The elements as a reply has them. `stored` returns the allocation of the nth one, which a large
+/// element shares. The small ones are copied into one buffer.
+fn for_reply(
+    elements: &[(&[u8], Score)],
+    stored: impl Fn(usize) -> Option<Bytes>,
+) -> Vec<(Bytes, Score)> {
+    let small = || elements.iter().map(|(bytes, _)| *bytes).filter(|one| one.len() < SHARED_BYTES);
+    let mut buffer = BytesMut::with_capacity(small().map(<[u8]>::len).sum());
+    small().for_each(|bytes| buffer.extend_from_slice(bytes));
     let mut rest = buffer.freeze();
-    elements.iter().map(|(one, score)| (rest.split_to(one.len()), *score)).collect()
+    let owned = elements.iter().enumerate().map(|(nth, &(bytes, score))| {
+        if bytes.len() < SHARED_BYTES {
+            return (rest.split_to(bytes.len()), score);
+        }
+        (
+            stored(nth).map_or_else(|| Bytes::copy_from_slice(bytes), |all| all.slice_ref(bytes)),
+            score,
+        )
+    });
+    owned.collect()
 }

@@ -88,7 +88,10 @@ impl<'a> Field<'a> {
     pub fn to_element(name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> Vec<u8> {
         let deadline = deadline.map(|at| at.0.to_le_bytes());
         let deadline = deadline.as_ref().map_or(&[][..], |at| at);
-        [&Fields::pack([(name, value)]), deadline].concat()
+        let mut out = Writer::with_capacity(Fields::packed_len(name, value) + deadline.len());
+        put(&mut out, name, value);
+        out.raw(deadline);
+        out.finish().into()
     }
 
     /// The field as a hash has it.

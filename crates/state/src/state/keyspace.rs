@@ -458,18 +458,34 @@ impl Keyspace {
         self.trees_in(PartitionSet::ALL).any(|trees| trees.next > MAX_ORDER)
     }
 
-    /// Copies a key and its value into the keyspace. Returns the previous record and the new one.
+    /// Puts a key and its value into the keyspace. Returns the previous record and the new one.
     /// Overwriting counts as a use.
     pub(super) fn put(
         &mut self,
         key: &[u8],
-        value: &[u8],
+        value: Cow<'_, [u8]>,
         value_type: ValueType,
         version: u64,
         deadline: Option<UnixMillis>,
     ) -> (Option<Record>, Record) {
         let deadline = deadline.map(|at| at.0);
-        self.put_record(key, |order| Record::new(key, value, value_type, version, deadline, order))
+        self.put_record(key, |order| {
+            Record::of_value(key, value, value_type, version, deadline, order)
+        })
+    }
+
+    /// The same with the value, the deadline and the [tree](Self::tree) of another key.
+    pub(super) fn put_shared(
+        &mut self,
+        key: &[u8],
+        source: &Record,
+        tree: Option<Elements>,
+        version: u64,
+    ) -> (Option<Record>, Record) {
+        match tree {
+            Some(tree) => self.put_elements(key, tree, version, source.deadline().map(UnixMillis)),
+            None => self.put_record(key, |order| source.with_key(key, version, order)),
+        }
     }
 
     /// The same with the record that `make` returns for the key's order.

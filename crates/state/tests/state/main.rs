@@ -23,6 +23,7 @@ mod moves;
 mod packed;
 mod relocate;
 mod scripts;
+mod shared_values;
 mod snapshot;
 mod spread;
 mod spread_golden;

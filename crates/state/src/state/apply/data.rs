@@ -1,9 +1,11 @@
 //! What operations on keys have in common: reading, writing and removing the record of a key.
 
+use std::borrow::Cow;
+
 use super::{Change, Shared};
 use crate::{
     error::Rejection,
-    state::{Cause, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record},
+    state::{Cause, Elements, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record},
     time::UnixMillis,
 };
 
@@ -63,22 +65,20 @@ impl Change<'_> {
         if self.shared == Shared::No {
             self.make_room(key.len() + value.len(), current)?;
         }
-        self.write(key, value, value_type, deadline);
-        Ok(*self.revision)
-    }
-
-    /// Writes a value for which there is room.
-    pub(in crate::state) fn write(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        value_type: ValueType,
-        deadline: Option<UnixMillis>,
-    ) {
         self.claims.end_fill(self.id, key);
         let revision = self.revise();
         self.hash.set(key, value, value_type, deadline, revision);
-        self.replace(key, value, value_type, deadline, revision);
+        self.replace(key, value.into(), value_type, deadline, revision);
+        Ok(revision)
+    }
+
+    /// Gives a key the value, the deadline and the tree of another one. There must be room.
+    pub(in crate::state) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
+        self.claims.end_fill(self.id, key);
+        let (revision, deadline) = (self.revise(), source.deadline().map(UnixMillis));
+        self.hash.set(key, source.value(), source.value_type(), deadline, revision);
+        let (before, after) = self.keyspace.put_shared(key, source, tree, revision);
+        self.note(Cause::Set, before, Some(after));
     }
 
     /// Changes the deadline of a key.
@@ -92,7 +92,7 @@ impl Change<'_> {
     pub(in crate::state) fn replace(
         &mut self,
         key: &[u8],
-        value: &[u8],
+        value: Cow<'_, [u8]>,
         value_type: ValueType,
         deadline: Option<UnixMillis>,
         revision: u64,

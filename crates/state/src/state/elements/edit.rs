@@ -2,14 +2,13 @@
 
 use std::{
     cmp::{Ordering, Reverse},
-    collections::BTreeSet,
     ops::Range,
 };
 
 use bytes::Bytes;
 
 use super::{
-    CollectionResult, Element, Elements, Score, Span, list::LargeElement, random::Random, share,
+    CollectionResult, Element, Elements, Score, Span, for_reply, list::LargeElement, random::Random,
 };
 use crate::state::{ANY_ELEMENT_ROOM, value_limit::one_large};
 use crate::{error::Rejection, state::ValueType};
@@ -352,8 +351,8 @@ impl Take {
         // Only sets have no ends.
         let end = self.from.or((from.value_type != ValueType::Set).then_some(End::First));
         let places = match end {
-            Some(_) => BTreeSet::new(),
-            None => Random(self.seed).distinct(count, len),
+            Some(_) => Vec::new(),
+            None => Vec::from_iter(Random(self.seed).distinct(count, len)),
         };
         let taken: Vec<(&[u8], Score)> = match end {
             Some(End::First) => from.scored(0..count).collect(),
@@ -368,10 +367,11 @@ impl Take {
         if (bytes - large) as u64 > self.most_bytes {
             return too_large;
         }
-        let elements = match self.large_element(from) {
-            Some(large) => vec![(Bytes::from_owner(large), Score::default())],
-            None => share(&taken),
-        };
+        let elements = for_reply(&taken, |nth| match end {
+            Some(End::First) => from.shared(nth),
+            Some(End::Last) => from.shared(len - 1 - nth),
+            None => from.shared(places[nth]),
+        });
         match end {
             Some(End::First) => from.remove_places(0..count),
             Some(End::Last) => from.remove_places(len - count..len),

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Element, Elements, Score, random::Random, share};
+use super::{Element, Elements, SHARED_BYTES, Score, for_reply, random::Random};
 use crate::{
     error::Rejection,
     state::{Fields, MAX_TXN_ANSWER_BYTES, ValueType, fields::find, value_limit},
@@ -295,7 +295,8 @@ impl CollectionQuery {
                 } else {
                     elements.scored(start + skipped..start + skipped + count).collect()
                 };
-                elements_of(found, most_bytes)?
+                let place = |nth| if *backwards { end - 1 - nth } else { start + nth };
+                elements_of(&found, most_bytes, |nth| elements.shared(place(skipped + nth)))?
             }
             Wanted::Scores(members) => {
                 let score = |member: &Bytes| elements.score(member).map(Score::sortable);
@@ -329,7 +330,12 @@ impl CollectionQuery {
                 CollectionResult { numbers, ..CollectionResult::default() }
             }
             Wanted::Fields(names) => {
-                fields(names, most_bytes, |name| elements.field(name), Bytes::copy_from_slice)?
+                let stored = |name: &Bytes| elements.shared_member(elements.member(name).ok()?);
+                let own = |name: &Bytes, value: &[u8]| {
+                    let field = (value.len() >= SHARED_BYTES).then(|| stored(name)).flatten();
+                    field.map_or_else(|| Bytes::copy_from_slice(value), |all| all.slice_ref(value))
+                };
+                fields(names, most_bytes, |name| elements.field(name), own)?
             }
             Wanted::Deadlines(names) => deadlines(names, |name| elements.field_deadline(name)),
             Wanted::Random { seed, count, repeats } => {
@@ -337,9 +343,9 @@ impl CollectionQuery {
                 let count = if *repeats && len > 0 { count } else { count.min(len) };
                 fits(count)?;
                 let places = Random(*seed).places(count, *repeats, len);
-                let found = places.into_iter().filter_map(|at| elements.scored(at..at + 1).next());
-                let found = found.collect();
-                elements_of(found, most_bytes)?
+                let found = places.iter().filter_map(|&at| elements.scored(at..at + 1).next());
+                let found: Vec<_> = found.collect();
+                elements_of(&found, most_bytes, |nth| elements.shared(places[nth]))?
             }
             Wanted::Scan { from, count } => {
                 let is_whole =
@@ -357,7 +363,9 @@ impl CollectionQuery {
                     end += 1;
                 }
                 fits(end - start)?;
-                let found = elements_of(elements.scanned(start..end).collect(), most_bytes)?;
+                let found: Vec<_> = elements.scanned(start..end).collect();
+                let found =
+                    elements_of(&found, most_bytes, |nth| elements.shared_member(start + nth))?;
                 CollectionResult { numbers: vec![Some(hash(end).unwrap_or(0) as i64)], ..found }
             }
         };
@@ -387,7 +395,7 @@ impl CollectionQuery {
                     0..=8 => find(hash, name),
                     _ => index.get(&name[..]).copied(),
                 };
-                fields(names, most_bytes, value, |value| hash.slice_ref(value))?
+                fields(names, most_bytes, value, |_, value| hash.slice_ref(value))?
             }
             Wanted::Deadlines(names) => deadlines(names, |name| find(hash, name).map(|_| None)),
             Wanted::Count(_) => CollectionResult::number(Fields::new(hash).count()),
@@ -492,12 +500,15 @@ fn fields<'a>(
     names: &[Bytes],
     most_bytes: usize,
     find: impl Fn(&Bytes) -> Option<&'a [u8]>,
-    own: impl Fn(&'a [u8]) -> Bytes,
+    own: impl Fn(&Bytes, &'a [u8]) -> Bytes,
 ) -> Result<CollectionResult, Rejection> {
     let found: Vec<_> = names.iter().map(find).collect();
     check_elements(found.iter().flatten().map(|value| value.len()), 0, most_bytes)?;
     let numbers = found.iter().map(|value| value.map(|_| 1)).collect();
-    let elements = found.into_iter().flatten().map(|value| (own(value), Score::default()));
+    let elements = names
+        .iter()
+        .zip(found)
+        .filter_map(|(name, value)| Some((own(name, value?), Score::default())));
     Ok(CollectionResult { elements: elements.collect(), numbers })
 }
 
@@ -512,9 +523,10 @@ fn deadlines(
 
 /// Checks the size before it copies anything: an element may have come many times.
 fn elements_of(
-    found: Vec<(&[u8], Score)>,
+    found: &[(&[u8], Score)],
     most_bytes: usize,
+    stored: impl Fn(usize) -> Option<Bytes>,
 ) -> Result<CollectionResult, Rejection> {
     check_elements(found.iter().map(|(one, _)| one.len()), 0, most_bytes)?;
-    Ok(CollectionResult { elements: share(&found), ..CollectionResult::default() })
+    Ok(CollectionResult { elements: for_reply(found, stored), ..CollectionResult::default() })
 }

@@ -180,7 +180,9 @@ impl Trees {
         let old = self.map.insert(record.clone()).expect("the replaced record exists");
         self.count_usage(&record, Usage::add);
         self.count_usage(&old, Usage::subtract);
-        self.released += Keyspace::counted(old.own_bytes());
+        let is_value_kept = old.shares_value_with(&record);
+        self.released +=
+            Keyspace::counted(if is_value_kept { old.key().len() } else { old.own_bytes() });
         if old.deadline().is_some() {
             self.deadlines.remove(&old);
         }

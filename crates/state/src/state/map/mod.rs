@@ -1,7 +1,7 @@
 //! The in-memory structures of a keyspace: ordered collections of shared records and elements.
 //!
-//! - [`Record`]: a key, its value and their metadata in one allocation. The collections hold thin
-//!   pointers to it, so the data is in memory once.
+//! - [`Record`]: a key, its value and their metadata. The collections hold thin pointers to it,
+//!   so the data is in memory once.
 //! - [`RecordMap`]: records by key, for reads, writes and scans.
 //! - [`DeadlineIndex`]: records with a deadline, by deadline and key, for expiry.
 //! - [`OrderQueue`]: records by age, each with a mark of two bits, for eviction.

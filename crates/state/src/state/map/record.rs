@@ -1,14 +1,17 @@
-//! A key, its value and their metadata in one allocation behind a thin pointer.
+//! A key, its value and their metadata behind a thin pointer.
 //!
 //! A record takes 8 bytes for the reference count, 16 for the header, 8 for the length, 8 for a
 //! deadline if it has one, and the key and the value. With a key of 20 bytes and a value of 100,
 //! that is 152 bytes, which the allocator rounds up to 160. The elements of a small collection
 //! follow its summary.
+//!
+//! A value of some kilobytes or more is [shared](is_shared): it has an allocation of its own, so a
+//! record with another key, deadline or version does not copy it.
 
-use std::fmt;
+use std::{borrow::Cow, fmt, num::NonZeroU64};
 
 use bytes::Bytes;
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 
 use crate::state::{Summary, ValueType};
 
@@ -32,23 +35,84 @@ const ON_STACK: usize = 512;
 #[derive(Clone)]
 pub(in crate::state) struct Record(ThinArc<Head, u8>);
 
+#[derive(Clone)]
+enum Head {
+    /// The bytes are the deadline, the key and the value.
+    Inline(Metadata),
+    /// The bytes are the metadata, the deadline and the key.
+    Shared(Arc<Vec<u8>>),
+}
+
+// Small records must not pay for the second form.
+const _: () = assert!(size_of::<Head>() == Metadata::BYTES);
+
 #[derive(Clone, Copy)]
-struct Head {
+struct Metadata {
     version: u64,
-    /// From the lowest bit: 13 bits for the key's length, one for "has a deadline", one for "is a
-    /// hash", 48 for the order, one for "has elements". See also [`PACKED_BITS`].
-    packed: u64,
+    /// From the lowest bit: 13 bits for the key's length plus 1, one for "has a deadline", one for
+    /// "is a hash", 48 for the order, one for "has elements". See also [`PACKED_BITS`].
+    packed: NonZeroU64,
+}
+
+impl Metadata {
+    const BYTES: usize = size_of::<u128>();
+
+    fn to_bytes(self) -> [u8; Self::BYTES] {
+        (u128::from(self.version) << 64 | u128::from(self.packed.get())).to_ne_bytes()
+    }
+
+    /// Splits the bytes of a record with a shared value.
+    #[cold]
+    fn split(bytes: &[u8]) -> (Self, &[u8]) {
+        let (own, rest) = bytes.split_first_chunk().expect("the record begins with its metadata");
+        let both = u128::from_ne_bytes(*own);
+        let packed = NonZeroU64::new(both as u64).expect("the key's length counts from 1");
+        (Self { version: (both >> 64) as u64, packed }, rest)
+    }
+
+    fn key_start(self) -> usize {
+        if self.packed.get() & DEADLINE_BIT == 0 { 0 } else { DEADLINE_BYTES }
+    }
+
+    fn key_end(self) -> usize {
+        self.key_start() + (self.packed.get() & KEY_MASK) as usize - 1
+    }
+}
+
+/// What a new record stores after its key.
+enum Content<'a> {
+    /// A value and packed elements.
+    Inline([&'a [u8]; 2]),
+    Shared(Arc<Vec<u8>>),
+}
+
+/// Whether a value gets its own allocation. The second allocation then adds at most about 4 %. The
+/// meter counts copies of the other values, so a change needs a new feature level.
+fn is_shared(key: &[u8], value_bytes: usize) -> bool {
+    value_bytes >= 2048 + 24 * key.len()
 }
 
 impl Record {
     /// Creates a record with copies of the key and the value.
     ///
     /// # Panics
-    /// If the key is longer than 8,191 bytes or the order has more than 48 bits. Earlier limits
+    /// If the key is longer than 8,190 bytes or the order has more than 48 bits. Earlier limits
     /// prevent both.
     pub(in crate::state) fn new(
         key: &[u8],
         value: &[u8],
+        value_type: ValueType,
+        version: u64,
+        deadline: Option<i64>,
+        order: u64,
+    ) -> Self {
+        Self::of_value(key, value.into(), value_type, version, deadline, order)
+    }
+
+    /// The same, but a shared value takes over an owned buffer.
+    pub(in crate::state) fn of_value(
+        key: &[u8],
+        value: Cow<'_, [u8]>,
         value_type: ValueType,
         version: u64,
         deadline: Option<i64>,
@@ -59,7 +123,11 @@ impl Record {
             ValueType::Hash => HASH_BIT,
             _ => ELEMENTS_BIT,
         };
-        Self::assemble(key, [value, b""], kind, version, deadline, order)
+        let content = match is_shared(key, value.len()) {
+            true => Content::Shared(Arc::new(value.into_owned())),
+            false => Content::Inline([&value, b""]),
+        };
+        Self::assemble(key, content, kind, version, deadline, order)
     }
 
     /// The same for a small collection, with its packed elements.
@@ -72,47 +140,71 @@ impl Record {
     ) -> Self {
         debug_assert!(summary.is_small(), "only a small collection is packed");
         let buffer = &mut Summary::buffer();
-        let value = [summary.encode(buffer), elements];
-        Self::assemble(key, value, PACKED_BITS, version, deadline, order)
+        let content = Content::Inline([summary.encode(buffer), elements]);
+        Self::assemble(key, content, PACKED_BITS, version, deadline, order)
     }
 
     fn assemble(
         key: &[u8],
-        [value, elements]: [&[u8]; 2],
+        content: Content<'_>,
         kind: u64,
         version: u64,
         deadline: Option<i64>,
         order: u64,
     ) -> Self {
         assert!(
-            key.len() as u64 <= KEY_MASK,
+            (key.len() as u64) < KEY_MASK,
             "the key has {} bytes, more than a record can hold",
             key.len()
         );
         assert!(order < 1 << ORDER_BITS, "the order {order} has more than {ORDER_BITS} bits");
         let expires = if deadline.is_some() { DEADLINE_BIT } else { 0 };
-        let packed = key.len() as u64 | expires | kind | order << ORDER_SHIFT;
-        let head = Head { version, packed };
+        let length = NonZeroU64::MIN.saturating_add(key.len() as u64);
+        let metadata = Metadata { version, packed: length | expires | kind | order << ORDER_SHIFT };
         let deadline = deadline.map(i64::to_ne_bytes);
         let deadline = deadline.as_ref().map_or(&[][..], |bytes| bytes);
-        let parts = [deadline, key, value, elements];
-        let bytes = deadline.len() + key.len() + value.len() + elements.len();
-        if bytes <= ON_STACK {
-            let mut buffer = [0; ON_STACK];
-            let mut end = 0;
-            for part in parts {
-                buffer[end..end + part.len()].copy_from_slice(part);
-                end += part.len();
+        match content {
+            Content::Inline([value, elements]) => {
+                Self::join(Head::Inline(metadata), [deadline, key, value, elements])
             }
-            Self(ThinArc::from_header_and_slice(head, &buffer[..end]))
-        } else {
-            Self(ThinArc::from_header_and_slice(head, &parts.concat()))
+            Content::Shared(value) => {
+                Self::join(Head::Shared(value), [&metadata.to_bytes(), deadline, key])
+            }
         }
     }
 
+    fn join<const N: usize>(head: Head, parts: [&[u8]; N]) -> Self {
+        if parts.iter().map(|part| part.len()).sum::<usize>() > ON_STACK {
+            return Self(ThinArc::from_header_and_slice(head, &parts.concat()));
+        }
+        let (mut buffer, mut end) = ([0; ON_STACK], 0);
+        for part in parts {
+            buffer[end..end + part.len()].copy_from_slice(part);
+            end += part.len();
+        }
+        Self(ThinArc::from_header_and_slice(head, &buffer[..end]))
+    }
+
+    /// The metadata, and the bytes from the deadline on.
+    #[inline]
+    fn parts(&self) -> (Metadata, &[u8]) {
+        match &self.0.header.header {
+            Head::Inline(metadata) => (*metadata, &self.0.slice),
+            Head::Shared(_) => Metadata::split(&self.0.slice),
+        }
+    }
+
+    fn shared(&self) -> Option<&Arc<Vec<u8>>> {
+        match &self.0.header.header {
+            Head::Inline(_) => None,
+            Head::Shared(value) => Some(value),
+        }
+    }
+
+    #[inline]
     pub(in crate::state) fn key(&self) -> &[u8] {
-        let from = self.deadline_bytes();
-        &self.0.slice[from..from + self.key_bytes()]
+        let (metadata, bytes) = self.parts();
+        &bytes[metadata.key_start()..metadata.key_end()]
     }
 
     /// The value. That of a collection is its summary, in both forms.
@@ -133,12 +225,23 @@ impl Record {
 
     /// Bytes of the key, the value and the packed elements.
     pub(in crate::state) fn own_bytes(&self) -> usize {
-        self.0.slice.len() - self.deadline_bytes()
+        self.key().len() + self.stored().len()
     }
 
-    /// The size that was requested from the allocator.
+    /// Bytes of the value and the packed elements that a new deadline copies.
+    pub(in crate::state) fn inline_bytes(&self) -> usize {
+        if self.shared().is_some() { 0 } else { self.stored().len() }
+    }
+
+    /// Whether both records have the same allocation as their value.
+    pub(in crate::state) fn shares_value_with(&self, other: &Self) -> bool {
+        self.shared().zip(other.shared()).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
+    }
+
+    /// The size of the record as one allocation. The usable memory follows it, and must be the same
+    /// as for the members of release 0.5, which share no value.
     pub(in crate::state) fn requested_bytes(&self) -> usize {
-        2 * size_of::<usize>() + size_of::<Head>() + self.0.slice.len()
+        2 * size_of::<usize>() + size_of::<Head>() + self.parts().0.key_start() + self.own_bytes()
     }
 
     /// The same without packed elements.
@@ -152,15 +255,22 @@ impl Record {
 
     /// The same in a new allocation.
     pub(in crate::state) fn reallocated(&self) -> Self {
-        Self(ThinArc::from_header_and_slice(self.0.header.header, &self.0.slice))
+        let head = match self.shared() {
+            Some(value) => Head::Shared(Arc::new(value.to_vec())),
+            None => self.0.header.header.clone(),
+        };
+        Self(ThinArc::from_header_and_slice(head, &self.0.slice))
     }
 
     fn stored(&self) -> &[u8] {
-        &self.0.slice[self.deadline_bytes() + self.key_bytes()..]
+        match &self.0.header.header {
+            Head::Inline(metadata) => &self.0.slice[metadata.key_end()..],
+            Head::Shared(value) => value,
+        }
     }
 
     fn kind(&self) -> u64 {
-        self.0.header.header.packed & PACKED_BITS
+        self.parts().0.packed.get() & PACKED_BITS
     }
 
     pub(in crate::state) fn value_type(&self) -> ValueType {
@@ -173,7 +283,7 @@ impl Record {
 
     /// What the record says of the key's elements; `None` for a string or a hash.
     pub(in crate::state) fn summary(&self) -> Option<Summary> {
-        if self.0.header.header.packed & ELEMENTS_BIT == 0 {
+        if self.kind() & ELEMENTS_BIT == 0 {
             return None;
         }
         Summary::decode(self.value())
@@ -181,18 +291,18 @@ impl Record {
 
     /// The revision at which the value changed last.
     pub(in crate::state) fn version(&self) -> u64 {
-        self.0.header.header.version
+        self.parts().0.version
     }
 
     /// When the key expires, in milliseconds of the replicated clock; `None` if never.
     pub(in crate::state) fn deadline(&self) -> Option<i64> {
-        let bytes = self.0.slice[..self.deadline_bytes()].try_into().ok()?;
-        Some(i64::from_ne_bytes(bytes))
+        let (metadata, bytes) = self.parts();
+        Some(i64::from_ne_bytes(bytes[..metadata.key_start()].try_into().ok()?))
     }
 
     /// Its place in the [`OrderQueue`](super::OrderQueue).
     pub(in crate::state) fn order(&self) -> u64 {
-        (self.0.header.header.packed & !ELEMENTS_BIT) >> ORDER_SHIFT
+        (self.parts().0.packed.get() & !ELEMENTS_BIT) >> ORDER_SHIFT
     }
 
     /// The value as `Bytes` that share the record. This allocates 40 bytes and copies nothing.
@@ -202,28 +312,27 @@ impl Record {
         if self.value().is_empty() { Bytes::new() } else { Bytes::from_owner(Value(self.clone())) }
     }
 
-    /// A copy with another version and deadline.
+    /// The same value with another version and deadline.
     pub(in crate::state) fn with_deadline(&self, version: u64, deadline: Option<i64>) -> Self {
-        Self::assemble(
-            self.key(),
-            [self.stored(), b""],
-            self.kind(),
-            version,
-            deadline,
-            self.order(),
-        )
+        let (key, order) = (self.key(), self.order());
+        Self::assemble(key, self.content_for(key), self.kind(), version, deadline, order)
+    }
+
+    /// The same value and deadline under another key.
+    pub(in crate::state) fn with_key(&self, key: &[u8], version: u64, order: u64) -> Self {
+        Self::assemble(key, self.content_for(key), self.kind(), version, self.deadline(), order)
+    }
+
+    fn content_for(&self, key: &[u8]) -> Content<'_> {
+        let stored = self.stored();
+        if self.kind() == PACKED_BITS || !is_shared(key, stored.len()) {
+            return Content::Inline([stored, b""]);
+        }
+        Content::Shared(self.shared().map_or_else(|| Arc::new(stored.to_vec()), Arc::clone))
     }
 
     pub(in crate::state) fn is(&self, other: &Self) -> bool {
         std::ptr::eq(self.0.heap_ptr(), other.0.heap_ptr())
-    }
-
-    fn key_bytes(&self) -> usize {
-        (self.0.header.header.packed & KEY_MASK) as usize
-    }
-
-    fn deadline_bytes(&self) -> usize {
-        if self.0.header.header.packed & DEADLINE_BIT == 0 { 0 } else { DEADLINE_BYTES }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Relocate: moves or copies a key to another keyspace of the same shard, at one revision.
 
-use std::borrow::Cow;
-
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
     error::{Rejection, Result},
@@ -15,7 +13,6 @@ use crate::{
         limits::validate_key,
         operation::row,
     },
-    time::UnixMillis,
 };
 
 /// What happens to the two keys.
@@ -103,25 +100,21 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
     let source = context.keyspace;
     let mut change = context.change_of(source)?;
     let Some(record) = change.current(from) else { return Ok(Relocated::Skipped) };
-    let elements = change.keyspace.elements(&record).map(Cow::into_owned);
+    let tree = change.keyspace.tree(&record).cloned();
 
     let mut change = context.change_of(target)?;
     let replaced = change.current(to);
     if replaced.is_some() && how != Relocation::Overwrite {
         return Ok(Relocated::Skipped);
     }
-    let deadline = record.deadline().map(UnixMillis);
-    match elements {
-        Some(elements) => {
-            let needed = change.bytes_of(Some(&record)) + to.len() as u64 - from.len() as u64;
-            let before = change.bytes_of(replaced.as_ref());
-            change.make_room_to_grow(needed.saturating_sub(before), before, replaced.as_ref())?;
-            change.write_elements(to, elements, deadline);
-        }
-        None => {
-            change.put(to, record.value(), record.value_type(), deadline, replaced.as_ref())?;
-        }
+    if record.summary().is_some() {
+        let needed = change.bytes_of(Some(&record)) + to.len() as u64 - from.len() as u64;
+        let before = change.bytes_of(replaced.as_ref());
+        change.make_room_to_grow(needed.saturating_sub(before), before, replaced.as_ref())?;
+    } else {
+        change.make_room(to.len() + record.value().len(), replaced.as_ref())?;
     }
+    change.share(to, &record, tree);
 
     if how == Relocation::Move {
         let mut change = context.change_of(source)?;

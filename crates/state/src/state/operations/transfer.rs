@@ -1,7 +1,5 @@
 //! Transfer: gives a key the value of another one.
 
-use std::borrow::Cow;
-
 use super::{Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Rejection, Result},
@@ -15,7 +13,6 @@ use crate::{
         map::Record,
         operation::row,
     },
-    time::UnixMillis,
 };
 
 impl<'a> OnKeys<'a> for row::Transfer<'a> {
@@ -69,7 +66,7 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
         if from == to {
             return Ok(Outcome::Collection(CollectionResult::number(1)));
         }
-        let elements = change.keyspace.elements(&source).map(Cow::into_owned);
+        let tree = change.keyspace.tree(&source).cloned();
         let counted = change.keyspace.bytes_of(&source);
         let needed = counted + to.len() as u64 - from.len() as u64;
         // Without a policy that evicts, the replaced value is certainly still there.
@@ -81,15 +78,11 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
         };
         let gone = replaced + if *copies { 0 } else { counted };
         change.make_room_to_grow(needed.saturating_sub(gone), gone, Some(&source))?;
-        let deadline = source.deadline().map(UnixMillis);
         change.at_one_revision(|change| {
             if !copies {
                 change.delete(from, true);
             }
-            match elements {
-                Some(elements) => drop(change.write_elements(to, elements, deadline)),
-                None => change.write(to, source.value(), source.value_type(), deadline),
-            }
+            change.share(to, &source, tree);
         });
         Ok(Outcome::Collection(CollectionResult::number(1)))
     }

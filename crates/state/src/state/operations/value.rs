@@ -590,7 +590,7 @@ impl<'a> OnKeys<'a> for row::Overwrite<'a> {
         change.claims.end_fill(change.id, key);
         let revision = change.revise();
         change.hash.overwritten(key, at, part, revision);
-        change.replace(key, &value, ValueType::String, deadline, revision);
+        change.replace(key, value[..].into(), ValueType::String, deadline, revision);
         Ok(Outcome::Collection(CollectionResult::number(value.len())))
     }
 }
