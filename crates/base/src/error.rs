@@ -179,6 +179,19 @@ pub enum Rejection {
         /// The limit, in bytes.
         limit: u64,
     },
+    /// Applying the write would create or copy too many bytes.
+    #[error(
+        "the write would copy more than {limit} bytes of values, so nothing of it was applied; \
+         give every node more memory, or split it"
+    )]
+    TooCostly {
+        /// The limit, in bytes.
+        limit: u64,
+    },
+    /// Earlier commands have used up the allowance of the log entry. The leader proposes the
+    /// command again.
+    #[error("the log entry was full; nothing was applied; try again")]
+    EntryFull,
 }
 
 /// Objects of which the state keeps a limited number.
@@ -243,6 +256,7 @@ impl Rejection {
                 | Self::Frozen
                 | Self::AwaitingShards
                 | Self::OutOfStep
+                | Self::EntryFull
         )
     }
 
@@ -266,6 +280,7 @@ impl Rejection {
             Self::TooMany { .. } => "TOO_MANY",
             Self::Txn { rejection, .. } => rejection.reason(),
             Self::AnswerTooLarge { .. } => "ANSWER_TOO_LARGE",
+            Self::TooCostly { .. } => "INVALID",
             Self::Held => "HELD",
             Self::NotHeld => "NOT_HELD",
             Self::TooLate => "TOO_LATE",
@@ -274,7 +289,8 @@ impl Rejection {
             | Self::Apart { .. }
             | Self::Frozen
             | Self::AwaitingShards
-            | Self::OutOfStep => "UNAVAILABLE",
+            | Self::OutOfStep
+            | Self::EntryFull => "UNAVAILABLE",
         }
     }
 }

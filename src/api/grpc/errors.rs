@@ -43,7 +43,9 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         | Rejection::Apart { .. }
         | Rejection::Frozen
         | Rejection::AwaitingShards
-        | Rejection::OutOfStep => Code::Unavailable,
+        | Rejection::OutOfStep
+        | Rejection::EntryFull => Code::Unavailable,
+        Rejection::TooCostly { .. } => Code::InvalidArgument,
         Rejection::NoKeyspace => Code::NotFound,
         Rejection::KeyspaceExists => Code::AlreadyExists,
         Rejection::SessionExists | Rejection::SessionExpired => Code::Aborted,

@@ -87,7 +87,9 @@ impl KeyLocks {
         for Dependent { place, node, keys, is_large } in changes {
             let outcome = outcomes.get(place).map(|applied| &applied.outcome);
             let has_failed = matches!(outcome, Some(Outcome::Txn { succeeded: false, .. }));
-            if !has_failed && !self.any.load(Ordering::Relaxed) {
+            if !has_failed && !self.any.load(Ordering::Relaxed)
+                || outcome.is_some_and(Outcome::is_postponed)
+            {
                 continue;
             }
             self.with(|holds| {

@@ -143,7 +143,8 @@ impl OwnWrites {
         }
         let mut under_way = self.lock();
         for Logged { place, number, answer } in own {
-            let Some(applied) = outcomes.get(place) else { continue };
+            let applied = outcomes.get(place).filter(|applied| !applied.outcome.is_postponed());
+            let Some(applied) = applied else { continue };
             let outcome_in_log = match answer {
                 None => WriteOutcome::Applied(applied.clone()),
                 Some(answer) if matches!(applied.outcome, Outcome::Txn { succeeded: true, .. }) => {

@@ -21,6 +21,7 @@
 //! - If openraft refuses an entry before appending it, because the leader lacks a lease for a
 //!   moment, the entry is proposed again. An entry that may have been appended never is. No entry
 //!   overtakes a refused one, because that one is not on the disk.
+//! - The commands that apply has postponed keep their slot and their order, and get another entry.
 //!
 //! # Not here
 //! Finding the leader (`service`), and the meaning of commands (`state`).
@@ -343,7 +344,7 @@ impl EntryInFlight {
     /// passing reason before appending it.
     fn settle(self, raft: Arc<Raft>, result: ClientWriteResult<TypeConfig>) {
         let forward = match result {
-            Ok(applied) => return self.succeed(applied.data),
+            Ok(applied) => return self.succeed(raft, applied.data),
             Err(ClientWriteError::ForwardToLeader(forward)) => forward,
             Err(ClientWriteError::LogEntryDiscarded(_)) => {
                 let why = "the leader changed after the write was sent";
@@ -375,11 +376,19 @@ impl EntryInFlight {
         submit(&raft, self).await;
     }
 
-    fn succeed(self, Outcomes(outcomes): Outcomes) {
-        let Self { callers, _slot: slot, .. } = self;
-        // Release the slot first: the next entry need not wait until these callers wake up.
-        drop(slot);
-        debug_assert_eq!(outcomes.len(), callers.len(), "one outcome for each command");
+    fn succeed(mut self, raft: Arc<Raft>, Outcomes(outcomes): Outcomes) {
+        debug_assert_eq!(outcomes.len(), self.callers.len(), "one outcome for each command");
+        let mut callers = std::mem::take(&mut self.callers);
+        let applied = outcomes.partition_point(|applied| !applied.outcome.is_postponed());
+        if callers[applied..].iter().any(|(reply, _)| !reply.is_closed())
+            && let Ok(entry) = state::codec::rest_of_entry(self.entry.clone(), applied)
+        {
+            let rest = Self { entry, callers: callers.split_off(applied), ..self };
+            tokio::spawn(async move { submit(&raft, rest).await });
+        } else {
+            // Release the slot first: the next entry need not wait until these callers wake up.
+            drop(self);
+        }
         for ((reply, _), applied) in callers.into_iter().zip(outcomes) {
             // A caller that ran out of time knows that the outcome is unknown.
             drop(reply.send(Ok(applied)));

@@ -587,7 +587,11 @@ pub fn too_many_values() -> Error {
 fn is_too_large(outcome: &Outcome) -> bool {
     matches!(
         outcome,
-        Outcome::Rejected(Rejection::NoRoom { .. } | Rejection::AnswerTooLarge { .. })
+        Outcome::Rejected(
+            Rejection::NoRoom { .. }
+                | Rejection::AnswerTooLarge { .. }
+                | Rejection::TooCostly { .. }
+        )
     )
 }
 

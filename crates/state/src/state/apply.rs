@@ -13,13 +13,16 @@
 mod data;
 mod elements;
 mod forecast;
+mod meter;
 mod txn;
 
+pub use self::meter::METERED_LEVEL;
 pub(super) use self::{
     data::{check_type, parse_number},
     forecast::{
         ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, is_small, is_small_delta, is_small_number,
     },
+    meter::{Meter, MeterKey},
 };
 
 use super::{
@@ -65,6 +68,7 @@ pub(super) struct Change<'a> {
     pub(super) ttl_clock: UnixMillis,
     pub(super) hash: &'a mut EntryHash,
     pub(super) history: &'a mut History,
+    pub(super) meter: &'a mut Meter,
     pub(super) claims: &'a mut Leases,
     /// The most bytes of all claims.
     pub(super) claims_limit: u64,
@@ -115,7 +119,18 @@ impl Change<'_> {
 }
 
 impl Machine {
-    pub(super) fn apply_command(&mut self, command: Command, hash: &mut EntryHash) -> Applied {
+    /// Applies a command, unless earlier ones have filled the entry.
+    pub(super) fn apply_metered(&mut self, command: Command, hash: &mut EntryHash) -> Applied {
+        if self.meter.is_entry_full() {
+            return self.applied(Outcome::Rejected(Rejection::EntryFull));
+        }
+        self.meter.begin_command(self.feature_level, self.value_limit);
+        let applied = self.apply_command(command, hash);
+        self.meter.end_command(applied.outcome.value_bytes());
+        applied
+    }
+
+    fn apply_command(&mut self, command: Command, hash: &mut EntryHash) -> Applied {
         assert!(
             command.level() <= self.feature_level,
             "the log has a command of feature level {} but the state is at level {}: the proposing \
@@ -249,6 +264,7 @@ impl Machine {
             ttl_clock: self.clock,
             hash,
             history: &mut self.history,
+            meter: &mut self.meter,
             claims: &mut self.claims,
             claims_limit,
             feature_level,

@@ -246,6 +246,7 @@ impl Machine {
                 ttl_clock: clock,
                 hash,
                 history: &mut self.history,
+                meter: &mut self.meter,
                 claims: &mut self.claims,
                 claims_limit,
                 feature_level,

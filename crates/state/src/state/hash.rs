@@ -7,7 +7,7 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{BootRecord, Lease, LeaseKind, LogPosition, Stamp, ValueType};
+use super::{BootRecord, Lease, LeaseKind, LogPosition, Stamp, ValueType, map::Record};
 use crate::time::UnixMillis;
 
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +38,7 @@ const RAISED: u8 = 15;
 const CLEARED: u8 = 16;
 const OVERWRITTEN: u8 = 17;
 const SHARDS: u8 = 18;
+const SHARED: u8 = 19;
 
 /// The reason why a key was removed without a command to delete it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +95,16 @@ impl EntryHash {
         self.bytes(key);
         self.number(at as u64);
         self.bytes(part);
+    }
+
+    /// A key got the value and the deadline of another one. Both follow from earlier changes.
+    pub(super) fn shared(&mut self, key: &[u8], source: &Record, revision: u64) {
+        self.0.update(&[SHARED]);
+        self.number(revision);
+        self.bytes(key);
+        self.bytes(source.key());
+        self.number(source.version());
+        self.number(source.value().len() as u64);
     }
 
     pub(super) fn retimed(&mut self, key: &[u8], deadline: Option<UnixMillis>, revision: u64) {

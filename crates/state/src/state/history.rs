@@ -34,8 +34,8 @@ use super::{
 const CHUNK: usize = 64;
 /// Counted bytes of a change besides its old record. This is replicated state.
 const CHANGE_BYTES: u64 = 128;
-/// Smaller changes are not worth shedding. A change without values is always smaller.
-const LARGE_BYTES: usize = 8 * 1024;
+/// A change with fewer bytes of values is not worth shedding.
+const LARGE_BYTES: usize = 256;
 
 /// An ordinary entry adds at most a quarter of this, and so never needs shedding.
 const LEAST_SHED_BYTES: u64 = 32 * 1024 * 1024;
@@ -137,6 +137,10 @@ impl KeyChange {
             Record::new(after.key(), value, ValueType::Set, version, after.deadline(), 0)
         });
         Self { after, ..self }
+    }
+
+    fn is_large(&self) -> bool {
+        self.payload() > LARGE_BYTES + 2 * self.key().len()
     }
 
     pub(super) fn counted(&self) -> u64 {
@@ -317,8 +321,7 @@ impl History {
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
         let change = KeyChange { after, partition, ..KeyChange::new(at, keyspace, cause, before) };
         let most = self.most.unwrap_or(MAX_HISTORY_BYTES);
-        let is_large = change.payload() > LARGE_BYTES;
-        self.excess += if self.bytes > most && is_large { change.counted() } else { 0 };
+        self.excess += if self.bytes > most && change.is_large() { change.counted() } else { 0 };
         self.push(change);
         if self.excess > most.max(LEAST_SHED_BYTES) / 4 {
             self.shed(revision, most);
@@ -339,7 +342,7 @@ impl History {
                 let change = &chunk[at];
                 let later = later.entry((change.keyspace, change.at.revision == present));
                 let (later, counted) = (later.or_default(), change.counted());
-                if *later > most && change.payload() > LARGE_BYTES {
+                if *later > most && change.is_large() {
                     let change = &mut Arc::make_mut(chunk)[at];
                     let key = Record::new(change.key(), b"", ValueType::String, 0, None, 0);
                     (change.before, change.after) = (Some(key), None);

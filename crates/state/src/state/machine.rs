@@ -11,6 +11,7 @@ use super::{
     MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Operation,
     Policy, Position, Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueLimit, ValueType,
     View,
+    apply::Meter,
     assembly::Assembly,
     changes::Departure,
     codec::encode_membership,
@@ -81,6 +82,8 @@ pub struct Machine {
     pub(super) departures: VecDeque<Arc<Departure>>,
     /// Derived: what is gone but not freed, besides that of the keyspaces.
     pub(super) garbage: Garbage,
+    /// Not replicated: it is empty between entries.
+    pub(super) meter: Meter,
     /// Not replicated: see [`Self::unload`].
     is_unloaded: bool,
 }
@@ -121,12 +124,14 @@ impl Machine {
             released: 0,
             departures: VecDeque::new(),
             garbage: Garbage::default(),
+            meter: Meter::default(),
             is_unloaded: false,
         }
     }
 
     /// Applies an entry of commands in order and returns their results. The commands are
-    /// independent: after a rejected one, the others still apply.
+    /// independent: after a rejected one, the others still apply. Only the last ones can have
+    /// `EntryFull`, and never all of them.
     ///
     /// # Panics
     /// If `at` is not the next entry, or a command needs a higher feature level than the state has.
@@ -149,8 +154,9 @@ impl Machine {
         self.expire_and_evict(commands.is_empty(), &mut hash);
         let mut applied = Vec::with_capacity(commands.len());
         for command in commands {
-            applied.push(self.apply_command(command, &mut hash));
+            applied.push(self.apply_metered(command, &mut hash));
         }
+        self.meter = Meter::default();
         // Staged operations take their room from the history.
         self.history.trim(self.history_limit().saturating_sub(self.staged.bytes()));
         self.trim_departures();

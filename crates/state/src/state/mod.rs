@@ -75,6 +75,7 @@ mod victims;
 mod view;
 mod weight;
 
+pub use apply::METERED_LEVEL;
 pub use assembly::{in_pieces, memory_to_apply};
 pub use codec::DecodeError;
 pub use command::*;

@@ -695,10 +695,12 @@ impl Change<'_> {
     /// # Panics
     /// If it is not plain. Validation and decoding refuse a group with such a part.
     pub(super) fn operate(&mut self, operation: &Operation) -> Result<Outcome, Rejection> {
-        ask!(operation, row =>
+        let outcome = ask!(operation, row =>
             keys: row.apply(self),
             groups: unreachable!("a group of operations is a part of another one"),
             alone: unreachable!("a part of a group is no operation on keys"),
-        )
+        );
+        self.meter.end_operation();
+        outcome
     }
 }

@@ -16,7 +16,7 @@ use super::{
     CollectionQuery, CollectionResult, Compare, Condition, Elements, HashedReadSet, LogPosition,
     MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, Operation, Outcome, Test, TouchCondition, Ttl, TtlChange,
     Txn, TxnOperation, ValueType, Versioned, View,
-    apply::{Change, Shared},
+    apply::{Change, Meter, Shared},
     hash::{EntryHash, EntryKind},
     hash_of_key,
     history::History,
@@ -206,6 +206,7 @@ impl OptimisticTxn {
         let searched = searched.filter_map(|key| self.view.keyspace.get(key)?.summary());
         let searched: usize = searched.map(|list| list.counted as usize).sum();
         let (outcome, has_changed) = self.view.operate(&operation);
+        self.is_full |= matches!(outcome, Err(Rejection::TooCostly { .. }));
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         if has_changed || ignores_before {
@@ -496,6 +497,7 @@ fn without_checks(mut operation: Operation) -> Operation {
             *return_previous = false;
         }
         Operation::Delete { return_previous, .. } => *return_previous = false,
+        Operation::Touch { return_value, .. } => *return_value = false,
         _ => {}
     }
     operation
@@ -544,7 +546,8 @@ impl View {
     ) -> (T, bool) {
         // Nobody sees the copy's hash and history.
         let mut hash = EntryHash::new(0, LogPosition::default(), EntryKind::Commands);
-        let mut history = History::default();
+        let (mut history, mut meter) = (History::default(), Meter::default());
+        meter.begin_command(self.feature_level, self.value_limit);
         let Self { id, keyspace, claims, feature_level, revision, clock, ttl_clock, .. } = self;
         let claimed = claims.bytes();
         let done = run(&mut Change {
@@ -555,6 +558,7 @@ impl View {
             ttl_clock: *ttl_clock,
             hash: &mut hash,
             history: &mut history,
+            meter: &mut meter,
             claims,
             claims_limit: 0,
             feature_level: *feature_level,

@@ -1,11 +1,17 @@
 //! How many bytes the values of outcomes have.
 
 use super::{Fields, Outcome, ValueType, Versioned, value_limit::one_large};
+use crate::error::Rejection;
 
 /// What a field of a hash takes in an answer besides its bytes.
 const FIELD_BYTES: usize = 64;
 
 impl Outcome {
+    /// Whether the command has not run, and the leader proposes it again.
+    pub fn is_postponed(&self) -> bool {
+        matches!(self, Self::Rejected(Rejection::EntryFull))
+    }
+
     /// Bytes of the values in the outcome.
     pub fn value_bytes(&self) -> usize {
         self.sum(|found| found.value.len())

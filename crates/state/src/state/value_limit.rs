@@ -74,6 +74,12 @@ impl ValueLimit {
         if self.allows_large() { self.write_bytes() } else { MAX_STAGED_BYTES }
     }
 
+    /// The most bytes of values that a write may create while it is applied: 1/16 of the memory
+    /// limit, which a full node has free.
+    pub fn allowance(self) -> u64 {
+        2 * self.txn_bytes() as u64
+    }
+
     /// The most writes of an optimistic transaction.
     pub fn txn_writes(self) -> usize {
         (self.0 / WRITES.0).clamp(MAX_STAGED_OPERATIONS, WRITES.1)

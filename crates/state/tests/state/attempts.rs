@@ -1,10 +1,10 @@
 //! The parts of an optimistic transaction that fail, such as scripts, leave no trace in it.
 
 use bytes::Bytes;
-use larder_state::state::{Found, Machine, Operation, OptimisticTxn, Outcome, Query};
+use larder_state::state::{Machine, Operation, OptimisticTxn, Outcome};
 use proptest::prelude::*;
 
-use crate::support::{apply, open_machine, set, timed_operation};
+use crate::support::{apply, copy, open_machine, set, timed_operation};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -54,13 +54,6 @@ fn run(steps: &[Step], txn: &mut OptimisticTxn, model: &mut Machine, keys: &mut 
             }
         }
     }
-}
-
-fn copy(machine: &Machine) -> OptimisticTxn {
-    let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else {
-        panic!("no view");
-    };
-    OptimisticTxn::new(*view)
 }
 
 fn values(

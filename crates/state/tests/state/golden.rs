@@ -490,6 +490,8 @@ fn further_outcomes() -> Vec<(&'static str, Outcome)> {
         ("applied-rejected-too-late", Rejection::TooLate),
         ("applied-rejected-type", Rejection::WrongType),
         ("applied-rejected-hash", Rejection::HashTooLarge),
+        ("applied-rejected-too-costly", Rejection::TooCostly { limit: 300 }),
+        ("applied-rejected-entry-full", Rejection::EntryFull),
         ("applied-rejected-answer", Rejection::AnswerTooLarge { limit: 300 }),
         (
             "applied-rejected-txn",

@@ -18,6 +18,7 @@ mod idle_watches;
 mod joined;
 mod large_values;
 mod limits;
+mod meter;
 mod model;
 mod moves;
 mod packed;

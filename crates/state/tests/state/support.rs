@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use larder_base::time::UnixMillis;
 use larder_state::state::{
-    Applied, BootRecord, Command, Condition, HashEdit, LogPosition, Machine, MemberNode,
-    Membership, Operation, SessionId, SnapshotDecoder, SnapshotError, Stamp, TouchCondition, Ttl,
-    TtlChange, ValueType, codec,
+    Applied, BootRecord, Command, Condition, Found, HashEdit, LogPosition, Machine, MemberNode,
+    Membership, Operation, OptimisticTxn, Query, SessionId, SnapshotDecoder, SnapshotError, Stamp,
+    TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, codec,
 };
 use proptest::prelude::*;
 
@@ -71,6 +71,27 @@ pub(crate) fn open_machine() -> Machine {
     machine.apply_membership(position(0), three_voters());
     apply(&mut machine, 0, vec![Operation::Open]);
     machine
+}
+
+/// The same at a feature level, with the value limit of nodes of 128Mi.
+pub(crate) fn machine_at(level: u32) -> Machine {
+    let mut machine = open_machine();
+    apply(&mut machine, 0, vec![Operation::RaiseLevel(level), Operation::SetValueLimit(2 << 20)]);
+    machine
+}
+
+/// A transaction without conditions, as `MULTI` has it.
+pub(crate) fn multi(writes: impl IntoIterator<Item = Operation>) -> Operation {
+    let then = writes.into_iter().map(TxnOperation::Write).collect();
+    Operation::Txn(Txn { then, independent: true, ..Txn::default() })
+}
+
+/// An optimistic transaction in the keyspace "default".
+pub(crate) fn copy(machine: &Machine) -> OptimisticTxn {
+    let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else {
+        panic!("no view");
+    };
+    OptimisticTxn::new(*view)
 }
 
 pub(crate) fn three_voters() -> Membership {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{Change, Shared};
+use super::{Change, METERED_LEVEL, Shared};
 use crate::{
     error::Rejection,
     state::{Cause, Elements, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record},
@@ -76,8 +76,14 @@ impl Change<'_> {
     pub(in crate::state) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
         self.claims.end_fill(self.id, key);
         let (revision, deadline) = (self.revise(), source.deadline().map(UnixMillis));
-        self.hash.set(key, source.value(), source.value_type(), deadline, revision);
+        match self.feature_level {
+            METERED_LEVEL.. => self.hash.shared(key, source, revision),
+            _ => self.hash.set(key, source.value(), source.value_type(), deadline, revision),
+        }
         let (before, after) = self.keyspace.put_shared(key, source, tree, revision);
+        self.meter.forget(source.key());
+        // A shorter key gives the value an allocation of its own.
+        self.meter.count_value(key, after.inline_bytes().max(source.inline_bytes()));
         self.note(Cause::Set, before, Some(after));
     }
 
@@ -86,6 +92,7 @@ impl Change<'_> {
         let revision = self.revise();
         self.hash.retimed(current.key(), deadline, revision);
         let after = self.keyspace.retime(current, deadline);
+        self.meter.count_value(current.key(), after.inline_bytes());
         self.note(Cause::Touched, Some(current.clone()), Some(after));
     }
 
@@ -97,6 +104,7 @@ impl Change<'_> {
         deadline: Option<UnixMillis>,
         revision: u64,
     ) {
+        self.meter.count_value(key, value.len());
         let (before, after) = self.keyspace.put(key, value, value_type, revision, deadline);
         self.note(Cause::Set, before, Some(after));
     }

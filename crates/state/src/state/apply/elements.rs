@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::{Change, Shared, data::check_type};
+use super::{Change, ELEMENT_BYTES, Shared, data::check_type};
 use crate::{
     error::Rejection,
     state::{
-        Cause, CollectionQuery, CollectionResult, Elements, Outcome, Summary, ValueType,
+        Cause, CollectionQuery, CollectionResult, Elements, Fields, Outcome, Summary, ValueType,
         map::Record,
     },
     time::UnixMillis,
@@ -85,6 +85,7 @@ impl Change<'_> {
         // Such a value is refused before it enters the log.
         let elements = Elements::unpack(value, self.ttl_clock).map_err(|_| Rejection::WrongType)?;
         self.make_room_for(key, &elements, current)?;
+        self.meter.count_value(key, value.len());
         Ok(self.write_elements(key, elements, deadline))
     }
 
@@ -100,8 +101,19 @@ impl Change<'_> {
         let value = &mut Summary::buffer();
         self.hash.set(key, summary.encode(value), summary.value_type, deadline, revision);
         let (before, after) = self.keyspace.put_elements(key, elements, revision, deadline);
+        if self.meter.is_in_txn() {
+            self.meter.count_value(key, rebuilt_bytes(before.as_ref(), &after, &summary));
+        }
         self.note(Cause::Set, before, Some(after));
         revision
+    }
+
+    /// Counts the elements that an edit brings. [`Self::write_elements`] counts a collection that
+    /// is not a tree yet.
+    pub(in crate::state) fn count_elements(&mut self, current: Option<&Record>, bytes: usize) {
+        if current.is_some_and(Record::has_tree) {
+            self.meter.count_elements(bytes);
+        }
     }
 
     /// Changes the elements of a key. Without any, the key is removed. If they are the same
@@ -147,4 +159,17 @@ impl Change<'_> {
         }
         done
     }
+}
+
+/// The bytes that a write of elements builds anew: a packed collection, or the tree that it has
+/// become. An existing tree changes in place.
+fn rebuilt_bytes(before: Option<&Record>, after: &Record, summary: &Summary) -> usize {
+    if !after.has_tree() || before.is_some_and(Record::has_tree) {
+        return after.inline_bytes();
+    }
+    let unpacked = before.map_or(0, |before| match before.value_type() {
+        ValueType::Hash => Fields::new(before.value()).count(),
+        _ => before.summary().map_or(0, |packed| packed.count as usize),
+    });
+    summary.bytes().unwrap_or(0) as usize + unpacked * ELEMENT_BYTES
 }

@@ -20,6 +20,10 @@ pub(in crate::state) const ELEMENT_BYTES: usize = 80;
 const ANSWERED_BYTES: u64 = 64;
 /// A field of a packed hash has at least this many bytes.
 pub(in crate::state) const LEAST_FIELD_BYTES: u64 = 2;
+/// What a field has besides its name and the value in its request: lengths, a sum and a deadline.
+const FIELD_BYTES: usize = 64;
+/// The most bytes of a packed collection as a tree.
+const UNPACKED_BYTES: u64 = 16 * 1024;
 /// A number below this limit does not overflow by the increments of one transaction, if each of
 /// them is below the other limit.
 const SMALL_NUMBER: u64 = 1 << 62;
@@ -51,6 +55,11 @@ pub(in crate::state) struct Forecast<'a> {
     pub(in crate::state) may_refuse: bool,
     /// Whether something is not known at all.
     pub(in crate::state) is_open: bool,
+    /// The most bytes that the meter counts as new, without the large copies.
+    rebuilt: u64,
+    /// The number of those copies, and the sum of what their keys had before the transaction.
+    copies: u64,
+    copied: u64,
 }
 
 impl<'a> Forecast<'a> {
@@ -118,6 +127,42 @@ impl<'a> Forecast<'a> {
         self.growth += Elements::LEAST_BYTES;
     }
 
+    /// Notes a new value of so many bytes.
+    pub(in crate::state) fn create(&mut self, bytes: usize) {
+        self.rebuilt += bytes as u64;
+    }
+
+    /// Notes a write of so many elements. It may pack what the key has again, or make a tree of it.
+    pub(in crate::state) fn create_elements(
+        &mut self,
+        found: Option<&Record>,
+        payload: usize,
+        count: usize,
+    ) {
+        self.create(2 * (payload + Summary::BYTES) + count * (ELEMENT_BYTES + FIELD_BYTES));
+        let Some(found) = found else { return };
+        match found.summary() {
+            Some(summary) => self.rebuilt += (2 * summary.counted).min(UNPACKED_BYTES),
+            None => self.create_hash(found.value()),
+        }
+    }
+
+    /// Notes a packed hash, which may become a tree.
+    pub(in crate::state) fn create_hash(&mut self, packed: &[u8]) {
+        self.create(packed.len() * (1 + ELEMENT_BYTES / LEAST_FIELD_BYTES as usize));
+    }
+
+    /// Notes that an operation copies stored data so many times, of a key with `size` bytes.
+    pub(in crate::state) fn copy(&mut self, times: usize, size: u64) {
+        self.copies += times as u64;
+        self.copied = self.copied.saturating_add(size.saturating_mul(times as u64));
+    }
+
+    /// The most bytes that the meter counts as new.
+    pub(super) fn created(&self) -> u64 {
+        self.copied.saturating_add(self.rebuilt * (1 + self.copies.min(1)))
+    }
+
     pub(in crate::state) fn answer(&mut self, key: &[u8], bytes: u64) {
         let written = if self.kept.contains_key(key) { self.growth } else { 0 };
         self.answered = self.answered.saturating_add(bytes).saturating_add(written);
@@ -127,7 +172,9 @@ impl<'a> Forecast<'a> {
     /// after a refusal.
     pub(super) fn may_fail(&self, change: &Change<'_>, independent: bool) -> bool {
         let Self { growth, answered, largest, may_refuse, is_open, .. } = self;
+        let copied = self.copied.saturating_add(self.copies.saturating_mul(self.rebuilt));
         *is_open
+            || change.meter.check_with(self.created(), copied).is_err()
             || *answered > change.answer_limit as u64
             || !independent && *may_refuse
             || !independent && !change.has_large_hashes()

@@ -51,12 +51,18 @@ impl Change<'_> {
             keys.for_each(|key| drop(self.current(key)));
             forecast.add(operation, found.as_ref());
         }
+        self.meter.begin_txn(txn.payload_bytes());
         let may_fail = forecast.may_fail(self, txn.independent);
         let bound = self.bound(self.keyspace.effective_cap.unwrap_or(u64::MAX));
         let before = may_fail.then(|| self.copy());
         self.shared = Shared::Coming;
         let empties = branch.iter().all(TxnOperation::may_exceed);
         let done = self.branch(branch, txn);
+        let created = self.meter.end_txn();
+        debug_assert!(
+            forecast.is_open || created <= forecast.created(),
+            "a transaction has created {created} bytes, more than its forecast"
+        );
         let changed = self.shared == Shared::Taken;
         self.shared = Shared::No;
         let done = done.and_then(|results| {
@@ -103,9 +109,12 @@ impl Change<'_> {
                 TxnOperation::Query(key, look) => self.query(key, look),
                 TxnOperation::Write(operation) => self.operate(operation),
             };
+            self.meter.check()?;
             let outcome = match done {
                 Ok(outcome) => outcome,
-                Err(too_large @ Rejection::AnswerTooLarge { .. }) => return Err(too_large),
+                Err(
+                    too_large @ (Rejection::AnswerTooLarge { .. } | Rejection::TooCostly { .. }),
+                ) => return Err(too_large),
                 Err(rejection) if independent => Outcome::Rejected(rejection),
                 Err(rejection) => {
                     let rejection = Box::new(rejection);

@@ -57,6 +57,8 @@ const UNHEARD: u8 = 23;
 const OUT_OF_STEP: u8 = 24;
 const APART: u8 = 25;
 const CROSS_SLOT: u8 = 26;
+const TOO_COSTLY: u8 = 27;
+const ENTRY_FULL: u8 = 28;
 
 const HAS_PREVIOUS: u8 = 1;
 const EXISTED: u8 = 2;
@@ -346,6 +348,11 @@ fn put_rejection(out: &mut Writer, rejection: &Rejection) {
             out.varint((*index).into());
             put_rejection(out, rejection);
         }
+        Rejection::EntryFull => out.u8(ENTRY_FULL),
+        Rejection::TooCostly { limit } => {
+            out.u8(TOO_COSTLY);
+            out.varint(*limit);
+        }
         Rejection::AnswerTooLarge { limit } => {
             out.u8(ANSWER_TOO_LARGE);
             out.varint(*limit);
@@ -410,6 +417,8 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
             };
             Ok(Rejection::TooMany { what, limit: reader.varint()? })
         }
+        ENTRY_FULL => Ok(Rejection::EntryFull),
+        TOO_COSTLY => Ok(Rejection::TooCostly { limit: reader.varint()? }),
         ANSWER_TOO_LARGE => Ok(Rejection::AnswerTooLarge { limit: reader.varint()? }),
         tag => Err(reader.unknown("rejection", tag.into())),
     }

@@ -177,6 +177,13 @@ pub fn encode_entry(stamp: &Stamp, commands: &[Bytes]) -> Bytes {
 /// # Errors
 /// If the bytes are not exactly one entry of a known version with valid commands.
 pub fn decode_entry(bytes: Bytes) -> Result<(Stamp, Vec<Command>), DecodeError> {
+    split_entry(bytes, decode_command)
+}
+
+fn split_entry<T>(
+    bytes: Bytes,
+    decode: impl Fn(Bytes) -> Result<T, DecodeError>,
+) -> Result<(Stamp, Vec<T>), DecodeError> {
     let mut reader = Reader::new("log entry", bytes);
     reader.version(VERSION)?;
     let now = UnixMillis(reader.signed()?);
@@ -185,10 +192,20 @@ pub fn decode_entry(bytes: Bytes) -> Result<(Stamp, Vec<Command>), DecodeError> 
     let count = reader.count(LEAST_COMMAND_BYTES)?;
     let mut commands = Vec::with_capacity(count);
     for _ in 0..count {
-        commands.push(decode_command(reader.bytes()?)?);
+        commands.push(decode(reader.bytes()?)?);
     }
     reader.finish()?;
     Ok((Stamp { now, access_hints }, commands))
+}
+
+/// The same entry without its first commands and its access hints.
+///
+/// # Errors
+/// As [`decode_entry`].
+pub fn rest_of_entry(entry: Bytes, skipped: usize) -> Result<Bytes, DecodeError> {
+    let (Stamp { now, .. }, commands) = split_entry(entry, Ok)?;
+    let stamp = Stamp { now, access_hints: Vec::new() };
+    Ok(encode_entry(&stamp, commands.get(skipped..).unwrap_or_default()))
 }
 
 /// Counts the commands in a log entry without decoding them, for metrics. An unreadable entry

@@ -8,7 +8,9 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    CollectionResult, Element, Elements, Score, Span, for_reply, list::LargeElement, random::Random,
+    CollectionResult, Element, Elements, Score, Span, for_reply,
+    list::{LargeElement, MAX_RUN_BYTES},
+    random::Random,
 };
 use crate::state::{ANY_ELEMENT_ROOM, value_limit::one_large};
 use crate::{error::Rejection, state::ValueType};
@@ -252,6 +254,14 @@ impl Edit {
                 CollectionResult::number(gone)
             }
         })
+    }
+
+    /// The most bytes of a list that it copies, if it removes elements all over the list.
+    pub(in crate::state) fn scattered_bytes(&self, list: &Elements) -> Option<u64> {
+        let Self::RemoveEqual { element, count: count @ (..=-2 | 0 | 2..) } = self else {
+            return None;
+        };
+        Some((list.equal_places(element, *count).count() * MAX_RUN_BYTES) as u64)
     }
 
     /// Whether values of this type can be edited so.
@@ -564,12 +574,19 @@ impl Elements {
         places.filter(move |(_, one)| *one == element).map(|(at, _)| at)
     }
 
-    /// Removes equal elements of a list: all of them if `count` is 0, the last ones if it is
+    /// The places of equal elements in a list: all of them if `count` is 0, the last ones if it is
     /// negative.
-    fn remove_equal(&mut self, element: &[u8], count: i64) {
+    fn equal_places<'a>(
+        &'a self,
+        element: &'a [u8],
+        count: i64,
+    ) -> impl Iterator<Item = usize> + 'a {
         let most = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-        let mut places: Vec<usize> =
-            self.places_of(element, count < 0, usize::MAX).take(most).collect();
+        self.places_of(element, count < 0, usize::MAX).take(most)
+    }
+
+    fn remove_equal(&mut self, element: &[u8], count: i64) {
+        let mut places: Vec<usize> = self.equal_places(element, count).collect();
         places.sort_unstable_by_key(|at| Reverse(*at));
         places.into_iter().for_each(|at| self.list.remove(at));
     }

@@ -8,7 +8,7 @@ use crate::{
     state::{
         CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome,
         Right, Summary, Take, ValueType,
-        apply::{Change, Forecast, Kept, check_type},
+        apply::{Change, Forecast, Kept, MeterKey, check_type},
         codec::{
             DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
             wire::{Reader, Writer},
@@ -87,6 +87,8 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
         let Self { key, value_type, edit, .. } = *self;
         forecast.grow_elements(key, edit.payload_bytes(), edit.count());
+        forecast.create_elements(found, edit.payload_bytes(), edit.count());
+        forecast.copy(usize::from(matches!(edit, Edit::RemoveEqual { .. })), size);
         // Packed elements may become a tree.
         forecast.growth += found.and_then(Record::summary).map_or(0, |summary| summary.saved());
         forecast.largest = forecast.largest.max(size);
@@ -103,6 +105,12 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         check_type(value_type, current.as_ref())?;
         let before = current.as_ref().and_then(|record| change.keyspace.elements(record));
         let summary = before.as_ref().map_or(Summary::empty(value_type), |all| all.summary());
+        // Only a rollback keeps the old runs.
+        let kept = before.as_deref().filter(|_| change.meter.is_in_txn());
+        if let Some(bytes) = kept.and_then(|list| edit.scattered_bytes(list)) {
+            let whole = summary.bytes().unwrap_or(0);
+            change.meter.count_copy(MeterKey::value(key), bytes.min(whole), whole)?;
+        }
         let counted_before = change.bytes_of(current.as_ref());
         let growth = |search| {
             let (count, bytes) = edit.growth(before.as_deref(), search);
@@ -113,6 +121,7 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             let growth = growth(true);
             change.make_room_to_grow(growth, counted_before, current.as_ref())?;
         }
+        change.count_elements(current.as_ref(), edit.payload_bytes());
         let reorders = current.is_some() && matches!(edit, Edit::Splice { .. });
         change.change_elements(key, value_type, current, reorders, |elements| edit.apply(elements))
     }
@@ -182,6 +191,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
             return;
         };
         forecast.may_refuse |= !forecast.suits(self.key, found, *self.value_type);
+        forecast.create_elements(found, 0, 0);
         let all = size + forecast.growth;
         forecast.is_open |= all > *most_bytes;
         forecast.answered += all;

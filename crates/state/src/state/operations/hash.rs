@@ -9,8 +9,8 @@ use crate::{
         CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
         MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueLimit, ValueType,
         apply::{
-            Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, check_type, is_small_delta,
-            is_small_number,
+            Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, Meter, MeterKey, check_type,
+            is_small_delta, is_small_number,
         },
         codec::{
             DecodeError, flag,
@@ -177,6 +177,8 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
         let Self { key, edit, .. } = *self;
         forecast.grow_elements(key, edit.payload_bytes(), edit.fields());
+        forecast.create_elements(found, edit.payload_bytes(), edit.fields());
+        forecast.copy(edit.retimed().count(), size);
         let packed = found.filter(|found| found.summary().is_none());
         let packed = packed.map_or(&b""[..], Record::value);
         // With its new fields, it may get elements.
@@ -261,8 +263,10 @@ impl Change<'_> {
         {
             return Ok(Outcome::HashEdited { result: 0 });
         }
+        edit.count_retimed(key, before, self.meter)?;
         let growth = edit.growth(before);
         self.make_room_to_grow(growth, self.keyspace.bytes_of(&current), Some(&current))?;
+        self.count_elements(Some(&current), edit.payload_bytes());
         // As in a packed hash, a write counts even if the value stays the same.
         let writes = !matches!(edit, HashEdit::Delete(_) | HashEdit::Put(_));
         let clock = self.ttl_clock;
@@ -283,6 +287,7 @@ impl Change<'_> {
         edit: &HashEdit,
     ) -> Result<Outcome, Rejection> {
         let mut fields = Elements::of_hash(current.map_or(b"", Record::value));
+        edit.count_retimed(key, &fields, self.meter)?;
         let before = fields.summary();
         let result = edit.apply_to(&mut fields, self.ttl_clock)?;
         let packed = fields.pack_hash().filter(|packed| packed.len() <= MAX_PACKED_HASH_BYTES);
@@ -319,6 +324,25 @@ impl Change<'_> {
 }
 
 impl HashEdit {
+    /// The names of the fields that only get a new TTL.
+    pub(in crate::state) fn retimed(&self) -> impl Iterator<Item = &Bytes> {
+        let fields = if let Self::Put(fields) = self { &fields[..] } else { &[] };
+        fields.iter().filter(|(_, value, _)| value.is_none()).map(|(name, ..)| name)
+    }
+
+    /// A field has its deadline in its element, so a new TTL copies the field.
+    fn count_retimed(
+        &self,
+        key: &[u8],
+        hash: &Elements,
+        meter: &mut Meter,
+    ) -> Result<(), Rejection> {
+        self.retimed().try_for_each(|name| {
+            let bytes = hash.field(name).map_or(0, <[u8]>::len) as u64;
+            meter.count_copy(MeterKey::field(key, name), bytes, bytes)
+        })
+    }
+
     /// How many fields it names.
     pub(super) fn fields(&self) -> usize {
         match self {

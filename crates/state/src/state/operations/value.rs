@@ -10,8 +10,8 @@ use crate::{
         MAX_VALUE_BYTES, Operation, Outcome, Right, Score, Summary, ValueLimit, ValueType,
         Versioned,
         apply::{
-            Change, Forecast, Kept, Shared, check_type, is_small, is_small_delta, is_small_number,
-            parse_number,
+            Change, Forecast, Kept, MeterKey, Shared, check_type, is_small, is_small_delta,
+            is_small_number, parse_number,
         },
         codec::{
             DecodeError, collection_type, flag, get_optional, put_optional,
@@ -249,6 +249,10 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
     fn forecast(&self, forecast: &mut Forecast<'a>, _: Option<&Record>, size: u64) {
         let Self { key, value, value_type, condition, return_previous, .. } = *self;
         forecast.grow(key.len() + value.len());
+        match value_type {
+            ValueType::Hash => forecast.create_hash(value),
+            _ => forecast.create(value.len()),
+        }
         forecast.is_open |= value_type.has_elements();
         forecast.may_refuse |= *condition != Condition::None || *return_previous;
         forecast.answer(key, if *return_previous { size } else { 0 });
@@ -399,6 +403,7 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
 
     fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, _: u64) {
         forecast.grow(self.key.len() + Summary::BYTES);
+        forecast.create(Summary::BYTES);
         let is_small = is_small(*self.initial) && is_small_delta(*self.delta);
         forecast.may_refuse |= !forecast.can_count(self.key, found, ValueType::String)
             || !is_small
@@ -493,7 +498,8 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
         |outcome| matches!(outcome, Outcome::Touched { .. })
     }
 
-    fn forecast(&self, forecast: &mut Forecast<'a>, _: Option<&Record>, size: u64) {
+    fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
+        forecast.create(found.map_or(0, Record::inline_bytes));
         forecast.may_refuse |= *self.condition != TouchCondition::None || *self.return_value;
         forecast.answer(self.key, if *self.return_value { size } else { 0 });
     }
@@ -567,8 +573,10 @@ impl<'a> OnKeys<'a> for row::Overwrite<'a> {
         |outcome| matches!(outcome, Outcome::Collection(_))
     }
 
-    fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, _: u64) {
+    fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
         forecast.grow(self.key.len() + *self.at as usize + self.part.len());
+        forecast.create(*self.at as usize + self.part.len());
+        forecast.copy(1, size);
         forecast.may_refuse |= !forecast.suits(self.key, found, ValueType::String);
         forecast.keep(self.key, Kept::New(ValueType::String));
     }
@@ -579,7 +587,10 @@ impl<'a> OnKeys<'a> for row::Overwrite<'a> {
         check_type(ValueType::String, current.as_ref())?;
         let at = *self.at as usize;
         let end = at + part.len();
-        let mut value = current.as_ref().map_or(&b""[..], Record::value).to_vec();
+        let old = current.as_ref().map_or(&b""[..], Record::value);
+        let length = old.len().max(end) as u64;
+        change.meter.count_copy(MeterKey::value(key), length, length)?;
+        let mut value = old.to_vec();
         value.resize(value.len().max(end), 0);
         value[at..end].copy_from_slice(part);
         let deadline = current.as_ref().and_then(Record::deadline).map(UnixMillis);

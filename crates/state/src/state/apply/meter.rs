@@ -1,0 +1,175 @@
+//! The meter: bounds the bytes of values that a write creates while it is applied.
+//!
+//! A tiny write can rebuild a large value, and a follower cannot refuse a committed entry. So the
+//! places that create values count their bytes, and three limits follow the
+//! [allowance](crate::state::ValueLimit::allowance):
+//!
+//! | limit | bounds | beyond it |
+//! |---|---|---|
+//! | new bytes of a write, once for each key | the memory of a rollback | `TooCostly` |
+//! | bytes of a command's large copies, each time | the time for copying and hashing | `TooCostly` |
+//! | both, and the returned values, of an entry | the same for many commands | `EntryFull` |
+//!
+//! The counts depend only on keys and values, never on reference counts, the shape of a tree or the
+//! allocator. So all nodes agree. Every rule here is replicated state: a change needs a new feature
+//! level.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::{error::Rejection, state::ValueLimit};
+
+/// From this feature level on, apply is metered, and all members share large values.
+pub const METERED_LEVEL: u32 = 6;
+
+/// A command may copy so many times its allowance.
+const COPIES: u64 = 8;
+/// The number of operations bounds the time of smaller copies.
+const LARGE_COPY_BYTES: u64 = 16 * 1024;
+/// An entry is full after this part of the allowance.
+const ENTRY_PART: u64 = 2;
+
+/// The counts of the present entry, command and write. Nothing outlasts an entry.
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct Meter {
+    /// `None` below [`METERED_LEVEL`].
+    allowance: Option<u64>,
+    /// The bytes that the entry has created, copied and returned.
+    spent: u64,
+    /// The bytes of the command's large copies.
+    copied: u64,
+    write: WriteCount,
+}
+
+/// The new bytes of a transaction, or of an operation outside of one.
+#[derive(Debug, Clone, Default)]
+struct WriteCount {
+    /// The bytes of the transaction itself; `None` outside of one.
+    txn_bytes: Option<u64>,
+    created: u64,
+    by_target: BTreeMap<MeterKey, u64>,
+}
+
+/// A value or a part of one, whose versions replace each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::state) struct MeterKey(u64, u64);
+
+impl MeterKey {
+    pub(in crate::state) fn value(key: &[u8]) -> Self {
+        Self(xxh3_64(key), 0)
+    }
+
+    pub(in crate::state) fn field(key: &[u8], name: &[u8]) -> Self {
+        Self(xxh3_64(key), xxh3_64_with_seed(name, 1))
+    }
+}
+
+impl Meter {
+    pub(in crate::state) fn begin_command(&mut self, feature_level: u32, limit: ValueLimit) {
+        self.allowance = (feature_level >= METERED_LEVEL).then(|| limit.allowance());
+        self.copied = 0;
+    }
+
+    /// Counts the values that the command returns. They stay in memory until the entry ends.
+    pub(in crate::state) fn end_command(&mut self, returned_bytes: usize) {
+        self.spent += returned_bytes as u64;
+    }
+
+    /// Whether further commands must wait for the next entry.
+    pub(in crate::state) fn is_entry_full(&self) -> bool {
+        self.allowance.is_some_and(|allowance| self.spent > allowance / ENTRY_PART)
+    }
+
+    pub(super) fn begin_txn(&mut self, payload_bytes: usize) {
+        self.write.txn_bytes = Some(payload_bytes as u64);
+    }
+
+    /// Returns the new bytes of the transaction.
+    pub(super) fn end_txn(&mut self) -> u64 {
+        std::mem::take(&mut self.write).created
+    }
+
+    pub(in crate::state) fn end_operation(&mut self) {
+        if !self.is_in_txn() && !self.write.by_target.is_empty() {
+            self.write = WriteCount::default();
+        }
+    }
+
+    pub(in crate::state) fn is_in_txn(&self) -> bool {
+        self.write.txn_bytes.is_some()
+    }
+
+    /// Counts a key's new value, which is small or came with the request. Only a transaction can
+    /// have too many of those, and it calls [`Self::check`].
+    pub(in crate::state) fn count_value(&mut self, key: &[u8], bytes: usize) {
+        if self.is_in_txn() && bytes > 0 {
+            self.count(MeterKey::value(key), bytes as u64, bytes as u64);
+        }
+    }
+
+    /// The same for new elements of a tree.
+    pub(in crate::state) fn count_elements(&mut self, bytes: usize) {
+        if self.is_in_txn() {
+            self.write.created += bytes as u64;
+            self.spent += bytes as u64;
+        }
+    }
+
+    /// Counts a copy of stored data before it is made. `whole_bytes` is the size of the target.
+    ///
+    /// # Errors
+    /// `TooCostly`, and the copy must not be made.
+    pub(in crate::state) fn count_copy(
+        &mut self,
+        target: MeterKey,
+        bytes: u64,
+        whole_bytes: u64,
+    ) -> Result<(), Rejection> {
+        let copied = if bytes < LARGE_COPY_BYTES { 0 } else { bytes };
+        let created = self.count(target, bytes, whole_bytes);
+        self.check_with(0, copied)?;
+        self.copied += copied;
+        self.spent += copied.saturating_sub(created);
+        Ok(())
+    }
+
+    /// Returns how many of the bytes are new.
+    fn count(&mut self, target: MeterKey, bytes: u64, whole_bytes: u64) -> u64 {
+        let counted = self.write.by_target.entry(target).or_default();
+        let more = bytes.min(whole_bytes.saturating_sub(*counted));
+        *counted += more;
+        self.write.created += more;
+        self.spent += more;
+        more
+    }
+
+    /// Another key keeps this key's value, so its next version frees nothing.
+    pub(in crate::state) fn forget(&mut self, key: &[u8]) {
+        let first @ MeterKey(hash, _) = MeterKey::value(key);
+        let all = &mut self.write.by_target;
+        while let Some((&target, _)) = all.range(first..=MeterKey(hash, u64::MAX)).next() {
+            all.remove(&target);
+        }
+    }
+
+    /// # Errors
+    /// `TooCostly` if the write has created too many bytes.
+    pub(super) fn check(&self) -> Result<(), Rejection> {
+        self.check_with(0, 0)
+    }
+
+    /// The same if the write created and copied so many more bytes.
+    pub(super) fn check_with(&self, created: u64, copied: u64) -> Result<(), Rejection> {
+        let Some(allowance) = self.allowance else { return Ok(()) };
+        // The value limit may have fallen since a node admitted the transaction.
+        let limit = allowance.max(2 * self.write.txn_bytes.unwrap_or(0));
+        if self.write.created.saturating_add(created) > limit {
+            return Err(Rejection::TooCostly { limit });
+        }
+        match self.copied.saturating_add(copied) > COPIES * allowance {
+            true => Err(Rejection::TooCostly { limit: COPIES * allowance }),
+            false => Ok(()),
+        }
+    }
+}
