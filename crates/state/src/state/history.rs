@@ -511,6 +511,17 @@ impl History {
         Some(self.chunks.range(first..).flat_map(|chunk| chunk.changes.iter()).skip(known))
     }
 
+    /// The same for one keyspace, whatever the others have lost.
+    pub(super) fn of_keyspace_since(
+        &self,
+        keyspace: u32,
+        position: Position,
+    ) -> Option<impl Iterator<Item = &KeyChange>> {
+        let floor = self.floors.own.get(&keyspace).unwrap_or(&self.floors.others);
+        let all = self.since(position.max(self.floor)).filter(|_| position >= *floor)?;
+        Some(all.filter(move |change| change.keyspace == keyspace))
+    }
+
     /// The first broken invariant.
     pub(super) fn violation(&self, revision: u64) -> Option<&'static str> {
         let positions = || self.iter().map(|change| change.at);

@@ -9,7 +9,7 @@ use std::collections::HashSet; // lookup only: keys of a condition
 
 use bytes::Bytes;
 
-use super::{Change, Shared, data::check_type, forecast::Forecast};
+use super::{Change, METERED_LEVEL, Shared, data::check_type, forecast::Forecast};
 use crate::{
     error::Rejection,
     state::{
@@ -166,10 +166,12 @@ impl Change<'_> {
         if *since < self.keyspace.arrival.since {
             return false;
         }
-        let Some(changes) = self.history.since(Position::after(*since)) else {
+        let since = Position::after(*since);
+        let is_known = self.feature_level >= METERED_LEVEL || since >= self.history.floor();
+        let Some(own) = self.history.of_keyspace_since(self.id, since).filter(|_| is_known) else {
             return keys.is_empty() && self.feature_level >= LARGE_VALUES_LEVEL;
         };
-        let mut own = changes.filter(|change| change.keyspace == self.id).peekable();
+        let mut own = own.peekable();
         if own.peek().is_none() {
             return true;
         }
