@@ -15,7 +15,7 @@ use crate::{
     },
     state::{
         CollectionQuery, CollectionResult, Compare, Edit, Extent, Operation, OptimisticTxn,
-        Outcome, Right, Touched, Versioned, View, Wanted,
+        Outcome, Right, Touched, ValueLimit, Versioned, View, Wanted,
     },
 };
 
@@ -142,6 +142,11 @@ impl<'a> CheckedTxn<'a> {
     /// As [`OptimisticTxn::feature_level`].
     pub fn feature_level(&self) -> u32 {
         self.txn.feature_level()
+    }
+
+    /// As [`OptimisticTxn::value_limit`].
+    pub fn value_limit(&self) -> ValueLimit {
+        self.txn.value_limit()
     }
 
     /// See [`OptimisticTxn::used_keys`].

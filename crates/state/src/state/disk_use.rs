@@ -48,6 +48,7 @@ impl Operation {
             | Self::Increment { .. }
             | Self::Transfer { .. }
             | Self::Overwrite { .. }
+            | Self::Patch { .. }
             | Self::Relocate { .. }
             | Self::ClaimFill { .. }
             | Self::Lock { .. }

@@ -533,6 +533,24 @@ impl Keyspace {
         new
     }
 
+    /// Edits a string, in place if nothing else has it. Only for the copy of an optimistic
+    /// transaction, which needs no history.
+    pub(super) fn edit_string(
+        &mut self,
+        key: &[u8],
+        version: u64,
+        edit: impl FnOnce(&mut Vec<u8>),
+    ) {
+        self.edit(self.place_of(key), |trees| {
+            let Some((old, mark, _)) = trees.remove(key) else { return };
+            let (deadline, order, mut value) = (old.deadline(), old.order(), old.into_value());
+            edit(&mut value);
+            let new =
+                Record::of_value(key, value.into(), ValueType::String, version, deadline, order);
+            trees.insert_new(new, mark);
+        });
+    }
+
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         let (removed, _, tree) = self.edit(self.place_of(key), |trees| trees.remove(key))?;
         tree.into_iter().for_each(|tree| self.discard(tree));

@@ -101,8 +101,9 @@ pub use machine::Machine;
 pub use membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operation::Operation;
 pub use operations::{
-    Compare, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation, TableChange, Test,
-    TouchCondition, Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields, hash_of_key,
+    Compare, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation, StringPart,
+    TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields,
+    hash_of_key,
 };
 pub use optimistic_txn::OptimisticTxn;
 pub use partitions::*;

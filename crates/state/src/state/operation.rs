@@ -284,6 +284,13 @@ operations! { $
         /// The new bytes.
         part: Bytes,
     };
+    /// The same for several parts, in their order.
+    Keys, level 6, number 43: Patch {
+        /// The key.
+        key: Bytes,
+        /// The parts.
+        parts: Vec<state::StringPart>,
+    };
     /// Give a key of another keyspace the value and the time to live of a key of this one.
     Alone, level 4, number 35: Relocate {
         /// The source.

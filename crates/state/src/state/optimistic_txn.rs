@@ -8,20 +8,23 @@
 //! The copy uses the code that applies commands, so both give the same outcomes. It never evicts:
 //! the transaction does that.
 
+mod merge;
+
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 
 use super::{
     CollectionQuery, CollectionResult, Compare, Condition, Elements, HashedReadSet, LogPosition,
-    MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, Operation, Outcome, Test, TouchCondition, Ttl, TtlChange,
-    Txn, TxnOperation, ValueType, Versioned, View,
+    MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Operation, Outcome, Test, Ttl, Txn,
+    TxnOperation, ValueType, Versioned, View,
     apply::{Change, Meter, Shared},
     hash::{EntryHash, EntryKind},
     hash_of_key,
     history::History,
     keyspace::{is_live, versioned},
     map::Record,
+    operations::overwrite_part,
 };
 use crate::{
     error::{Error, Rejection, Result},
@@ -59,6 +62,8 @@ pub struct OptimisticTxn {
     kept_copies_bytes: usize,
     /// About what it costs to run the writes again, in bytes: see [`Self::attempt`].
     replay_cost: usize,
+    /// Whether a failed attempt has run the writes again.
+    has_replayed: bool,
     /// Whether a write was refused because it did not fit.
     is_full: bool,
     /// The latest deadline of a key that has expired, and the earliest one of the others.
@@ -96,6 +101,7 @@ impl OptimisticTxn {
             copied: BTreeMap::new(),
             kept_copies_bytes: 0,
             replay_cost: 0,
+            has_replayed: false,
             is_full: false,
             deadlines: (UnixMillis::default(), None),
         }
@@ -180,7 +186,10 @@ impl OptimisticTxn {
     pub fn write(&mut self, operation: Operation) -> Result<Outcome> {
         self.view.value_limit.check(operation.longest())?;
         let length = match &operation {
-            Operation::Overwrite { key, .. } | Operation::Touch { key, .. } => self.string_len(key),
+            Operation::Overwrite { key, .. } => self.string_len(key),
+            Operation::Touch { key, .. } if self.view.feature_level < METERED_LEVEL => {
+                self.string_len(key)
+            }
             _ => 0,
         };
         let zeros = match &operation {
@@ -215,7 +224,7 @@ impl OptimisticTxn {
                 self.kept_copies_bytes += if *copied == 0 { length } else { 0 };
                 *copied += length;
             }
-            let cost = WRITE_COST + (written_bytes - self.written_bytes) + length + searched;
+            let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched;
             self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
             self.write_set.push(TxnOperation::Write(without_checks(operation)));
@@ -246,56 +255,6 @@ impl OptimisticTxn {
         found.filter(|one| one.value_type() == ValueType::String).map_or(0, |one| one.value().len())
     }
 
-    /// Replaces the many writes of a large string by one with their result. A script may set
-    /// thousands of bits in a bitmap, and every node would copy the whole bitmap for each.
-    fn merge_writes(&mut self) {
-        for (key, _) in std::mem::take(&mut self.copied)
-            .into_iter()
-            .filter(|(_, copied)| *copied >= MANY_COPIED_BYTES)
-        {
-            let is_own = |one: &TxnOperation| one.keys().any(|own| *own == key);
-            let is_shared = |one: &TxnOperation| is_own(one) && one.keys().count() > 1;
-            let found = self.view.keyspace.live(&key, self.view.clock).map(versioned);
-            let length = found.as_ref().map_or(0, |found| found.value.len());
-            let bytes = self.written_bytes + length;
-            if found.as_ref().is_some_and(|found| found.value_type != ValueType::String)
-                || bytes > self.most_writes().1
-                || length > self.view.value_limit.bytes()
-                || self.view.feature_level < 3
-                || self.write_set.iter().any(is_shared)
-            {
-                continue;
-            }
-            let is_touch =
-                |one: &TxnOperation| matches!(one, TxnOperation::Write(Operation::Touch { .. }));
-            let own: Vec<_> = self.write_set.extract_if(.., |one| is_own(one)).collect();
-            let deadline = found.as_ref().and_then(|found| found.deadline);
-            let merged = match found {
-                None => Operation::Delete { key, if_version: None, return_previous: false },
-                // A change of the TTL keeps the version.
-                Some(_) if own.iter().all(is_touch) => {
-                    let change = deadline.map_or(TtlChange::Remove, TtlChange::At);
-                    let condition = TouchCondition::None;
-                    Operation::Touch { key, change, condition, return_value: false }
-                }
-                Some(Versioned { value, value_type, .. }) => {
-                    self.written_bytes = bytes;
-                    let (ttl, condition) = (deadline.map_or(Ttl::Never, Ttl::At), Condition::None);
-                    Operation::Set {
-                        key,
-                        value,
-                        value_type,
-                        condition,
-                        ttl,
-                        return_previous: false,
-                    }
-                }
-            };
-            // All of its writes may have been taken back.
-            self.write_set.extend((!own.is_empty()).then_some(TxnOperation::Write(merged)));
-        }
-    }
-
     /// As [`Self::attempt`], for a part of a change. The transaction stays [full](Self::is_full).
     ///
     /// # Errors
@@ -314,7 +273,8 @@ impl OptimisticTxn {
     /// stays in the read set, because the failure depends on it.
     ///
     /// A saved copy would make each write copy the nodes of its trees, and few attempts fail. So
-    /// the first failure runs the earlier writes again instead, if that costs little.
+    /// the first failure runs the earlier writes again instead, if that costs little, or if a saved
+    /// copy would keep a large string from being overwritten in place.
     ///
     /// # Errors
     /// The error of `run`.
@@ -322,7 +282,8 @@ impl OptimisticTxn {
         &mut self,
         run: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let is_saved = self.replay_cost >= MAX_REPLAY_COST || self.whole.is_some();
+        let is_costly = self.replay_cost >= MAX_REPLAY_COST && self.copied.is_empty();
+        let is_saved = is_costly || self.has_replayed || self.whole.is_some();
         let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
         let (taken, replaced, writes) = (self.taken.len(), self.replaced.len(), self.writes());
         let before = (self.written_bytes, self.is_full);
@@ -345,7 +306,7 @@ impl OptimisticTxn {
             self.view = self.before.without_keys();
             self.taken.iter().for_each(|key| self.view.take_key(&self.before, key));
             self.view.replay(&self.write_set);
-            self.replay_cost = MAX_REPLAY_COST;
+            self.has_replayed = true;
         }
         done
     }
@@ -409,6 +370,11 @@ impl OptimisticTxn {
     /// The feature level, on which depends what the change may write.
     pub fn feature_level(&self) -> u32 {
         self.view.feature_level
+    }
+
+    /// The limit for new values.
+    pub fn value_limit(&self) -> super::ValueLimit {
+        self.view.value_limit
     }
 
     /// The time from which times to live count.
@@ -535,7 +501,24 @@ impl View {
                 self.change(Shared::No, |change| change.current(key));
             }
         }
-        self.change(Shared::Taken, |change| change.operate(operation))
+        match self.overwrite_in_place(operation) {
+            Some(length) => (Ok(Outcome::Collection(CollectionResult::number(length))), true),
+            None => self.change(Shared::Taken, |change| change.operate(operation)),
+        }
+    }
+
+    /// Runs the overwrite of a large string, which only the first one copies. Returns the length.
+    fn overwrite_in_place(&mut self, operation: &Operation) -> Option<usize> {
+        let Operation::Overwrite { key, at, part } = operation else { return None };
+        let found = self.keyspace.get(key).filter(|found| found.value_type() == ValueType::String);
+        let length = found?.value().len();
+        if length < LARGE_BYTES || length as u64 > self.value_limit.allowance() {
+            return None;
+        }
+        let at = *at as usize;
+        self.claims.end_fill(self.id, key);
+        self.keyspace.edit_string(key, self.revision, |value| overwrite_part(value, at, part));
+        Some(length.max(at + part.len()))
     }
 
     /// Changes the copy as a command changes the state. Also returns whether anything changed.

@@ -12,8 +12,8 @@ use larder_state::state::{
     Applied, CollectionQuery, CollectionResult, Command, Compare, Condition, Edit, Elements, End,
     EntryId, Fields, HashEdit, HashedReadSet, LoggedAnswer, Machine, Membership, Operation,
     Outcome, Policy, Relation, Relocation, Score, ScoreRule, SessionId, Span, Stamp,
-    StreamMetadata, Summary, Take, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation,
-    ValueType, Versioned, Wanted, WriteNumber, codec,
+    StreamMetadata, StringPart, Summary, Take, Test, TouchCondition, Ttl, TtlChange, Txn,
+    TxnOperation, ValueType, Versioned, Wanted, WriteNumber, codec,
 };
 
 use crate::support::{
@@ -320,6 +320,16 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
         ("command-set-budget", Operation::SetBudget(1 << 33)),
         ("command-raise-level", Operation::RaiseLevel(2)),
         ("command-raise-revision", Operation::RaiseRevision(1 << 40)),
+        (
+            "command-patch",
+            Operation::Patch {
+                key: "key".into(),
+                parts: vec![
+                    StringPart { at: 300, bytes: "ab".into() },
+                    StringPart { at: 0, bytes: "c".into() },
+                ],
+            },
+        ),
         ("command-trim-history", Operation::TrimHistory(1 << 40)),
         ("command-set-surcharge", Operation::SetSurcharge { keyspace: 1, bytes: 300 }),
         ("command-set-value-limit", Operation::SetValueLimit(8 << 20)),

@@ -22,6 +22,7 @@ mod meter;
 mod model;
 mod moves;
 mod packed;
+mod patches;
 mod read_sets;
 mod relocate;
 mod scripts;

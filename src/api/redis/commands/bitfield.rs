@@ -1,12 +1,12 @@
 //! BITFIELD: small numbers side by side in a string.
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
 
 use super::{
     bits::{bit_offset, check_length},
-    strings::rewrite,
+    strings::overwrite,
 };
 use crate::{
     api::redis::{
@@ -134,7 +134,21 @@ impl BitRange {
     }
 }
 
+/// By offset, the bytes that the steps have changed. The value itself may have megabytes.
+type ChangedBytes = BTreeMap<usize, u8>;
+
 impl Step {
+    /// As [`Self::run`], on a value with some changes.
+    fn run_over(self, place: BitRange, old: &[u8], changed: &mut ChangedBytes) -> Reply {
+        let start = place.first / 8;
+        let byte = |at| changed.get(&at).or(old.get(at)).copied().unwrap_or(0);
+        let before: [u8; 9] = std::array::from_fn(|nth| byte(start + nth));
+        let mut after = before;
+        let reply = self.run(BitRange { first: place.first % 8, ..place }, &mut after);
+        changed.extend((start..).zip(after).filter(|(at, byte)| before[at - start] != *byte));
+        reply
+    }
+
     /// Takes the step, and returns its reply.
     fn run(self, place: BitRange, value: &mut [u8]) -> Reply {
         let before = place.get(value);
@@ -198,17 +212,40 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
     let Some(end) = written.map(|(place, _)| place.end()).max() else {
         return look(&arguments[1], steps);
     };
-    check_length(end)?;
     let key = arguments[1].clone();
     Plan::change([&arguments[1]], move |txn| {
+        check_length(txn, end)?;
         let old = string(txn.get(&key)?)?.unwrap_or_default();
-        let mut value = old.to_vec();
-        value.resize(value.len().max(end), 0);
-        let run = |(place, step): &(BitRange, Step)| Ok::<_, Reply>(step.run(*place, &mut value));
+        let mut changed = ChangedBytes::new();
+        if end > old.len() {
+            changed.insert(end - 1, 0);
+        }
+        let run = |&(place, step): &(BitRange, Step)| {
+            Ok::<_, Reply>(step.run_over(place, &old, &mut changed))
+        };
         let replies = budget::collect(steps.iter().map(run))?;
-        rewrite(txn, &key, &old, value)?;
+        for (at, part) in parts(old, changed) {
+            let old = string(txn.get(&key)?)?.unwrap_or_default();
+            overwrite(txn, &key, old, at, &part.into())?;
+        }
         Ok(Reply::Array(replies))
     })
+}
+
+/// The changes of a value, each with its offset. Changes that are near each other are one.
+fn parts(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
+    const GAP: usize = 32;
+    let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
+    for (at, byte) in changed.into_iter().filter(|(at, byte)| old.get(*at) != Some(byte)) {
+        match parts.last_mut() {
+            Some((start, part)) if at < *start + part.len() + GAP => {
+                let gap = *start + part.len()..at;
+                part.extend(gap.map(|at| old.get(at).copied().unwrap_or(0)).chain([byte]));
+            }
+            _ => parts.push((at, vec![byte])),
+        }
+    }
+    parts
 }
 
 fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {

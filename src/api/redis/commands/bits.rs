@@ -16,8 +16,8 @@ use crate::{
         },
         values::operations::{plain_set, string, write},
     },
-    service::budget,
-    state::{MAX_VALUE_BYTES, Operation, Ttl},
+    service::{CheckedTxn, budget},
+    state::{MAX_VALUE_BYTES, METERED_LEVEL, Operation, Ttl},
 };
 
 /// The commands of this file.
@@ -55,13 +55,17 @@ pub(super) fn bit_offset(offset: &[u8], unit: usize) -> Result<usize, Reply> {
 }
 
 /// Refuses a write that makes a value so many bytes long.
-pub(super) fn check_length(bytes: usize) -> Result<(), Reply> {
-    match bytes <= MAX_VALUE_BYTES {
+pub(super) fn check_length(txn: &CheckedTxn<'_>, bytes: usize) -> Result<(), Reply> {
+    let most = match txn.feature_level() {
+        METERED_LEVEL.. => txn.value_limit().bytes(),
+        _ => MAX_VALUE_BYTES,
+    };
+    match bytes <= most {
         true => Ok(()),
         false => Err(Reply::Error(format!(
             "ERR bit offset is not an integer or out of range: a value has at most {} bits; \
              divide the bitmap among several keys",
-            MAX_VALUE_BYTES * 8
+            most * 8
         ))),
     }
 }
@@ -73,7 +77,6 @@ fn place(offset: &Bytes) -> Result<(usize, u32), Reply> {
 
 fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
     let (byte, shift) = place(&arguments[2])?;
-    check_length(byte + 1)?;
     let is_set = match &arguments[3][..] {
         b"0" => false,
         b"1" => true,
@@ -81,13 +84,14 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
     };
     let key = arguments[1].clone();
     Plan::change([&arguments[1]], move |txn| {
+        check_length(txn, byte + 1)?;
         let found = string(txn.get(&key)?)?;
         let exists = found.is_some();
         let old = found.unwrap_or_default();
         let before = old.get(byte).copied().unwrap_or(0);
         let after = before & !(1 << shift) | u8::from(is_set) << shift;
         if before != after || byte >= old.len() || !exists {
-            overwrite(txn, &key, &old, byte, &Bytes::copy_from_slice(&[after]))?;
+            overwrite(txn, &key, old, byte, &Bytes::copy_from_slice(&[after]))?;
         }
         Ok(Reply::Integer((before >> shift & 1).into()))
     })

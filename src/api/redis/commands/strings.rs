@@ -389,7 +389,8 @@ fn append(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, more) = (arguments[1].clone(), arguments[2].clone());
     Plan::change([&arguments[1]], move |txn| {
         let found = string(txn.get(&key)?)?.unwrap_or_default();
-        overwrite(txn, &key, &found, found.len(), &more)
+        let end = found.len();
+        overwrite(txn, &key, found, end, &more)
     })
 }
 
@@ -402,7 +403,7 @@ fn setrange(arguments: &Arguments) -> Result<Plan, Reply> {
         if part.is_empty() {
             return Ok(found.len().into());
         }
-        overwrite(txn, &key, &found, offset, &part)
+        overwrite(txn, &key, found, offset, &part)
     })
 }
 
@@ -410,7 +411,7 @@ fn setrange(arguments: &Arguments) -> Result<Plan, Reply> {
 pub(crate) fn overwrite(
     txn: &mut CheckedTxn<'_>,
     key: &Bytes,
-    old: &Bytes,
+    old: Bytes,
     offset: usize,
     part: &Bytes,
 ) -> Result<Reply, Reply> {
@@ -424,6 +425,8 @@ pub(crate) fn overwrite(
     write(
         txn,
         if txn.feature_level() >= 3 {
+            // Without another owner, the transaction changes its value in place.
+            drop(old);
             Operation::Overwrite { key: key.clone(), at: offset as u64, part: part.clone() }
         } else {
             let mut value = BytesMut::from(&old[..]);
@@ -459,7 +462,9 @@ pub(crate) fn rewrite(
         return if parts.is_empty() { Ok(()) } else { write(txn, plain_set(key, new, Ttl::Keep)?) };
     }
     let mut parts = parts.into_iter();
-    parts.try_for_each(|part| overwrite(txn, key, old, part.start, &new.slice(part)).map(drop))
+    parts.try_for_each(|part| {
+        overwrite(txn, key, old.clone(), part.start, &new.slice(part)).map(drop)
+    })
 }
 
 fn delex(arguments: &Arguments) -> Result<Plan, Reply> {

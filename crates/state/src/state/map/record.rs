@@ -323,6 +323,13 @@ impl Record {
         Self::assemble(key, self.content_for(key), self.kind(), version, self.deadline(), order)
     }
 
+    /// The bytes of the value. They are copied unless this is the last owner of a shared value.
+    pub(in crate::state) fn into_value(self) -> Vec<u8> {
+        let Some(value) = self.shared().cloned() else { return self.value().to_vec() };
+        drop(self);
+        Arc::unwrap_or_clone(value)
+    }
+
     fn content_for(&self, key: &[u8]) -> Content<'_> {
         let stored = self.stored();
         if self.kind() == PACKED_BITS || !is_shared(key, stored.len()) {

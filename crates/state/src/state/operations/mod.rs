@@ -10,6 +10,7 @@ mod elements;
 mod hash;
 mod keyspaces;
 mod leases;
+mod overwrite;
 mod pieces;
 mod relocate;
 mod sessions;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 
 pub use self::{
     hash::HashEdit,
+    overwrite::StringPart,
     relocate::{Relocated, Relocation},
     txn::{
         Compare, HashedReadSet, Test, Txn, TxnOperation, bytes_of_fields, decode_txn_operation,
@@ -40,6 +42,7 @@ use super::{
 };
 use crate::error::{Rejection, Result};
 pub use keyspaces::PLACEHOLDER_CAP;
+pub(super) use overwrite::overwrite_part;
 
 /// An operation on one or two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {

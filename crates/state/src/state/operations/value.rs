@@ -1,17 +1,16 @@
-//! Operations on strings, and on whole keys: Set, Delete, Increment, Touch and Overwrite.
+//! Operations on strings, and on whole keys: Set, Delete, Increment and Touch.
 
 use bytes::Bytes;
 
-use super::{COPY_COST, Cost, KeyFacts, OnKeys, Returned};
+use super::{Cost, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        CollectionResult, Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS,
-        MAX_VALUE_BYTES, Operation, Outcome, Right, Score, Summary, ValueLimit, ValueType,
-        Versioned,
+        Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
+        Outcome, Right, Score, Summary, ValueType, Versioned,
         apply::{
-            Change, Forecast, Kept, MeterKey, Shared, check_type, is_small, is_small_delta,
-            is_small_number, parse_number,
+            Change, Forecast, Kept, check_type, is_small, is_small_delta, is_small_number,
+            parse_number,
         },
         codec::{
             DecodeError, collection_type, flag, get_optional, put_optional,
@@ -527,82 +526,6 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
         }
         let value = return_value.then(|| Versioned { deadline, ..versioned(&current) });
         Ok(Outcome::Touched { existed: true, deadline, value })
-    }
-}
-
-impl<'a> OnKeys<'a> for row::Overwrite<'a> {
-    fn facts(&self) -> KeyFacts<'a> {
-        KeyFacts {
-            key: (self.key, Right::Write),
-            other: None,
-            returned: Returned::Nothing,
-            cost: Cost::Plains(COPY_COST),
-            fills: None,
-        }
-    }
-
-    fn value_bytes(&self) -> usize {
-        self.part.len()
-    }
-
-    fn longest(&self) -> Longest {
-        Longest::value(
-            usize::try_from(*self.at).unwrap_or(usize::MAX).saturating_add(self.part.len()),
-        )
-    }
-
-    fn check(&self) -> Result<()> {
-        ValueLimit::MOST.check(self.longest())
-    }
-
-    fn put(&self, out: &mut Writer) {
-        out.varint(*self.at);
-        out.bytes(self.key);
-        out.bytes(self.part);
-    }
-
-    fn get(reader: &mut Reader) -> Result<Operation, DecodeError> {
-        Ok(Operation::Overwrite {
-            at: reader.varint()?,
-            key: reader.bytes()?,
-            part: reader.bytes()?,
-        })
-    }
-
-    fn expected_outcome(&self) -> fn(&Outcome) -> bool {
-        |outcome| matches!(outcome, Outcome::Collection(_))
-    }
-
-    fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
-        forecast.grow(self.key.len() + *self.at as usize + self.part.len());
-        forecast.create(*self.at as usize + self.part.len());
-        forecast.copy(1, size);
-        forecast.may_refuse |= !forecast.suits(self.key, found, ValueType::String);
-        forecast.keep(self.key, Kept::New(ValueType::String));
-    }
-
-    fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
-        let Self { key, part, .. } = *self;
-        let current = change.current(key);
-        check_type(ValueType::String, current.as_ref())?;
-        let at = *self.at as usize;
-        let end = at + part.len();
-        let old = current.as_ref().map_or(&b""[..], Record::value);
-        let length = old.len().max(end) as u64;
-        change.meter.count_copy(MeterKey::value(key), length, length)?;
-        let mut value = old.to_vec();
-        value.resize(value.len().max(end), 0);
-        value[at..end].copy_from_slice(part);
-        let deadline = current.as_ref().and_then(Record::deadline).map(UnixMillis);
-        // A transaction makes room after its last operation.
-        if change.shared == Shared::No {
-            change.make_room(key.len() + value.len(), current.as_ref())?;
-        }
-        change.claims.end_fill(change.id, key);
-        let revision = change.revise();
-        change.hash.overwritten(key, at, part, revision);
-        change.replace(key, value[..].into(), ValueType::String, deadline, revision);
-        Ok(Outcome::Collection(CollectionResult::number(value.len())))
     }
 }
 

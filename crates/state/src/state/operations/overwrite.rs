@@ -1,0 +1,174 @@
+//! Operations on parts of a string: Overwrite and Patch. Each copies the string once.
+
+use bytes::Bytes;
+
+use super::{COPY_COST, Cost, KeyFacts, OnKeys, Returned};
+use crate::{
+    error::{Rejection, Result},
+    state::{
+        CollectionResult, Longest, Operation, Outcome, Right, ValueLimit, ValueType,
+        apply::{Change, Forecast, Kept, MeterKey, Shared, check_type},
+        codec::{
+            DecodeError,
+            wire::{Reader, Writer},
+        },
+        map::Record,
+        operation::row,
+    },
+    time::UnixMillis,
+};
+
+/// Smallest encoded part: its offset and its length.
+const LEAST_PART_BYTES: u64 = 2;
+
+/// New bytes of a string.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StringPart {
+    /// The first byte that is overwritten.
+    pub at: u64,
+    /// The new bytes.
+    pub bytes: Bytes,
+}
+
+/// What differs between the two operations.
+trait Overwrites<'a> {
+    fn key(&self) -> &'a Bytes;
+
+    /// The offset and the bytes of each part.
+    fn parts(&self) -> impl Iterator<Item = (u64, &'a Bytes)>;
+
+    fn encode(&self, out: &mut Writer);
+
+    fn decode(reader: &mut Reader) -> Result<Operation, DecodeError>;
+}
+
+impl<'a> Overwrites<'a> for row::Overwrite<'a> {
+    fn key(&self) -> &'a Bytes {
+        self.key
+    }
+
+    fn parts(&self) -> impl Iterator<Item = (u64, &'a Bytes)> {
+        std::iter::once((*self.at, self.part))
+    }
+
+    /// Offset, key, bytes.
+    fn encode(&self, out: &mut Writer) {
+        out.varint(*self.at);
+        out.bytes(self.key);
+        out.bytes(self.part);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Operation, DecodeError> {
+        Ok(Operation::Overwrite {
+            at: reader.varint()?,
+            key: reader.bytes()?,
+            part: reader.bytes()?,
+        })
+    }
+}
+
+impl<'a> Overwrites<'a> for row::Patch<'a> {
+    fn key(&self) -> &'a Bytes {
+        self.key
+    }
+
+    fn parts(&self) -> impl Iterator<Item = (u64, &'a Bytes)> {
+        self.parts.iter().map(|part| (part.at, &part.bytes))
+    }
+
+    /// Key, count, each offset and bytes.
+    fn encode(&self, out: &mut Writer) {
+        out.bytes(self.key);
+        out.varint(self.parts.len() as u64);
+        for StringPart { at, bytes } in self.parts {
+            out.varint(*at);
+            out.bytes(bytes);
+        }
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Operation, DecodeError> {
+        let (key, count) = (reader.bytes()?, reader.count(LEAST_PART_BYTES)?);
+        let parts =
+            (0..count).map(|_| Ok(StringPart { at: reader.varint()?, bytes: reader.bytes()? }));
+        Ok(Operation::Patch { key, parts: parts.collect::<Result<_, DecodeError>>()? })
+    }
+}
+
+impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
+    fn facts(&self) -> KeyFacts<'a> {
+        KeyFacts {
+            key: (self.key(), Right::Write),
+            other: None,
+            returned: Returned::Nothing,
+            cost: Cost::Plains(COPY_COST),
+            fills: None,
+        }
+    }
+
+    fn value_bytes(&self) -> usize {
+        self.parts().map(|(_, bytes)| bytes.len()).sum()
+    }
+
+    fn longest(&self) -> Longest {
+        let ends = self.parts().map(|(at, bytes)| at.saturating_add(bytes.len() as u64));
+        Longest::value(usize::try_from(ends.max().unwrap_or(0)).unwrap_or(usize::MAX))
+    }
+
+    fn check(&self) -> Result<()> {
+        ValueLimit::MOST.check(self.longest())
+    }
+
+    fn put(&self, out: &mut Writer) {
+        self.encode(out);
+    }
+
+    fn get(reader: &mut Reader) -> Result<Operation, DecodeError> {
+        Self::decode(reader)
+    }
+
+    fn expected_outcome(&self) -> fn(&Outcome) -> bool {
+        |outcome| matches!(outcome, Outcome::Collection(_))
+    }
+
+    fn forecast(&self, forecast: &mut Forecast<'a>, found: Option<&Record>, size: u64) {
+        let (key, end) = (self.key(), self.longest().value);
+        forecast.grow(key.len() + end);
+        forecast.create(end);
+        forecast.copy(1, size);
+        forecast.may_refuse |= !forecast.suits(key, found, ValueType::String);
+        forecast.keep(key, Kept::New(ValueType::String));
+    }
+
+    fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
+        let key = self.key();
+        let current = change.current(key);
+        check_type(ValueType::String, current.as_ref())?;
+        let old = current.as_ref().map_or(&b""[..], Record::value);
+        let length = old.len().max(self.longest().value);
+        change.meter.count_copy(MeterKey::value(key), length as u64, length as u64)?;
+        // A transaction makes room after its last operation.
+        if change.shared == Shared::No {
+            change.make_room(key.len() + length, current.as_ref())?;
+        }
+        change.claims.end_fill(change.id, key);
+        let (revision, mut value) = (change.revise(), Vec::with_capacity(length));
+        value.extend_from_slice(old);
+        for (at, bytes) in self.parts() {
+            overwrite_part(&mut value, at as usize, bytes);
+            change.hash.overwritten(key, at as usize, bytes, revision);
+        }
+        let deadline = current.as_ref().and_then(Record::deadline).map(UnixMillis);
+        change.replace(key, value.into(), ValueType::String, deadline, revision);
+        Ok(Outcome::Collection(CollectionResult::number(length)))
+    }
+}
+
+/// Overwrites a part of a string. Zeros fill a gap before it.
+pub(in crate::state) fn overwrite_part(value: &mut Vec<u8>, at: usize, bytes: &[u8]) {
+    let end = at + bytes.len();
+    if end > value.len() {
+        value.reserve_exact(end - value.len());
+        value.resize(end, 0);
+    }
+    value[at..end].copy_from_slice(bytes);
+}

@@ -1,0 +1,111 @@
+//! Merges the writes of a large string. A script may set thousands of bits in a bitmap, and every
+//! node would copy the whole bitmap for each.
+
+use std::collections::BTreeMap;
+
+use super::{MANY_COPIED_BYTES, OptimisticTxn};
+use crate::state::{
+    Condition, METERED_LEVEL, Operation, StringPart, TouchCondition, Ttl, TtlChange, TxnOperation,
+    ValueType, Versioned, keyspace::versioned,
+};
+
+impl OptimisticTxn {
+    pub(super) fn merge_writes(&mut self) {
+        if self.view.feature_level < METERED_LEVEL {
+            self.merge_into_results();
+        } else if self.copied.values().sum::<usize>() >= MANY_COPIED_BYTES {
+            self.merge_into_patches();
+        }
+    }
+
+    /// Adds each overwrite to the key's previous one, unless another write of its value is between.
+    fn merge_into_patches(&mut self) {
+        // By key, the index of that patch.
+        let mut open = BTreeMap::new();
+        for write in std::mem::take(&mut self.write_set) {
+            match write {
+                TxnOperation::Write(Operation::Overwrite { key, at, part })
+                    if self.copied.contains_key(&key) =>
+                {
+                    let index = *open.entry(key.clone()).or_insert(self.write_set.len());
+                    let part = StringPart { at, bytes: part };
+                    match self.write_set.get_mut(index) {
+                        Some(TxnOperation::Write(Operation::Patch { parts, .. })) => {
+                            parts.push(part)
+                        }
+                        _ => {
+                            let patch = Operation::Patch { key, parts: vec![part] };
+                            self.write_set.push(TxnOperation::Write(patch));
+                        }
+                    }
+                }
+                other => {
+                    if !self.keeps_value(&other) {
+                        other.keys().for_each(|key| _ = open.remove(key));
+                    }
+                    self.write_set.push(other);
+                }
+            }
+        }
+    }
+
+    /// Whether a write only changes a TTL. A deadline in the past deletes the key.
+    fn keeps_value(&self, write: &TxnOperation) -> bool {
+        let TxnOperation::Write(Operation::Touch { change, .. }) = write else { return false };
+        match change {
+            TtlChange::Set(_) | TtlChange::Remove => true,
+            TtlChange::At(at) => *at > self.clock(),
+            TtlChange::Extend(_) => false,
+        }
+    }
+
+    /// Members of release 0.5 have no patch, and copy a value for a new TTL too. So the log gets
+    /// the result of a string's writes.
+    fn merge_into_results(&mut self) {
+        for (key, _) in std::mem::take(&mut self.copied)
+            .into_iter()
+            .filter(|(_, copied)| *copied >= MANY_COPIED_BYTES)
+        {
+            let is_own = |one: &TxnOperation| one.keys().any(|own| *own == key);
+            let is_shared = |one: &TxnOperation| is_own(one) && one.keys().count() > 1;
+            let found = self.view.keyspace.live(&key, self.view.clock).map(versioned);
+            let length = found.as_ref().map_or(0, |found| found.value.len());
+            let bytes = self.written_bytes + length;
+            if found.as_ref().is_some_and(|found| found.value_type != ValueType::String)
+                || bytes > self.most_writes().1
+                || length > self.view.value_limit.bytes()
+                || self.view.feature_level < 3
+                || self.write_set.iter().any(is_shared)
+            {
+                continue;
+            }
+            let is_touch =
+                |one: &TxnOperation| matches!(one, TxnOperation::Write(Operation::Touch { .. }));
+            let own: Vec<_> = self.write_set.extract_if(.., |one| is_own(one)).collect();
+            let deadline = found.as_ref().and_then(|found| found.deadline);
+            let merged = match found {
+                None => Operation::Delete { key, if_version: None, return_previous: false },
+                // A change of the TTL keeps the version.
+                Some(_) if own.iter().all(is_touch) => {
+                    let change = deadline.map_or(TtlChange::Remove, TtlChange::At);
+                    let condition = TouchCondition::None;
+                    Operation::Touch { key, change, condition, return_value: false }
+                }
+                Some(Versioned { value, value_type, .. }) => {
+                    self.written_bytes = bytes;
+                    let (ttl, condition) = (deadline.map_or(Ttl::Never, Ttl::At), Condition::None);
+                    Operation::Set {
+                        key,
+                        value,
+                        value_type,
+                        condition,
+                        ttl,
+                        return_previous: false,
+                    }
+                }
+            };
+            // All of its writes may have been taken back.
+            self.write_set.extend((!own.is_empty()).then_some(TxnOperation::Write(merged)));
+        }
+    }
+}
