@@ -472,11 +472,6 @@ async fn lost_notifications_of_one_database_spare_the_subscribers_of_others() {
     *server.cluster.keyspaces.lock().unwrap() = all;
     // The history has 1 MiB.
     server.cache.set_budget(16 << 20);
-    let mut client = Client::new(&server).await;
-    client.ask("SELECT 1", "+OK").await;
-    for key in ["a", "z"] {
-        client.ask(&format!("SETRANGE {key} 899999 x"), ":900000").await;
-    }
     let listen = async |command: &str| {
         let mut listener = Client::new(&server).await;
         let (kind, name) = command.split_once(' ').unwrap();
@@ -495,8 +490,10 @@ async fn lost_notifications_of_one_database_spare_the_subscribers_of_others() {
         let keyspace = server.cache.machine.lock().unwrap().keyspace_id(name).unwrap();
         server.cache.behind_its_back(Command { keyspace, ..Command::new(operation) });
     };
-    for key in ["a", "z"] {
-        apply("1", Operation::Delete { key: key.into(), if_version: None, return_previous: false });
+    // The keys alone are more than the node keeps.
+    for _ in 0..600 {
+        let key = "k".repeat(4000).into();
+        apply("1", Operation::Increment { key, delta: 1, initial: 0, ttl_ms: None });
     }
     for key in ["during", "after"] {
         let count = Operation::Increment { key: key.into(), delta: 1, initial: 0, ttl_ms: None };
@@ -506,7 +503,7 @@ async fn lost_notifications_of_one_database_spare_the_subscribers_of_others() {
         let event = ["pmessage", "__keyevent@10__:*", "__keyevent@10__:set", key];
         prefix.expect(&message(&event), key).await;
     }
-    of_key.expect_end("the subscriber to a deleted key").await;
+    of_key.expect_end("the subscriber to a key of that database").await;
     of_all.expect_end("the subscriber to all databases").await;
     server.stop().await;
 }

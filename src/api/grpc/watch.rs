@@ -85,7 +85,7 @@ async fn start_here(
         None => after.map(Position::from),
     };
     let is_resumed = after.is_some_and(|after| after.keyspaces != 0);
-    let watch = Watch { ranges, after: position, is_resumed, report_ms, keys_only: false };
+    let watch = Watch { ranges, after: position, is_resumed, report_ms };
     let watch = api.frontend.watch(watch, ctx).await;
     // Another cluster may also lack the keyspace, or the revision.
     let origin = Origin::of_cluster(&api.cluster_id());

@@ -28,7 +28,7 @@ const ROUND: Duration = Duration::from_secs(1);
 /// The pause after a failed read.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
-/// The changes of some partitions of one keyspace, without the values of strings and small hashes.
+/// The changes of some partitions of one keyspace, as [events](WatchedRange::events_only).
 pub struct PartitionFollower {
     frontend: Arc<Frontend>,
     keyspace: u32,
@@ -266,12 +266,17 @@ impl PartitionFollower {
     /// Reads the next changes of some partitions, or the position at which they begin.
     fn read(&self, partitions: PartitionSet, at_once: bool) -> BoxFuture<'static, Result<Changes>> {
         let (keyspace, ctx) = (self.keyspace, self.ctx);
-        let range = WatchedRange { keyspace, partitions: Some(partitions), ..Default::default() };
+        let range = WatchedRange {
+            keyspace,
+            partitions: Some(partitions),
+            events_only: true,
+            ..Default::default()
+        };
         let (frontend, ranges) = (Arc::clone(&self.frontend), Arc::from([range]));
         let Some(position) = self.position_of(partitions) else {
             return async move { frontend.present_position(&ranges, ctx).await }.boxed();
         };
-        let mut watch = frontend.resume_watch(ranges, position, ROUND, ctx).without_values();
+        let mut watch = frontend.resume_watch(ranges, position, ROUND, ctx);
         if at_once {
             watch.rewind(position);
         }

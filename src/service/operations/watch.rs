@@ -45,8 +45,6 @@ pub struct Watch {
     pub is_resumed: bool,
     /// How often to report the position while the keys do not change; 0 for the default.
     pub report_ms: u64,
-    /// Whether strings and small hashes may come without their values.
-    pub keys_only: bool,
 }
 
 /// A range of keys. Its keyspace has a name, and no id yet.
@@ -68,7 +66,6 @@ pub struct RunningWatch {
     /// When the caller last got an answer.
     reported: Option<Instant>,
     polling: Polling,
-    keys_only: bool,
 }
 
 /// Changes, in order.
@@ -136,7 +133,7 @@ impl Frontend {
             )));
         }
         let running = self.resume_watch(ranges, position, Duration::from_millis(report_ms), ctx);
-        Ok(RunningWatch { reported: None, keys_only: watch.keys_only, ..running })
+        Ok(RunningWatch { reported: None, ..running })
     }
 
     /// Gives ranges the ids of their keyspaces, and applies the slot rule.
@@ -176,7 +173,7 @@ impl Frontend {
         };
         route!(here().await.map(position), shard => {
             let shards = self.shards().ok_or(Rejection::Elsewhere { shard })?;
-            shards.changes_elsewhere(shard, (ranges, true), None, ctx.remaining(begun)).await
+            shards.changes_elsewhere(shard, ranges, None, ctx.remaining(begun)).await
         })
     }
 
@@ -190,16 +187,7 @@ impl Frontend {
     ) -> RunningWatch {
         let polling = Polling::new(self.cache.changes(), &self.waiting);
         let (cache, reported) = (Arc::clone(&self.cache), Some(Instant::now()));
-        RunningWatch {
-            cache,
-            ctx,
-            ranges,
-            position,
-            report_pause,
-            reported,
-            polling,
-            keys_only: false,
-        }
+        RunningWatch { cache, ctx, ranges, position, report_pause, reported, polling }
     }
 }
 
@@ -212,11 +200,6 @@ impl RunningWatch {
     /// The position after the last changes returned.
     pub fn position(&self) -> Position {
         self.position
-    }
-
-    /// The same watch, for a caller that needs no values of strings and small hashes.
-    pub(super) fn without_values(self) -> Self {
-        Self { keys_only: true, ..self }
     }
 
     /// Returns the changes after an earlier position again.
@@ -235,7 +218,7 @@ impl RunningWatch {
             return found;
         };
         // The keyspace may have moved before this watch had its last changes.
-        let last = shards.last_changes((&self.ranges, self.keys_only), self.position);
+        let last = shards.last_changes(&self.ranges, self.position);
         let Some(last) = Box::pin(last).await else { return found };
         (self.position, self.reported) = (last.position, Some(Instant::now()));
         Ok(last)
@@ -296,8 +279,9 @@ impl RunningWatch {
             return Err(refusal);
         };
         let wait = self.until_report().min(LONGEST_CALL);
-        let (wanted, after) = ((&*self.ranges, self.keys_only), Some((self.position, wait)));
-        let Some(found) = shards.changes_elsewhere(shard, wanted, after, self.ctx).await? else {
+        let after = Some((self.position, wait));
+        let Some(found) = shards.changes_elsewhere(shard, &self.ranges, after, self.ctx).await?
+        else {
             return Ok(None);
         };
         self.position = found.position;

@@ -28,7 +28,7 @@ impl Shards {
     pub(crate) async fn changes_elsewhere(
         &self,
         shard: u32,
-        (ranges, keys_only): (&[WatchedRange], bool),
+        ranges: &[WatchedRange],
         after: Option<(Position, Duration)>,
         ctx: Ctx,
     ) -> Result<Option<Changes>> {
@@ -41,7 +41,7 @@ impl Shards {
             ));
         }
         let wait = after.map_or(Duration::ZERO, |(_, wait)| wait);
-        let read = read_changes(ranges, keys_only, after.map(|(position, _)| position));
+        let read = read_changes(ranges, after.map(|(position, _)| position));
         let request =
             Request::Changes(pb::ReadChanges { wait_ms: wait.as_millis() as u64, ..read });
         let ctx = Ctx { timeout: ctx.timeout + wait, ..ctx };
@@ -87,13 +87,13 @@ impl Shards {
     /// kept them.
     pub(crate) async fn last_changes(
         &self,
-        (ranges, keys_only): (&[WatchedRange], bool),
+        ranges: &[WatchedRange],
         after: Position,
     ) -> Option<Changes> {
         if let Some(changes) = self.own_last_changes(ranges, after) {
             return Some(changes);
         }
-        let request = &Request::LastChanges(read_changes(ranges, keys_only, Some(after)));
+        let request = &Request::LastChanges(read_changes(ranges, Some(after)));
         let ask = |shard| self.call(shard, request, Repeat::Safe, STEP);
         let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
         while let Some(answer) = answers.next().await {
@@ -126,13 +126,14 @@ impl Shards {
     }
 }
 
-fn read_changes(ranges: &[WatchedRange], keys_only: bool, at: Option<Position>) -> pb::ReadChanges {
+fn read_changes(ranges: &[WatchedRange], at: Option<Position>) -> pb::ReadChanges {
     let range = |range: &WatchedRange| {
-        let WatchedRange { keyspace, prefix, start, end, partitions } = range.clone();
+        let WatchedRange { keyspace, prefix, start, end, partitions, .. } = range.clone();
         let partitions = partitions.map(|set| set.to_bytes().to_vec().into()).unwrap_or_default();
         pb::Range { keyspace, prefix, start, end, partitions }
     };
     let after = at.map(|at| pb::Position { revision: at.revision, changes: at.changes });
+    let keys_only = ranges.iter().all(|range| range.events_only);
     pb::ReadChanges { ranges: ranges.iter().map(range).collect(), after, wait_ms: 0, keys_only }
 }
 
@@ -140,7 +141,7 @@ fn ranges_of(read: &pb::ReadChanges) -> Arc<[WatchedRange]> {
     let range = |range: &pb::Range| {
         let pb::Range { keyspace, prefix, start, end, partitions } = range.clone();
         let partitions = PartitionSet::from_bytes(&partitions);
-        WatchedRange { keyspace, prefix, start, end, partitions }
+        WatchedRange { keyspace, prefix, start, end, partitions, events_only: read.keys_only }
     };
     read.ranges.iter().map(range).collect()
 }

@@ -11,6 +11,7 @@ use super::{
     ValueType,
     garbage::Dismantle,
     history::{KeyChange, WatchedRange},
+    key_event::KeyEvent,
     keyspace::Place,
     shards::partitions_at,
 };
@@ -61,32 +62,40 @@ fn most_looked(ranges: &[WatchedRange]) -> usize {
     (MAX_LOOKED.get() * MAX_WATCHED_RANGES).div_ceil(ranges.len().max(MAX_WATCHED_RANGES))
 }
 
-/// The first of these changes that are in the ranges. They follow `position`, and none after `end`
-/// counts.
-fn page<'a>(
-    all: impl Iterator<Item = &'a KeyChange>,
+/// The position of a change, and the change if it is in the ranges.
+fn select(change: &KeyChange, ranges: &[WatchedRange]) -> (Position, Option<KeyChange>) {
+    (change.at, ranges.iter().any(|range| change.is_in(range)).then(|| change.clone()))
+}
+
+/// The first of these [selected](select) changes. They follow `position`, and none after `end`
+/// counts. `None` if the watch needs values that are gone.
+fn page(
+    all: impl Iterator<Item = (Position, Option<KeyChange>)>,
     (mut position, end): (Position, Position),
     ranges: &[WatchedRange],
     fields_of: impl Fn(&KeyChange) -> Option<Elements>,
-) -> Found {
+) -> Option<Found> {
     let (mut changes, mut hashes, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
-    for (looked, change) in all.take_while(|change| change.at <= end).enumerate() {
+    let needs_values = ranges.iter().any(|range| !range.events_only);
+    for (looked, (at, change)) in all.take_while(|(at, _)| *at <= end).enumerate() {
         if MAX_LOOKED.reached_if(looked == most_looked(ranges))
             || MAX_CHANGES.reached_if(bytes >= CHANGES_BYTES)
         {
-            return Found::Changes { changes, hashes, position, more: true };
+            return Some(Found::Changes { changes, hashes, position, more: true });
         }
-        position = change.at;
-        if ranges.iter().any(|range| change.is_in(range)) {
-            bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES.get();
-            if let Some(fields) = fields_of(change) {
-                bytes += fields.summary().counted as usize;
-                hashes.insert(changes.len(), fields);
-            }
-            changes.push(change.clone());
+        position = at;
+        let Some(change) = change else { continue };
+        if change.is_stub && needs_values {
+            return None;
         }
+        bytes += change.payload() + CHANGES_BYTES / MAX_CHANGES.get();
+        if let Some(fields) = fields_of(&change) {
+            bytes += fields.summary().counted as usize;
+            hashes.insert(changes.len(), fields);
+        }
+        changes.push(change);
     }
-    Found::Changes { changes, hashes, position: position.max(end), more: false }
+    Some(Found::Changes { changes, hashes, position: position.max(end), more: false })
 }
 
 impl Machine {
@@ -116,37 +125,19 @@ impl Machine {
         // If all have come from other shards, none has an earlier change here.
         let first = first.filter(|first| *first > 0);
         let position = first.map_or(position, |first| position.max(Position::after(first)));
-        let floor = self.history.floor();
-        if position < floor
-            && let Some(found) = self.check_trimmed((position, now), ranges)
-        {
-            return found;
+        let (floor, trimmed) = (self.history.floor(), self.history.trimmed());
+        let (is_behind, compacted) =
+            (position < floor, Found::Compacted { oldest: floor.revision });
+        if is_behind && ranges.iter().any(|range| position < trimmed.floor_of(range.keyspace)) {
+            return compacted;
         }
-        let since = self.history.since(position.max(floor)).into_iter().flatten();
-        page(since, (position, now), ranges, |one| self.present_fields(one))
-    }
-
-    /// The answer for a position before the history. `None` if no change in the ranges was dropped.
-    fn check_trimmed(
-        &self,
-        (position, end): (Position, Position),
-        ranges: &[WatchedRange],
-    ) -> Option<Found> {
-        let trimmed = self.history.trimmed();
-        let compacted = Found::Compacted { oldest: self.history.floor().revision };
-        if ranges.iter().any(|range| position < trimmed.floor_of(range.keyspace)) {
-            return Some(compacted);
-        }
-        for (looked, one) in trimmed.since(position).take_while(|one| one.at <= end).enumerate() {
-            if ranges.iter().any(|range| range.has_missed(&one)) {
-                return Some(compacted);
-            }
-            if looked == most_looked(ranges) {
-                let (changes, hashes) = Default::default();
-                return Some(Found::Changes { changes, hashes, position: one.at, more: true });
-            }
-        }
-        None
+        let dropped = is_behind.then(|| trimmed.since(position)).into_iter().flatten();
+        let dropped = dropped.map(|event| {
+            (event.at, ranges.iter().any(|range| range.has_event(&event)).then(|| event.to_stub()))
+        });
+        let kept = self.history.since(position.max(floor)).into_iter().flatten();
+        let since = dropped.chain(kept.map(|change| select(change, ranges)));
+        page(since, (position, now), ranges, |one| self.present_fields(one)).unwrap_or(compacted)
     }
 
     /// The keyspace of a range, or the partitions that it needs of a spread one.
@@ -173,7 +164,8 @@ impl Machine {
             Some(departure) => {
                 let Departure { changes, hashes, end, .. } = &**departure;
                 let since = changes[changes.partition_point(|one| one.at <= after)..].iter();
-                page(since, (after, *end), ranges, |one| hashes.get(&one.at).cloned())
+                let since = since.map(|change| select(change, ranges));
+                page(since, (after, *end), ranges, |one| hashes.get(&one.at).cloned())?
             }
             None => self.freeze_of(id, place).map(|_| self.changes(ranges, Some(after)))?,
         };
@@ -206,7 +198,7 @@ impl Machine {
         let Some((freeze, keyspace)) = self.freeze_of(id, place).zip(self.visible(id)) else {
             return;
         };
-        let (arrival, floor) = (keyspace.arrival_at(place), self.history.trimmed().last_of(id));
+        let (arrival, floor) = (keyspace.arrival_at(place), self.history.trimmed().floor_of(id));
         let has_all = arrival.at > 0 && floor <= Position::after(arrival.at);
         let mut departure = Departure {
             keyspace: id,
@@ -219,13 +211,28 @@ impl Machine {
             until: UnixMillis(self.clock.0.saturating_add(DEPARTURE_MS)),
         };
         let partitions = partitions_at(place);
-        for change in self.history.iter().rev().filter(|change| change.concerns(id, partitions)) {
-            let (mut change, mut fields) = (change.clone(), self.present_fields(change));
+        let range = WatchedRange {
+            keyspace: id,
+            partitions: place.map(PartitionSet::of),
+            ..Default::default()
+        };
+        let dropped = self.history.trimmed().since(floor.max(Position::after(arrival.at)));
+        let dropped = dropped.filter(|event| range.has_event(event)).map(KeyEvent::to_stub);
+        let kept = self.history.iter().filter(|change| change.concerns(id, partitions));
+        let size = |change: &KeyChange| change.counted() + change.payload() as u64;
+        let mut keeps_values = true;
+        for mut change in dropped.chain(kept.cloned()).rev() {
+            let mut fields = self.present_fields(&change);
             if let Some(large) = fields.take_if(|all| all.summary().counted > SHOWN_HASH_BYTES) {
                 change = change.without_fields(&large);
             }
             let of_fields = fields.as_ref().map_or(0, |fields| fields.summary().counted);
-            let bytes = departure.bytes + change.counted() + change.payload() as u64 + of_fields;
+            let mut bytes = departure.bytes + size(&change) + of_fields;
+            keeps_values &= bytes <= self.departures_limit();
+            if !keeps_values {
+                (change, fields) = (change.event().to_stub(), None);
+                bytes = departure.bytes + size(&change);
+            }
             if bytes > self.departures_limit() || departure.changes.len() == DEPARTURE_CHANGES {
                 departure.floor = change.at;
                 break;

@@ -24,10 +24,11 @@ use bytes::Bytes;
 use super::{
     Elements, Extent, MAX_HISTORY_BYTES, PartitionSet, Position, Summary, ValueType, Versioned,
     garbage::Dismantle,
+    key_event::KeyEvent,
     keyspace::{Keyspace, versioned},
     map::Record,
     partition,
-    trimmed::{Floors, TrimmedKey, TrimmedKeys},
+    trimmed::{Floors, TrimmedKeys},
 };
 
 /// Changes in a chunk. A chunk that a frozen copy shares is copied before it changes.
@@ -77,6 +78,8 @@ pub struct KeyChange {
     pub(super) cause: Cause,
     pub(super) before: Option<Record>,
     pub(super) after: Option<Record>,
+    /// Whether only its [event](KeyEvent::to_stub) is left.
+    pub(super) is_stub: bool,
     /// Its bytes in the history. Reading them from `before` would wait for its memory.
     counted: u32,
     /// The partition of its key if that is known, for the same reason.
@@ -89,7 +92,7 @@ impl KeyChange {
         let old = |old: &Record| Keyspace::counted(old.own_bytes());
         let counted = CHANGE_BYTES + before.as_ref().map_or(0, old);
         let counted = u32::try_from(counted).expect("a record has far less than 4 GiB");
-        Self { at, keyspace, cause, before, after: None, counted, partition: None }
+        Self { at, keyspace, cause, before, after: None, is_stub: false, counted, partition: None }
     }
 
     /// The position after this change.
@@ -140,7 +143,7 @@ impl KeyChange {
     }
 
     fn is_large(&self) -> bool {
-        self.payload() > LARGE_BYTES + 2 * self.key().len()
+        !self.is_stub && self.payload() > LARGE_BYTES + 2 * self.key().len()
     }
 
     pub(super) fn counted(&self) -> u64 {
@@ -181,6 +184,9 @@ pub struct WatchedRange {
     /// Only keys in these partitions. Without them, a range in a spread keyspace must be in one
     /// slot.
     pub partitions: Option<PartitionSet>,
+    /// Whether the watch needs only the key, the cause, the new type, and whether the key has a TTL
+    /// or a new one. Such a watch also gets changes whose values the history has dropped.
+    pub events_only: bool,
 }
 
 impl WatchedRange {
@@ -189,9 +195,9 @@ impl WatchedRange {
         Extent::range(&self.prefix, &self.start, &self.end)
     }
 
-    /// Whether a watch of these keys would have reported a change that the history has dropped.
-    pub(super) fn has_missed(&self, &TrimmedKey { keyspace, key, .. }: &TrimmedKey<'_>) -> bool {
-        if key.is_empty() {
+    /// Whether a watch of these keys reports the change with this event.
+    pub(super) fn has_event(&self, &KeyEvent { keyspace, key, effect, .. }: &KeyEvent<'_>) -> bool {
+        if effect.cause == Cause::Cleared {
             return keyspace == self.keyspace;
         }
         self.has(keyspace, key) && self.partitions.is_none_or(|only| only.has(partition(key)))
@@ -344,8 +350,8 @@ impl History {
                 let (later, counted) = (later.or_default(), change.counted());
                 if *later > most && change.is_large() {
                     let change = &mut Arc::make_mut(chunk)[at];
-                    let key = Record::new(change.key(), b"", ValueType::String, 0, None, 0);
-                    (change.before, change.after) = (Some(key), None);
+                    let KeyChange { counted, partition, .. } = *change;
+                    *change = KeyChange { counted, partition, ..change.event().to_stub() };
                 }
                 *later += counted;
             }
@@ -391,7 +397,7 @@ impl History {
             if let Some(change @ &KeyChange { at, keyspace, .. }) = first.as_ref() {
                 self.floor = at;
                 self.floors.own.insert(keyspace, at);
-                self.trimmed.push(TrimmedKey { at, keyspace, key: change.key() });
+                self.trimmed.push(change.event());
             }
             self.removed(first);
         }

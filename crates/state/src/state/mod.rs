@@ -49,6 +49,7 @@ mod ghost;
 mod group;
 mod hash;
 mod history;
+mod key_event;
 mod keyspace;
 mod leases;
 mod level;

@@ -1,7 +1,8 @@
-//! The keys of the changes that the history has dropped.
+//! The keys and events of the changes that the history has dropped.
 //!
 //! One entry that deletes large values can push everything out of the history before any watch has
-//! read it. With the keys alone, a watch of other keys can tell that it has missed nothing.
+//! read it. With the keys alone, a watch of other keys can tell that it has missed nothing, and
+//! keyspace notifications and client-side caches go on.
 //!
 //! # Invariants
 //! - Apply never depends on any of this.
@@ -14,7 +15,10 @@ use std::{
     sync::Arc,
 };
 
-use super::{MAX_KEYSPACES, Position};
+use super::{
+    MAX_KEYSPACES, Position,
+    key_event::{KeyEffect, KeyEvent},
+};
 
 /// A chunk is full with so many keys, or so many bytes of them.
 const CHUNK_KEYS: usize = 512;
@@ -43,28 +47,21 @@ impl Floors {
     }
 }
 
-/// A change without its values.
-pub(super) struct TrimmedKey<'a> {
-    pub(super) at: Position,
-    pub(super) keyspace: u32,
-    /// Empty if the keyspace was cleared.
-    pub(super) key: &'a [u8],
-}
-
 #[derive(Debug, Clone, Default)]
 struct Chunk {
-    /// The position, the keyspace, and the place in `keys`.
-    changes: Vec<(Position, u32, Range<u32>)>,
+    /// The position, the keyspace, the range in `keys`, and the effect.
+    changes: Vec<(Position, u32, Range<u32>, KeyEffect)>,
     keys: Vec<u8>,
 }
 
 impl Chunk {
-    fn since(&self, position: Position) -> impl DoubleEndedIterator<Item = TrimmedKey<'_>> {
+    fn since(&self, position: Position) -> impl DoubleEndedIterator<Item = KeyEvent<'_>> {
         let known = self.changes.partition_point(|(at, ..)| *at <= position);
-        self.changes[known..].iter().map(|(at, keyspace, key)| TrimmedKey {
+        self.changes[known..].iter().map(|(at, keyspace, key, effect)| KeyEvent {
             at: *at,
             keyspace: *keyspace,
             key: &self.keys[key.start as usize..key.end as usize],
+            effect: *effect,
         })
     }
 }
@@ -86,13 +83,13 @@ impl TrimmedKeys {
         Self { floors: floors.own, floor: floors.others, ..Self::default() }
     }
 
-    pub(super) fn push(&mut self, TrimmedKey { at, keyspace, key }: TrimmedKey<'_>) {
+    pub(super) fn push(&mut self, KeyEvent { at, keyspace, key, effect }: KeyEvent<'_>) {
         let Chunk { changes, keys } = &self.open;
         if changes.len() == CHUNK_KEYS || keys.len() + key.len() > CHUNK_KEY_BYTES {
             self.close_chunk();
         }
         let Chunk { changes, keys } = &mut self.open;
-        changes.push((at, keyspace, keys.len() as u32..(keys.len() + key.len()) as u32));
+        changes.push((at, keyspace, keys.len() as u32..(keys.len() + key.len()) as u32, effect));
         keys.extend_from_slice(key);
     }
 
@@ -105,7 +102,7 @@ impl TrimmedKeys {
             && let Some(oldest) = self.full.pop_front()
         {
             let lasts = oldest.changes.chunk_by(|a, b| a.1 == b.1).filter_map(<[_]>::last);
-            self.floors.extend(lasts.map(|(at, keyspace, _)| (*keyspace, *at)));
+            self.floors.extend(lasts.map(|(at, keyspace, ..)| (*keyspace, *at)));
         }
         // Most of them then belong to dropped keyspaces.
         if self.floors.len() > 2 * MAX_KEYSPACES {
@@ -127,13 +124,13 @@ impl TrimmedKeys {
     pub(super) fn since(
         &self,
         position: Position,
-    ) -> impl DoubleEndedIterator<Item = TrimmedKey<'_>> {
+    ) -> impl DoubleEndedIterator<Item = KeyEvent<'_>> {
         let chunks = self.full.iter().map(Arc::as_ref).chain([&self.open]);
         chunks.flat_map(move |chunk| chunk.since(position))
     }
 
     /// The position after which the history has dropped no change of a keyspace.
-    pub(super) fn last_of(&self, keyspace: u32) -> Position {
+    fn last_of(&self, keyspace: u32) -> Position {
         let floor = self.floor_of(keyspace);
         self.since(floor).rfind(|one| one.keyspace == keyspace).map_or(floor, |last| last.at)
     }
@@ -142,6 +139,7 @@ impl TrimmedKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::{Cause, KeyChange};
 
     #[test]
     fn every_change_is_kept_or_below_the_floor_of_its_keyspace() {
@@ -152,7 +150,8 @@ mod tests {
             let mut trimmed = TrimmedKeys::default();
             for revision in 1..CHANGES {
                 let (at, keyspace) = (Position::after(revision), keyspace(revision));
-                trimmed.push(TrimmedKey { at, keyspace, key: key(revision).as_bytes() });
+                let change = KeyChange::new(at, keyspace, Cause::Deleted, None);
+                trimmed.push(KeyEvent { key: key(revision).as_bytes(), ..change.event() });
             }
             let kept: Vec<_> = trimmed.since(Position::default()).collect();
             let first = kept[0].at.revision;

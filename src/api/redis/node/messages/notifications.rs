@@ -303,17 +303,18 @@ impl Notifier {
         timeout: Duration,
     ) -> Result<Self> {
         let range = |number: &u32| {
-            let keys = WatchedRange { partitions: Some(PartitionSet::ALL), ..Default::default() };
+            let keys = WatchedRange {
+                partitions: Some(PartitionSet::ALL),
+                events_only: true,
+                ..Default::default()
+            };
             Ok(WatchRange { keyspace: keyspace_of(*number)?, keys })
         };
         let ranges = databases.iter().map(range).collect::<Result<_>>()?;
         // The subscribers' own rights count when a message is delivered.
         let watch = shared
             .frontend
-            .internal_watch(
-                Watch { ranges, after, keys_only: true, ..Watch::default() },
-                Ctx::within(timeout),
-            )
+            .internal_watch(Watch { ranges, after, ..Watch::default() }, Ctx::within(timeout))
             .await?;
         let ids = watch.ranges().iter().map(|range| range.keyspace);
         let numbers = ids.zip(databases.iter().copied()).collect();

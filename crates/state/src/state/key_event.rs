@@ -1,0 +1,61 @@
+//! What keyspace notifications, client-side caches and blocked clients need of a change.
+
+use super::{Cause, KeyChange, Position, Summary, ValueType, map::Record};
+
+/// A change without its values.
+#[derive(Clone, Copy)]
+pub(super) struct KeyEvent<'a> {
+    pub(super) at: Position,
+    pub(super) keyspace: u32,
+    /// Empty if the keyspace was cleared.
+    pub(super) key: &'a [u8],
+    pub(super) effect: KeyEffect,
+}
+
+/// What a change has done to its key.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyEffect {
+    pub(super) cause: Cause,
+    /// `None` if the key is gone.
+    value_type: Option<ValueType>,
+    has_ttl: bool,
+    keeps_ttl: bool,
+}
+
+impl KeyChange {
+    pub(super) fn event(&self) -> KeyEvent<'_> {
+        let deadline = self.after.as_ref().and_then(Record::deadline);
+        let effect = KeyEffect {
+            cause: self.cause,
+            value_type: self.after.as_ref().map(Record::value_type),
+            has_ttl: deadline.is_some(),
+            keeps_ttl: deadline.is_some()
+                && deadline == self.before.as_ref().and_then(Record::deadline),
+        };
+        KeyEvent { at: self.at, keyspace: self.keyspace, key: self.key(), effect }
+    }
+}
+
+impl KeyEvent<'_> {
+    /// The smallest change with this event. Its values are empty, and its versions and deadlines
+    /// are 0.
+    pub(super) fn to_stub(self) -> KeyChange {
+        let KeyEffect { cause, value_type, has_ttl, keeps_ttl } = self.effect;
+        let record = |value_type: ValueType| {
+            let buffer = &mut Summary::buffer();
+            let value = match value_type.has_elements() {
+                true => Summary::empty(value_type).encode(buffer),
+                false => &[],
+            };
+            Record::new(self.key, value, value_type, 0, has_ttl.then_some(0), 0)
+        };
+        let after = value_type.map(record);
+        let before = match &after {
+            Some(after) => keeps_ttl.then(|| after.clone()),
+            None => (cause != Cause::Cleared).then(|| record(ValueType::String)),
+        };
+        let mut stub = KeyChange::new(self.at, self.keyspace, cause, before);
+        (stub.after, stub.is_stub) = (after, true);
+        stub
+    }
+}
