@@ -468,7 +468,7 @@ impl ClusterView for Seat {
 
 #[async_trait]
 impl Messaging for Seat {
-    fn publish(&self, published: &Published) {
+    async fn publish(&self, published: &Published) {
         self.published.lock().unwrap().push(published.clone());
     }
 

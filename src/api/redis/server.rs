@@ -27,9 +27,7 @@ use super::{
         command_stats::CommandStats,
         costs::Costs,
         messages::{
-            channels::{Channels, Notice},
-            notifications::Notifications,
-            subscriptions::SUBSCRIPTIONS,
+            channels::Channels, notifications::Notifications, subscriptions::SUBSCRIPTIONS,
             tracking::Tracking,
         },
         pause::Pauses,
@@ -87,8 +85,8 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
     let wait_queues = Arc::<WaitQueues>::default();
     let tracking = Tracking::new(Arc::clone(&access), Arc::clone(&admission.tracked_keys));
     let subscribers = Arc::clone(&channels);
-    cluster.on_published(Box::new(move |published| {
-        subscribers.deliver(&Notice::published(&published));
+    cluster.on_published(Box::new(move |messages| {
+        Box::pin(Arc::clone(&subscribers).deliver_relayed(messages))
     }));
     // The views of this protocol end with their command, so they need no memory of their own.
     let frontend = Arc::new(Frontend::new(cache, Arc::clone(&metrics), 0));

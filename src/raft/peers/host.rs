@@ -19,6 +19,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
@@ -35,8 +36,8 @@ use crate::{
     store::{Binding, Identity, Snapshots},
 };
 
-/// Delivers a message to the subscribers on this node.
-pub type Deliver = Box<dyn Fn(Published) + Send + Sync>;
+/// Delivers the messages of one call to the subscribers on this node.
+pub type Deliver = Box<dyn Fn(Vec<Published>) -> BoxFuture<'static, ()> + Send + Sync>;
 /// Answers what another member, by its Raft id, tells or asks this node's Redis port.
 pub type AnswerRedis = Box<dyn Fn(u64, &[Bytes]) -> Option<Vec<Bytes>> + Send + Sync>;
 
@@ -123,11 +124,11 @@ impl PeerHost {
         let _ = self.subscribers.set(deliver);
     }
 
-    /// Delivers a message that a client of another member published. A node that serves no
-    /// subscribers drops it.
-    pub fn deliver(&self, published: Published) {
+    /// Delivers messages that clients of another member published. A node that serves no
+    /// subscribers drops them.
+    pub async fn deliver(&self, messages: Vec<Published>) {
         if let Some(deliver) = self.subscribers.get() {
-            deliver(published);
+            deliver(messages).await;
         }
     }
 

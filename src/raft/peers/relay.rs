@@ -7,8 +7,10 @@
 //! each would cost a sync on every node.
 //!
 //! # Invariants
-//! - A publisher never waits. Each member has a queue of its own, with a limit in bytes. Messages
-//!   beyond it are lost for the subscribers on that member.
+//! - Each member has a queue of its own, with a limit in bytes. While it is full, publishers wait
+//!   in the order of their arrival (backpressure).
+//! - No publisher waits for a *stalled* member, whose latest call has failed or is late. Messages
+//!   beyond the limit are then lost for the subscribers on that member.
 //! - A member gets one call at a time, so messages arrive in their order.
 //! - A failed call is not repeated, so a message arrives at most once.
 //!
@@ -17,23 +19,27 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit, watch},
+    time::{Instant, sleep, timeout_at},
+};
 
 use crate::{
     error::{NodeRef, Result},
     raft::node::Node,
     raft::transfer_time,
-    state::MAX_VALUE_BYTES,
     threshold,
 };
 
-/// The most bytes that wait for one member.
+/// The most bytes that wait for one member. A larger message waits alone.
 const MAX_WAITING_BYTES: usize = 8 * 1024 * 1024;
 threshold! {
     /// The most bytes in one call. A single message always fits.
@@ -43,6 +49,8 @@ threshold! {
 const MESSAGE_BYTES: usize = 64;
 /// How long a member may take for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A call is late after this time, besides that of its transfer.
+const STALL_TIME: Duration = Duration::from_secs(1);
 /// The pause after a failed call.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two warnings of lost messages.
@@ -68,6 +76,11 @@ impl Published {
     fn bytes(&self) -> usize {
         MESSAGE_BYTES + self.channel.len() + self.message.len()
     }
+
+    /// Its share of a queue.
+    fn permits(&self) -> usize {
+        self.bytes().min(MAX_WAITING_BYTES)
+    }
 }
 
 /// The messages for other members.
@@ -87,9 +100,45 @@ struct Outboxes {
 #[derive(Debug, Default)]
 struct Outbox {
     messages: VecDeque<Published>,
-    bytes: usize,
-    /// The bytes of the largest message so far.
-    largest: usize,
+    is_sending: bool,
+    /// Each publisher that waits has a copy.
+    window: Arc<SendWindow>,
+}
+
+/// The flow control of an outbox.
+#[derive(Debug)]
+struct SendWindow {
+    free_bytes: Semaphore,
+    is_stalled: watch::Sender<bool>,
+}
+
+impl Default for SendWindow {
+    fn default() -> Self {
+        Self {
+            free_bytes: Semaphore::new(MAX_WAITING_BYTES),
+            is_stalled: watch::Sender::new(false),
+        }
+    }
+}
+
+impl SendWindow {
+    /// Waits until a message fits. `None` if it does not, and the member is stalled.
+    async fn reserve(&self, published: &Published) -> Option<SemaphorePermit<'_>> {
+        let permits = published.permits() as u32;
+        if let Ok(permit) = self.free_bytes.try_acquire_many(permits) {
+            return Some(permit);
+        }
+        let mut is_stalled = self.is_stalled.subscribe();
+        tokio::select! {
+            biased;
+            permit = self.free_bytes.acquire_many(permits) => permit.ok(),
+            _ = is_stalled.wait_for(|is_stalled| *is_stalled) => None,
+        }
+    }
+
+    fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.send_if_modified(|was| std::mem::replace(was, is_stalled) != is_stalled);
+    }
 }
 
 impl Outboxes {
@@ -107,19 +156,6 @@ impl Outboxes {
 }
 
 impl Outbox {
-    /// Adds a message. Returns false if it has no room.
-    fn push(&mut self, published: Published) -> bool {
-        let bytes = self.bytes + published.bytes();
-        // One large message does not count.
-        let largest = self.largest.max(published.bytes());
-        let fits = bytes <= MAX_WAITING_BYTES + if largest > MAX_VALUE_BYTES { largest } else { 0 };
-        if fits {
-            (self.bytes, self.largest) = (bytes, largest);
-            self.messages.push_back(published);
-        }
-        fits
-    }
-
     /// Takes the messages for the next call.
     fn take(&mut self) -> Vec<Published> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -129,26 +165,26 @@ impl Outbox {
             bytes += next;
             taken.extend(self.messages.pop_front());
         }
-        self.bytes -= bytes;
-        debug_assert!(
-            self.bytes <= MAX_WAITING_BYTES + self.largest
-                && self.messages.is_empty() == (self.bytes == 0),
-            "the queue of a member miscounts its bytes"
-        );
+        self.window.free_bytes.add_permits(taken.iter().map(Published::permits).sum());
         MAX_CALL_BYTES.note_if(|| !self.messages.is_empty());
         taken
     }
 }
 
 impl Relay {
-    /// Queues a message for a member. Returns true if the caller must start to send.
-    pub fn queue(&self, to: u64, published: Published) -> bool {
+    /// Queues a message for a member, once it fits. Returns true if the caller must start to send.
+    pub async fn queue(&self, to: u64, published: &Published) -> bool {
+        let window = Arc::clone(&self.0.lock().by_member.entry(to).or_default().window);
+        let is_reserved = window.reserve(published).await.map(SemaphorePermit::forget).is_some();
         let mut outboxes = self.0.lock();
-        let is_new = !outboxes.by_member.contains_key(&to);
-        if !outboxes.by_member.entry(to).or_default().push(published) {
+        // Under the lock, so that the task that sends does not count this publisher any more.
+        drop(window);
+        let Some(outbox) = outboxes.by_member.get_mut(&to).filter(|_| is_reserved) else {
             outboxes.lose();
-        }
-        is_new
+            return false;
+        };
+        outbox.messages.push_back(published.clone());
+        !std::mem::replace(&mut outbox.is_sending, true)
     }
 
     /// Sends the messages for a member until none is left.
@@ -157,11 +193,18 @@ impl Relay {
         to: u64,
         send: impl Fn(Vec<Published>, Instant) -> F,
     ) {
-        while let Some(messages) = self.next(to) {
+        while let Some((messages, window)) = self.next(to) {
             let lost = messages.len();
             let bytes = messages.iter().map(Published::bytes).sum();
-            let deadline = Instant::now() + CALL_TIMEOUT + transfer_time(bytes);
-            if let Some(error) = send(messages, deadline).await.err() {
+            let transferred = Instant::now() + transfer_time(bytes);
+            let mut call = pin!(send(messages, transferred + CALL_TIMEOUT).map(Result::err));
+            let timely = timeout_at(transferred + STALL_TIME, &mut call).await;
+            window.set_stalled(!matches!(timely, Ok(None)));
+            let error = match timely {
+                Ok(error) => error,
+                Err(_) => call.await,
+            };
+            if let Some(error) = error {
                 tracing::debug!(lost, %error, "a member did not accept Pub/Sub messages");
                 sleep(FAILURE_PAUSE).await;
             }
@@ -169,27 +212,32 @@ impl Relay {
     }
 
     /// The messages for the next call to a member. `None` ends the sending.
-    fn next(&self, to: u64) -> Option<Vec<Published>> {
+    fn next(&self, to: u64) -> Option<(Vec<Published>, Arc<SendWindow>)> {
         let outboxes = &mut self.0.lock().by_member;
         // Only the task that sends removes the outbox.
         debug_assert!(outboxes.contains_key(&to), "two tasks send messages to one member");
-        let messages = outboxes.get_mut(&to)?.take();
-        if messages.is_empty() {
-            outboxes.remove(&to);
-            return None;
+        let outbox = outboxes.get_mut(&to)?;
+        if !outbox.messages.is_empty() {
+            return Some((outbox.take(), Arc::clone(&outbox.window)));
         }
-        Some(messages)
+        outbox.is_sending = false;
+        // The member may be back before the next burst.
+        outbox.window.set_stalled(false);
+        if Arc::strong_count(&outbox.window) == 1 {
+            outboxes.remove(&to);
+        }
+        None
     }
 }
 
 impl Node {
-    /// Sends a message to the subscribers on all other members. Never waits, and the message may be
-    /// lost.
-    pub fn relay(self: &Arc<Self>, published: &Published) {
+    /// Sends a message to the subscribers on all other members. Waits while a queue is full. A
+    /// stalled member may miss the message.
+    pub async fn relay(self: &Arc<Self>, published: &Published) {
         let me = self.peers.local_node().raft_id;
         let members = self.effective_membership();
         for (id, member) in members.nodes().filter(|(id, _)| **id != me) {
-            if self.relay.queue(*id, published.clone()) {
+            if self.relay.queue(*id, published).await {
                 let to = NodeRef { id: *id, name: member.name.clone() };
                 let node = Arc::clone(self);
                 tokio::spawn(async move {
@@ -206,35 +254,56 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Error;
 
-    fn message(number: usize, bytes: usize) -> Published {
-        Published::copied(number.to_string().as_bytes(), &vec![b'x'; bytes])
-    }
+    const MIB: usize = 1024 * 1024;
+    const PROMPT: Duration = Duration::from_millis(500);
 
-    #[test]
-    fn messages_for_a_slow_member_are_limited_and_keep_their_order() {
-        let relay = Relay::default();
-        let started: Vec<_> = (0..100).map(|n| relay.queue(7, message(n, 100 * 1024))).collect();
-        assert_eq!(started.iter().position(|starts| *starts), Some(0));
-        assert_eq!(started.iter().filter(|starts| **starts).count(), 1);
-        let mut taken = Vec::new();
-        while let Some(messages) = relay.next(7) {
-            assert!(messages.iter().map(Published::bytes).sum::<usize>() <= MAX_CALL_BYTES.get());
-            taken.extend(messages);
+    /// Publishes messages of these sizes to a member whose calls take `delay`. Returns how long the
+    /// publisher has waited, and the numbers of the messages in each call.
+    async fn burst(sizes: &[usize], delay: Duration, fails: bool) -> (Duration, Vec<Vec<u8>>) {
+        let (relay, calls) = (Arc::new(Relay::default()), Arc::new(Mutex::new(Vec::new())));
+        let (begun, mut senders) = (Instant::now(), tokio::task::JoinSet::new());
+        for (number, bytes) in (0..).zip(sizes) {
+            if relay.queue(7, &Published::copied(&[number], &vec![0; *bytes])).await {
+                let (relay, calls) = (Arc::clone(&relay), Arc::clone(&calls));
+                let send = move |messages: Vec<Published>, _| {
+                    calls.lock().push(messages.iter().map(|one| one.channel[0]).collect());
+                    sleep(delay).map(move |()| if fails { Err(Error::Shutdown) } else { Ok(()) })
+                };
+                senders.spawn(async move { relay.send_all(7, send).await });
+            }
         }
-        assert_eq!(taken.len(), MAX_WAITING_BYTES / message(10, 100 * 1024).bytes());
-        assert!(taken.iter().enumerate().all(|(n, one)| *one.channel == *n.to_string().as_bytes()));
-        assert!(relay.queue(7, message(0, 1)), "nothing is sent any more");
+        let waited = begun.elapsed();
+        senders.join_all().await;
+        assert!(relay.0.lock().by_member.is_empty());
+        (waited, std::mem::take(&mut *calls.lock()))
     }
 
-    #[test]
-    fn a_large_message_takes_a_call_of_its_own() {
-        let relay = Relay::default();
-        let large = MAX_CALL_BYTES.get() + 1;
-        [1, large, 1].into_iter().enumerate().for_each(|(n, bytes)| {
-            relay.queue(7, message(n, bytes));
-        });
-        let calls: Vec<_> = std::iter::from_fn(|| relay.next(7)).map(|one| one.len()).collect();
-        assert_eq!(calls, [1, 1, 1]);
+    #[tokio::test(start_paused = true)]
+    async fn a_publisher_waits_for_a_member_that_makes_progress() {
+        let (waited, calls) = burst(&[MIB; 60], PROMPT, false).await;
+        assert!(calls.concat().into_iter().eq(0..60));
+        assert!(waited > CALL_TIMEOUT, "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_member_delays_a_publisher_at_most_once() {
+        let late = STALL_TIME + transfer_time(MAX_CALL_BYTES.get());
+        let none = Duration::ZERO;
+        for (delay, fails, most) in
+            [(none, true, none), (2 * late, true, late), (2 * late, false, late)]
+        {
+            let (waited, calls) = burst(&[MIB; 60], delay, fails).await;
+            assert!(waited <= most, "{waited:?}");
+            assert!(calls.concat().len() * MIB <= MAX_WAITING_BYTES + MAX_CALL_BYTES.get());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_takes_a_call_of_its_own() {
+        let sizes = [1, 1, MAX_CALL_BYTES.get(), 1, 2 * MAX_WAITING_BYTES, 1];
+        let (_, calls) = burst(&sizes, PROMPT, false).await;
+        assert_eq!(calls, [vec![0, 1], vec![2], vec![3], vec![4], vec![5]]);
     }
 }

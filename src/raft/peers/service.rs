@@ -388,10 +388,8 @@ impl peer_server::Peer for PeerService {
         request: Request<pb::PublishRequest>,
     ) -> Result<Response<pb::PublishResponse>, Status> {
         let request = self.admit(request, |it| &mut it.header)?;
-        for pb::Published { channel, message } in request.messages {
-            // Both share a buffer with the whole request, and a subscriber may be slow.
-            self.host.deliver(Published::copied(&channel, &message));
-        }
+        let message = |pb::Published { channel, message }| Published { channel, message };
+        self.host.deliver(request.messages.into_iter().map(message).collect()).await;
         Ok(Response::new(pb::PublishResponse {}))
     }
 

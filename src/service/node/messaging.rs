@@ -13,9 +13,9 @@ use crate::{
 /// Pub/Sub messages, calls and transactions between the nodes.
 #[async_trait]
 pub trait Messaging: Send + Sync + 'static {
-    /// Sends a message of a client to the subscribers on all other members. Never waits, and the
-    /// message may be lost.
-    fn publish(&self, published: &Published);
+    /// Sends a message of a client to the subscribers on all other members. Waits while the queue
+    /// of a member is full. A stalled member delays no publisher, and may miss the message.
+    async fn publish(&self, published: &Published);
 
     /// Passes on the messages from other members from now on. Only the first call counts.
     fn on_published(&self, deliver: Deliver);

@@ -317,15 +317,15 @@ impl ClusterView for NodeView {
 
 #[async_trait]
 impl Messaging for NodeView {
-    fn publish(&self, published: &Published) {
+    async fn publish(&self, published: &Published) {
         if let Some(node) = self.host.node() {
-            node.relay(published);
+            node.relay(published).await;
             if planted::has(Bug::RelayedTwice) {
-                node.relay(published);
+                node.relay(published).await;
             }
         }
         if self.shards.are_several() {
-            self.shards.publish(published);
+            self.shards.publish(published).await;
         }
     }
 

@@ -322,8 +322,11 @@ impl Answering {
                 encode(&pb::Words { from: 0, words })
             }
             Request::Publish(pb::Words { words, .. }) => {
-                let messages = words.chunks_exact(2);
-                messages.for_each(|one| shards.host.deliver(Published::copied(&one[0], &one[1])));
+                let message = |pair: &[Bytes]| Published {
+                    channel: pair[0].clone(),
+                    message: pair[1].clone(),
+                };
+                shards.host.deliver(words.chunks_exact(2).map(message).collect()).await;
                 Bytes::new()
             }
             Request::LearnFrom(shard) => {

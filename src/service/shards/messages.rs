@@ -72,11 +72,14 @@ impl Shards {
         Ok(decode::<Words>(answer)?.words)
     }
 
-    /// Sends a message to the subscribers on all other shards. Never waits, and it may be lost.
-    pub(crate) fn publish(self: &Arc<Self>, published: &Published) {
-        let heard = self.heard.lock();
-        for id in heard.values().flat_map(|heard| &heard.report.members).map(|one| one.id) {
-            if !self.relay.queue(id, published.clone()) {
+    /// As [`Messaging::publish`](crate::service::Messaging::publish), to all other shards.
+    pub(crate) async fn publish(self: &Arc<Self>, published: &Published) {
+        let ids: Vec<_> = {
+            let heard = self.heard.lock();
+            heard.values().flat_map(|heard| &heard.report.members).map(|one| one.id).collect()
+        };
+        for id in ids {
+            if !self.relay.queue(id, published).await {
                 continue;
             }
             let shards = Arc::clone(self);

@@ -70,9 +70,8 @@ impl Handler<'_> {
             }
             Plan::Publish(published) => {
                 self.settle_pipeline().await?;
-                Box::pin(self.node.channels.pace_publisher(&published)).await;
                 self.timer.start();
-                let reply = self.client.publish(&published);
+                let reply = Box::pin(self.client.publish(&published)).await;
                 self.reply(reply.unwrap_or_else(|error| error));
             }
         }

@@ -21,8 +21,7 @@ use crate::{
     },
     error::Result,
     service::{
-        CheckedTxn, Consistency, Presence, Published, Reach, WorkBudget, run_with_restarts,
-        wrong_answer,
+        CheckedTxn, Consistency, Presence, Reach, WorkBudget, run_with_restarts, wrong_answer,
     },
     state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
 };
@@ -82,7 +81,9 @@ impl Client {
         let script_calls = script_calls.into_inner();
         let (reply, messages, written): (_, _, Vec<Bytes>) =
             done.unwrap_or_else(|error| (error, Vec::new(), Vec::new()));
-        self.committed(revision, &script_calls.unwrap_or_default().shown, &written, &messages);
+        self.committed(revision, &script_calls.unwrap_or_default().shown, &written);
+        // `work` still counts the memory of the messages.
+        self.publish_all(messages).await;
         Ok(reply)
     }
 
@@ -96,14 +97,8 @@ impl Client {
         self.node.channels.is_monitored() || self.script_calls.is_some()
     }
 
-    /// Tells MONITOR, client-side caches and subscribers what a transaction has done.
-    pub(crate) fn committed(
-        &mut self,
-        revision: u64,
-        script_calls: &[Bytes],
-        written: &[Bytes],
-        messages: &[Published],
-    ) {
+    /// Tells MONITOR and client-side caches what a transaction has done.
+    pub(crate) fn committed(&mut self, revision: u64, script_calls: &[Bytes], written: &[Bytes]) {
         self.wrote(revision);
         match &mut self.script_calls {
             Some(all) => all.extend_from_slice(script_calls),
@@ -114,8 +109,6 @@ impl Client {
         }
         let written = written.iter().map(|key| WrittenKey { key: key.clone(), version: None });
         self.notify_written(written.collect(), revision);
-        // The transaction has checked the permissions.
-        messages.iter().for_each(|message| drop(self.publish(message)));
     }
 
     /// Runs a change on an empty keyspace, and forgets what it writes. So it needs no shard.

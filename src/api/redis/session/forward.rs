@@ -67,7 +67,7 @@ impl Client {
             }
             work.expect_reply(answer.needed_bytes, offered)?;
         };
-        self.committed(answer.revision, &answer.script_calls, &answer.written, &[]);
+        self.committed(answer.revision, &answer.script_calls, &answer.written);
         Ok(Some(answer))
     }
 }

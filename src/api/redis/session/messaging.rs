@@ -7,7 +7,7 @@ use crate::{
     api::redis::{
         node::{
             messages::{
-                channels::{Notice, Subscriber},
+                channels::{BurstPauses, Subscriber},
                 inbox::Inbox,
             },
             topology::Port,
@@ -20,12 +20,28 @@ use crate::{
 
 impl Client {
     /// Sends a message to the subscribers on all nodes.
-    pub(crate) fn publish(&self, published: &Published) -> Result<Reply, Reply> {
+    pub(crate) async fn publish(&self, published: &Published) -> Result<Reply, Reply> {
         self.check_channel(&published.channel, Right::Write)?;
-        let channels = &self.node.channels;
-        let here = channels.deliver(&Notice::published(published));
-        self.node.cluster.publish(published);
-        Ok((here + channels.all_subscriptions.receivers(&published.channel)).into())
+        let here = self.broadcast(published, &mut BurstPauses::default()).await;
+        Ok((here + self.node.channels.all_subscriptions.receivers(&published.channel)).into())
+    }
+
+    /// Sends the messages of a transaction that has taken effect.
+    pub(crate) async fn publish_all(&self, messages: Vec<Published>) {
+        let mut pauses = BurstPauses::default();
+        for published in messages {
+            if self.check_channel(&published.channel, Right::Write).is_ok() {
+                // Boxed, because few transactions publish.
+                Box::pin(self.broadcast(&published, &mut pauses)).await;
+            }
+        }
+    }
+
+    /// Returns how many subscribers on this node get the message.
+    async fn broadcast(&self, published: &Published, pauses: &mut BurstPauses) -> usize {
+        let here = self.node.channels.deliver_paced(published, pauses).await;
+        self.node.cluster.publish(published).await;
+        here
     }
 
     /// Whether the client waits for messages, and has a protocol where they look like replies.

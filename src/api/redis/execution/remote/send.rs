@@ -87,19 +87,22 @@ impl Client {
             Ok((classes, this.send(partition, message).await?))
         };
         let sent: Vec<Result<_>> = join_all(pieces.into_iter().map(send)).await;
+        let mut messages = Vec::new();
         let mut note = |(classes, result): (Vec<CostClass>, TxnResult)| {
-            let replies = RemoteReplies::decode(&result.answer);
+            let mut replies = RemoteReplies::decode(&result.answer);
             for (index, class) in (0..=u8::MAX).zip(classes).take(replies.replies.len()) {
                 self.node.costs.note(class, replies.expensive.contains(&index));
             }
             if !replies.replies.is_empty() {
                 self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
             }
-            let RemoteReplies { script_calls, written, messages, .. } = &replies;
-            self.committed(result.revision, script_calls, written, messages);
+            self.committed(result.revision, &replies.script_calls, &replies.written);
+            messages.append(&mut replies.messages);
             replies
         };
-        sent.into_iter().map(|one| one.map(&mut note)).collect()
+        let replies = sent.into_iter().map(|one| one.map(&mut note)).collect();
+        self.publish_all(messages).await;
+        replies
     }
 
     /// As [`Self::run_batched`] for one command. `None` if the command must run solo.

@@ -51,6 +51,9 @@ const BURST_PART: u64 = 16;
 /// How often and how long a producer of messages pauses at most while the node sends a backlog.
 const MAX_PAUSES: usize = 50;
 const PAUSE: Duration = Duration::from_millis(1);
+/// The most pauses for all messages of a transaction, or of a call of another member. That member
+/// must not take this node for stalled.
+const MAX_BURST_PAUSES: usize = 250;
 /// What the names of all channels for notifications begin with.
 const NOTIFICATIONS: &[u8] = b"__key";
 
@@ -122,6 +125,10 @@ impl<'a> Notice<'a> {
         Self { is_elsewhere, ..self }
     }
 }
+
+/// Counts the pauses for the messages of one command or call.
+#[derive(Default)]
+pub(crate) struct BurstPauses(usize);
 
 /// The subscriptions of all clients of this node.
 pub(crate) struct Channels {
@@ -329,26 +336,41 @@ impl Channels {
         count
     }
 
-    /// Waits while the node sends a backlog to the subscribers of this message. Queueing is faster
-    /// than sending, so a pipeline would otherwise overflow the inboxes of prompt subscribers.
-    pub(crate) async fn pace_publisher(&self, published: &Published) {
+    /// Delivers a message once the node has sent the backlog of its subscribers. Queueing is faster
+    /// than sending, so a burst would otherwise overflow the inboxes of prompt subscribers.
+    pub(crate) async fn deliver_paced(
+        &self,
+        published: &Published,
+        pauses: &mut BurstPauses,
+    ) -> usize {
         let notice = Notice::published(published);
-        self.pace(|topics| topics.matching(&notice).any(|(_, all)| is_draining(all))).await;
+        self.pace(pauses, |topics| topics.matching(&notice).any(|(_, all)| is_draining(all))).await;
+        self.deliver(&notice)
     }
 
-    /// The same for the subscribers of notifications.
+    /// The same for the messages in a call of another member.
+    pub(crate) async fn deliver_relayed(self: Arc<Self>, messages: Vec<Published>) {
+        let mut pauses = BurstPauses::default();
+        for Published { channel, message } in messages {
+            // Both share a buffer with the whole call, and a subscriber may be slow.
+            self.deliver_paced(&Published::copied(&channel, &message), &mut pauses).await;
+        }
+    }
+
+    /// Waits while the node sends a backlog to the subscribers of notifications.
     pub(super) async fn pace_notifications(&self) {
-        self.pace(|topics| {
+        self.pace(&mut BurstPauses::default(), |topics| {
             topics.all().any(|(name, all)| gets_notifications(name) && is_draining(all))
         })
         .await;
     }
 
-    async fn pace(&self, has_backlog: impl Fn(&Topics) -> bool) {
-        for _ in 0..MAX_PAUSES {
+    async fn pace(&self, pauses: &mut BurstPauses, has_backlog: impl Fn(&Topics) -> bool) {
+        for _ in 0..MAX_PAUSES.min(MAX_BURST_PAUSES - pauses.0) {
             if self.unread.held() <= BACKLOG_BYTES || !has_backlog(&self.topics.lock()) {
                 return;
             }
+            pauses.0 += 1;
             tokio::time::sleep(PAUSE).await;
         }
     }
