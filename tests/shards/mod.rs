@@ -19,6 +19,7 @@ mod grpc;
 mod histories;
 mod hotkeys;
 mod interrupted;
+mod large_bursts;
 mod large_replies;
 mod losses;
 mod misuse;

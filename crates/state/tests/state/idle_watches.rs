@@ -1,4 +1,5 @@
-//! A watch that is behind the history of a snapshot goes on if its keyspace has lost no change.
+//! A watch that is behind the history of a snapshot goes on if its keyspace has lost no change. A
+//! watch of events also gets the changes that its node has dropped.
 
 use bytes::Bytes;
 use larder_state::state::{
@@ -103,6 +104,36 @@ fn a_watch_that_has_missed_a_change_ends() {
         trim(&mut leader);
         assert_eq!(watch(&restored(&leader), IDLE, before.revision()), None, "{missed:?}");
     }
+}
+
+#[test]
+fn events_outlast_the_values_of_their_changes() {
+    let mut machine = two_keyspaces(5);
+    write(&mut machine, BUSY, Operation::SetBudget(16 << 20));
+    write(&mut machine, BUSY, set("key", &"x".repeat(225_000)));
+    let seen = machine.revision();
+    let touch = |number: usize| Operation::Touch {
+        key: "key".into(),
+        change: if number.is_multiple_of(2) { TtlChange::Set(100) } else { TtlChange::Remove },
+        condition: TouchCondition::None,
+        return_value: false,
+    };
+    // The history sheds most of these values before the entry ends.
+    apply(&mut machine, 0, (0..1000).map(touch).collect());
+    let read = |machine: &Machine, after| {
+        let ranges = [WatchedRange { events_only: true, ..WatchedRange::default() }].into();
+        machine.read(&Query::Changes { ranges, after: Some(after) }).found
+    };
+    let (mut after, mut events) = (Position::after(seen), Vec::new());
+    while after < Position::after(machine.revision()) {
+        let Found::Changes { changes, position, .. } = read(&machine, after) else { panic!() };
+        assert!(changes.iter().all(|one| one.key() == b"key" && one.cause() == Cause::Touched));
+        events.extend(changes.iter().map(|one| one.after().unwrap().deadline.is_some()));
+        after = position;
+    }
+    assert_eq!(events, [true, false].repeat(500));
+    assert_eq!(watch(&machine, BUSY, seen), None, "the values are gone");
+    assert!(matches!(read(&restored(&machine), Position::after(seen)), Found::Compacted { .. }));
 }
 
 #[test]

@@ -349,6 +349,26 @@ fn the_source_keeps_the_last_changes_for_a_while() {
 }
 
 #[test]
+fn the_source_keeps_the_events_of_changes_that_are_larger_than_its_history() {
+    let mut shards = Shards::new();
+    shards.done(0, Operation::SetBudget(16 << 20));
+    let begin = Position::after(shards.machines[0].revision());
+    (0..10).for_each(|_| drop(shards.write(0, set("key", &"x".repeat(300_000)))));
+    shards.freeze();
+    shards.copy(usize::MAX);
+    shards.decide();
+    for (events_only, expected) in [(true, 10), (false, 0)] {
+        let ranges = [WatchedRange { keyspace: KEYSPACE, events_only, ..Default::default() }];
+        let (mut after, mut count) = (begin, 0);
+        while let Some(answer) = shards.machines[0].last_changes(&ranges, after) {
+            let Found::Changes { changes, position, .. } = answer.found else { panic!() };
+            (after, count) = (position, count + changes.len());
+        }
+        assert_eq!(count, expected);
+    }
+}
+
+#[test]
 fn a_survivor_foresees_whether_it_has_a_keyspace_that_came() {
     let mut shards = Shards::new();
     let mut survivors = vec![shards.machines[1].clone()];
