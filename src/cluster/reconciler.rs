@@ -417,7 +417,9 @@ impl Reconciler {
         for (name, boot) in to_record {
             let command =
                 encode_command(&Command::new(Operation::RecordBoot { member: name, boot }));
-            if let Err(error) = self.node.propose(command, Instant::now() + RECORD_TIMEOUT).await {
+            if let Err(error) =
+                self.node.propose_own(command, Instant::now() + RECORD_TIMEOUT).await
+            {
                 tracing::debug!(%error, "a start is not recorded yet");
                 return;
             }

@@ -171,7 +171,9 @@ fn lowers(budget: u64, usage: &LimitsInfo) -> bool {
 }
 
 async fn propose(node: &Node, operation: Operation) -> Result<()> {
-    node.propose(encode_command(&Command::new(operation)), Instant::now() + TIMEOUT).await.map(drop)
+    node.propose_own(encode_command(&Command::new(operation)), Instant::now() + TIMEOUT)
+        .await
+        .map(drop)
 }
 
 /// What each member reported, by Raft id, this node included. `None` if it has not reported yet.

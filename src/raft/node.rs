@@ -36,10 +36,10 @@ use super::{
     members::request::PendingRequest,
     options::Options,
     peers::{Peers, client::MemberClient, relay::Relay},
-    reads::leases::holder::OwnLease,
+    reads::{leases::holder::OwnLease, reader::NO_QUORUM},
     replication::{
         access_hints::AccessHints, commit_news::CommitNews, lag::LagDetector, own_writes::OwnWrite,
-        proposer::Proposer, tail::Tail,
+        proposal_queue::Priority, proposer::Proposer, tail::Tail,
     },
     storage::{
         disk_admission::RemovalAllowance,
@@ -227,7 +227,13 @@ impl Node {
     /// `NotLeader` if this node does not lead. `ResourceExhausted` if it
     /// [refuses writes](Self::refuses_writes), unless the command removes data.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
-        self.propose_as(command, false, deadline).await
+        self.propose_with(command, Priority::Client, deadline).await
+    }
+
+    /// The same for a small command of the leader itself. It overtakes the writes of clients, and
+    /// their queue cannot refuse it.
+    pub(crate) async fn propose_own(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
+        self.propose_with(command, Priority::Leader, deadline).await
     }
 
     /// The same for a command that may be a batch of transactions, which goes first after a
@@ -238,13 +244,34 @@ impl Node {
         is_batch: bool,
         deadline: Instant,
     ) -> Result<Applied> {
+        let priority = if is_batch { Priority::Batch } else { Priority::Client };
+        self.propose_with(command, priority, deadline).await
+    }
+
+    async fn propose_with(
+        &self,
+        command: Bytes,
+        priority: Priority,
+        deadline: Instant,
+    ) -> Result<Applied> {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;
         }
         if self.needs_pieces(&command) {
             return Box::pin(self.propose_in_pieces(command, deadline)).await;
         }
-        self.proposer.propose_as(command, is_batch, deadline).await
+        let proposed = self.proposer.propose_as(command, priority, deadline).await;
+        proposed.map_err(|error| self.explain_timeout(error))
+    }
+
+    /// A write that times out in a queue means overload, unless the quorum is lost.
+    pub(crate) fn explain_timeout(&self, error: Error) -> Error {
+        match error {
+            Error::DeadlineExceeded(_) if self.live_leader().is_none() => {
+                Error::Unavailable(NO_QUORUM.into())
+            }
+            other => other,
+        }
     }
 
     /// Begins a write, so that this node learns its fate from the log. Its command must have the

@@ -17,7 +17,7 @@ pub struct Options {
     pub election_timeout_max_ms: u64,
     /// Bytes of log after which a snapshot is taken.
     pub snapshot_log_bytes: u64,
-    /// The most bytes of commands that wait to be proposed.
+    /// The bytes of commands that may always wait for their outcome. More need free memory.
     pub queued_bytes: usize,
     /// Whether this node grants and holds read leases.
     pub read_leases: bool,

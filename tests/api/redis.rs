@@ -246,6 +246,10 @@ async fn errors_do_not_invite_to_repeat_a_write() {
     let unknown = "the outcome of the write is unknown: x; read the key before writing again";
     for (error, expected) in [
         (Error::OutcomeUnknown("x".into()), &*format!("-OUTCOMEUNKNOWN {unknown}")),
+        (
+            Error::DeadlineExceeded("x".into()),
+            "-TRYAGAIN the deadline passed before the request was processed; nothing was applied: x",
+        ),
         (Error::Unavailable("x".into()), "-MASTERDOWN unavailable: x"),
         (Error::ResourceExhausted("x".into()), "-TRYAGAIN x"),
         (

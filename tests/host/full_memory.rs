@@ -232,6 +232,7 @@ pub async fn huge_replies_and_clients_that_never_read() {
     for read in ["ZSCAN scores 0 COUNT 1000000", "ZRANGE scores 0 -1 WITHSCORES"] {
         let reply = ask(&cluster.nodes[0], read).await;
         assert!(reply.contains("ask for less at once"), "{reply}");
+        assert_eq!(reply.starts_with("-TRYAGAIN"), reply.contains("free memory"), "{reply}");
     }
     assert_eq!(ask(&cluster.nodes[0], "ZRANGE scores 1 100000").await, "*100000\r\n");
     assert_below(LIMIT, "huge replies", cluster.nodes.iter_mut());

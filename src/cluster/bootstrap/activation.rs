@@ -41,7 +41,7 @@ pub async fn run<F: Future<Output = Result<()>>>(node: Arc<Node>, prepare: impl 
             continue;
         }
         let open = encode_command(&Command::new(Operation::Open));
-        match node.propose(open, Instant::now() + TIMEOUT).await {
+        match node.propose_own(open, Instant::now() + TIMEOUT).await {
             Ok(_) => tracing::info!("the cluster is active and accepts client writes"),
             // The next round tries again, here or on the next leader.
             Err(Error::NotLeader { .. } | Error::Shutdown) => {}

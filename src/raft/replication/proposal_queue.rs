@@ -1,10 +1,13 @@
 //! The commands that wait for the proposer, and how many of them fit into one entry.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc, oneshot},
+    sync::{mpsc, oneshot},
     time::Instant,
 };
 
@@ -27,24 +30,35 @@ threshold! {
     const MAX_ENTRY_COST = 4 * 1024, at least 4;
 }
 
+/// Which commands may overtake others. The first is the highest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// The leader's own command, such as a new limit. It never waits behind clients.
+    Leader,
+    /// The writes of a batch of transactions that this node has run. They go first after a turn.
+    Batch,
+    /// Any other write.
+    Client,
+}
+
 /// A command with its caller.
 pub(crate) struct Queued {
-    pub(crate) command: Bytes,
-    /// Whether it has the writes of a batch of transactions that this node has run.
-    pub(crate) is_batch: bool,
+    /// The caller owns it, so a stalled queue does not retain abandoned commands.
+    pub(crate) command: Weak<Bytes>,
+    pub(crate) priority: Priority,
     pub(crate) dispatch: DispatchState,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<Result<Applied>>,
     pub(crate) parents: Parents,
     pub(crate) _step: Step,
-    /// Its bytes in the queue, released when the command is taken.
-    pub(crate) _room: OwnedSemaphorePermit,
 }
 
 /// The commands in their order, except for those whose keys are held for others.
 pub(crate) struct Queue {
     arriving: mpsc::Receiver<Queued>,
-    /// Comes first: it did not fit into the last entry, or its keys are no longer held.
+    /// Commands with [`Priority::Leader`].
+    own: mpsc::Receiver<Queued>,
+    /// Comes before `arriving`: it did not fit into the last entry, or its keys are no longer held.
     first: VecDeque<Queued>,
     key_locks: Arc<KeyLocks>,
     /// Their keys are held for others.
@@ -54,9 +68,13 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(arriving: mpsc::Receiver<Queued>, key_locks: Arc<KeyLocks>) -> Self {
+    pub(crate) fn new(
+        arriving: mpsc::Receiver<Queued>,
+        own: mpsc::Receiver<Queued>,
+        key_locks: Arc<KeyLocks>,
+    ) -> Self {
         let (first, held_back) = (VecDeque::new(), VecDeque::new());
-        Self { arriving, first, key_locks, held_back, ended: 0 }
+        Self { arriving, own, first, key_locks, held_back, ended: 0 }
     }
 
     /// The next command. `None` if nobody is left who could send one.
@@ -67,6 +85,7 @@ impl Queue {
             }
             tokio::select! {
                 biased;
+                own = self.own.recv() => return own,
                 arrived = self.arriving.recv() => self.first.push_back(arrived?),
                 () = self.key_locks.changed(), if !self.held_back.is_empty() => {}
             }
@@ -83,10 +102,13 @@ impl Queue {
         for _ in 0..self.arriving.len().min((2 * MAX_QUEUED).saturating_sub(self.first.len())) {
             self.first.extend(self.arriving.try_recv().ok());
         }
-        self.first.make_contiguous().sort_by_key(|queued| !queued.is_batch);
+        self.first.make_contiguous().sort_by_key(|queued| queued.priority);
     }
 
     pub(crate) fn try_next(&mut self) -> Option<Queued> {
+        if let Ok(own) = self.own.try_recv() {
+            return Some(own);
+        }
         if !self.held_back.is_empty() {
             let ended = self.key_locks.ended();
             if ended != self.ended {
@@ -96,7 +118,8 @@ impl Queue {
         }
         loop {
             let next = self.first.pop_front().or_else(|| self.arriving.try_recv().ok())?;
-            if self.held_back.len() == MAX_QUEUED || !self.key_locks.stop(&next.command) {
+            let Some(command) = next.command.upgrade() else { continue };
+            if self.held_back.len() == MAX_QUEUED || !self.key_locks.stop(&command) {
                 return Some(next);
             }
             self.held_back.push_back(next);
@@ -104,14 +127,18 @@ impl Queue {
     }
 
     /// Takes the commands that fit into one entry.
-    pub(crate) fn gather(&mut self, first: Queued) -> Vec<Queued> {
+    pub(crate) fn gather(&mut self, first: Queued) -> Vec<(Bytes, Queued)> {
         let mut batch = Vec::new();
         let (mut bytes, mut cost) = (0, 0);
         let mut next = Some(first);
         while let Some(queued) = next {
-            let more = state::codec::apply_cost(&queued.command);
+            let Some(command) = queued.command.upgrade() else {
+                next = self.try_next();
+                continue;
+            };
+            let more = state::codec::apply_cost(&command);
             let full = batch.len() == MAX_ENTRY_COMMANDS.get()
-                || bytes + queued.command.len() > MAX_BATCH_BYTES
+                || bytes + command.len() > MAX_BATCH_BYTES
                 || cost + more > MAX_ENTRY_COST.get();
             if full && !batch.is_empty() {
                 MAX_ENTRY_COMMANDS.note_if(|| batch.len() == MAX_ENTRY_COMMANDS.get());
@@ -121,9 +148,9 @@ impl Queue {
             }
             // A caller that no longer waits does not need an entry.
             if !queued.reply.is_closed() && queued.dispatch.take() {
-                bytes += queued.command.len();
+                bytes += command.len();
                 cost += more;
-                batch.push(queued);
+                batch.push((Bytes::clone(&command), queued));
             }
             next = self.try_next();
         }
@@ -133,32 +160,43 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::Semaphore;
-
     use super::*;
     use crate::state::{Command, MAX_BATCH_OPERATIONS, Operation, codec::encode_command};
 
-    type Caller = oneshot::Receiver<Result<Applied>>;
+    type Caller = (Arc<Bytes>, oneshot::Receiver<Result<Applied>>);
 
     fn queued(operation: Operation) -> (Queued, Caller) {
         let (reply, caller) = oneshot::channel();
-        let room = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        let command = encode_command(&Command::new(operation));
+        let priority = if operation.is_leaders_own() { Priority::Leader } else { Priority::Client };
+        let owned = Arc::new(encode_command(&Command::new(operation)));
+        let command = Arc::downgrade(&owned);
         let (dispatch, deadline) = (DispatchState::default(), Instant::now());
         let (parents, _step) = Default::default();
-        (
-            Queued {
-                command,
-                is_batch: false,
-                dispatch,
-                deadline,
-                reply,
-                parents,
-                _step,
-                _room: room,
-            },
-            caller,
-        )
+        (Queued { command, priority, dispatch, deadline, reply, parents, _step }, (owned, caller))
+    }
+
+    #[tokio::test]
+    async fn only_the_leaders_own_commands_overtake() {
+        let [(tx, rx), (own_tx, own)] = [100; 2].map(mpsc::channel);
+        let mut queue = Queue::new(rx, own, Arc::default());
+        let mut callers = Vec::new();
+        for bytes in [3 << 20, 2 << 20, 1, 3 << 20, 2, 3] {
+            let key = vec![0; bytes].into();
+            let (queued, caller) =
+                queued(Operation::Delete { key, if_version: None, return_previous: false });
+            assert!(tx.try_send(queued).is_ok());
+            callers.push(caller);
+        }
+        drop(callers.remove(4));
+        let first = queue.next().await.unwrap();
+        let mut taken = queue.gather(first);
+        let (budget, caller) = queued(Operation::SetBudget(1));
+        assert!(own_tx.try_send(budget).is_ok());
+        callers.insert(1, caller);
+        while let Some(first) = queue.try_next() {
+            taken.extend(queue.gather(first));
+        }
+        assert!(taken.iter().map(|taken| &taken.0).eq(callers.iter().map(|caller| &*caller.0)));
     }
 
     #[tokio::test]
@@ -166,8 +204,8 @@ mod tests {
         let delete =
             Operation::Delete { key: "k".into(), if_version: None, return_previous: false };
         let batch = Operation::Batch(vec![delete.clone(); MAX_BATCH_OPERATIONS]);
-        let (tx, rx) = mpsc::channel(100);
-        let mut queue = Queue::new(rx, Arc::default());
+        let [(tx, rx), (_own_tx, own)] = [100; 2].map(mpsc::channel);
+        let mut queue = Queue::new(rx, own, Arc::default());
         let mut callers = Vec::new();
         for operation in [delete].into_iter().chain(vec![batch; 20]) {
             let (queued, caller) = queued(operation);
@@ -182,9 +220,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_command_whose_key_is_held_waits_and_others_do_not() {
-        let (tx, rx) = mpsc::channel(100);
+        let [(tx, rx), (_own_tx, own)] = [100; 2].map(mpsc::channel);
         let key_locks = Arc::new(KeyLocks::default());
-        let mut queue = Queue::new(rx, key_locks.clone());
+        let mut queue = Queue::new(rx, own, key_locks.clone());
         let delete = |key: &'static str| Operation::Delete {
             key: key.into(),
             if_version: None,

@@ -15,6 +15,8 @@
 //! client writes.
 //!
 //! # Invariants
+//! - A command joins the queue before its caller first yields, and waits only there. So the
+//!   commands of a [`Priority`] keep their order under any load.
 //! - Either the proposer takes a command, or its caller abandons it, never both. So a caller that
 //!   runs out of time knows which: an abandoned command surely was not applied, and a taken one has
 //!   an unknown outcome.
@@ -29,7 +31,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU8, Ordering},
+        atomic::{AtomicU8, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -44,19 +46,20 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore, mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     time::{Instant, timeout_at},
 };
 
 use super::{
     access_hints::AccessHints,
     key_locks::KeyLocks,
-    proposal_queue::{Queue, Queued},
+    proposal_queue::{Priority, Queue, Queued},
     turns::{self, TurnRequests, Turns},
     window::{Slot, Window},
 };
 use crate::{
     error::{Error, Result},
+    memory,
     observe::Parents,
     raft::{
         options::Options,
@@ -69,12 +72,13 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The most commands that wait for the proposer.
-/// [`Options::queued_bytes`](crate::raft::Options::queued_bytes) limits their bytes. Further ones
-/// are rejected.
+/// The most commands of clients that wait for the proposer. Further ones are refused.
 pub(crate) const MAX_QUEUED: usize = 16 * 1024;
 /// The pause before a refused entry is proposed again. The next heartbeat brings a lease.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// A queued command is abandoned this long before its deadline, or with a fifth of its time left.
+/// A later start would leave its outcome unknown, and so would a refusal that arrives too late.
+const COMMIT_TIME: Duration = Duration::from_millis(400);
 
 const QUEUED: u8 = 0;
 const TAKEN: u8 = 1;
@@ -96,12 +100,29 @@ impl DispatchState {
         self.0.compare_exchange(QUEUED, ABANDONED, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// The error for a caller whose deadline has passed.
-    pub fn timeout_error(&self) -> Error {
-        if self.abandon() {
-            Error::DeadlineExceeded("the write was still queued".into())
-        } else {
-            Error::OutcomeUnknown("the deadline passed after the write was sent".into())
+    /// Waits for the result of a queued command.
+    ///
+    /// # Errors
+    /// `DeadlineExceeded` if the command was not taken in time, and so was not applied.
+    pub async fn result<T>(
+        &self,
+        mut answer: oneshot::Receiver<Result<T>>,
+        deadline: Instant,
+    ) -> Result<T> {
+        let mut until = deadline - COMMIT_TIME.min((deadline - Instant::now()) / 5);
+        loop {
+            match timeout_at(until, &mut answer).await {
+                Ok(result) => return result.unwrap_or_else(|_| Err(self.shutdown_error())),
+                Err(_) if self.abandon() => {
+                    let why = "the write was still queued behind other writes; try again";
+                    return Err(Error::DeadlineExceeded(why.into()));
+                }
+                Err(_) if until < deadline => until = deadline,
+                Err(_) => {
+                    let why = "the deadline passed after the write was sent";
+                    return Err(Error::OutcomeUnknown(why.into()));
+                }
+            }
         }
     }
 
@@ -119,10 +140,23 @@ impl DispatchState {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Queued>,
-    room: Arc<Semaphore>,
+    /// For [`Priority::Leader`].
+    own_queue: mpsc::Sender<Queued>,
+    /// The bytes of the commands whose callers wait, and how many of them need no free memory.
+    pending_bytes: Arc<AtomicUsize>,
+    share_bytes: usize,
     tick: Arc<Notify>,
     proposed: Arc<Mutex<Option<Instant>>>,
     pub(crate) turns: Turns,
+}
+
+/// Counts the bytes of a command until it is dropped.
+struct PendingBytes<'a>(&'a AtomicUsize, usize);
+
+impl Drop for PendingBytes<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
 }
 
 /// Called with the number of commands in each proposed entry.
@@ -139,7 +173,7 @@ impl Proposer {
         options: &Options,
         on_propose: OnPropose,
     ) -> Self {
-        let (queue, rx) = mpsc::channel(MAX_QUEUED);
+        let [(queue, rx), (own_queue, own)] = [MAX_QUEUED; 2].map(mpsc::channel);
         let (tick, proposed) = (Arc::new(Notify::new()), Arc::new(Mutex::new(None)));
         let (ticks, proposing) = (tick.clone(), proposed.clone());
         let (turns, turn_requests) = turns::channel();
@@ -154,8 +188,9 @@ impl Proposer {
             in_flight,
             on_propose,
         };
-        tokio::spawn(task.run(Queue::new(rx, key_locks)));
-        Self { queue, room: Arc::new(Semaphore::new(options.queued_bytes)), tick, proposed, turns }
+        tokio::spawn(task.run(Queue::new(rx, own, key_locks)));
+        let (pending_bytes, share_bytes) = (Arc::default(), options.queued_bytes);
+        Self { queue, own_queue, pending_bytes, share_bytes, tick, proposed, turns }
     }
 
     /// Proposes an entry without commands, unless one with commands comes first.
@@ -170,46 +205,50 @@ impl Proposer {
 
     /// Proposes an encoded command on this node, and returns its outcome.
     pub(crate) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
-        self.propose_as(command, false, deadline).await
+        self.propose_as(command, Priority::Client, deadline).await
     }
 
-    /// The same for a command that may be a batch of transactions.
+    /// The same with any priority.
     pub(crate) async fn propose_as(
         &self,
         command: Bytes,
-        is_batch: bool,
+        priority: Priority,
         deadline: Instant,
     ) -> Result<Applied> {
+        let bytes = self.pending_bytes.fetch_add(command.len(), Ordering::Relaxed) + command.len();
+        let _pending = PendingBytes(&self.pending_bytes, command.len());
         let full = || {
-            Error::ResourceExhausted(
-                "too many writes are waiting for the disk; send fewer at a time".into(),
-            )
+            Error::ResourceExhausted(format!(
+                "the leader's queue is full, with {bytes} bytes of writes; nothing was applied; \
+                 try again, or send fewer at a time"
+            ))
         };
-        let bytes = u32::try_from(command.len().max(1)).map_err(|_| full())?;
-        let room = self.room.clone().try_acquire_many_owned(bytes).map_err(|_| full())?;
+        // The commands are in memory already. Their log entries will take as much again.
+        let fits = || bytes <= self.share_bytes || memory::has_unpromised_room_for(bytes as u64);
+        let queue = match priority {
+            Priority::Leader => &self.own_queue,
+            Priority::Batch | Priority::Client if fits() => &self.queue,
+            Priority::Batch | Priority::Client => return Err(full()),
+        };
+        let command = Arc::new(command);
         let (reply, answer) = oneshot::channel();
         let dispatch = DispatchState::default();
         let parents = Parents::current();
         let _step = parents.step("proposal queue");
         let queued = Queued {
-            command,
-            is_batch,
+            command: Arc::downgrade(&command),
+            priority,
             dispatch: dispatch.clone(),
             deadline,
             reply,
             parents,
             _step,
-            _room: room,
         };
-        self.queue.try_send(queued).map_err(|e| match e {
+        queue.try_send(queued).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => full(),
             mpsc::error::TrySendError::Closed(_) => Error::Shutdown,
         })?;
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(dispatch.shutdown_error()),
-            Err(_) => Err(dispatch.timeout_error()),
-        }
+        dispatch.result(answer, deadline).await
     }
 }
 
@@ -252,7 +291,7 @@ impl ProposerTask {
                 () = self.ticks.notified() => None,
             };
             // Here and not in apply, so that reads do not wait.
-            crate::memory::backpressure().await;
+            memory::backpressure().await;
             let now = match self.stamp().await {
                 Ok(now) => now,
                 Err(error) => {
@@ -272,7 +311,7 @@ impl ProposerTask {
                 }
             }
             debug_assert!(
-                batch.iter().all(|queued| queued.dispatch.0.load(Ordering::Acquire) == TAKEN),
+                batch.iter().all(|(_, queued)| queued.dispatch.0.load(Ordering::Acquire) == TAKEN),
                 "a command is proposed that its caller may report as not applied"
             );
             debug_assert!(
@@ -282,10 +321,10 @@ impl ProposerTask {
             *self.proposing.lock() = Some(Instant::now());
             (self.on_propose)(batch.len());
             let stamp = Stamp { now, access_hints: self.access_hints.take() };
-            let parents = Parents::join(batch.iter().map(|queued| &queued.parents));
+            let parents = Parents::join(batch.iter().map(|(_, queued)| &queued.parents));
             let (commands, callers): (Vec<_>, Vec<_>) = batch
                 .into_iter()
-                .map(|queued| (queued.command, (queued.reply, queued.deadline)))
+                .map(|(command, queued)| (command, (queued.reply, queued.deadline)))
                 .unzip();
             let entry = state::codec::encode_entry(&stamp, &commands);
             let _slot = self.in_flight.enter_exclusively(entry.len());

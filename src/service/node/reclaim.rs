@@ -36,7 +36,8 @@ pub async fn trim_history(node: Arc<Node>) {
                 && state.limits().history_bytes >= MIN_HISTORY_BYTES
         };
         if is_useful
-            && let Err(error) = node.propose(encode_command(&trim), Instant::now() + GRACE).await
+            && let Err(error) =
+                node.propose_own(encode_command(&trim), Instant::now() + GRACE).await
         {
             tracing::debug!(%error, "the history of changes was not trimmed");
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep},
 };
 
 use crate::{
@@ -101,21 +101,24 @@ struct Forwarded<T: Forward> {
 }
 
 /// The queue of what goes to the leader.
-pub(crate) struct Forwarder<T: Forward>(mpsc::Sender<Forwarded<T>>);
+pub(crate) struct Forwarder<T: Forward> {
+    sender: mpsc::Sender<Forwarded<T>>,
+    node: Arc<Node>,
+}
 
 impl<T: Forward> Forwarder<T> {
     /// Starts to send what is queued.
     pub(crate) fn start(node: Arc<Node>) -> Self {
         let (sender, queue) = mpsc::channel(MAX_QUEUED);
-        tokio::spawn(forward_all(node, queue, false));
-        Self(sender)
+        tokio::spawn(forward_all(node.clone(), queue, false));
+        Self { sender, node }
     }
 
     /// The same with one message in flight, so that the leader gets all parts in their order.
     pub(crate) fn start_in_order(node: Arc<Node>) -> Self {
         let (sender, queue) = mpsc::channel(MAX_QUEUED);
-        tokio::spawn(forward_all(node, queue, true));
-        Self(sender)
+        tokio::spawn(forward_all(node.clone(), queue, true));
+        Self { sender, node }
     }
 
     /// Sends something to the leader, and returns the answer, which has at most `answer_bytes`.
@@ -129,16 +132,12 @@ impl<T: Forward> Forwarder<T> {
         let dispatch = DispatchState::default();
         let forwarded =
             Forwarded { part, answer_bytes, dispatch: dispatch.clone(), deadline, reply };
-        self.0.try_send(forwarded).map_err(|_| {
+        self.sender.try_send(forwarded).map_err(|_| {
             Error::ResourceExhausted(
                 "too many writes are waiting for the leader; send fewer at a time".into(),
             )
         })?;
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(dispatch.shutdown_error()),
-            Err(_) => Err(dispatch.timeout_error()),
-        }
+        dispatch.result(answer, deadline).await.map_err(|error| self.node.explain_timeout(error))
     }
 }
 
@@ -277,18 +276,21 @@ mod tests {
         assert!(carried.expect("there is more").dispatch.abandon());
     }
 
-    #[test]
-    fn abandoned_commands_are_not_sent() {
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_commands_are_not_sent() {
         let (tx, mut queue) = mpsc::channel(10);
-        let (first, (late, _waiting)) = forwarded(1);
-        assert!(matches!(late.timeout_error(), Error::DeadlineExceeded(_)));
+        let (first, (late, waiting)) = forwarded(1);
+        let deadline = Instant::now() + Duration::from_secs(3);
+        assert!(matches!(late.result(waiting, deadline).await, Err(Error::DeadlineExceeded(_))));
+        assert!(Instant::now() < deadline, "the refusal has time to arrive");
         let (gone, (_, answer)) = forwarded(1);
         drop(answer);
-        let (sent, (dispatch, _answer)) = forwarded(1);
+        let (sent, (dispatch, answer)) = forwarded(1);
         assert!(tx.try_send(gone).is_ok() && tx.try_send(sent).is_ok());
         let (batch, carried) = gather(first, &mut queue);
         assert_eq!((batch.len(), carried.is_none()), (1, true));
-        assert!(matches!(dispatch.timeout_error(), Error::OutcomeUnknown(_)), "it was sent");
+        assert!(matches!(dispatch.result(answer, deadline).await, Err(Error::OutcomeUnknown(_))));
+        assert!(Instant::now() >= deadline, "a command that was sent gets all its time");
         assert!(matches!(dispatch.shutdown_error(), Error::OutcomeUnknown(_)));
     }
 }

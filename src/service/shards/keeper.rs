@@ -115,7 +115,7 @@ impl Shards {
         }
         let count = addresses.len().max(1);
         let command = Command::new(Operation::SetShards { shard, cluster, addresses });
-        accepted(node.propose(encode_command(&command), Instant::now() + STEP.timeout).await?)?;
+        accepted(node.propose_own(encode_command(&command), Instant::now() + STEP.timeout).await?)?;
         tracing::info!(shard, shards = count, "the log has the addresses of the shards");
         Ok(())
     }

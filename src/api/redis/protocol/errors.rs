@@ -19,12 +19,9 @@ impl From<Error> for Reply {
         let code = match &error {
             Error::OutcomeUnknown(_) | Error::Storage(_) => "OUTCOMEUNKNOWN",
             // Nothing was applied. Clients try again, perhaps on another node.
-            Error::NotLeader { .. }
-            | Error::Unavailable(_)
-            | Error::DeadlineExceeded(_)
-            | Error::Shutdown => "MASTERDOWN",
+            Error::NotLeader { .. } | Error::Unavailable(_) | Error::Shutdown => "MASTERDOWN",
             Error::Starting(_) => "LOADING",
-            Error::ResourceExhausted(_) => "TRYAGAIN",
+            Error::ResourceExhausted(_) | Error::DeadlineExceeded(_) => "TRYAGAIN",
             Error::Unauthenticated(_) => "NOAUTH",
             Error::PermissionDenied(_) => "NOPERM",
             Error::Rejected(rejection) => return rejected(rejection),

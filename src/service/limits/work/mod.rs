@@ -584,15 +584,13 @@ pub(crate) fn too_long(limit: Duration) -> Error {
     ))
 }
 
+/// Free memory changes with the load, so another attempt may succeed.
 fn no_memory(bytes: usize) -> Error {
-    let why = format!(
-        "the request needs {} MiB of memory or more, and the node has less free memory; nothing was \
-         applied; ask for less at once, or raise the node's memory limit",
+    Error::ResourceExhausted(format!(
+        "the request needs {} MiB of memory or more, and the node has less free memory now; \
+         nothing was applied; try again, ask for less at once, or raise the node's memory limit",
         bytes >> 20
-    );
-    // Otherwise another attempt would fail, too.
-    let passes = memory::is_retained() || memory::promised() > 0;
-    if passes { Error::ResourceExhausted(why) } else { Error::Invalid(why) }
+    ))
 }
 
 fn too_large(limit: usize) -> Error {
