@@ -49,7 +49,7 @@ pub use settings::{Given, MIN_HISTORY_BYTES, Settings};
 pub use units::{ByteSize, TimeSpan};
 
 /// With less, a node under load is killed before it holds any useful data: see
-/// `cluster::memory_budget`.
+/// `accounts`.
 const MIN_MEMORY_LIMIT_BYTES: u64 = 128 << 20;
 
 /// Who may connect without TLS although the node has keys.

@@ -32,11 +32,8 @@ use tokio::{
 
 use self::{lifecycle::Lifecycle, own_thread::OwnThread, security::Security};
 use crate::{
-    api,
-    cluster::{
-        self, ReplicaSource, bootstrap::record_file::RecordFile, memory_budget::MemoryBudget,
-        self_check::MissingVoters,
-    },
+    accounts, api,
+    cluster::{self, ReplicaSource, bootstrap::record_file::RecordFile, self_check::MissingVoters},
     config::{MIN_HISTORY_BYTES, ServeConfig, Settings},
     error::{Error, Result},
     history::{self, History, Kind},
@@ -194,12 +191,6 @@ fn storage(error: impl std::fmt::Display) -> Error {
     Error::Storage(error.to_string())
 }
 
-/// The size of a buffer: `usual` bytes, or its share of the node's memory limit if that is less.
-fn buffer(config: &ServeConfig, usual: usize) -> usize {
-    let share = config.memory_limit_bytes.map(|limit| MemoryBudget::of(limit).buffer);
-    share.and_then(|share| usize::try_from(share).ok()).map_or(usual, |share| share.min(usual))
-}
-
 /// Everything that is opened before a port answers.
 struct Opened {
     identity: IdentityFile,
@@ -327,8 +318,8 @@ fn open_data(
         })),
         group: raft::GROUP,
         disk_limit: DiskLimit(config.settings.disk_limit.map(|size| size.0)),
-        tail_bytes: buffer(config, defaults.tail_bytes),
-        waiting_bytes: buffer(config, defaults.waiting_bytes),
+        tail_bytes: accounts::LOG_TAIL.bytes(config.memory_limit_bytes).min(defaults.tail_bytes),
+        waiting_bytes: accounts::LOG_QUEUE.bytes(config.memory_limit_bytes),
         ..defaults
     };
     let work = options.disk_work.clone();
@@ -432,7 +423,7 @@ impl Server {
             addresses: config.shards.clone(),
             resolver,
             tls: security.to_peers.clone(),
-            message_bytes: 2 * buffer(&config, api::grpc::Limits::default().answer_bytes),
+            message_bytes: accounts::SHARD_MESSAGES.bytes(config.memory_limit_bytes),
             history: history.clone(),
         };
         let shards = Shards::new(options, host.clone(), cache.clone());

@@ -31,6 +31,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("fuzz", 0),
     ("state", 1),
     ("store", 1),
+    ("accounts", 1),
     ("net", 1),
     ("history", 1),
     ("credentials", 1),
@@ -56,6 +57,9 @@ const PAIRS: &[(&str, &str)] = &[
     ("time", "error"),
     // The history checks the free space on the disk.
     ("history", "store"),
+    // The table of accounts has the state's limit on apply, and the sizes for connections.
+    ("accounts", "state"),
+    ("net", "accounts"),
     // Credentials become the TLS settings of connections.
     ("credentials", "net"),
     // Bootstrap and the reconciler read the number of replicas and the bootstrap record.

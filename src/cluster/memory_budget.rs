@@ -1,57 +1,21 @@
-//! How a node's memory limit is divided.
+//! How the [state's share](accounts::STATE) of a node's memory limit is divided.
 //!
-//! The kernel kills a process that exceeds its limit. What a node cannot give back has a share,
-//! which its owner enforces in bytes:
-//!
-//! | share | use |
-//! |---|---|
-//! | `PROGRAM_BYTES` | code, threads, openraft's tables, messages in flight, and connections with [`MemoryBudget::clients`] |
-//! | five times [`MemoryBudget::buffer`] | the newest log entries; entries waiting for the disk; writes waiting to be proposed; large requests; large answers |
-//! | [`MemoryBudget::state`] | the data, the history of changes, sessions, locks, and the allocator's rounding |
-//! | the rest | nothing |
-//!
-//! The state's parts share their memory. The data may take seven eighths of it, and less if the
-//! others need more than the last eighth: see [`MemoryBudget::usable`].
-//!
-//! The rest, and whatever the shares leave unused, is the reserve of [`crate::memory`]: for what
-//! snapshots, backups, moves and scans retain, and for one long request.
-//!
-//! `tests/cache/memory.rs` and `tests/host` verify that processes stay within their limit.
+//! The data may take seven eighths of it, and less if the history of changes, sessions, locks and
+//! the allocator's rounding need more than the last eighth: see [`MemoryBudget::usable`].
 
-use crate::state::{HISTORY_PART, LimitsInfo, MAX_HISTORY_BYTES, PACKED_LEVEL, SESSIONS_PART};
+use crate::{
+    accounts,
+    state::{HISTORY_PART, LimitsInfo, MAX_HISTORY_BYTES, PACKED_LEVEL, SESSIONS_PART},
+};
 
 const MIB: u64 = 1 << 20;
-/// Memory that a node needs regardless of its limit and its data.
-const PROGRAM_BYTES: u64 = 96 * MIB;
-/// The bounds of one buffer. The minimum fits a full batch and the next one; beyond the maximum, a
-/// disk or network gets no faster.
-const BUFFER_BYTES: (u64, u64) = (8 * MIB, 64 * MIB);
-/// The number of buffers.
-const BUFFERS: u64 = 5;
-/// The least for what clients keep: two of the largest transactions of Redis clients.
-const LEAST_CLIENTS_BYTES: u64 = 16 * MIB;
-/// Scan views may use the limit divided by this.
-const SCAN_VIEWS_PART: u64 = 16;
-/// A request may use the limit divided by this.
-const WORK_PART: u64 = 3;
-/// This part of the limit above 256 MiB has no owner, and twice as much above 4 GiB, where the
-/// buffers no longer grow. What snapshots retain grows with the data, like the allocator's tables.
-const REST_PART: u64 = 16;
 /// The usable memory changes in steps of this part, so that not every write moves it.
 const STEP_PART: u64 = 256;
 
-/// The shares of a node with a memory limit, in bytes.
+/// The state's memory on a node with a memory limit, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryBudget {
     limit: u64,
-    /// The limit of each buffer that fills under load.
-    pub buffer: u64,
-    /// The limit for what clients keep as long as they are connected.
-    pub clients: u64,
-    /// The most of the reserve that scan views may retain.
-    pub scan_views: u64,
-    /// The most of the reserve that one request may allocate.
-    pub work: u64,
     /// The memory of the replicated state.
     pub state: u64,
     /// The most that entries may count.
@@ -61,21 +25,10 @@ pub struct MemoryBudget {
 impl MemoryBudget {
     /// Divides a memory limit.
     pub fn of(limit: u64) -> Self {
-        let buffer = (limit / 64).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1);
-        let rest = [256 * MIB, 4096 * MIB].map(|from| limit.saturating_sub(from) / REST_PART);
-        let rest: u64 = rest.iter().sum();
-        let state = limit.saturating_sub(PROGRAM_BYTES + BUFFERS * buffer + rest);
+        let state = accounts::STATE.of(limit);
         // Below 147 MiB the minimum for entries assumes that the buffers are not full.
         let entries = (state - state / 8).max(limit / 16);
-        Self {
-            limit,
-            buffer,
-            clients: LEAST_CLIENTS_BYTES.max(buffer / 2),
-            scan_views: limit / SCAN_VIEWS_PART,
-            work: limit / WORK_PART,
-            state: state.max(entries + entries / 7),
-            entries,
-        }
+        Self { limit, state: state.max(entries + entries / 7), entries }
     }
 
     /// The most that entries may count in a state with this feature level and this usage.
@@ -102,7 +55,8 @@ impl MemoryBudget {
 
     /// Nodes of release 0.3 need the data twice, and a cluster can roll back to it.
     fn entries_of_release_0_3(&self) -> u64 {
-        let rest = self.limit.saturating_sub(128 * MIB + BUFFERS * self.buffer + self.scan_views);
+        let buffers = 5 * (self.limit / 64).clamp(8 * MIB, 64 * MIB);
+        let rest = self.limit.saturating_sub(128 * MIB + buffers + self.limit / 16);
         let parts = 2 * HISTORY_PART + HISTORY_PART / SESSIONS_PART + 1;
         (rest / parts * HISTORY_PART).max(self.limit / 16)
     }
@@ -111,20 +65,9 @@ impl MemoryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Watermarks;
 
     fn usable(limit_mib: u64, level: u32, usage: LimitsInfo) -> u64 {
         MemoryBudget::of(limit_mib * MIB).usable(level, &usage)
-    }
-
-    #[test]
-    fn a_full_state_and_two_full_buffers_leave_a_reserve() {
-        for limit in (256..5000).chain([1 << 20]).map(|mib| mib * MIB) {
-            let MemoryBudget { buffer, state, .. } = MemoryBudget::of(limit);
-            assert!(PROGRAM_BYTES + BUFFERS * buffer + state <= limit, "{limit}");
-            let idle = 52 * MIB;
-            assert!(idle + state + 2 * buffer < Watermarks::of(limit).used, "{limit}");
-        }
     }
 
     #[test]

@@ -15,7 +15,7 @@
 //!   around it.
 //! - [`settings`]: the feature level and the memory budget, which the leader derives from its
 //!   members; [`upgrade`]: how long the way back to an earlier release is open;
-//!   [`memory_budget`]: how a node's memory limit is divided; `rounding`: which keyspace pays for
+//!   [`memory_budget`]: how the state's memory is divided; `rounding`: which keyspace pays for
 //!   the allocator's rounding.
 //! - [`self_check`]: whether the other members consider this node retired, superseded or healthy.
 //! - `replicas`: how many nodes are wanted; [`record_owner`]: who owns the bootstrap record.

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use futures::future::{OptionFuture, join};
 use tokio::{net::TcpListener, sync::watch};
 
-use super::{DRAIN, buffer, files::Connections, security::Security, stopped};
+use super::{DRAIN, files::Connections, security::Security, stopped};
 use crate::{
     api,
-    cluster::memory_budget::MemoryBudget,
     config::ServeConfig,
     error::Result,
     net::PortOptions,
@@ -76,12 +75,7 @@ pub(super) fn serve(
 
 /// The usual limits, or less on a node with little memory.
 fn limits(config: &ServeConfig, connections: usize) -> api::grpc::Limits {
-    let usual = api::grpc::Limits::default();
-    let budget = config.memory_limit_bytes.map(MemoryBudget::of);
-    let share = budget.map_or(u64::MAX, |budget| budget.scan_views);
-    let clients = budget.and_then(|budget| usize::try_from(budget.clients).ok());
-    let clients = clients.unwrap_or(usize::MAX);
-    let work = budget.and_then(|budget| usize::try_from(budget.work).ok());
+    let usual = api::grpc::Limits::of_memory(config.memory_limit_bytes);
     let watches = match (config.settings.max_watches, config.memory_limit_bytes) {
         (0, None) => usual.watches,
         (0, Some(limit)) => ((limit / BYTES_PER_WATCH) as usize).clamp(usual.watches, MOST_WATCHES),
@@ -89,13 +83,8 @@ fn limits(config: &ServeConfig, connections: usize) -> api::grpc::Limits {
     };
     api::grpc::Limits {
         watches,
-        work_bytes: work.unwrap_or(usual.work_bytes),
         drain: DRAIN,
         connection_age: Some(config.settings.max_connection_age.0).filter(|age| !age.is_zero()),
-        in_flight_bytes: buffer(config, usual.in_flight_bytes),
-        answer_bytes: buffer(config, usual.answer_bytes),
-        client_bytes: usual.client_bytes.min(clients),
-        scan_view_bytes: usual.scan_view_bytes.min(share),
         connections,
         ..usual
     }

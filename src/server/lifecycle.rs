@@ -15,6 +15,7 @@ use tokio::{
 
 use super::{StopReason, storage};
 use crate::{
+    accounts,
     cluster::{
         self, OnMajorityLost, ReplicaSource,
         bootstrap::{
@@ -36,8 +37,6 @@ use crate::{
     store::{self, Binding, IdentityFile, Log, OpenedDir, Snapshots},
 };
 
-/// The most bytes of commands that wait to be proposed, unless the memory limit allows less.
-const QUEUED_BYTES: usize = 64 * 1024 * 1024;
 /// How often a node without a cluster looks whether its disk was mounted meanwhile.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most membership requests that wait for the reconciler.
@@ -92,7 +91,7 @@ impl Lifecycle {
             election_timeout_min_ms: self.config.settings.election_timeout_min_ms,
             election_timeout_max_ms: self.config.settings.election_timeout_max_ms,
             snapshot_log_bytes: self.config.settings.snapshot_log_bytes.0,
-            queued_bytes: super::buffer(&self.config, QUEUED_BYTES),
+            queued_bytes: accounts::PROPOSALS.bytes(self.config.memory_limit_bytes),
             read_leases: self.config.settings.read_leases,
             founders: founders.map(|set| raft::founders(&set)).unwrap_or_default(),
         };

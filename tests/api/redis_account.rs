@@ -67,8 +67,9 @@ async fn all_that_clients_keep_is_one_sum() {
     let mut clients = Vec::new();
     let mut refused = 0;
     // Each kind alone would fit.
-    for _ in 0..CLIENT_BYTES / (64 << 10) {
-        for (what, before, request) in kinds() {
+    for round in 0..CLIENT_BYTES / (64 << 10) {
+        // A transaction would wait once the account is full.
+        for (what, before, request) in kinds().into_iter().skip(usize::from(round >= 4)) {
             let mut client = connect(&server).await;
             for request in before {
                 client.write_all(request.as_bytes()).await.unwrap();
@@ -109,6 +110,25 @@ async fn all_that_clients_keep_is_one_sum() {
         }
         assert!(begun.elapsed() < PATIENCE, "{queued}");
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_transaction_that_stalls_with_the_overdraft_gives_way() {
+    let limits = Limits { client_bytes: 100_000, ..Limits::default() };
+    let server = Server::start_with(MachineCache::open(), limits).await;
+    let set = command(&["SET", "a", &"v".repeat(200_000)]);
+    let mut clients = Vec::new();
+    for (end, reply) in [("DISCARD", "+OK"), ("NO", "-ERR"), ("PING", "+QUEUED"), ("EXEC", "*1")] {
+        let mut client = connect(&server).await;
+        ask(&mut client, "MULTI\r\n").await;
+        assert_eq!(ask(&mut client, &set).await, "+QUEUED\r\n");
+        assert!(ask(&mut client, &command(&[end])).await.starts_with(reply), "{end}");
+        clients.push(client);
+    }
+    assert_eq!(ask(&mut clients[0], "PING\r\n").await, "+PONG\r\n");
+    assert!(ask(&mut clients[1], "EXEC\r\n").await.starts_with("-EXECABORT"));
+    assert!(timeout(PATIENCE, clients[2].read_u8()).await.unwrap().is_err(), "it is closed");
     server.stop().await;
 }
 

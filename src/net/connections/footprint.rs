@@ -16,12 +16,11 @@ use tokio_rustls::TlsStream;
 
 use super::{Connection, Connections, stalls::PROGRESS_BYTES};
 use crate::{
+    accounts,
     memory::{self, SocketCharge},
     net::{Stream, socket},
 };
 
-/// All client connections may take this part of the memory limit, and more of an emptier node.
-const GUARANTEED_PART: u64 = 6;
 /// What TLS adds to an idle connection.
 const TLS_BYTES: usize = 13 * 1024;
 /// The largest record of TLS. By default, rustls buffers four.
@@ -81,7 +80,7 @@ impl Connections {
         let ports = self.group.ports();
         let present: u64 = ports.iter().map(|port| port.bytes_of(port.staying())).sum();
         let all = present + self.bytes_of(more);
-        all > marks.limit / GUARANTEED_PART
+        all > accounts::CONNECTIONS.of(marks.limit)
             && self.bytes_of(self.staying() + more) * ports.len() as u64 >= all
             && memory::usage().used() + all > marks.used
     }

@@ -6,19 +6,21 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use super::{Connection, Connections};
-use crate::memory::{self, Level};
+use crate::{
+    accounts,
+    memory::{self, Level},
+};
 
 /// What large or many requests add to a connection.
 const GROWN_BYTES: u64 = 48 * 1024;
-/// So much of the memory limit may stay in such buffers.
-const KEPT_PART: u64 = 32;
 /// A client that was active in so many looks may be sending its next call, which GOAWAY could fail.
 const QUIET_LOOKS: usize = 3;
 const WHY: &str = "it is idle, and the node needs the memory of its buffers";
 
 /// How many grown connections may stay while memory is short.
 fn most_kept() -> usize {
-    let most = memory::watermarks().map(|marks| marks.limit / KEPT_PART / GROWN_BYTES);
+    let most =
+        memory::watermarks().map(|marks| accounts::GROWN_BUFFERS.of(marks.limit) / GROWN_BYTES);
     most.map_or(usize::MAX, |most| most as usize)
 }
 

@@ -13,12 +13,10 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Connection, Footprint, footprint::AMPLE_LIMIT};
-use crate::memory;
+use crate::{accounts, memory};
 
 /// A queue has at most this part of the memory limit.
 const ONE_PART: u64 = 2048;
-/// The queue of the n-th connection has at most an n-th of this part.
-const SHARED_PART: u64 = 16;
 /// Room for a few packets.
 const LEAST_BYTES: u64 = 8 * 1024;
 /// What Linux gives a new socket.
@@ -56,7 +54,8 @@ impl ReceiveQueues {
 
     fn next_bytes(&self, open: usize) -> Option<u64> {
         let limit = self.memory_limit?;
-        let share = 1 << (limit / SHARED_PART / (open as u64 + 1)).max(LEAST_BYTES).ilog2();
+        let share =
+            1 << (accounts::RECEIVE_QUEUES.of(limit) / (open as u64 + 1)).max(LEAST_BYTES).ilog2();
         // The kernel no longer sizes the queues once it has been given a size.
         let is_ample = limit > AMPLE_LIMIT && share >= DEFAULT_BYTES && self.bytes.is_none();
         (!is_ample).then(|| (limit / ONE_PART).clamp(DEFAULT_BYTES, MOST_BYTES).min(share))

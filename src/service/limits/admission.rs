@@ -16,7 +16,7 @@
 //! out.
 //!
 //! A request beyond a limit on numbers is refused at once, because a queue would only delay all of
-//! them. Large requests and answers wait for their memory.
+//! them. Large requests, open transactions and answers wait for their memory.
 
 use std::{
     collections::HashMap,
@@ -34,8 +34,13 @@ use tokio::{
     time::timeout,
 };
 
-use super::backlog::Backlog;
+use super::{
+    backlog::Backlog,
+    overdraft::{Grant, Overdraft, OverdraftQueue},
+    request_budget::MEDIUM_BYTES,
+};
 use crate::{
+    accounts,
     error::{Error, Result},
     memory,
     net::{AddressPlace, Connection, Loan, PortGroup},
@@ -104,14 +109,21 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        Self::of_memory(None)
+    }
+}
+
+impl Limits {
+    /// The default limits, with the [`accounts`] of a node that has this memory limit.
+    pub fn of_memory(limit: Option<u64>) -> Self {
         Self {
             in_flight_requests: 4096,
-            in_flight_bytes: 256 * 1024 * 1024,
-            answer_bytes: 256 * 1024 * 1024,
-            work_bytes: 1024 * 1024 * 1024,
-            client_bytes: 128 * 1024 * 1024,
+            in_flight_bytes: accounts::REQUESTS.bytes(limit),
+            answer_bytes: accounts::REPLIES.bytes(limit),
+            work_bytes: accounts::LONG_REQUEST.bytes(limit),
+            client_bytes: accounts::CLIENT_STATE.bytes(limit),
             scans: 64,
-            scan_view_bytes: 1024 * 1024 * 1024,
+            scan_view_bytes: accounts::SCAN_VIEWS.bytes(limit) as u64,
             pipelines: 1024,
             watches: LEAST_WATCHES,
             connections: 10_000,
@@ -129,6 +141,7 @@ pub struct Admission {
     metrics: Arc<Metrics>,
     requests: Counter,
     clients: Counter,
+    transactions: OverdraftQueue,
     operations: Arc<Semaphore>,
     scans: Counter,
     pipelines: Counter,
@@ -224,6 +237,7 @@ impl Admission {
     pub fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<Self> {
         let responses = ResponseBudget::with_reserve(limits.answer_bytes);
         let ports = PortGroup::default();
+        let bytes = |account: accounts::Account| account.beside(limits.answer_bytes);
         Arc::new(Self {
             request_bytes: RequestBudget::new(
                 limits.in_flight_bytes,
@@ -234,6 +248,7 @@ impl Admission {
             metrics,
             requests: Counter::new(limits.in_flight_requests),
             clients: Counter::new(limits.client_bytes),
+            transactions: OverdraftQueue::new(),
             operations: Arc::new(Semaphore::new(MAX_OPERATIONS)),
             scans: Counter::new(limits.scans),
             pipelines: Counter::new(limits.pipelines),
@@ -242,10 +257,10 @@ impl Admission {
             watches: Counter::new(limits.watches),
             work: WorkPool::new(responses.clone(), limits.work_bytes),
             responses,
-            relayed: ResponseBudget::new(limits.answer_bytes / 2),
-            messages: Arc::new(SoftLimit::borrowing(limits.answer_bytes / 2, &ports)),
-            tracked_keys: Arc::new(SoftLimit::borrowing(limits.answer_bytes / 2, &ports)),
-            invalidations: Arc::new(SoftLimit::new(limits.answer_bytes / 8)),
+            relayed: ResponseBudget::new(bytes(accounts::RELAYED_REPLIES)),
+            messages: Arc::new(SoftLimit::borrowing(bytes(accounts::MESSAGES), &ports)),
+            tracked_keys: Arc::new(SoftLimit::borrowing(bytes(accounts::TRACKED_KEYS), &ports)),
+            invalidations: Arc::new(SoftLimit::new(bytes(accounts::INVALIDATIONS))),
             ports,
         })
     }
@@ -316,17 +331,82 @@ impl Admission {
         bytes: usize,
         connection: &Arc<Connection>,
     ) -> Result<()> {
-        self.resize(kept, bytes, connection)
-            .map(|()| connection.set_keeps_loan(kept.loan.is_some()))
+        self.resize(kept, bytes, self.clients.limit, connection)
+            .map_err(|full| self.refuse_to_keep(full))
     }
 
-    fn resize(
+    /// The same for an open transaction. Returns false if it must [wait](Self::keep_transaction).
+    pub fn try_keep_transaction(
         self: &Arc<Self>,
-        Kept { permit, loan }: &mut Kept,
+        kept: &mut Kept,
+        bytes: usize,
+        connection: &Arc<Connection>,
+    ) -> bool {
+        // Large transactions leave a part of their address's share to small ones.
+        let Counter { limit, .. } = self.clients;
+        let most = if bytes > MEDIUM_BYTES { self.clients.share() - limit / 8 } else { limit };
+        self.resize(kept, bytes, most, connection).is_ok()
+    }
+
+    /// Waits until a client with an open transaction may keep this many bytes. The caller must hold
+    /// no memory of [`Self::request_bytes`].
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if the wait takes too long, or the node has no free memory.
+    pub async fn keep_transaction(
+        self: &Arc<Self>,
+        kept: &mut Kept,
         bytes: usize,
         connection: &Arc<Connection>,
     ) -> Result<()> {
+        if !kept.overdraws() {
+            let try_grow = || self.try_keep_transaction(kept, bytes, connection);
+            match self.transactions.wait(connection, try_grow).await {
+                Grant::Fits => return Ok(()),
+                Grant::Overdraft(overdraft) => kept.overdraft = Some(overdraft),
+                Grant::Refusal => return Err(self.refuse_to_keep(Full::Node)),
+            }
+        }
+        let fits = self.try_keep_transaction(kept, bytes, connection);
+        if fits { Ok(()) } else { Err(self.refuse_to_keep(Full::Node)) }
+    }
+
+    fn refuse_to_keep(&self, full: Full) -> Error {
+        let what = "bytes for transactions, watched keys, subscriptions and waiting commands";
+        self.refuse(full, |a| &a.clients, what, Limit::ClientBytes)
+    }
+
+    /// Fills the guaranteed part up to `most` bytes for all clients.
+    fn resize(
+        self: &Arc<Self>,
+        kept: &mut Kept,
+        bytes: usize,
+        most: usize,
+        connection: &Arc<Connection>,
+    ) -> Result<(), Full> {
         let bytes = if bytes < 2 * UNIT { 0 } else { bytes.div_ceil(UNIT).saturating_mul(UNIT) };
+        match &mut kept.overdraft {
+            _ if bytes == kept.bytes => return Ok(()),
+            Some(_) if bytes < kept.bytes => {}
+            // EXEC will copy the transaction.
+            Some(_) if !memory::has_room_for(bytes as u64) => return Err(Full::Node),
+            Some(overdraft) => overdraft.record_growth(kept.bytes, bytes, connection),
+            None => self.resize_within(kept, bytes, most, connection)?,
+        }
+        if bytes < std::mem::replace(&mut kept.bytes, bytes) {
+            self.transactions.wake();
+        }
+        connection.set_keeps_loan(kept.loan.is_some());
+        Ok(())
+    }
+
+    fn resize_within(
+        self: &Arc<Self>,
+        Kept { permit, loan, .. }: &mut Kept,
+        bytes: usize,
+        most: usize,
+        connection: &Arc<Connection>,
+    ) -> Result<(), Full> {
         let held = permit.as_ref().map_or(0, |permit| permit.amount);
         if bytes <= held {
             match permit {
@@ -338,11 +418,14 @@ impl Admission {
         }
         let ctx = Ctx { from: Some(connection.address()), ..Ctx::default() };
         let address = Owner::of(ctx).map(|owner| owner.address);
-        let what = "bytes for transactions, watched keys, subscriptions and waiting commands";
-        let more = match self.enter(|a| &a.clients, bytes - held, address, held) {
+        let more = match self.clients.used.load(Ordering::Relaxed).saturating_add(bytes - held) {
+            used if used > most => Err(Full::Node),
+            _ => self.enter(|a| &a.clients, bytes - held, address, held),
+        };
+        let more = match more {
             Ok(more) => more,
             Err(_) if connection.resize_loan(loan, bytes - held) => return Ok(()),
-            Err(full) => return Err(self.refuse(full, |a| &a.clients, what, Limit::ClientBytes)),
+            Err(full) => return Err(full),
         };
         *loan = None;
         match permit {
@@ -452,6 +535,30 @@ impl Admission {
 pub struct Kept {
     permit: Option<Permit>,
     loan: Option<Loan>,
+    overdraft: Option<Box<Overdraft>>,
+    /// What these cover together.
+    bytes: usize,
+}
+
+impl Kept {
+    /// Whether its transaction is the one that may exceed the account.
+    pub fn overdraws(&self) -> bool {
+        self.overdraft.is_some()
+    }
+
+    /// Notes that the client has sent its whole transaction.
+    pub fn finish_transaction(&mut self) {
+        self.overdraft.iter_mut().for_each(|overdraft| overdraft.finish());
+    }
+
+    /// Lets the next transaction overdraw. [`Admission::keep`] must follow.
+    pub fn end_overdraft(&mut self) {
+        if let Some(mut overdraft) = self.overdraft.take() {
+            overdraft.finish();
+            let held = self.permit.as_ref().map_or(0, |permit| permit.amount);
+            self.bytes = held + Loan::bytes_of(&self.loan);
+        }
+    }
 }
 
 /// Permission for one request, until it is dropped.

@@ -4,8 +4,8 @@
 //! runs on a loan: a longer queue before the log would only make requests time out.
 //!
 //! A request asks for its whole size, and waits in order: first for its address's share, then for
-//! the node's budget. Meanwhile the node does not read it. Smaller requests pass that queue while
-//! a reserve of another quarter has room.
+//! the node's budget. Meanwhile the node does not read it. Smaller requests also wait for a
+//! reserve, which large ones cannot take. So a slow upload of a large value does not delay them.
 //!
 //! # Invariants
 //! - One request can always finish. A request that outgrows its permit may exceed the budget, one
@@ -23,6 +23,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -31,6 +32,7 @@ use tokio::{
 
 use super::{admission::SMALL_BYTES, response_budget::ResponseBudget};
 use crate::{
+    accounts,
     error::{Error, Result},
     memory,
     net::{Connection, HeldRequest, Shortage},
@@ -41,8 +43,8 @@ use crate::{
 pub const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 /// About the most that a request has buffered by the time that it waits.
 const WAITING_BYTES: usize = 64 * 1024;
-/// A request of up to this part of the budget may use the reserve.
-const SMALL_PART: usize = 32;
+/// The largest request that may use the reserve: 1 MiB of values in a thousand operations.
+pub(super) const MEDIUM_BYTES: usize = 1536 * 1024;
 /// So many requests may wait in any case. More need free memory.
 const FEW_WAITING: usize = 256;
 
@@ -52,7 +54,8 @@ pub struct RequestBudget {
     bytes: usize,
     free: Arc<Semaphore>,
     shares: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
-    reserve: Arc<Semaphore>,
+    /// Its parts, each with its largest request. Medium requests cannot take that of small ones.
+    reserve: [(Arc<Semaphore>, usize); 2],
     overdraft: Arc<Semaphore>,
     waiting: AtomicUsize,
     responses: ResponseBudget,
@@ -84,14 +87,17 @@ impl RequestMemory {
     /// Gives back all beyond this size.
     pub fn shrink(&mut self, bytes: usize) {
         self.overdraft = None;
-        for part in &mut self.parts {
+        for part in self.parts.iter_mut().chain(&mut self.reserved) {
             drop(part.split(part.num_permits().saturating_sub(bytes)));
         }
     }
 
     fn add(memory: &mut Option<Self>, parts: [OwnedSemaphorePermit; 2], to: &Arc<Connection>) {
         match memory {
-            Some(memory) => memory.parts.iter_mut().zip(parts).for_each(|(own, n)| own.merge(n)),
+            Some(memory) => {
+                memory.parts.iter_mut().zip(parts).for_each(|(own, more)| own.merge(more));
+                memory.reserved = None;
+            }
             None => {
                 *memory =
                     Some(Self { parts, reserved: None, overdraft: None, _held: to.hold_request() })
@@ -106,8 +112,10 @@ impl RequestBudget {
 
     pub(super) fn new(bytes: usize, responses: ResponseBudget, metrics: Arc<Metrics>) -> Self {
         let bytes = bytes.min(u32::MAX as usize);
-        let [free, reserve, overdraft] =
-            [bytes, bytes / 4, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        let quarter = accounts::SMALL_REQUESTS.beside(bytes) / 4;
+        let [free, small, medium, overdraft] =
+            [bytes, quarter, 3 * quarter, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        let reserve = [(small, quarter / 2), (medium, MEDIUM_BYTES.min(3 * quarter))];
         let (shares, waiting) = Default::default();
         Self { bytes, free, shares, reserve, overdraft, waiting, responses, metrics }
     }
@@ -149,26 +157,42 @@ impl RequestBudget {
             None if self.must_yield() => return false,
             _ => {}
         }
-        let take = |memory: Option<&RequestMemory>, bytes| {
-            let missing = self.missing(memory, bytes, connection);
-            let [share, node] = missing.map(|(of, more)| of.try_acquire_many_owned(more).ok());
-            Some([share?, node?])
-        };
-        if let Some(parts) = take(memory.as_ref(), bytes) {
+        if let Some(parts) = self.try_take(memory.as_ref(), bytes, connection) {
             RequestMemory::add(memory, parts, connection);
             return true;
         }
-        if memory.is_some() || bytes > self.bytes / SMALL_PART {
+        if memory.is_some() {
             return false;
         }
-        let reserved = Arc::clone(&self.reserve).try_acquire_many_owned(bytes as u32).ok();
-        *memory = reserved.zip(take(None, 0)).map(|(reserved, parts)| RequestMemory {
-            parts,
-            reserved: Some(reserved),
-            overdraft: None,
-            _held: connection.hold_request(),
-        });
+        let take = |part: Arc<Semaphore>| part.try_acquire_many_owned(bytes as u32).ok();
+        let reserved = self.reserve_for(bytes).find_map(take);
+        *memory = reserved.and_then(|reserved| self.in_reserve(reserved, connection));
         memory.is_some()
+    }
+
+    fn try_take(
+        &self,
+        memory: Option<&RequestMemory>,
+        bytes: usize,
+        connection: &Connection,
+    ) -> Option<[OwnedSemaphorePermit; 2]> {
+        let missing = self.missing(memory, bytes, connection);
+        let [share, node] = missing.map(|(of, more)| of.try_acquire_many_owned(more).ok());
+        Some([share?, node?])
+    }
+
+    /// The parts of the reserve that a request of this size may use.
+    fn reserve_for(&self, bytes: usize) -> impl Iterator<Item = Arc<Semaphore>> {
+        self.reserve.iter().filter(move |(_, most)| bytes <= *most).map(|(part, _)| part.clone())
+    }
+
+    fn in_reserve(
+        &self,
+        reserved: OwnedSemaphorePermit,
+        connection: &Arc<Connection>,
+    ) -> Option<RequestMemory> {
+        let (parts, _held) = (self.try_take(None, 0, connection)?, connection.hold_request());
+        Some(RequestMemory { parts, reserved: Some(reserved), overdraft: None, _held })
     }
 
     /// Waits until `memory` is enough for a request of this size.
@@ -182,11 +206,7 @@ impl RequestBudget {
         connection: &Arc<Connection>,
         patience: Duration,
     ) -> Result<()> {
-        let (ahead, _waiting) = (self.waiting.fetch_add(1, Relaxed), Waiting(&self.waiting));
-        let buffered = ahead * bytes.min(WAITING_BYTES);
-        if ahead >= FEW_WAITING && memory::would_be_short(buffered as u64) {
-            return Err(self.refusal());
-        }
+        let _waiting = Waiting::join(&self.waiting, bytes).ok_or_else(|| self.refusal())?;
         let _step = step("admission");
         let grown = timeout(patience, self.grow(memory, bytes, connection)).await;
         grown.ok().flatten().ok_or_else(|| self.refusal())
@@ -219,10 +239,20 @@ impl RequestBudget {
             self.yield_to_replies(connection).await;
             Some([share, node])
         };
+        let reserve = self.reserve_for(bytes).next().filter(|_| memory.is_none());
+        let reserved = OptionFuture::from(reserve.map(|part| async move {
+            let reserved = part.acquire_many_owned(bytes as u32).await.ok()?;
+            self.yield_to_replies(connection).await;
+            self.in_reserve(reserved, connection)
+        }));
         let overdraft = acquire((Arc::clone(&self.overdraft), 1), None, connection);
         tokio::select! {
             parts = in_order => RequestMemory::add(memory, parts?, connection),
-            overdraft = overdraft, if memory.is_some() => memory.as_mut()?.overdraft = overdraft,
+            Some(reserved) = reserved => *memory = Some(reserved?),
+            overdraft = overdraft, if memory.is_some() => {
+                let memory = memory.as_mut()?;
+                (memory.overdraft, memory.reserved) = (overdraft, None);
+            }
         }
         Some(())
     }
@@ -282,7 +312,17 @@ async fn acquire(
     }
 }
 
-struct Waiting<'a>(&'a AtomicUsize);
+/// Counts a request that waits for memory.
+pub(super) struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    /// `None` if the buffers of so many requests of this size would make memory short.
+    pub(super) fn join(count: &'a AtomicUsize, bytes: usize) -> Option<Self> {
+        let (ahead, waiting) = (count.fetch_add(1, Relaxed), Self(count));
+        let buffered = ahead * bytes.min(WAITING_BYTES);
+        (ahead < FEW_WAITING || !memory::would_be_short(buffered as u64)).then_some(waiting)
+    }
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -321,14 +361,19 @@ mod tests {
         assert_eq!(budget.free.available_permits(), 8 * PART);
     }
 
-    #[test]
-    fn a_small_request_passes_large_ones() {
-        let (budget, client, mut large) = (budget(SMALL_PART), Connection::alone(), None);
-        assert!(budget.try_reserve(&mut large, SMALL_PART * PART, &client));
-        assert_eq!(
-            [1, 2].map(|parts| budget.try_reserve(&mut None, parts * PART, &client)),
-            [true, false]
-        );
+    #[tokio::test(start_paused = true)]
+    async fn smaller_requests_pass_larger_ones() {
+        let (budget, client) = (budget(512), Connection::alone());
+        let [mut large, mut medium, mut next] = [None, None, None];
+        assert!(budget.try_reserve(&mut large, 8 << 20, &client));
+        assert!(!budget.try_reserve(&mut None, 2 << 20, &client));
+        assert!(budget.try_reserve(&mut medium, 1 << 20, &client));
+        let waiting = budget.reserve(&mut next, 1 << 20, &client, REQUEST_PATIENCE);
+        let mut waiting = std::pin::pin!(waiting);
+        assert!(futures::poll!(&mut waiting).is_pending());
+        assert!(budget.try_reserve(&mut None, 256 << 10, &client));
+        drop(medium);
+        waiting.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -337,7 +382,7 @@ mod tests {
         let [greedy, other] = [1, 2].map(|last| Connection::alone_from([10, 0, 0, last]));
         assert!(budget.try_reserve(&mut held, 6 * PART, &greedy));
         let (late, passed) =
-            tokio::join!(budget.reserve(&mut next, PART, &greedy, REQUEST_PATIENCE), async {
+            tokio::join!(budget.reserve(&mut next, 2 * PART, &greedy, REQUEST_PATIENCE), async {
                 tokio::time::advance(REQUEST_PATIENCE / 2).await;
                 budget.try_reserve(&mut None, 2 * PART, &other)
             });

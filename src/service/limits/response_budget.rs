@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::admission::SMALL_BYTES;
 use crate::{
+    accounts,
     net::{Connection, HeldReply, Loan, Shortage},
     observe::step,
 };
@@ -44,9 +45,9 @@ impl ResponseBudget {
         Self { free, units, reserve, small_units: 0 }
     }
 
-    /// A budget with a reserve of another quarter.
+    /// A budget with a reserve for small responses.
     pub(crate) fn with_reserve(bytes: usize) -> Self {
-        let (budget, reserved) = (Self::new(bytes), bytes / 4 / UNIT);
+        let (budget, reserved) = (Self::new(bytes), accounts::SMALL_REPLIES.beside(bytes) / UNIT);
         budget.reserve.add_permits(reserved);
         Self { small_units: reserved.min(SMALL_RESPONSE_BYTES / UNIT), ..budget }
     }

@@ -134,7 +134,7 @@ impl Client {
         let bytes = match command.run {
             _ if takes(&self.transactions, command) => match &self.transactions.queue {
                 Some(queue) if queue.is_broken => 0,
-                _ => bytes_of_copy(arguments),
+                _ => return self.grow_reservation(bytes_of_copy(arguments)),
             },
             Run::Waiting(_) | Run::Node(_) | Run::Subscribe(_) => {
                 bytes_of_copy(arguments) + ARGUMENT_BYTES * (arguments.len() - 1)

@@ -7,7 +7,7 @@
 //! # Flow
 //! 1. `wire` reads and writes the socket.
 //! 2. `admission` refuses a command that the client may not run now, and `redirect` sends a client
-//!    of Redis Cluster to a leader.
+//!    of Redis Cluster to a leader. `transaction_memory` makes MULTI and EXEC wait for memory.
 //! 3. `dispatch` decides how the command runs, and `execute` runs it. `pipeline` joins neighbouring
 //!    operations, `steps` splits a command by hash slot, and `blocking` waits.
 //! 4. `replies` writes the reply, and `command_timer` counts the command. `pacing` keeps a busy
@@ -24,6 +24,7 @@ mod pipeline;
 mod redirect;
 mod replies;
 mod steps;
+mod transaction_memory;
 mod wire;
 
 use std::{convert::Infallible, future::pending, io, net::SocketAddr, sync::Arc};
@@ -249,11 +250,24 @@ impl Handler<'_> {
         self.has_executed = false;
         self.has_slow_network = self.node.frontend.has_slow_network();
         while !self.client.is_leaving() {
+            if self.must_repay() {
+                self.settle().await?;
+                self.settle_reservation();
+                continue;
+            }
             let limit = || self.node.frontend.value_limit();
             match self.parser.next(&mut self.wire.input, self.client.is_stranger(), limit) {
-                Ok(Some(Request::Command(arguments))) => {
+                Ok(Some(Request::Command(mut arguments))) => {
                     if !self.wire.has_arrived()
                         && let Err(error) = Box::pin(self.wire.admit()).await?
+                    {
+                        self.skip(error.into()).await?;
+                        continue;
+                    }
+                    if self.client.transactions.is_queueing()
+                        && !self.try_admit_in_transaction(&arguments)
+                        && let Err(error) =
+                            Box::pin(self.admit_in_transaction(&mut arguments)).await?
                     {
                         self.skip(error.into()).await?;
                         continue;
@@ -289,14 +303,18 @@ impl Handler<'_> {
         self.connection.set_listening(self.client.is_listening());
         self.connection
             .set_reads_locally(self.client.has_local_reads() && self.client.subscriber.is_none());
-        if let Err(error) = self.client.settle_reservation() {
-            self.dismiss(error.into());
-        }
+        self.settle_reservation();
         self.client.show(self.client.command);
         if self.commands > before {
             self.wire.release();
         }
         self.reserve().await.map(|()| self.commands - before)
+    }
+
+    fn settle_reservation(&mut self) {
+        if let Err(error) = self.client.settle_reservation() {
+            self.dismiss(error.into());
+        }
     }
 
     /// Answers a request that does not run.
@@ -370,18 +388,30 @@ impl Handler<'_> {
         }
         let bytes = held + if self.parser.expects() > 0 { 0 } else { self.wire.input.len() };
         let estimate = self.parser.estimate().max(bytes);
-        if self.wire.may_hold(bytes, estimate) {
+        let is_queued = self.client.transactions.is_queueing();
+        let may_hold = match is_queued {
+            true => self.may_hold_in_transaction(bytes),
+            false => self.wire.may_hold(bytes, estimate),
+        };
+        if may_hold {
             return Ok(());
         }
         // Both may share the buffer of an earlier request.
         self.parser.detach();
         self.wire.input = self.wire.input[..].into();
         let ended = self.ended();
+        let hold = Box::pin(async {
+            match is_queued {
+                true => self.wait_to_queue(bytes).await,
+                false => Ok(self.wire.hold(estimate).await?),
+            }
+        });
         let held = tokio::select! {
-            held = Box::pin(self.wire.hold(estimate)) => held?,
+            held = hold => held?,
             end = ended => return Err(end),
         };
         match held {
+            Ok(()) if is_queued => self.wire.expect_rest(bytes),
             Ok(()) => {}
             Err(error) if self.parser.is_in_request() => self.parser.skip(error.into()),
             // The rest of an inline command cannot be told from the next one.

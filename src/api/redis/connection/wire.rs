@@ -269,10 +269,7 @@ impl<'a> Wire<'a> {
     /// all. Returns false if it must wait.
     pub(crate) fn may_hold(&mut self, bytes: usize, estimate: usize) -> bool {
         if !self.node.admission.counts_request(bytes, &self.connection) {
-            let turn = self.unfinished.take();
-            self.release();
-            self.unfinished = (bytes >= RequestBudget::TINY_BYTES)
-                .then(|| turn.unwrap_or_else(|| self.connection.wait_for_request().into()));
+            self.expect_rest(bytes);
             return true;
         }
         let Self { node, connection, request, request_loan: loan, unfinished, .. } = self;
@@ -284,6 +281,21 @@ impl<'a> Wire<'a> {
         *unfinished =
             may.then(|| unfinished.take().unwrap_or_else(|| connection.wait_for_request().into()));
         may
+    }
+
+    /// Notes an incomplete request of so many bytes that needs no memory of the request budget.
+    pub(crate) fn expect_rest(&mut self, bytes: usize) {
+        let turn = self.unfinished.take();
+        self.release();
+        self.unfinished = (bytes >= RequestBudget::TINY_BYTES)
+            .then(|| turn.unwrap_or_else(|| self.connection.wait_for_request().into()));
+    }
+
+    /// Takes memory to run a request of this size. Returns false if it must [wait](Self::reserve).
+    pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
+        let Self { node, connection, request, .. } = self;
+        !node.admission.counts_request(bytes, connection)
+            || node.admission.request_bytes.try_reserve_any(request, bytes, connection)
     }
 
     /// Notes that a request has arrived as a whole. From now on the client waits for the node, so
@@ -306,29 +318,39 @@ impl<'a> Wire<'a> {
 
     /// Waits for the memory of an incomplete request, and sends replies meanwhile.
     pub(crate) async fn hold(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
-        let queue = SockRef::from(socket(self.stream)).recv_buffer_size().unwrap_or(0);
-        let _queue = SocketCharge::new(queue.min(bytes) as u64);
+        let _queue = self.charge_receive_queue(bytes);
         let held = self.reserve(bytes).await?;
         self.request_loan = None;
         Ok(held.map(|()| self.unfinished = Some(self.connection.wait_for_request().into())))
     }
 
-    async fn reserve(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
+    /// Counts the socket's queue, which fills with up to so many bytes while the node waits.
+    pub(crate) fn charge_receive_queue(&self, bytes: usize) -> Option<SocketCharge> {
+        let queue = SockRef::from(socket(self.stream)).recv_buffer_size().unwrap_or(0);
+        SocketCharge::new(queue.min(bytes) as u64)
+    }
+
+    /// Waits for the memory of a request.
+    pub(crate) async fn reserve(&mut self, bytes: usize) -> io::Result<error::Result<()>> {
+        let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
+        let (budget, mut memory) = (&node.admission.request_bytes, self.request.take());
+        let held = budget.reserve(&mut memory, bytes, &connection, REQUEST_PATIENCE);
+        let held = self.send_during(held).await?;
+        Ok(held.map(|()| self.request = memory))
+    }
+
+    /// Sends replies during a wait for memory, and reads nothing.
+    pub(crate) async fn send_during<T>(&mut self, wait: impl Future<Output = T>) -> io::Result<T> {
         self.many = None;
         // A client that is blocked in its write cannot read.
         self.unread.take_if(|_| self.output.len() < FEW_BYTES);
-        let (node, connection) = (Arc::clone(&self.node), Arc::clone(&self.connection));
-        let (budget, mut memory) = (&node.admission.request_bytes, self.request.take());
-        let held = {
-            let mut held = pin!(budget.reserve(&mut memory, bytes, &connection, REQUEST_PATIENCE));
-            poll_fn(|cx| {
-                let _ = self.poll_send(cx)?;
-                self.output.shrink(IDLE_OUTPUT_BYTES);
-                held.as_mut().poll(cx).map(io::Result::Ok)
-            })
-            .await?
-        };
-        Ok(held.map(|()| self.request = memory))
+        let mut wait = pin!(wait);
+        poll_fn(|cx| {
+            let _ = self.poll_send(cx)?;
+            self.output.shrink(IDLE_OUTPUT_BYTES);
+            wait.as_mut().poll(cx).map(io::Result::Ok)
+        })
+        .await
     }
 
     /// Waits until the node has room for a reply of this many bytes. Meanwhile the client may read

@@ -163,7 +163,9 @@ impl Parser {
 
     /// The memory of the whole request while it runs, if its other arguments are like those so far.
     pub(crate) fn estimate(&self) -> usize {
-        if self.large.is_some() {
+        /// A value and its options, as in `SET key value NX GET EX 60`.
+        const LAST_ARGUMENTS: usize = 5;
+        if self.large.is_some() || self.arguments.len() + self.missing <= 2 + LAST_ARGUMENTS {
             return self.held() + self.missing.min(MAX_TXN_OPERATIONS) * OPERATION_BYTES;
         }
         let known = self.arguments.len() + usize::from(self.rest.is_some());

@@ -82,7 +82,7 @@ pub(crate) struct Client {
     /// How long a command may take.
     timeout: std::time::Duration,
     is_leaving: bool,
-    reservation: Reservation,
+    pub(crate) reservation: Reservation,
 }
 
 /// How a command that runs on a copy of its keyspace makes sure that the copy is not stale.
@@ -100,9 +100,11 @@ pub(crate) enum ReadIndex {
 
 /// What a client has taken of the node's account for all that it keeps.
 #[derive(Default)]
-struct Reservation {
-    kept: Kept,
+pub(crate) struct Reservation {
+    pub(crate) kept: Kept,
     bytes: usize,
+    /// Further bytes, for the next command of an open transaction.
+    next_bytes: usize,
 }
 
 /// Which commands get a reply.
@@ -359,7 +361,27 @@ impl Client {
 
     /// Reserves more memory for what the client keeps between its commands.
     pub(crate) fn grow_reservation(&mut self, bytes: usize) -> Result<()> {
+        self.reservation.next_bytes = 0;
         self.resize_reservation(self.reservation.bytes + bytes)
+    }
+
+    /// Reserves memory for the next command of an open transaction, if that needs no wait.
+    pub(crate) fn try_reserve_next(&mut self, next: usize) -> bool {
+        let Reservation { kept, bytes, next_bytes } = &mut self.reservation;
+        let fits = self.node.admission.try_keep_transaction(kept, *bytes + next, &self.connection);
+        if fits {
+            *next_bytes = next;
+        }
+        fits
+    }
+
+    /// Waits for that memory.
+    pub(crate) async fn reserve_next(&mut self, next: usize) -> Result<()> {
+        self.settle_reservation()?;
+        let Reservation { kept, bytes, next_bytes } = &mut self.reservation;
+        self.node.admission.keep_transaction(kept, *bytes + next, &self.connection).await?;
+        *next_bytes = next;
+        Ok(())
     }
 
     /// Releases the memory that commands did not need.
@@ -367,6 +389,10 @@ impl Client {
     /// # Errors
     /// If they needed more, and the node does not have it. Then the client must leave.
     pub(crate) fn settle_reservation(&mut self) -> Result<()> {
+        if !self.transactions.is_queueing() {
+            self.reservation.next_bytes = 0;
+            self.reservation.kept.end_overdraft();
+        }
         self.resize_reservation(self.kept_bytes()).or_else(|_| {
             // These come from replies, not from what the client has sent.
             self.transactions.fields.forget();
@@ -375,11 +401,9 @@ impl Client {
     }
 
     fn resize_reservation(&mut self, bytes: usize) -> Result<()> {
-        let Reservation { kept, bytes: before } = &mut self.reservation;
-        if bytes != *before {
-            self.node.admission.keep(kept, bytes, &self.connection)?;
-            *before = bytes;
-        }
+        let Reservation { kept, bytes: before, next_bytes } = &mut self.reservation;
+        self.node.admission.keep(kept, bytes + *next_bytes, &self.connection)?;
+        *before = bytes;
         Ok(())
     }
 

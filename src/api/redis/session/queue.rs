@@ -138,6 +138,11 @@ impl Transactions {
         self.queue.is_some()
     }
 
+    /// Whether the node keeps the next commands for EXEC.
+    pub(crate) fn is_queueing(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| !queue.is_broken)
+    }
+
     /// Whether the client has sent WATCH or MULTI.
     pub(crate) fn has_begun(&self) -> bool {
         self.is_watching() || self.is_open()

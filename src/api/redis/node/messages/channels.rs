@@ -46,8 +46,6 @@ const MAX_SUBSCRIPTIONS: usize = 16 * 1024;
 const MAX_PATTERNS: usize = 1024;
 /// What a subscription takes besides its name, in bytes.
 const SUBSCRIPTION_BYTES: usize = 256;
-/// Unread messages may exceed their limit up to this part of the node's memory, while that is free.
-const BURST_PART: u64 = 16;
 /// How often and how long a producer of messages pauses at most while the node sends a backlog.
 const MAX_PAUSES: usize = 50;
 const PAUSE: Duration = Duration::from_millis(1);
@@ -382,9 +380,9 @@ impl Channels {
 
     fn make_room(&self, topics: &Topics) {
         let has_free_memory = || {
-            memory::watermarks()
-                .is_some_and(|marks| self.unread.held() as u64 <= marks.limit / BURST_PART)
-                && !memory::is_short()
+            memory::watermarks().is_some_and(|marks| {
+                self.unread.held() as u64 <= crate::accounts::MESSAGE_BURSTS.of(marks.limit)
+            }) && !memory::is_short()
         };
         while self.unread.is_exceeded() && !has_free_memory() {
             let Some(slowest) = topics.slowest() else { break };

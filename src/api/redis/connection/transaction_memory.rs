@@ -1,0 +1,84 @@
+//! Makes a transaction wait for its memory.
+//!
+//! Between MULTI and EXEC, commands arrive and stay in the memory that the client keeps. EXEC then
+//! waits for the request budget with the size of the whole queue, like any other write.
+
+use bytes::Bytes;
+
+use super::{Handler, ends::End, wire::FEW_BYTES};
+use crate::{
+    api::redis::{
+        commands::{table, transactions::takes},
+        protocol::{
+            arguments::Arguments,
+            request::{bytes_of_copy, copied},
+        },
+        session::queue::Transactions,
+    },
+    error,
+    service::RequestBudget,
+};
+
+fn is_exec(arguments: &Arguments) -> bool {
+    matches!(arguments, [name] if name.eq_ignore_ascii_case(b"exec"))
+}
+
+impl Handler<'_> {
+    /// Takes the memory for a command after MULTI. Returns false if the command must
+    /// [wait](Self::admit_in_transaction).
+    pub(super) fn try_admit_in_transaction(&mut self, arguments: &Arguments) -> bool {
+        if is_exec(arguments) {
+            self.client.reservation.kept.finish_transaction();
+            return self.wire.try_reserve(self.bytes_to_write());
+        }
+        self.client.try_reserve_next(bytes_of_copy(arguments))
+            || !table::find(&arguments[0]).is_some_and(|one| takes(&self.client.transactions, one))
+    }
+
+    /// Waits for that memory. A refused EXEC ends its transaction.
+    pub(super) async fn admit_in_transaction(
+        &mut self,
+        arguments: &mut Vec<Bytes>,
+    ) -> Result<error::Result<()>, End> {
+        // Earlier commands must not hold memory meanwhile, nor keep their buffer alive.
+        self.settle().await?;
+        self.wire.input = self.wire.input[..].into();
+        let bytes = bytes_of_copy(arguments);
+        if bytes < FEW_BYTES {
+            *arguments = copied(arguments);
+        }
+        if !is_exec(arguments) {
+            return self.wait_to_queue(bytes).await;
+        }
+        self.wire.release();
+        let reserved = self.wire.reserve(self.bytes_to_write()).await?;
+        Ok(reserved.inspect_err(|_| self.client.transactions = Transactions::default()))
+    }
+
+    /// Takes the memory for an incomplete command after MULTI. Returns false if it must wait.
+    pub(super) fn may_hold_in_transaction(&mut self, bytes: usize) -> bool {
+        // A tiny one may be EXEC, which frees memory.
+        let may = bytes < RequestBudget::TINY_BYTES || self.client.try_reserve_next(bytes);
+        if may {
+            self.wire.expect_rest(bytes);
+        }
+        may
+    }
+
+    /// Waits until the transaction may grow by so many bytes.
+    pub(super) async fn wait_to_queue(&mut self, bytes: usize) -> Result<error::Result<()>, End> {
+        self.wire.release();
+        let _queue = self.wire.charge_receive_queue(bytes.max(FEW_BYTES));
+        Ok(self.wire.send_during(self.client.reserve_next(bytes)).await?)
+    }
+
+    /// Whether the client still has the overdraft of a transaction that has ended.
+    pub(super) fn must_repay(&self) -> bool {
+        self.client.reservation.kept.overdraws() && !self.client.transactions.is_queueing()
+    }
+
+    fn bytes_to_write(&self) -> usize {
+        let queue = self.client.transactions.queue.as_ref();
+        queue.filter(|queue| queue.writes).map_or(0, |queue| queue.bytes)
+    }
+}

@@ -1,0 +1,129 @@
+//! Lets open transactions wait for memory without a deadlock.
+//!
+//! The size of a `MULTI` is unknown until its `EXEC`, so half-sent transactions can fill their
+//! account. Then one at a time may overdraw it, and the others wait.
+//!
+//! # Invariants
+//! - A transaction that waits here holds no memory of the `RequestBudget`, which `EXEC` needs.
+//! - The overdraft counts as an unfinished request. So a client that stalls with it loses its
+//!   connection once others wait.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+use super::request_budget::{REQUEST_PATIENCE, Waiting};
+use crate::{
+    net::{ClientsTurn, Connection, HeldRequest, Shortage},
+    observe::step,
+};
+
+/// How often a transaction looks for memory that nobody announces, such as a loan.
+const POLL: Duration = Duration::from_millis(250);
+/// A wait ends once so many clients have lost their connections with the overdraft. More stalled
+/// clients are probably ahead in the queue.
+const MAX_ABANDONED: usize = 3;
+/// So many bytes of a transaction count as one message, for which a client has limited time.
+const MESSAGE_BYTES: usize = 1024 * 1024;
+
+/// The open transactions that wait for memory.
+#[derive(Debug)]
+pub(super) struct OverdraftQueue {
+    permit: Arc<Semaphore>,
+    freed: Notify,
+    waiting: AtomicUsize,
+    abandoned: Arc<AtomicUsize>,
+}
+
+/// How a wait has ended.
+pub(super) enum Grant {
+    Fits,
+    Overdraft(Box<Overdraft>),
+    Refusal,
+}
+
+impl OverdraftQueue {
+    pub(super) fn new() -> Self {
+        let (freed, waiting, abandoned) = Default::default();
+        Self { permit: Arc::new(Semaphore::new(1)), freed, waiting, abandoned }
+    }
+
+    /// Lets the next transaction try again.
+    pub(super) fn wake(&self) {
+        self.freed.notify_one();
+    }
+
+    /// Waits until `try_grow` succeeds, or the transaction may overdraw.
+    pub(super) async fn wait(
+        &self,
+        connection: &Arc<Connection>,
+        mut try_grow: impl FnMut() -> bool,
+    ) -> Grant {
+        let Some(_waiting) = Waiting::join(&self.waiting, usize::MAX) else {
+            return Grant::Refusal;
+        };
+        let (_step, begun) = (step("admission"), Instant::now());
+        let most_abandoned = self.abandoned.load(Relaxed) + MAX_ABANDONED;
+        let mut permit = pin!(Arc::clone(&self.permit).acquire_owned());
+        let mut close_stalled = pin!(connection.make_room(Shortage::Requests(None)));
+        while self.abandoned.load(Relaxed) < most_abandoned && begun.elapsed() < REQUEST_PATIENCE {
+            if try_grow() {
+                self.wake();
+                return Grant::Fits;
+            }
+            tokio::select! {
+                // The semaphore is never closed.
+                Ok(permit) = &mut permit => return Grant::Overdraft(Box::new(Overdraft {
+                    _permit: permit,
+                    unfinished: Some(connection.wait()),
+                    _held: connection.hold_request(),
+                    abandoned: Arc::clone(&self.abandoned),
+                })),
+                _ = timeout(POLL, self.freed.notified()) => {}
+                never = &mut close_stalled => match never {},
+            }
+        }
+        Grant::Refusal
+    }
+}
+
+/// The permission to exceed the account, until it is dropped.
+pub(super) struct Overdraft {
+    _permit: OwnedSemaphorePermit,
+    /// Set while the client must send the rest of its transaction.
+    unfinished: Option<ClientsTurn>,
+    _held: HeldRequest,
+    abandoned: Arc<AtomicUsize>,
+}
+
+impl Overdraft {
+    /// Notes that the transaction grows from one size to another.
+    pub(super) fn record_growth(&mut self, from: usize, to: usize, connection: &Arc<Connection>) {
+        if let Some(turn) = &mut self.unfinished
+            && from / MESSAGE_BYTES < to / MESSAGE_BYTES
+        {
+            *turn = connection.wait();
+        }
+    }
+
+    /// Notes that the client has ended its transaction.
+    pub(super) fn finish(&mut self) {
+        self.unfinished = None;
+    }
+}
+
+impl Drop for Overdraft {
+    fn drop(&mut self) {
+        self.abandoned.fetch_add(self.unfinished.is_some().into(), Relaxed);
+    }
+}
