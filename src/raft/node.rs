@@ -39,7 +39,7 @@ use super::{
     reads::{leases::holder::OwnLease, reader::NO_QUORUM},
     replication::{
         access_hints::AccessHints, commit_news::CommitNews, lag::LagDetector, own_writes::OwnWrite,
-        proposal_queue::Priority, proposer::Proposer, tail::Tail,
+        pieces::decoded, proposal_queue::Priority, proposer::Proposer, tail::Tail,
     },
     storage::{
         disk_admission::RemovalAllowance,
@@ -50,7 +50,7 @@ use super::{
 };
 use crate::{
     error::{Error, NodeRef, Result},
-    state::Applied,
+    state::{Applied, Command, Cost, codec::encode_command},
     store::Log,
     time::UnixMillis,
 };
@@ -80,7 +80,7 @@ pub struct Node {
     /// On the leader, the least data capacity among the disks of the other voters.
     pub(crate) voters_disk_capacity: AtomicU64,
     pub(crate) removal_allowance: RemovalAllowance,
-    /// Held while the pieces of a large command are proposed.
+    /// Held while a large command is proposed in steps.
     pub(crate) turn_of_pieces: tokio::sync::Mutex<()>,
     /// Whether a quorum of the voters is caught up, as the leader last found (`lag`).
     pub(crate) quorum_caught_up: Arc<AtomicBool>,
@@ -226,42 +226,47 @@ impl Node {
     /// # Errors
     /// `NotLeader` if this node does not lead. `ResourceExhausted` if it
     /// [refuses writes](Self::refuses_writes), unless the command removes data.
-    pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
-        self.propose_with(command, Priority::Client, deadline).await
+    pub async fn propose(&self, command: Bytes, cost: &Cost, deadline: Instant) -> Result<Applied> {
+        self.propose_with(command, cost, Priority::Client, deadline).await
     }
 
     /// The same for a small command of the leader itself. It overtakes the writes of clients, and
     /// their queue cannot refuse it.
     pub(crate) async fn propose_own(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
-        self.propose_with(command, Priority::Leader, deadline).await
+        let cost = self.cost_of(&decoded(&command)?);
+        self.propose_with(command, &cost, Priority::Leader, deadline).await
     }
 
-    /// The same for a command that may be a batch of transactions, which goes first after a
-    /// [turn](Tail::turn).
-    pub(crate) async fn propose_as(
+    /// The same for a batch of transactions, which goes first after a [turn](Tail::turn).
+    pub(crate) async fn propose_batch(
         &self,
-        command: Bytes,
-        is_batch: bool,
+        batch: &Command,
         deadline: Instant,
     ) -> Result<Applied> {
-        let priority = if is_batch { Priority::Batch } else { Priority::Client };
-        self.propose_with(command, priority, deadline).await
+        let cost = self.cost_of(batch);
+        self.propose_with(encode_command(batch), &cost, Priority::Batch, deadline).await
     }
 
     async fn propose_with(
         &self,
         command: Bytes,
+        cost: &Cost,
         priority: Priority,
         deadline: Instant,
     ) -> Result<Applied> {
         if self.refuses_writes() && self.is_leader() {
             self.admit_on_full_disk(&command)?;
         }
-        if self.needs_pieces(&command) {
-            return Box::pin(self.propose_in_pieces(command, deadline)).await;
-        }
-        let proposed = self.proposer.propose_as(command, priority, deadline).await;
+        let proposed = match self.needs_pieces(&command, cost) || self.evicts_many(&command, cost) {
+            true => Box::pin(self.propose_in_steps(command, cost, deadline)).await,
+            false => self.proposer.propose(command, cost.steps, priority, deadline).await,
+        };
         proposed.map_err(|error| self.explain_timeout(error))
+    }
+
+    /// What a command would cost in this node's state.
+    pub fn cost_of(&self, command: &Command) -> Cost {
+        Cost::of(command, || self.state().read())
     }
 
     /// A write that times out in a queue means overload, unless the quorum is lost.

@@ -228,9 +228,10 @@ impl peer_server::Peer for PeerService {
                         .into(),
                 ));
             }
-            let most_bytes = decoded.operation.answer_bytes().max(state::MAX_VALUE_BYTES);
+            let most_bytes = decoded.operation.answer_limit().max(state::MAX_VALUE_BYTES);
+            let cost = node.cost_of(&decoded);
             drop(decoded);
-            let applied = parents.scope(node.propose(command, deadline)).await?;
+            let applied = parents.scope(node.propose(command, &cost, deadline)).await?;
             // The sender applies the command too, so it need not get a copy of large values.
             match applied.outcome.value_bytes() > most_bytes {
                 true => Err(Error::OutcomeUnknown(OUTCOME_IN_LOG.into())),

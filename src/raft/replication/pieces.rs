@@ -1,4 +1,4 @@
-//! Proposes a command that is too large for one log entry in pieces.
+//! Proposes a large command in steps: its pieces, the evictions that it needs, and the command.
 //!
 //! A large entry would delay all commands behind it, and on a slow link also the answers that keep
 //! the leader's lease. So each piece waits until the previous one is applied, and other commands
@@ -7,17 +7,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout_at},
+};
 
-use super::key_locks::Dependent;
+use super::{key_locks::Dependent, proposal_queue::Priority};
 use crate::{
     error::{Error, Result},
     memory,
     raft::Node,
     state::{
-        Applied, Command, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, MAX_VALUE_BYTES, Operation, Outcome,
-        codec::{apply_cost, decode_command},
-        in_pieces, memory_to_apply,
+        Applied, Command, Cost, EvictionPlan, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, MAX_VALUE_BYTES,
+        Operation, Outcome,
+        codec::{decode_command, encode_command},
+        in_pieces,
     },
     threshold,
 };
@@ -29,7 +33,7 @@ threshold! {
 const USUAL_WHOLE_BYTES: usize = MAX_BATCH_BYTES + 256 * 1024;
 /// A piece has this part of those bytes.
 const PIECES: usize = 4;
-/// A command with more bytes and a higher [cost](apply_cost) takes much memory, so it is cut too.
+/// A command with more bytes and more [steps](Cost::steps) takes much memory, so it is cut too.
 const MANY_OPERATIONS: (usize, usize) = (256 * 1024, 100_000);
 /// How often a command looks whether its keys are still held for another one.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
@@ -60,17 +64,26 @@ pub(crate) fn memory_to_keep(commands: &[Command]) -> Option<u64> {
 
 impl Node {
     /// Whether this encoded command must come in pieces.
-    pub(crate) fn needs_pieces(&self, command: &Bytes) -> bool {
+    pub(crate) fn needs_pieces(&self, command: &Bytes, cost: &Cost) -> bool {
         let is_large = command.len() > WHOLE_BYTES.get()
-            || command.len() > MANY_OPERATIONS.0 && apply_cost(command) > MANY_OPERATIONS.1;
+            || command.len() > MANY_OPERATIONS.0 && cost.steps > MANY_OPERATIONS.1;
         WHOLE_BYTES
             .reached_if(is_large && self.state().read().feature_level() >= LARGE_VALUES_LEVEL)
     }
 
+    /// Whether this encoded command may evict too many keys for one entry.
+    pub(crate) fn evicts_many(&self, command: &Bytes, cost: &Cost) -> bool {
+        cost.grows_much()
+            && decoded(command).is_ok_and(|command| {
+                self.state().read().may_evict_many(&command, cost.growth as u64)
+            })
+    }
+
     /// As [`Self::propose`]. Only the last step can have an unknown outcome.
-    pub(crate) async fn propose_in_pieces(
+    pub(crate) async fn propose_in_steps(
         &self,
         command: Bytes,
+        cost: &Cost,
         deadline: Instant,
     ) -> Result<Applied> {
         let key_locks = self.state().key_locks();
@@ -84,24 +97,64 @@ impl Node {
         let late =
             |_| Error::DeadlineExceeded("the large write was still waiting for its turn".into());
         let _turn = timeout_at(deadline, turn).await.map_err(late)?;
-        let whole = decode_command(command.clone());
-        let whole = whole.map_err(|error| Error::Invalid(error.to_string()))?;
-        let dependent = Dependent::among(std::slice::from_ref(&whole));
-        let needed = memory_to_apply(whole.operation.count(), command.len());
-        let piece_bytes = piece_bytes(command.len(), WHOLE_BYTES.get());
-        let (pieces, last) = in_pieces((whole, command), rand::random(), piece_bytes);
-        timeout_at(deadline, wait_for_memory(needed)).await.map_err(late)?;
-        for piece in pieces {
-            match self.proposer.propose(piece, deadline).await {
-                Ok(Applied { outcome: Outcome::Done, .. }) => {}
-                Ok(_) | Err(Error::OutcomeUnknown(_)) => return Err(interrupted(deadline)),
-                Err(error) => return Err(error),
+        timeout_at(deadline, wait_for_memory(cost.memory as u64)).await.map_err(late)?;
+        let plan = self.plan_eviction(&command, cost).await;
+        let (mut last, mut dependent) = (command, Vec::new());
+        if self.needs_pieces(&last, cost) {
+            let whole = decoded(&last)?;
+            dependent = Dependent::among(std::slice::from_ref(&whole));
+            let piece_bytes = piece_bytes(last.len(), WHOLE_BYTES.get());
+            let (pieces, assemble) =
+                in_pieces((whole, last), rand::random(), piece_bytes, cost.memory as u64);
+            last = assemble;
+            for piece in pieces {
+                if self.prepare(piece, deadline).await? != Outcome::Done {
+                    return Err(interrupted(deadline));
+                }
             }
         }
-        let applied = self.proposer.propose(last, deadline).await?;
+        // After the pieces, so that other writes have little time to use the free memory.
+        if let Some(EvictionPlan { slice, slices }) = plan {
+            let slice = encode_command(&Command::new(slice));
+            for _ in 0..slices {
+                let Outcome::Collection(_) = self.prepare(slice.clone(), deadline).await? else {
+                    break;
+                };
+            }
+        }
+        let applied = self.propose_step(last, deadline).await?;
         key_locks.applied(dependent, std::slice::from_ref(&applied));
         Ok(applied)
     }
+
+    async fn plan_eviction(&self, command: &Bytes, cost: &Cost) -> Option<EvictionPlan> {
+        let command = cost.grows_much().then(|| decoded(command).ok())??;
+        let (fork, hold) = {
+            let state = self.state().read();
+            let is_needed = state.may_evict_many(&command, cost.growth as u64);
+            is_needed.then(|| (state.clone(), memory::Hold::frozen()))?
+        };
+        let plan = spawn_blocking(move || fork.plan_eviction(command)).await;
+        drop(hold);
+        plan.ok()?
+    }
+
+    /// Proposes a step before the last one.
+    async fn prepare(&self, step: Bytes, deadline: Instant) -> Result<Outcome> {
+        match self.propose_step(step, deadline).await {
+            Err(Error::OutcomeUnknown(_)) => Err(interrupted(deadline)),
+            applied => Ok(applied?.outcome),
+        }
+    }
+
+    async fn propose_step(&self, step: Bytes, deadline: Instant) -> Result<Applied> {
+        let steps = self.cost_of(&decoded(&step)?).steps;
+        self.proposer.propose(step, steps, Priority::Client, deadline).await
+    }
+}
+
+pub(crate) fn decoded(command: &Bytes) -> Result<Command> {
+    decode_command(command.clone()).map_err(|error| Error::Invalid(error.to_string()))
 }
 
 /// The size of the pieces of a command, if commands above `whole_bytes` are cut. Each piece takes a

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::Result,
     observe::{Parents, Step},
-    state::{self, Applied, MAX_BATCH_BYTES},
+    state::{Applied, MAX_BATCH_BYTES},
     threshold,
 };
 
@@ -45,6 +45,8 @@ pub(crate) enum Priority {
 pub(crate) struct Queued {
     /// The caller owns it, so a stalled queue does not retain abandoned commands.
     pub(crate) command: Weak<Bytes>,
+    /// See [`Cost::steps`](crate::state::Cost::steps).
+    pub(crate) steps: usize,
     pub(crate) priority: Priority,
     pub(crate) dispatch: DispatchState,
     pub(crate) deadline: Instant,
@@ -136,7 +138,7 @@ impl Queue {
                 next = self.try_next();
                 continue;
             };
-            let more = state::codec::apply_cost(&command);
+            let more = queued.steps;
             let full = batch.len() == MAX_ENTRY_COMMANDS.get()
                 || bytes + command.len() > MAX_BATCH_BYTES
                 || cost + more > MAX_ENTRY_COST.get();
@@ -161,18 +163,25 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{Command, MAX_BATCH_OPERATIONS, Operation, codec::encode_command};
+    use crate::state::{
+        Command, Cost, MAX_BATCH_OPERATIONS, Machine, Operation, codec::encode_command,
+    };
 
     type Caller = (Arc<Bytes>, oneshot::Receiver<Result<Applied>>);
 
     fn queued(operation: Operation) -> (Queued, Caller) {
         let (reply, caller) = oneshot::channel();
         let priority = if operation.is_leaders_own() { Priority::Leader } else { Priority::Client };
-        let owned = Arc::new(encode_command(&Command::new(operation)));
+        let command = Command::new(operation);
+        let steps = Cost::of(&command, Box::<Machine>::default).steps;
+        let owned = Arc::new(encode_command(&command));
         let command = Arc::downgrade(&owned);
         let (dispatch, deadline) = (DispatchState::default(), Instant::now());
         let (parents, _step) = Default::default();
-        (Queued { command, priority, dispatch, deadline, reply, parents, _step }, (owned, caller))
+        (
+            Queued { command, steps, priority, dispatch, deadline, reply, parents, _step },
+            (owned, caller),
+        )
     }
 
     #[tokio::test]

@@ -204,14 +204,10 @@ impl Proposer {
     }
 
     /// Proposes an encoded command on this node, and returns its outcome.
-    pub(crate) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Applied> {
-        self.propose_as(command, Priority::Client, deadline).await
-    }
-
-    /// The same with any priority.
-    pub(crate) async fn propose_as(
+    pub(crate) async fn propose(
         &self,
         command: Bytes,
+        steps: usize,
         priority: Priority,
         deadline: Instant,
     ) -> Result<Applied> {
@@ -237,6 +233,7 @@ impl Proposer {
         let _step = parents.step("proposal queue");
         let queued = Queued {
             command: Arc::downgrade(&command),
+            steps,
             priority,
             dispatch: dispatch.clone(),
             deadline,

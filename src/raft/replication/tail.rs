@@ -36,7 +36,7 @@ use crate::{
 };
 
 threshold! {
-    /// The most [weight](Machine::weight) of the entries in a fork.
+    /// The most [work](crate::state::Cost::work) of the entries in a fork.
     const MAX_WEIGHT = 4 * 1024 * 1024, at least 2048;
 }
 /// A fork retains what the applied state replaces, so it is dropped after this time.
@@ -135,7 +135,7 @@ impl Tail {
             let is_next = (record.term, record.index) == (term, next);
             let entry = convert::entry(record).ok().filter(|_| is_next).ok_or(next)?;
             let change = Change::decode(entry).map_err(|_| next)?;
-            fork.weight = fork.weight.saturating_add(change.weight(machine).ok_or(next)?);
+            fork.weight = fork.weight.saturating_add(change.work(machine).ok_or(next)?);
             if MAX_WEIGHT.reached_if(fork.weight > MAX_WEIGHT.get()) {
                 return Err(next);
             }

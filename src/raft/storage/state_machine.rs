@@ -454,9 +454,10 @@ impl Change {
         }
     }
 
-    /// As [`Machine::weight`]. `None` for an entry that is not one of commands.
-    pub(crate) fn weight(&self, machine: &Machine) -> Option<usize> {
-        machine.weight(self.commands()).filter(|_| self.is_stamped())
+    /// The [work](state::Cost::work) of its commands. `None` for any other kind of entry.
+    pub(crate) fn work(&self, machine: &Machine) -> Option<usize> {
+        let all = self.commands().iter().map(|command| state::Cost::of(command, || machine).work);
+        self.is_stamped().then(|| all.fold(0, usize::saturating_add))
     }
 
     /// Whether the entry carries its leader's clock.

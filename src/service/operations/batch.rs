@@ -247,7 +247,7 @@ impl RequestBatch {
         let Operations::Writes(writes) = &self.operations else { return 0 };
         let bytes = |one: &BatchItem| match one {
             BatchItem::Write(Operation::Take { .. }) => 0,
-            BatchItem::Write(write) => write.answer_bytes(),
+            BatchItem::Write(write) => write.answer_limit(),
             BatchItem::Read(_) => 0,
         };
         writes.operations.iter().map(bytes).sum()
@@ -314,7 +314,7 @@ impl Writes {
     fn push(&mut self, operation: Operation) {
         self.size += 1;
         self.bytes += operation.payload_bytes();
-        self.answered += operation.answer_bytes();
+        self.answered += operation.answer_limit();
         self.searches += usize::from(operation.is_search());
         self.operations.push(BatchItem::Write(operation));
     }
@@ -336,7 +336,7 @@ impl Writes {
             && !(is_txn(operation) && self.reads.is_some())
             && self.are_plain()
             && self.bytes + operation.payload_bytes() <= MAX_BATCH_BYTES
-            && self.answered + operation.answer_bytes() <= MAX_BATCH_BYTES
+            && self.answered + operation.answer_limit() <= MAX_BATCH_BYTES
             && !MOST_SEARCHES
                 .reached_if(self.searches >= MOST_SEARCHES.get() && operation.is_search())
     }

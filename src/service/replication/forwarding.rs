@@ -257,9 +257,9 @@ mod tests {
         let (tx, mut queue) = mpsc::channel(100);
         let previous =
             Operation::Delete { key: Bytes::new(), if_version: None, return_previous: true };
-        let large = previous.answer_bytes();
-        assert!(large >= MAX_VALUE_BYTES && Operation::Open.answer_bytes() < 100);
-        assert_eq!(Operation::Batch(vec![previous; 3]).answer_bytes(), 3 * large);
+        let large = previous.answer_limit();
+        assert!(large >= MAX_VALUE_BYTES && Operation::Open.answer_limit() < 100);
+        assert_eq!(Operation::Batch(vec![previous; 3]).answer_limit(), 3 * large);
         let mut callers = Vec::new();
         let mut queued = || {
             let (forwarded, caller) = forwarded(large);

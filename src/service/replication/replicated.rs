@@ -28,10 +28,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
-    copy_budget::{CopyBudget, copied_bytes},
-    forwarding::Forwarder,
-};
+use super::{forwarding::Forwarder, release_0_5::ReturnedCopies};
 use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
@@ -46,11 +43,10 @@ use crate::{
         txn::large::stage,
     },
     state::{
-        Answer, Applied, Command, FEATURE_LEVEL, Found, LARGEST_VALUE_BYTES, LoggedAnswer,
-        MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_TXN_OPERATIONS, Machine, Operation, Outcome,
-        Query, TxnOperation, ValueLimit, WriteNumber,
+        Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_BYTES,
+        MAX_TXN_OPERATIONS, METERED_LEVEL, Machine, Operation, Outcome, Query, ValueLimit,
+        WriteNumber,
         codec::{decode_command, encode_command},
-        memory_to_apply,
     },
     time::UnixMillis,
 };
@@ -62,10 +58,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const LARGE_BYTES: usize = 16 * 1024;
 /// The most elements of lists that a transaction compares. That takes some tenths of a second, in
 /// which all other requests wait.
-const MAX_COMPARED: u64 = 20_000_000;
-/// The most bytes of values that a transaction copies, because it changes their TTLs or parts of
-/// them. All other requests wait meanwhile.
-const MAX_COPIED_BYTES: usize = 256 * 1024 * 1024;
+const MAX_COMPARED: usize = 20_000_000;
 /// The most bytes of the answer to a change that the leader runs. With more, the client's node runs
 /// it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
@@ -84,7 +77,7 @@ pub struct ReplicatedCache {
     /// For commands that no message shares with others, and the turn to encode and send one.
     forward_large: Forwarder<(Bytes, Parents)>,
     turn_of_large: Mutex<()>,
-    copies: CopyBudget,
+    pub(super) returned_copies: ReturnedCopies,
     /// For cheap changes, and for expensive ones. A message is answered when its last change is.
     forward_changes: [Forwarder<NumberedTxn>; 2],
     /// Requests for the leader's read index, each shared by many reads.
@@ -99,6 +92,7 @@ pub struct ReplicatedCache {
 /// A command as it goes into the log.
 pub(crate) struct Encoded {
     pub(crate) bytes: Bytes,
+    pub(crate) cost: Cost,
     /// The most bytes that its answer may have.
     pub(crate) answer_bytes: usize,
     /// See [`Txn::is_draft`](crate::state::Txn::is_draft).
@@ -135,7 +129,7 @@ impl ReplicatedCache {
             forward_in_order: Forwarder::start_in_order(node.clone()),
             forward_large: Forwarder::start(node.clone()),
             turn_of_large: Mutex::default(),
-            copies: CopyBudget::default(),
+            returned_copies: ReturnedCopies::default(),
             node,
             forward,
             forward_drafts,
@@ -158,7 +152,7 @@ impl ReplicatedCache {
     pub(crate) async fn write_once(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
         self.check_quorum()?;
         if self.node.is_leader() {
-            return self.node.propose(command.bytes.clone(), deadline).await;
+            return self.node.propose(command.bytes.clone(), &command.cost, deadline).await;
         }
         // Boxed, because the leader does not need its room.
         self.forward(command, deadline).boxed().await
@@ -298,28 +292,6 @@ impl ReplicatedCache {
         }
     }
 
-    /// How many bytes of values the answer to a command may have. A transaction may read many keys,
-    /// most of them small, so their present values count.
-    fn answer_bytes(&self, command: &Command) -> usize {
-        let most = command.operation.answer_bytes();
-        let Operation::Txn(txn) = &command.operation else { return most };
-        if most == 0 || self.node.is_leader() {
-            return most;
-        }
-        let state = self.state();
-        let of_branch = |branch: &[TxnOperation]| {
-            // A key may have been written by the transaction itself.
-            let written = branch.iter().map(TxnOperation::payload_bytes).max().unwrap_or(0);
-            let of_one = |operation: &TxnOperation| match operation {
-                TxnOperation::Get(key) => written + state.value_len(command.keyspace, key),
-                TxnOperation::Query(_, look) => look.answer_bytes(),
-                TxnOperation::Write(operation) => operation.answer_bytes(),
-            };
-            branch.iter().map(of_one).sum::<usize>()
-        };
-        of_branch(&txn.then).max(of_branch(&txn.otherwise)).min(most)
-    }
-
     /// The state of this node.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, Machine> {
         self.node.state().read()
@@ -434,7 +406,7 @@ impl ReplicatedCache {
 
     /// Refuses some commands that the state would reject, before they enter the log. Small commands
     /// need no lock for this.
-    fn check(&self, command: &Command) -> Result<()> {
+    fn check(&self, command: &Command, cost: &Cost) -> Result<()> {
         let needed = command.level();
         if !self.has_level(needed) {
             if !self.node.state().read().is_open() {
@@ -448,31 +420,14 @@ impl ReplicatedCache {
                  run `larder upgrade finish`",
             )));
         }
-        if let Operation::Txn(txn) = &command.operation
+        if let (compared, Operation::Txn(txn)) = (cost.compared, &command.operation)
+            && compared > MAX_COMPARED
             && txn.then.iter().chain(&txn.otherwise).filter(|one| one.is_search()).nth(1).is_some()
         {
-            let compared = self.node.state().read().compared_elements(command.keyspace, txn);
-            if compared > MAX_COMPARED {
-                return Err(Error::Invalid(format!(
-                    "the transaction would compare {compared} elements of lists and the limit is \
-                     {MAX_COMPARED}; split it"
-                )));
-            }
-        }
-        // A draft has merged such writes.
-        let is_touch = |one: &&_| matches!(one, TxnOperation::Write(Operation::Touch { .. }));
-        if let Operation::Txn(txn) = &command.operation
-            && let mut touches = txn.then.iter().chain(&txn.otherwise).filter(is_touch)
-            && touches.nth(MAX_COPIED_BYTES / LARGEST_VALUE_BYTES).is_some()
-            && !txn.is_draft()
-        {
-            let copied = self.state().copied_bytes(command.keyspace, txn);
-            if copied > MAX_COPIED_BYTES {
-                return Err(Error::Invalid(format!(
-                    "the transaction would copy {copied} bytes of values to change their TTLs, and \
-                     the limit is {MAX_COPIED_BYTES}; split it"
-                )));
-            }
+            return Err(Error::Invalid(format!(
+                "the transaction would compare {compared} elements of lists and the limit is \
+                 {MAX_COMPARED}; split it"
+            )));
         }
         // In a session, an earlier attempt may have been applied when there was room. The state
         // knows.
@@ -536,34 +491,33 @@ async fn pause(deadline: Instant, error: Error) -> Result<()> {
 impl Cache for ReplicatedCache {
     async fn write(&self, mut command: Command, ctx: Ctx) -> Result<Applied> {
         self.validate(&command, ctx)?;
-        self.check(&command)?;
+        let cost = self.node.cost_of(&command);
+        self.check(&command, &cost)?;
         let deadline = Instant::now() + ctx.timeout;
-        let returns = command.operation.answer_bytes() > 0;
-        let copied = if returns { copied_bytes(&self.state(), &command) } else { 0 };
-        let reservation = match copied >= LARGE_BYTES {
-            true => Some(self.copies.reserve(copied, ctx.timeout / 2).boxed().await?),
-            false => None,
-        };
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
         let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
-            true => Some(self.turn_to_send(memory_to_apply(count, bytes), deadline).boxed().await?),
+            true => Some(self.turn_to_send(cost.memory as u64, deadline).boxed().await?),
             false => None,
         };
-        if let Operation::Txn(txn) = &command.operation
-            && txn.then.len().max(txn.otherwise.len()) > MAX_BATCH_OPERATIONS
-        {
-            self.evict_for(command.keyspace, txn, deadline).boxed().await;
-        }
+        let _guard = match self.has_level(METERED_LEVEL) {
+            true => None,
+            false => self.guard_release_0_5(&command, deadline).boxed().await?,
+        };
         command = stage(self, command, ctx).await?;
-        let expected = ctx.in_order.map_or(usize::MAX, |bytes| bytes as usize);
-        let answer_bytes = SMALL_ANSWER_BYTES + self.answer_bytes(&command).min(expected);
+        // A transaction may read many keys, most of them small, so their present values count.
+        let expected = match (ctx.in_order, &command.operation) {
+            (Some(bytes), _) => bytes as usize,
+            (None, Operation::Txn(_)) => cost.returned_values + cost.returned_elements,
+            (None, _) => usize::MAX,
+        };
+        let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
         let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
         loop {
             let mut own = self.has_level(WriteNumber::LEVEL).then(|| self.node.begin_write());
             command.number = own.as_ref().map(OwnWrite::number);
             let encoded = {
                 let (bytes, is_in_order) = (encode_command(&command), ctx.in_order.is_some());
-                Encoded { bytes, answer_bytes, is_draft, is_in_order }
+                Encoded { bytes, cost, answer_bytes, is_draft, is_in_order }
             };
             // Frees the key and value, which would otherwise be in memory twice during the write.
             drop(command);
@@ -576,11 +530,7 @@ impl Cache for ReplicatedCache {
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline, error).boxed().await?;
                 }
-                Ok(mut applied) => {
-                    reservation.into_iter().for_each(|one| one.keep_for(&mut applied.outcome));
-                    return Ok(applied);
-                }
-                Err(error) => return Err(error),
+                other => return other,
             }
             // The next attempt needs a number of its own, and perhaps another term.
             command =
@@ -613,18 +563,17 @@ impl Cache for ReplicatedCache {
     async fn commit_batch(&self, mut round: Command, term: u64, ctx: Ctx) -> Result<Applied> {
         self.validate(&round, ctx)?;
         let deadline = Instant::now() + ctx.timeout;
-        if let Operation::Txn(txn) = &round.operation
-            && txn.then.len() > MAX_BATCH_OPERATIONS
-        {
-            self.evict_for(round.keyspace, txn, deadline).boxed().await;
-        }
+        let _guard = match self.has_level(METERED_LEVEL) {
+            true => None,
+            false => self.guard_release_0_5(&round, deadline).boxed().await?,
+        };
         round = stage(self, round, ctx).await?;
         let own = self.node.begin_write();
         if own.number().term != term {
             return Err(Error::NotLeader { leader: None });
         }
         round.number = Some(own.number());
-        let applied = self.node.propose_as(encode_command(&round), true, deadline).await?;
+        let applied = self.node.propose_batch(&round, deadline).await?;
         match applied.outcome {
             Outcome::Rejected(Rejection::TooLate) => Err(Error::NotLeader { leader: None }),
             _ => Ok(applied),

@@ -28,7 +28,7 @@ use crate::{
         Overflow, Published, ResponsePermit, TxnResult, WorkBudget, offload,
     },
     state::{
-        Command, KeyChange, Operation, Outcome, SPREAD_LEVEL, Touched,
+        KeyChange, Operation, Outcome, SPREAD_LEVEL,
         codec::{decode_command, encode_applied},
     },
     store::ClusterId,
@@ -201,7 +201,10 @@ impl Answering {
         if let Operation::Copy(batch) = &command.operation {
             self.shards.check_own_disks(batch.bytes() as u64)?;
         }
-        let (begun, expected) = (Instant::now(), self.expected_bytes(&command));
+        // Elements do not count: they leave the state, or stay shared with it.
+        let node = self.shards.host.node().filter(|_| command.operation.answer_limit() > 0);
+        let expected = node.map_or(0, |node| node.cost_of(&command).returned_values);
+        let begun = Instant::now();
         let mut permit = None;
         if ResponsePermit::is_needed(expected) {
             // An outcome may keep a value that the write has replaced, so it must not wait for
@@ -222,20 +225,6 @@ impl Answering {
             permit = self.reserve(bytes, asker).await;
         }
         Ok((encode_applied(&applied), permit))
-    }
-
-    /// The bytes of the values that a command would return now, at most. Elements do not count:
-    /// they leave the state, or stay shared with it.
-    fn expected_bytes(&self, command: &Command) -> usize {
-        let node = self.shards.host.node().filter(|_| command.operation.answer_bytes() > 0);
-        let Some(state) = node.map(|node| node.state().read()) else { return 0 };
-        let mut bytes = 0;
-        command.operation.touches(&mut |touched| {
-            if let Touched::Data(extent, _) = touched {
-                bytes += extent.only_key().map_or(0, |key| state.value_len(command.keyspace, key));
-            }
-        });
-        bytes
     }
 
     async fn read(&self, read: pb::Read, asker: &Asker, ctx: Ctx) -> Result<Answered> {

@@ -492,8 +492,9 @@ impl Frontend {
         let applied = match written.await {
             Ok(applied) => applied,
             Err(error) if error.apart().is_some() => return again(ran),
-            // A full disk still accepts removals, so the client's node runs each command alone.
-            Err(error) if is_disk_full(&error) => {
+            // A full disk still accepts removals, and a limit may concern only one transaction. So
+            // the client's node runs each alone.
+            Err(error) if is_disk_full(&error) || matches!(error, Error::Invalid(_)) => {
                 ran.into_iter().for_each(|(waiting, _)| waiting.fall_back());
                 return VecDeque::new();
             }

@@ -16,14 +16,13 @@
 //!
 //! `checked` checks each key against the caller's role, in both cases. A transaction that only
 //! reads runs solo at once. `retry_queue` orders the solo transactions that conflict. `large`
-//! splits a write set that exceeds one log entry, and `early_eviction` frees memory for it first.
+//! splits a write set that exceeds one log entry.
 //! Transactions wait in `batch_queues`, and `overlap` has the batches in flight. In a spread
 //! keyspace, a transaction stays within its `reach`.
 
 pub(super) mod batch;
 pub(super) mod batch_queues;
 pub(super) mod checked;
-pub(super) mod early_eviction;
 pub(super) mod large;
 mod overlap;
 pub(super) mod reach;

@@ -75,6 +75,8 @@ pub(super) struct Change<'a> {
     /// Rules of a higher level do not apply yet, because nodes of older releases lack them.
     pub(super) feature_level: u32,
     pub(super) shared: Shared,
+    /// See [`Machine::plan_eviction`].
+    pub(super) is_trial: bool,
     /// The most bytes of values that a transaction may return.
     pub(super) answer_limit: usize,
 }
@@ -269,6 +271,7 @@ impl Machine {
             claims_limit,
             feature_level,
             shared: Shared::No,
+            is_trial: self.is_trial,
             answer_limit,
         })
     }

@@ -50,21 +50,14 @@ impl Assembly {
     }
 }
 
-/// About the memory that a node needs to apply a command with so many operations and encoded bytes:
-/// the pieces, the operations, the new keys, and what a rollback would need.
-pub fn memory_to_apply(operations: usize, bytes: usize) -> u64 {
-    const OPERATION_BYTES: u64 = 450;
-    2 * bytes as u64 + OPERATION_BYTES * operations as u64
-}
-
 /// The encoded commands that carry a command, given with its encoding, in pieces of this size. The
-/// outcome of the last one is that of the command.
+/// outcome of the last one is that of the command. `memory` is its [`Cost`](super::Cost).
 pub fn in_pieces(
     (command, whole): (Command, Bytes),
     id: u64,
     piece_bytes: usize,
+    memory: u64,
 ) -> (impl Iterator<Item = Bytes>, Bytes) {
-    let memory = memory_to_apply(command.operation.count(), whole.len());
     // Nodes find their own writes in the log by these.
     let Command { keyspace, number, answers, .. } = command;
     let length = whole.len() as u64;

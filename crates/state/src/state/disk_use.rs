@@ -61,6 +61,7 @@ impl Operation {
             | Self::SetValueLimit(_)
             | Self::Piece { .. }
             | Self::Assemble { .. }
+            | Self::Evict { .. }
             | Self::Open
             | Self::RecordBoot { .. } => false,
         };

@@ -8,12 +8,16 @@
 //! exist for commands and reads. The expired field of a hash exists until it is removed: at once,
 //! unless thousands expire in the same moment.
 
+use std::collections::BTreeSet;
+
 use super::{
-    Cause, MAX_SESSIONS_BYTES, Machine, Operation, Policy, SESSIONS_PART,
+    Cause, MAX_SESSIONS_BYTES, METERED_LEVEL, Machine, Operation, Policy, SESSIONS_PART,
+    TxnOperation,
     apply::{Change, Shared},
     databases::{from_hint_id, is_database},
+    early_eviction::SLICE_BYTES,
     hash::{EntryHash, Gone},
-    keyspace::{Keyspace, Standing},
+    keyspace::{Keyspace, SURELY_SPARED, Standing},
     map::Record,
 };
 use crate::{
@@ -27,6 +31,8 @@ const ENTRY_REMOVALS: usize = 1024;
 /// The most removals in an entry without commands, up to feature level 2. Clients that write next
 /// wait for so many, so later levels remove as many as in any other entry.
 const TICK_REMOVALS: usize = 8192;
+/// The most removals of an [`Operation::Evict`].
+pub(super) const EVICTION_SLICE: usize = 10_000;
 /// So many expired fields of a hash go in the time that one key takes.
 const FIELDS_IN_STEP: usize = 8;
 /// Keyspaces without their own cap share at least this fraction of the total (1/16).
@@ -125,21 +131,33 @@ impl Change<'_> {
             spared.is_some_and(|one| one.order() == record.order() && one.key() == record.key())
         };
         // A write that does not fit must not evict anything.
-        let enough =
-            growth == 0 || self.keyspace.can_shrink(bound, spared) && self.shrink(bound, is_spared);
+        let enough = growth == 0
+            || self.keyspace.can_shrink(bound, spared) && self.shrink(bound, is_spared, 1);
         if enough { Ok(()) } else { Err(Rejection::NoRoom { needed, cap }) }
     }
 
-    /// Shrinks the keyspace to `bound` bytes after a transaction, but keeps the keys that the
-    /// transaction wrote at `version`. If it `empties` a stream, it may exceed the cap a little.
+    /// Shrinks the keyspace to `bound` bytes after the branch of a transaction, but keeps the keys
+    /// that it wrote. If it only empties streams, it may exceed the cap a little.
     pub(super) fn make_room_after(
         &mut self,
-        version: u64,
+        branch: &[TxnOperation],
         bound: u64,
-        empties: bool,
     ) -> Result<(), Rejection> {
         let Some(cap) = self.keyspace.effective_cap else { return Ok(()) };
-        if self.shrink(bound, |record| record.version() == version)
+        let (version, empties) = (*self.revision, branch.iter().all(TxnOperation::may_exceed));
+        // Without this check, a transaction that cannot fit evicts all keys before its rollback.
+        if self.feature_level >= METERED_LEVEL
+            && self.keyspace.bytes().saturating_sub(bound) > SLICE_BYTES
+            && !empties
+        {
+            let keys: BTreeSet<_> = branch.iter().flat_map(TxnOperation::keys).collect();
+            let named = keys.into_iter().filter_map(|key| self.keyspace.get(key));
+            if !self.keyspace.can_shrink(bound, named.filter(|record| record.version() == version))
+            {
+                return Err(Rejection::NoRoom { needed: self.keyspace.bytes(), cap });
+            }
+        }
+        if self.shrink(bound, |record| record.version() == version, 2 * branch.len())
             || empties && self.keyspace.bytes() <= cap + cap / MARKS_PART
         {
             return Ok(());
@@ -156,9 +174,16 @@ impl Change<'_> {
     }
 
     /// Removes expired keys, then victims of the policy, until at most `to` bytes are left. Skips
-    /// spared keys. Returns `false` if the rest is still too large. The work is bounded by the size
-    /// of one command.
-    pub(super) fn shrink(&mut self, to: u64, spared: impl Fn(&Record) -> bool + Copy) -> bool {
+    /// spared keys, which are at most `spared_keys`. Returns `false` if the rest is still too large.
+    pub(super) fn shrink(
+        &mut self,
+        to: u64,
+        spared: impl Fn(&Record) -> bool + Copy,
+        spared_keys: usize,
+    ) -> bool {
+        if self.is_trial && self.keyspace.policy != Policy::NoEviction {
+            return true;
+        }
         while self.keyspace.bytes() > to && self.expire_first() {}
         if self.keyspace.policy == Policy::VolatileTtl {
             // One pass: the spared keys may come first.
@@ -168,8 +193,11 @@ impl Change<'_> {
             }
             return self.keyspace.bytes() <= to;
         }
+        // Each try continues where the last one gave up.
+        let tries =
+            if self.feature_level < METERED_LEVEL { 1 } else { 1 + spared_keys / SURELY_SPARED };
         while self.keyspace.bytes() > to {
-            match self.keyspace.victim(spared) {
+            match (0..tries).find_map(|_| self.keyspace.victim(spared)) {
                 Some(victim) => self.evict(&victim),
                 None => return false,
             }
@@ -251,6 +279,7 @@ impl Machine {
                 claims_limit,
                 feature_level,
                 shared: Shared::No,
+                is_trial: false,
                 answer_limit: 0,
             };
             while steps > 0 && !dropped && change.expire_first() {

@@ -11,7 +11,7 @@ pub use super::snapshot::fuzz::SECTIONS;
 use super::{
     Command, DecodeError, FEATURE_LEVEL, LogPosition, MAX_VALUE_BYTES, Machine, Operation, Stamp,
     codec::{
-        apply_cost, count_commands, decode_applied, decode_changes, decode_command, decode_entry,
+        count_commands, decode_applied, decode_changes, decode_command, decode_entry,
         decode_membership, decode_table, encode_applied, encode_changes, encode_command,
         encode_entry, encode_membership, encode_table,
     },
@@ -141,7 +141,6 @@ fn commands() -> Vec<Vec<u8>> {
 
 fn run_command(mut input: &[u8]) -> bool {
     let [index] = take(&mut input);
-    apply_cost(&Bytes::copy_from_slice(input));
     let Some(mut command) = decode_exactly(input, decode_command, encode_command) else {
         return false;
     };

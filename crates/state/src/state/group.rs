@@ -49,9 +49,17 @@ struct Candidate {
 }
 
 /// What an eviction must still free, and how many keys it may still remove.
-struct Demand {
-    bytes: u64,
-    removals: usize,
+pub(super) struct Demand {
+    pub(super) bytes: u64,
+    pub(super) removals: usize,
+}
+
+/// How full a keyspace is, or the group that it belongs to.
+pub(super) struct Fill {
+    pub(super) cap: u64,
+    pub(super) bytes: u64,
+    /// The number of keys that the policy may evict.
+    pub(super) evictable: u64,
 }
 
 impl Demand {
@@ -88,6 +96,16 @@ impl Machine {
 
     fn group_bytes(&self) -> u64 {
         self.members().map(|(_, member)| member.bytes()).sum()
+    }
+
+    /// `None` without a cap.
+    pub(super) fn fill(&self, id: u32) -> Option<Fill> {
+        if self.is_in_group(id) {
+            let evictable = self.served_members().map(|(_, member)| member.evictable()).sum();
+            return Some(Fill { cap: self.group_cap()?, bytes: self.group_bytes(), evictable });
+        }
+        let own = self.visible(id)?;
+        Some(Fill { cap: own.effective_cap?, bytes: own.bytes(), evictable: own.evictable() })
     }
 
     /// The keyspaces among which the total cap is distributed, each with the counted bytes under
@@ -159,7 +177,10 @@ impl Machine {
         self.keyspaces.entry(0).and_modify(|default| default.effective_cap = before.cap);
         self.share_with_databases();
         // Above a lowered cap, a write removes only as much as it adds.
-        let Some(bound) = before.cap.map(|cap| cap.max(before.bytes)) else { return };
+        let Some(bound) = before.cap.filter(|_| !self.is_trial).map(|cap| cap.max(before.bytes))
+        else {
+            return;
+        };
         let demand =
             Demand { bytes: self.group_bytes().saturating_sub(bound), removals: usize::MAX };
         self.shrink_group(demand, |record| record.version() > before.revision, hash);
@@ -181,7 +202,7 @@ impl Machine {
     }
 
     /// Removes expired keys, and then victims of the policy.
-    fn shrink_group(
+    pub(super) fn shrink_group(
         &mut self,
         mut demand: Demand,
         spared: impl Fn(&Record) -> bool + Copy,

@@ -58,7 +58,7 @@ pub(super) const MARK_MAX: u8 = 3;
 /// The first mark of a key that was evicted recently.
 const GHOST_MARK: u8 = 1;
 /// The hand surely finds a victim if it spares at most this many keys. A transaction spares the
-/// keys that it wrote. For a larger one, [`View::victims_of`](super::View::victims_of) helps.
+/// keys that it wrote. From feature level 6, a larger one tries several times.
 pub(super) const SURELY_SPARED: usize = 1024;
 /// Bits of an order in a hint and in a record: enough for a million new keys per second for nine
 /// years.

@@ -8,9 +8,8 @@ use std::{
 use super::{
     Answer, Applied, BootRecord, CLAIMS_PART, Command, DEFAULT_KEYSPACE_NAME, Found, Frozen,
     Garbage, HISTORY_PART, KeyspaceInfo, LOST_REVISIONS, LeaseKind, LimitsInfo, LogPosition,
-    MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MAX_VALUE_BYTES, MemberNode, Membership, Operation,
-    Policy, Position, Query, ShardTable, Stamp, Summary, Txn, TxnOperation, ValueLimit, ValueType,
-    View,
+    MAX_CLAIMS_BYTES, MAX_HISTORY_BYTES, MemberNode, Membership, Operation, Policy, Position,
+    Query, ShardTable, Stamp, ValueLimit, View,
     apply::Meter,
     assembly::Assembly,
     changes::Departure,
@@ -84,6 +83,8 @@ pub struct Machine {
     pub(super) garbage: Garbage,
     /// Not replicated: it is empty between entries.
     pub(super) meter: Meter,
+    /// Set on a fork that only finds out how much a write would evict.
+    pub(super) is_trial: bool,
     /// Not replicated: see [`Self::unload`].
     is_unloaded: bool,
 }
@@ -125,6 +126,7 @@ impl Machine {
             departures: VecDeque::new(),
             garbage: Garbage::default(),
             meter: Meter::default(),
+            is_trial: false,
             is_unloaded: false,
         }
     }
@@ -339,49 +341,10 @@ impl Machine {
         Found::Claim { claim, value: found.map(|record| keyspace.whole(record)) }
     }
 
-    /// The length of a key's value; 0 if there is none.
+    /// The length of a key's string or packed hash. Other keys have at most a few bytes.
     pub fn value_len(&self, keyspace: u32, key: &[u8]) -> usize {
         let found = self.visible(keyspace).and_then(|keyspace| keyspace.get(key));
-        found.map_or(0, |record| match record.summary() {
-            // It is packed again.
-            Some(Summary { value_type: ValueType::LargeHash, counted, .. }) => {
-                usize::try_from(counted).unwrap_or(usize::MAX).min(MAX_VALUE_BYTES)
-            }
-            _ => record.value().len(),
-        })
-    }
-
-    /// How many elements of lists a transaction compares at most, each time that it does.
-    pub fn compared_elements(&self, keyspace: u32, txn: &Txn) -> u64 {
-        let Some(keyspace) = self.visible(keyspace) else { return 0 };
-        let count = |key: &bytes::Bytes| {
-            let summary = keyspace.get(key).and_then(|record| Summary::decode(record.value()));
-            summary.map_or(0, |summary| summary.count)
-        };
-        let of_branch = |branch: &[TxnOperation]| {
-            let searches = branch.iter().filter(|operation| operation.is_search());
-            searches.flat_map(TxnOperation::keys).map(count).sum::<u64>()
-        };
-        of_branch(&txn.then).max(of_branch(&txn.otherwise))
-    }
-
-    /// About how many bytes of values a transaction copies, because it changes their TTLs.
-    pub fn copied_bytes(&self, keyspace: u32, txn: &Txn) -> usize {
-        let Some(keyspace) = self.visible(keyspace) else { return 0 };
-        let of_branch = |branch: &[TxnOperation]| {
-            // The longest value that each key has had so far.
-            let mut lengths = BTreeMap::<&[u8], usize>::new();
-            let copied = branch.iter().filter_map(|one| {
-                let TxnOperation::Write(operation) = one else { return None };
-                let key = operation.key()?;
-                let stored = || keyspace.get(key).map_or(0, |record| record.value().len());
-                let length = lengths.entry(key).or_insert_with(stored);
-                *length = operation.payload_bytes().max(*length);
-                matches!(operation, Operation::Touch { .. }).then_some(*length)
-            });
-            copied.sum::<usize>()
-        };
-        of_branch(&txn.then).max(of_branch(&txn.otherwise))
+        found.map_or(0, |record| record.value().len())
     }
 
     /// A keyspace that this shard has, or an unused database.

@@ -19,7 +19,8 @@
 //! # Reading order
 //! `command` (the vocabulary), `operation` (the table of operations), `operations` (all about each
 //! of them), `machine` (the state and its invariants), `apply` (what operations have in common),
-//! `limits`, `sizes`, `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
+//! `cost`, `limits`, `sizes`,
+//! `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
 //! `value_limit` and `assembly` (large writes), `staged` (the same below feature level 5),
 //! `eviction` (expiry and eviction), `keyspace`, `ghost` and `map` (keys and their eviction order),
 //! `sessions` (exactly-once writes), `leases` (locks), `history` and `changes` (for watches),
@@ -36,8 +37,10 @@ mod changes;
 pub mod codec;
 mod collections;
 mod command;
+mod cost;
 mod databases;
 mod disk_use;
+mod early_eviction;
 mod elements;
 mod eviction;
 mod fields;
@@ -74,14 +77,15 @@ mod trimmed;
 mod value_limit;
 mod victims;
 mod view;
-mod weight;
 
 pub use apply::METERED_LEVEL;
-pub use assembly::{in_pieces, memory_to_apply};
+pub use assembly::in_pieces;
 pub use codec::DecodeError;
 pub use command::*;
+pub use cost::Cost;
 pub use databases::{DATABASES, DATABASES_LEVEL, database_id, database_number, is_database};
 pub use disk_use::DiskUse;
+pub use early_eviction::EvictionPlan;
 pub use elements::{
     CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, Score, ScoreRule, Span,
     Summary, Take, Wanted,

@@ -19,7 +19,7 @@ use super::{
     },
     limits::validate_key,
     map::Record,
-    operations::{Alone, Cost, Group, KeyFacts, OnKeys, Returned},
+    operations::{Alone, Effort, Group, KeyFacts, OnKeys, Returned},
     touches::Extent,
 };
 use crate::{
@@ -169,21 +169,6 @@ macro_rules! operations {
                     Err(DecodeError::NestedBatch)
                 ),)+
                 number => Err(reader.unknown("operation", number.into())),
-            }
-        }
-
-        /// About how many plain operations take as long as the one that follows. Reads only its
-        /// first bytes.
-        pub(super) fn cost_from_start(reader: &mut Reader) -> Result<usize, DecodeError> {
-            let number = reader.u8()?;
-            match number {
-                $($($number)|+ => by_family!(
-                    $family,
-                    Ok(1),
-                    row::$name::cost_from_start(reader, row::$name::form_of(number)),
-                    Ok(row::$name::COST)
-                ),)+
-                _ => Ok(1),
             }
         }
     };
@@ -467,6 +452,16 @@ operations! { $
         /// The bytes of all of them.
         length: u64,
     };
+    /// Evict a slice of the keys that a large write needs to evict. Returns their number, or `Done`
+    /// if no further slice is needed. Only the leader proposes this.
+    Leaders, level 6, number 44: Evict {
+        /// The id of the keyspace.
+        keyspace: u32,
+        /// The counted bytes that must be free below its cap.
+        free: u64,
+        /// The keys that stay: the lower halves of their [hashes](state::hash_of_key), ascending.
+        spared: Vec<u32>,
+    };
     /// Raise the feature level, because every member now supports it. Only the leader proposes
     /// this.
     Leaders, level 1, number 17: RaiseLevel(level: u32);
@@ -521,7 +516,7 @@ impl Operation {
 
     /// Whether it compares all elements of a list.
     pub fn is_search(&self) -> bool {
-        self.facts().is_some_and(|facts| facts.cost == Cost::Search)
+        self.facts().is_some_and(|facts| facts.effort == Effort::Search)
     }
 
     /// Whether the client asks for a stored value, such as the previous one.
@@ -530,7 +525,7 @@ impl Operation {
     }
 
     /// The most bytes of values that the operation may return. Its caller needs room for them.
-    pub fn answer_bytes(&self) -> usize {
+    pub fn answer_limit(&self) -> usize {
         ask!(self, row =>
             keys: match row.facts().returned {
                 Returned::Nothing => 0,
@@ -539,7 +534,7 @@ impl Operation {
                     usize::try_from(most).unwrap_or(usize::MAX).min(MAX_TXN_ANSWER_BYTES)
                 }
             },
-            groups: row.answer_bytes(),
+            groups: row.answer_limit(),
             alone: 0,
         )
     }
@@ -639,7 +634,7 @@ impl Operation {
     /// About how many plain operations take as long as those on elements in this one.
     pub(super) fn elements_cost(&self) -> usize {
         ask!(self, row =>
-            keys: row.facts().cost.of_elements(),
+            keys: row.facts().effort.of_elements(),
             groups: row.elements_cost(),
             alone: 0,
         )
@@ -648,7 +643,7 @@ impl Operation {
     /// Whether it edits a hash, or an operation in it does.
     pub(super) fn edits_hashes(&self) -> bool {
         ask!(self, row =>
-            keys: row.facts().cost == Cost::Hash,
+            keys: row.facts().effort == Effort::Hash,
             groups: row.edits_hashes(),
             alone: false,
         )

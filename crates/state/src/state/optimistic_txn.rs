@@ -386,7 +386,11 @@ impl OptimisticTxn {
     /// The transaction that has the same effect if nothing changed meanwhile; `None` if the
     /// transaction changed nothing.
     pub fn into_txn(self) -> Option<Txn> {
-        self.finish(false)
+        // The evictions before a large write may displace the history.
+        match self.view.feature_level >= METERED_LEVEL && self.written_bytes >= MANY_BYTES {
+            true => self.into_retried_txn(),
+            false => self.finish(false),
+        }
     }
 
     /// The same for another attempt. A few large values can displace the history of changes, which
@@ -546,6 +550,7 @@ impl View {
             claims_limit: 0,
             feature_level: *feature_level,
             shared,
+            is_trial: false,
             answer_limit: usize::MAX,
         });
         // A deletion also ends the right to fill a missing key.

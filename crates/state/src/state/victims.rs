@@ -1,4 +1,4 @@
-//! Which keys must go before the state accepts a large transaction.
+//! Which keys must go before the state accepts a large transaction, below feature level 6.
 //!
 //! Eviction gives up after it has met too many keys of the transaction itself. That can happen only
 //! if the transaction writes more than [`SURELY_SPARED`] keys.

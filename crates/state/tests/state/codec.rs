@@ -7,9 +7,9 @@ use bytes::Bytes;
 use larder_base::error::{Bounded, Rejection};
 use larder_base::time::UnixMillis;
 use larder_state::state::{
-    Applied, Command, Compare, DELETE_SLICE, DecodeError, HashedReadSet, LoggedAnswer,
-    MAX_KEYSPACES, MemberNode, Membership, Operation, Outcome, Policy, Relation, SessionId, Stamp,
-    Test, Txn, TxnOperation, ValueType, Versioned, WriteNumber, codec,
+    Applied, Command, Compare, DecodeError, HashedReadSet, LoggedAnswer, MemberNode, Membership,
+    Operation, Outcome, Policy, Relation, SessionId, Stamp, Test, Txn, TxnOperation, ValueType,
+    Versioned, WriteNumber, codec,
 };
 use proptest::prelude::*;
 
@@ -316,33 +316,6 @@ proptest! {
     #[test]
     fn a_command_survives_a_round_trip(command in command()) {
         prop_assert_eq!(codec::decode_command(codec::encode_command(&command)), Ok(command));
-    }
-
-    #[test]
-    fn the_cost_of_a_command_follows_its_operations(command in command()) {
-        let cost = codec::apply_cost(&codec::encode_command(&command));
-        let edits = format!("{:?}", command.operation).contains("EditHash");
-        let of_joined = |operation: &Operation| match operation {
-            Operation::Txn(txn) => 4 * txn.count(),
-            _ => 0,
-        };
-        let joined: usize = match &command.operation {
-            Operation::Batch(operations) => operations.iter().map(of_joined).sum(),
-            _ => 0,
-        };
-        prop_assert_eq!(cost, joined + if edits { 16 } else { 1 } * match command.operation {
-            Operation::Batch(operations) => operations.len(),
-            Operation::Txn(Txn { compares, then, otherwise, .. }) => {
-                4 * (compares.len() + then.len().max(otherwise.len()))
-            }
-            Operation::DeleteSlice { .. } => DELETE_SLICE,
-            Operation::CreateKeyspace { .. }
-            | Operation::SetKeyspace { .. }
-            | Operation::SetLimits { .. }
-            | Operation::SetSurcharge { .. }
-            | Operation::SetBudget(_) => MAX_KEYSPACES,
-            _ => 1,
-        });
     }
 
     #[test]

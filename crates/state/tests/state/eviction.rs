@@ -518,6 +518,9 @@ fn a_large_transaction_fits_once_the_keys_in_its_way_are_gone() {
         let victims = view.victims_of(&txn);
         if !victims.is_empty() {
             helped += 1;
+            let upgrade = vec![Operation::RaiseLevel(6), Operation::Txn(txn.clone())];
+            let unaided = apply(&mut machine.clone(), 0, upgrade).remove(1).outcome;
+            assert!(matches!(unaided, Outcome::Txn { succeeded: true, .. }), "{unaided:?}");
             let refused = apply_one(&mut machine, Operation::Txn(txn.clone())).outcome;
             assert!(matches!(refused, Outcome::Rejected(Rejection::NoRoom { .. })), "{refused:?}");
             let delete = |compare: &Compare| {

@@ -330,6 +330,7 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
                 ],
             },
         ),
+        ("command-evict", Operation::Evict { keyspace: 2, free: 300, spared: vec![1, 1 << 31] }),
         ("command-trim-history", Operation::TrimHistory(1 << 40)),
         ("command-set-surcharge", Operation::SetSurcharge { keyspace: 1, bytes: 300 }),
         ("command-set-value-limit", Operation::SetValueLimit(8 << 20)),

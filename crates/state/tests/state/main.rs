@@ -6,8 +6,10 @@
 
 mod attempts;
 mod codec;
+mod cost;
 mod databases;
 mod divided_eviction;
+mod early_eviction;
 mod elements;
 mod eviction;
 mod expiring_fields;
@@ -33,4 +35,3 @@ mod spread_golden;
 mod staged;
 mod support;
 mod tombstones;
-mod weight;

@@ -56,7 +56,6 @@ impl Change<'_> {
         let bound = self.bound(self.keyspace.effective_cap.unwrap_or(u64::MAX));
         let before = may_fail.then(|| self.copy());
         self.shared = Shared::Coming;
-        let empties = branch.iter().all(TxnOperation::may_exceed);
         let done = self.branch(branch, txn);
         let created = self.meter.end_txn();
         debug_assert!(
@@ -67,7 +66,7 @@ impl Change<'_> {
         self.shared = Shared::No;
         let done = done.and_then(|results| {
             if changed {
-                self.make_room_after(*self.revision, bound, empties)?;
+                self.make_room_after(branch, bound)?;
             }
             Ok(Outcome::Txn { succeeded, results })
         });

@@ -8,9 +8,7 @@ use super::{
 };
 use crate::{
     state::{
-        Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber,
-        operation::{cost_from_start, get_operation},
-        operations::COPY_COST,
+        Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber, operation::get_operation,
     },
     time::UnixMillis,
 };
@@ -140,18 +138,6 @@ fn get_answers(reader: &mut Reader) -> Result<Vec<LoggedAnswer>, DecodeError> {
         Ok(LoggedAnswer { start, number, answer: reader.bytes()? })
     };
     (0..reader.count(LEAST_ANSWER_BYTES)?).map(|_| answer(reader)).collect()
-}
-
-/// Estimates how long an encoded command takes to apply, as a number of plain operations. Reads
-/// only the command's first bytes. An unreadable command counts 1.
-pub fn apply_cost(command: &Bytes) -> usize {
-    let mut reader = Reader::new("command", command.clone());
-    let mut cost = || -> Result<usize, DecodeError> {
-        let head = Head::read(&mut reader)?;
-        let each = if head.edits_hashes { COPY_COST } else { 1 };
-        Ok(head.elements + each * cost_from_start(&mut reader)?)
-    };
-    cost().unwrap_or(1)
 }
 
 /// Encodes a log entry: a stamp and commands from [`encode_command`], which are copied as they are.

@@ -56,8 +56,7 @@ pub(super) mod wire;
 pub use applied::{decode_applied, encode_applied};
 pub use changes::{decode_changes, encode_changes};
 pub use command::{
-    apply_cost, count_commands, decode_command, decode_entry, encode_command, encode_entry,
-    rest_of_entry,
+    count_commands, decode_command, decode_entry, encode_command, encode_entry, rest_of_entry,
 };
 pub(super) use command::{flag, get_optional, get_policy, put_optional, put_policy};
 pub(super) use elements::{

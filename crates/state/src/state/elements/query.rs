@@ -433,7 +433,7 @@ impl CollectionQuery {
     }
 
     /// The most bytes of elements that the answer has, if the caller sets no lower limit.
-    pub fn answer_bytes(&self) -> usize {
+    pub fn answer_limit(&self) -> usize {
         match &self.wanted {
             Wanted::Elements { .. }
             | Wanted::Random { .. }

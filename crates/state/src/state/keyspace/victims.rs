@@ -46,16 +46,15 @@ impl Keyspace {
 
     /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without
     /// eviction only expired keys can go, which this does not count: it returns `true`.
-    pub(in crate::state) fn can_shrink(&self, to: u64, spared: Option<&Record>) -> bool {
-        let sums = self.sums_in_scope();
-        let (evictable, spared) = match self.policy {
-            Policy::NoEviction => return true,
-            Policy::AllKeys => (sums.usage, spared),
-            Policy::Volatile | Policy::VolatileTtl => {
-                (sums.expiring_usage, spared.filter(|record| record.deadline().is_some()))
-            }
-        };
-        self.bytes() - self.count(evictable) + spared.map_or(0, |one| self.bytes_of(one)) <= to
+    pub(in crate::state) fn can_shrink<'a>(
+        &self,
+        to: u64,
+        spared: impl IntoIterator<Item = &'a Record>,
+    ) -> bool {
+        let is_evictable =
+            |record: &&Record| self.policy == Policy::AllKeys || record.deadline().is_some();
+        let spared = spared.into_iter().filter(is_evictable).map(|record| self.bytes_of(record));
+        self.policy == Policy::NoEviction || self.pinned_bytes() + spared.sum::<u64>() <= to
     }
 
     /// The next key to evict, skipping spared ones. If more than

@@ -44,8 +44,8 @@ impl<'a> Group<'a> for row::Batch<'a> {
         Longest::of(self.operations.iter().map(Operation::longest))
     }
 
-    fn answer_bytes(&self) -> usize {
-        self.operations.iter().map(Operation::answer_bytes).sum()
+    fn answer_limit(&self) -> usize {
+        self.operations.iter().map(Operation::answer_limit).sum()
     }
 
     fn elements_cost(&self) -> usize {
@@ -58,10 +58,6 @@ impl<'a> Group<'a> for row::Batch<'a> {
 
     fn edits_hashes(&self) -> bool {
         self.operations.iter().any(Operation::edits_hashes)
-    }
-
-    fn cost_from_start(reader: &mut Reader, _: usize) -> Result<usize, DecodeError> {
-        reader.count(LEAST_OPERATION_BYTES)
     }
 
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>)) {
@@ -94,7 +90,7 @@ impl<'a> Group<'a> for row::Batch<'a> {
             }
             operation.check(command)?;
             bytes += operation.payload_bytes();
-            answered += operation.answer_bytes();
+            answered += operation.answer_limit();
         }
         validate_payload("batch", bytes, self.longest())?;
         if answered > MAX_BATCH_BYTES {

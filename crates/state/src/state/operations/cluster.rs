@@ -4,7 +4,7 @@ use super::{Alone, AloneFacts};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Command, MAX_KEYSPACES, MAX_RAISED_REVISION, Operation, Outcome, ValueLimit,
+        Command, MAX_RAISED_REVISION, Operation, Outcome, ValueLimit,
         apply::Context,
         codec::{
             DecodeError, get_boot, put_boot,
@@ -17,8 +17,6 @@ use crate::{
 };
 
 impl<'a> Alone<'a> for row::RaiseRevision<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -51,8 +49,6 @@ impl<'a> Alone<'a> for row::RaiseRevision<'a> {
 }
 
 impl<'a> Alone<'a> for row::SetBudget<'a> {
-    const COST: usize = MAX_KEYSPACES;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -79,8 +75,6 @@ impl<'a> Alone<'a> for row::SetBudget<'a> {
 }
 
 impl<'a> Alone<'a> for row::SetValueLimit<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -105,8 +99,6 @@ impl<'a> Alone<'a> for row::SetValueLimit<'a> {
 }
 
 impl<'a> Alone<'a> for row::SetSurcharge<'a> {
-    const COST: usize = MAX_KEYSPACES;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -136,8 +128,6 @@ impl<'a> Alone<'a> for row::SetSurcharge<'a> {
 }
 
 impl<'a> Alone<'a> for row::TrimHistory<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -161,8 +151,6 @@ impl<'a> Alone<'a> for row::TrimHistory<'a> {
 }
 
 impl<'a> Alone<'a> for row::RaiseLevel<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -205,8 +193,6 @@ impl<'a> Alone<'a> for row::RaiseLevel<'a> {
 }
 
 impl<'a> Alone<'a> for row::Open<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -229,8 +215,6 @@ impl<'a> Alone<'a> for row::Open<'a> {
 }
 
 impl<'a> Alone<'a> for row::RecordBoot<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(self.member.len())
     }

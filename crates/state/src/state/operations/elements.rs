@@ -2,7 +2,7 @@
 //!
 //! [`Edit`] and [`Take`] say what happens to the elements.
 
-use super::{Cost, KeyFacts, OnKeys, Returned};
+use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
@@ -39,10 +39,10 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             key: (self.key, Right::Write),
             other: None,
             returned: Returned::Nothing,
-            cost: match self.edit {
-                edit if edit.is_search() => Cost::Search,
-                Edit::RemoveSpan(_) => Cost::Span,
-                edit => Cost::elements(edit.count()),
+            effort: match self.edit {
+                edit if edit.is_search() => Effort::Search,
+                Edit::RemoveSpan(_) => Effort::Span,
+                edit => Effort::elements(edit.count()),
             },
             fills: None,
         }
@@ -134,7 +134,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
             key: (self.key, Right::Write),
             other: self.take.to.as_ref().map(|(to, _)| (to, Right::Write)),
             returned: Returned::Elements(self.take.most_bytes),
-            cost: Cost::elements(most as usize),
+            effort: Effort::elements(most as usize),
             fills: None,
         }
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Cost, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
+use super::{Effort, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
@@ -66,7 +66,7 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
             key: (self.key, Right::Write),
             other: None,
             returned: Returned::Nothing,
-            cost: Cost::Hash,
+            effort: Effort::Hash,
             fills: None,
         }
     }
@@ -344,7 +344,7 @@ impl HashEdit {
     }
 
     /// How many fields it names.
-    pub(super) fn fields(&self) -> usize {
+    pub(in crate::state) fn fields(&self) -> usize {
         match self {
             Self::Set { fields, .. } => fields.len(),
             Self::Delete(names) => names.len(),

@@ -9,8 +9,8 @@ use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     state::{
-        Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, MAX_KEYSPACES, Machine,
-        Operation, Outcome, PartitionSet, Right, Touched,
+        Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, Machine, Operation,
+        Outcome, PartitionSet, Right, Touched,
         apply::{Change, Context, Shared},
         codec::{
             DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
@@ -42,8 +42,6 @@ pub const PLACEHOLDER_CAP: u64 = 1;
 const PLACEHOLDER_LEVEL: u32 = 5;
 
 impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
-    const COST: usize = MAX_KEYSPACES;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(self.name.len())
     }
@@ -92,8 +90,6 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
 }
 
 impl<'a> Alone<'a> for row::SetKeyspace<'a> {
-    const COST: usize = MAX_KEYSPACES;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -150,8 +146,6 @@ impl<'a> Alone<'a> for row::SetKeyspace<'a> {
 }
 
 impl<'a> Alone<'a> for row::DropKeyspace<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -191,8 +185,6 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
 }
 
 impl<'a> Alone<'a> for row::SetLimits<'a> {
-    const COST: usize = MAX_KEYSPACES;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -224,8 +216,6 @@ impl<'a> Alone<'a> for row::SetLimits<'a> {
 }
 
 impl<'a> Alone<'a> for row::DeleteSlice<'a> {
-    const COST: usize = DELETE_SLICE;
-
     fn facts(&self) -> AloneFacts<'a> {
         facts_of_slice(self.prefix, self.after)
     }
@@ -254,8 +244,6 @@ impl<'a> Alone<'a> for row::DeleteSlice<'a> {
 }
 
 impl<'a> Alone<'a> for row::DeleteSliceOf<'a> {
-    const COST: usize = DELETE_SLICE;
-
     fn facts(&self) -> AloneFacts<'a> {
         facts_of_slice(self.prefix, self.after)
     }

@@ -22,8 +22,6 @@ use crate::{
 };
 
 impl<'a> Alone<'a> for row::ClaimFill<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             touches: Touched::Data(Extent::key(self.key), Right::Write),
@@ -67,8 +65,6 @@ impl<'a> Alone<'a> for row::ClaimFill<'a> {
 }
 
 impl<'a> Alone<'a> for row::Lock<'a> {
-    const COST: usize = 1;
-
     /// Its second number means that it waits in the queue.
     fn form(&self) -> usize {
         usize::from(*self.queue)
@@ -110,8 +106,6 @@ impl<'a> Alone<'a> for row::Lock<'a> {
 }
 
 impl<'a> Alone<'a> for row::KeepLock<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             touches: Touched::Data(Extent::key(self.name), Right::Write),
@@ -154,8 +148,6 @@ impl<'a> Alone<'a> for row::KeepLock<'a> {
 }
 
 impl<'a> Alone<'a> for row::Unlock<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             touches: Touched::Data(Extent::key(self.name), Right::Write),

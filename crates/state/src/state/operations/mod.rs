@@ -1,12 +1,13 @@
 //! What each operation does, and all that others must know about it.
 //!
-//! Each file has some operations with their checks, sizes, rights, cost, encoding and effect. The
+//! Each file has some operations with their checks, sizes, rights, encoding and effect. The
 //! table in [`super::operation`] names them all, and says to which family they belong. A family is
 //! a trait here. Its functions have no defaults that a new operation could forget to replace.
 
 mod batch;
 mod cluster;
 mod elements;
+mod evict;
 mod hash;
 mod keyspaces;
 mod leases;
@@ -42,7 +43,7 @@ use super::{
 };
 use crate::error::{Rejection, Result};
 pub use keyspaces::PLACEHOLDER_CAP;
-pub(super) use overwrite::overwrite_part;
+pub(super) use {overwrite::overwrite_part, txn::TXN_COST};
 
 /// An operation on one or two keys. Batches and transactions consist of such operations.
 pub(super) trait OnKeys<'a>: Sized {
@@ -98,7 +99,7 @@ pub(super) struct KeyFacts<'a> {
     /// What it returns of the values that are stored.
     pub(super) returned: Returned,
     /// How long it takes.
-    pub(super) cost: Cost,
+    pub(super) effort: Effort,
     /// The token of the right to fill the key, if it uses that.
     pub(super) fills: Option<u64>,
 }
@@ -120,9 +121,9 @@ pub(super) enum Returned {
     Elements(u64),
 }
 
-/// How long an operation on keys takes.
+/// How long an operation on keys takes. The head of an encoded command has the sum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cost {
+pub(super) enum Effort {
     /// As long as the others that have this cost.
     Plain,
     /// It copies a whole hash.
@@ -140,9 +141,9 @@ pub(super) const COPY_COST: usize = 16;
 /// What an operation on a collection costs besides its elements.
 const ELEMENTS_COST: usize = 2;
 /// A search may visit all elements of a large collection.
-const SEARCH_COST: usize = 1024;
+pub(super) const SEARCH_COST: usize = 1024;
 
-impl Cost {
+impl Effort {
     /// Of an operation on so many elements.
     fn elements(count: usize) -> Self {
         Self::Plains(ELEMENTS_COST + count)
@@ -176,19 +177,13 @@ pub(super) trait Group<'a>: Sized {
     fn longest(&self) -> Longest;
 
     /// The most bytes of values that it may return.
-    fn answer_bytes(&self) -> usize;
+    fn answer_limit(&self) -> usize;
 
     /// What its operations on elements cost.
     fn elements_cost(&self) -> usize;
 
     /// Whether one of them edits a hash.
     fn edits_hashes(&self) -> bool;
-
-    /// What its operations cost, from the first bytes after its number.
-    ///
-    /// # Errors
-    /// If the bytes have another form.
-    fn cost_from_start(reader: &mut Reader, form: usize) -> Result<usize, DecodeError>;
 
     /// Calls `visit` with all that they touch.
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>));
@@ -220,9 +215,6 @@ pub(super) trait Group<'a>: Sized {
 
 /// An operation that is a command of its own.
 pub(super) trait Alone<'a>: Sized {
-    /// About how many plain operations take as long.
-    const COST: usize;
-
     /// The place of its number in the table's row, if that has several.
     fn form(&self) -> usize {
         0

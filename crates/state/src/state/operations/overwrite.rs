@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{COPY_COST, Cost, KeyFacts, OnKeys, Returned};
+use super::{COPY_COST, Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Rejection, Result},
     state::{
@@ -100,7 +100,7 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
             key: (self.key(), Right::Write),
             other: None,
             returned: Returned::Nothing,
-            cost: Cost::Plains(COPY_COST),
+            effort: Effort::Plains(COPY_COST),
             fills: None,
         }
     }

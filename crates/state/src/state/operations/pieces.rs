@@ -16,8 +16,6 @@ use crate::{
 };
 
 impl<'a> Alone<'a> for row::Piece<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             touches: Touched::SharedRoom,
@@ -58,9 +56,6 @@ impl<'a> Alone<'a> for row::Piece<'a> {
 }
 
 impl<'a> Alone<'a> for row::Assemble<'a> {
-    /// It fills an entry.
-    const COST: usize = 4 * 1024;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }

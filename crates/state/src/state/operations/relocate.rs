@@ -49,8 +49,6 @@ impl Relocated {
 }
 
 impl<'a> Alone<'a> for row::Relocate<'a> {
-    const COST: usize = super::COPY_COST;
-
     fn facts(&self) -> AloneFacts<'a> {
         let right = if *self.how == Relocation::Move { Right::Write } else { Right::Read };
         AloneFacts {

@@ -15,8 +15,6 @@ use crate::{
 };
 
 impl<'a> Alone<'a> for row::OpenSession<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             touches: Touched::SharedRoom,
@@ -60,8 +58,6 @@ impl<'a> Alone<'a> for row::OpenSession<'a> {
 }
 
 impl<'a> Alone<'a> for row::CloseSession<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             // Who knows a session's id may use it.

@@ -5,7 +5,7 @@ use super::{Alone, AloneFacts};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
-        Command, MAX_KEYSPACES, Operation, Outcome, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL,
+        Command, Operation, Outcome, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL,
         apply::Context,
         codec::{
             DecodeError,
@@ -20,8 +20,6 @@ use crate::{
 };
 
 impl<'a> Alone<'a> for row::SetShards<'a> {
-    const COST: usize = MAX_KEYSPACES;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts::of_admins(0)
     }
@@ -51,8 +49,6 @@ impl<'a> Alone<'a> for row::SetShards<'a> {
 }
 
 impl<'a> Alone<'a> for row::Step<'a> {
-    const COST: usize = 64;
-
     fn level_of_parts(&self) -> u32 {
         match self.step {
             ShardStep::Learn(told) if told.has_tombstones() => TOMBSTONE_LEVEL,
@@ -84,9 +80,6 @@ impl<'a> Alone<'a> for row::Step<'a> {
 }
 
 impl<'a> Alone<'a> for row::Copy<'a> {
-    /// The writes of clients fit into the same entry.
-    const COST: usize = 256;
-
     fn form(&self) -> usize {
         self.batch.partition().is_some().into()
     }

@@ -1,6 +1,6 @@
 //! Transfer: gives a key the value of another one.
 
-use super::{Cost, KeyFacts, OnKeys, Returned};
+use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Rejection, Result},
     state::{
@@ -21,7 +21,7 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
             key: (self.from, if *self.copies { Right::Read } else { Right::Write }),
             other: Some((self.to, Right::Write)),
             returned: Returned::Nothing,
-            cost: Cost::elements(0),
+            effort: Effort::elements(0),
             fills: None,
         }
     }

@@ -29,9 +29,7 @@ const MAX_TXN_SEARCHES: usize = 1000;
 
 /// An operation in a transaction takes about as long as this many others. The transaction keeps a
 /// copy of the keyspace to roll back, so each operation copies the nodes that it changes.
-pub(super) const TXN_COST: usize = 4;
-/// So many keys that must be untouched take as long as a plain operation.
-const UNTOUCHED_COST: usize = 32;
+pub(in crate::state) const TXN_COST: usize = 4;
 
 /// The forms of a transaction in the log, by the places of their numbers in the table's row. The
 /// last one has the keys that must be untouched.
@@ -113,7 +111,7 @@ impl Txn {
     pub fn may_join(&self) -> bool {
         !self.is_draft()
             && self.count() <= MAX_JOINED_TXN
-            && self.answer_bytes() < MAX_TXN_ANSWER_BYTES
+            && self.answer_limit() < MAX_TXN_ANSWER_BYTES
             && !self.operations().any(TxnOperation::is_search)
     }
 
@@ -305,8 +303,8 @@ impl<'a> Group<'a> for row::Txn<'a> {
         Longest::of(compared.chain(self.txn.operations().map(TxnOperation::longest)))
     }
 
-    fn answer_bytes(&self) -> usize {
-        self.txn.answer_bytes()
+    fn answer_limit(&self) -> usize {
+        self.txn.answer_limit()
     }
 
     fn elements_cost(&self) -> usize {
@@ -320,15 +318,6 @@ impl<'a> Group<'a> for row::Txn<'a> {
             TxnOperation::Get(_) | TxnOperation::Query(..) => false,
             TxnOperation::Write(operation) => operation.edits_hashes(),
         })
-    }
-
-    fn cost_from_start(reader: &mut Reader, form: usize) -> Result<usize, DecodeError> {
-        let keys = match form {
-            DEPENDENT => get_hashed_reads(reader)?.0.keys.len(),
-            _ => 0,
-        };
-        let [compares, then, otherwise] = get_counts(reader)?;
-        Ok(TXN_COST * (compares + then.max(otherwise)) + keys / UNTOUCHED_COST)
     }
 
     fn touches(&self, visit: &mut impl FnMut(Touched<'a>)) {
@@ -453,8 +442,6 @@ impl<'a> Group<'a> for row::Txn<'a> {
 }
 
 impl<'a> Alone<'a> for row::Stage<'a> {
-    const COST: usize = 1;
-
     fn facts(&self) -> AloneFacts<'a> {
         AloneFacts {
             // Its node has checked the whole transaction.
@@ -498,21 +485,25 @@ impl<'a> Alone<'a> for row::Stage<'a> {
 
 impl Txn {
     /// The most bytes of values that the transaction may return.
-    pub(super) fn answer_bytes(&self) -> usize {
+    pub(super) fn answer_limit(&self) -> usize {
         let of_one = |operation: &TxnOperation| match operation {
             TxnOperation::Get(_) => MAX_VALUE_BYTES,
-            TxnOperation::Query(_, query) => query.answer_bytes(),
-            TxnOperation::Write(operation) => operation.answer_bytes(),
+            TxnOperation::Query(_, query) => query.answer_limit(),
+            TxnOperation::Write(operation) => operation.answer_limit(),
         };
         let of_branch = |branch: &[TxnOperation]| branch.iter().map(of_one).sum::<usize>();
         of_branch(&self.then).max(of_branch(&self.otherwise)).min(MAX_TXN_ANSWER_BYTES)
     }
 
     pub(in crate::state) fn payload_bytes(&self) -> usize {
+        self.condition_bytes() + self.operations().map(TxnOperation::payload_bytes).sum::<usize>()
+    }
+
+    /// Bytes of the keys and values in its conditions.
+    pub(in crate::state) fn condition_bytes(&self) -> usize {
         let compares = self.compares.iter().map(|one| one.key.len() + one.test.payload_bytes());
         let hashed_reads = self.hashed_reads.as_ref().map_or(0, |one| size_of_val(&one.keys[..]));
-        let operations = self.operations().map(TxnOperation::payload_bytes);
-        hashed_reads + compares.chain(operations).sum::<usize>()
+        hashed_reads + compares.sum::<usize>()
     }
 }
 

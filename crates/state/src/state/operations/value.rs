@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Cost, KeyFacts, OnKeys, Returned};
+use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
     error::{Error, Rejection, Result},
     state::{
@@ -154,7 +154,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
             // An element has some bytes, so this is an estimate.
-            cost: if elements { Cost::elements(self.value.len() / 16) } else { Cost::Plain },
+            effort: if elements { Effort::elements(self.value.len() / 16) } else { Effort::Plain },
             fills: match self.condition {
                 Condition::IfFilling(token) => Some(*token),
                 _ => None,
@@ -296,7 +296,7 @@ impl<'a> OnKeys<'a> for row::Delete<'a> {
             key: (self.key, Right::Write),
             other: None,
             returned: if *self.return_previous { Returned::Value } else { Returned::Nothing },
-            cost: Cost::Plain,
+            effort: Effort::Plain,
             fills: None,
         }
     }
@@ -360,7 +360,7 @@ impl<'a> OnKeys<'a> for row::Increment<'a> {
             key: (self.key, Right::Write),
             other: None,
             returned: Returned::Nothing,
-            cost: Cost::Plain,
+            effort: Effort::Plain,
             fills: None,
         }
     }
@@ -433,7 +433,7 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
             key: (self.key, Right::Write),
             other: None,
             returned: if *self.return_value { Returned::Value } else { Returned::Nothing },
-            cost: Cost::Plain,
+            effort: Effort::Plain,
             fills: None,
         }
     }

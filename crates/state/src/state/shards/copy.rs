@@ -233,7 +233,7 @@ impl Machine {
             && let Ok(mut change) = self.change(id, 0, hash)
             && let Some(cap) = change.keyspace.effective_cap
         {
-            change.shrink(cap.max(bytes_before), |_| false);
+            change.shrink(cap.max(bytes_before), |_| false, 0);
         }
         Ok(Outcome::Done)
     }

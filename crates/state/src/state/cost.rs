@@ -1,0 +1,265 @@
+//! What a command costs, before it runs.
+//!
+//! Nodes use this to size entries and messages, and to wait for memory. The state may change before
+//! the command is applied, so no result depends on it: apply has its own meter.
+
+use std::{cell::LazyCell, ops::Deref};
+
+use super::{
+    Command, DELETE_SLICE, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS, MAX_KEYSPACES, MAX_VALUE_BYTES,
+    Machine, Operation, Txn, TxnOperation, ValueType,
+    apply::ELEMENT_BYTES,
+    eviction::EVICTION_SLICE,
+    keyspace::Keyspace,
+    operations::{COPY_COST, SEARCH_COST, TXN_COST},
+};
+
+/// The memory of an operation while it is applied: its decoded form, its key, and a rollback.
+const OPERATION_MEMORY: usize = 450;
+/// The work of an operation besides its bytes.
+const OPERATION_WORK: usize = 256;
+/// The most work of a read of elements. Its reply has a limit of its own.
+const READ_WORK: usize = 16 * 1024;
+/// Checking this many keys of a hashed read set takes one step.
+const READS_IN_STEP: usize = 32;
+/// Copying or returning this many bytes is one step. So apply seldom postpones a command.
+const STEP_BYTES: usize = 4 * 1024;
+/// About the bytes of a packed element.
+const PACKED_BYTES: usize = 16;
+
+/// The cost of a command.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Cost {
+    /// Its time in apply, as a number of plain operations.
+    pub steps: usize,
+    /// The bytes that apply writes, copies and compares. `usize::MAX` if the command may change
+    /// more than the keys that it names.
+    pub work: usize,
+    /// The memory of the command itself during apply. The meter bounds its copies of stored values.
+    pub memory: usize,
+    /// The counted bytes by which a keyspace may grow.
+    pub growth: usize,
+    /// The bytes of the whole values that it would return now.
+    pub returned_values: usize,
+    /// The most bytes of elements that it may return.
+    pub returned_elements: usize,
+    /// The elements of lists that it compares.
+    pub compared: usize,
+}
+
+impl Cost {
+    /// The cost of a command. Most commands do not depend on the state, and do not call `state`.
+    pub fn of<S: Deref<Target = Machine>>(command: &Command, state: impl FnOnce() -> S) -> Self {
+        let state = LazyCell::new(state);
+        let stored = |key: &[u8]| state.stored_size(command.keyspace, key);
+        let mut estimate = Estimate { cost: Self::default(), longest: 0, stored: &stored };
+        estimate.add(&command.operation);
+        estimate.cost
+    }
+
+    fn max(self, other: Self) -> Self {
+        Self {
+            steps: self.steps.max(other.steps),
+            work: self.work.max(other.work),
+            memory: self.memory.max(other.memory),
+            growth: self.growth.max(other.growth),
+            returned_values: self.returned_values.max(other.returned_values),
+            returned_elements: self.returned_elements.max(other.returned_elements),
+            compared: self.compared.max(other.compared),
+        }
+    }
+}
+
+/// The size of what a key has.
+#[derive(Default)]
+struct StoredSize {
+    /// The bytes of its value, as a Get returns it.
+    value: usize,
+    counted: usize,
+    elements: usize,
+}
+
+impl Machine {
+    fn stored_size(&self, keyspace: u32, key: &[u8]) -> StoredSize {
+        let found = self.visible(keyspace).and_then(|all| Some((all, all.get(key)?)));
+        let Some((keyspace, record)) = found else { return StoredSize::default() };
+        let counted = keyspace.bytes_of(record) as usize;
+        let value = match record.value_type() {
+            // It is packed again.
+            ValueType::LargeHash => counted.min(MAX_VALUE_BYTES),
+            _ => record.value().len(),
+        };
+        StoredSize {
+            value,
+            counted,
+            elements: record.summary().map_or(0, |all| all.count as usize),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Estimate<'a> {
+    cost: Cost,
+    /// The longest value that the command has written so far. Any key may have it by now.
+    longest: usize,
+    stored: &'a dyn Fn(&[u8]) -> StoredSize,
+}
+
+impl Estimate<'_> {
+    /// The match is exhaustive, so that a new operation needs a cost.
+    fn add(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Set { key, value, value_type, return_previous, .. } => {
+                self.returns(key, *return_previous);
+                let packed = if value_type.has_elements() { value.len() } else { 0 };
+                self.on_keys(operation, (packed / PACKED_BYTES).min(MAX_EDIT_ELEMENTS));
+            }
+            Operation::Delete { key, return_previous: returns, .. }
+            | Operation::Touch { key, return_value: returns, .. } => {
+                self.returns(key, *returns);
+                self.on_keys(operation, 0);
+            }
+            Operation::Increment { .. }
+            | Operation::ClaimFill { .. }
+            | Operation::Lock { .. }
+            | Operation::KeepLock { .. }
+            | Operation::Unlock { .. } => self.on_keys(operation, 0),
+            Operation::EditHash { key, edit } => {
+                self.on_keys(operation, edit.fields());
+                self.cost.steps += COPY_COST - 1;
+                if let retimed @ 1.. = edit.retimed().count() {
+                    let hash = (self.stored)(key);
+                    self.metered(retimed * (hash.counted / hash.elements.max(1)));
+                }
+            }
+            Operation::Edit { key, edit, .. } => {
+                self.on_keys(operation, edit.count());
+                self.searches(key, edit.is_search());
+            }
+            Operation::Take { .. } => {
+                self.on_keys(operation, 0);
+                self.cost.returned_elements += operation.answer_limit();
+            }
+            Operation::Transfer { from, copies, .. } => {
+                self.on_keys(operation, 0);
+                let source = (self.stored)(from);
+                self.longest = self.longest.max(source.counted);
+                self.cost.growth += if *copies { self.longest } else { 0 };
+                self.work(source.value);
+            }
+            Operation::Overwrite { key, .. } | Operation::Patch { key, .. } => {
+                self.on_keys(operation, 0);
+                let (old, end) =
+                    ((self.stored)(key).value, operation.longest().value.min(LARGEST_VALUE_BYTES));
+                self.longest = self.longest.max(old).max(end);
+                self.cost.growth += end.saturating_sub(old);
+                self.metered(self.longest);
+            }
+            Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),
+            Operation::Txn(txn) => self.add_txn(txn),
+            Operation::Relocate { from, .. } => {
+                self.beyond_keys(operation, COPY_COST);
+                self.cost.growth += (self.stored)(from).counted;
+            }
+            Operation::DeleteSlice { .. } | Operation::DeleteSliceOf { .. } => {
+                self.beyond_keys(operation, DELETE_SLICE);
+            }
+            Operation::CreateKeyspace { .. }
+            | Operation::SetKeyspace { .. }
+            | Operation::SetLimits { .. }
+            | Operation::SetShards { .. }
+            | Operation::SetBudget(_)
+            | Operation::SetSurcharge { .. } => self.beyond_keys(operation, MAX_KEYSPACES),
+            Operation::Step(_) => self.beyond_keys(operation, 64),
+            // The writes of clients fit into the same entry.
+            Operation::Copy(_) => self.beyond_keys(operation, 256),
+            // Each fills an entry.
+            Operation::Assemble { .. } | Operation::Evict { .. } => {
+                self.beyond_keys(operation, EVICTION_SLICE);
+            }
+            Operation::Stage { .. }
+            | Operation::OpenSession { .. }
+            | Operation::CloseSession { .. }
+            | Operation::DropKeyspace
+            | Operation::RaiseRevision(_)
+            | Operation::TrimHistory(_)
+            | Operation::SetValueLimit(_)
+            | Operation::Piece { .. }
+            | Operation::RaiseLevel(_)
+            | Operation::Open
+            | Operation::RecordBoot { .. } => self.beyond_keys(operation, 1),
+        }
+    }
+
+    fn add_txn(&mut self, txn: &Txn) {
+        let reads = txn.hashed_reads.as_ref().map_or(0, |reads| reads.keys.len());
+        self.cost.steps += TXN_COST * txn.compares.len() + reads / READS_IN_STEP;
+        self.work(if txn.staged.is_some() { usize::MAX } else { 0 });
+        self.cost.memory += 2 * txn.condition_bytes() + OPERATION_MEMORY * txn.compares.len();
+        let mut otherwise = *self;
+        txn.then.iter().for_each(|part| self.add_part(part));
+        txn.otherwise.iter().for_each(|part| otherwise.add_part(part));
+        self.cost = self.cost.max(otherwise.cost);
+    }
+
+    fn add_part(&mut self, part: &TxnOperation) {
+        self.cost.steps += TXN_COST - 1;
+        match part {
+            TxnOperation::Write(operation) => return self.add(operation),
+            TxnOperation::Get(key) => self.returns(key, true),
+            TxnOperation::Query(key, query) => {
+                self.cost.steps += SEARCH_COST;
+                self.cost.returned_elements += query.answer_limit();
+                self.work(query.answer_limit().min(READ_WORK));
+                self.searches(key, part.is_search());
+            }
+        }
+        self.request(part.payload_bytes(), 1);
+    }
+
+    /// An operation that changes only the keys that it names, and brings so many elements.
+    fn on_keys(&mut self, operation: &Operation, elements: usize) {
+        let (payload, overhead) = (operation.payload_bytes(), elements * ELEMENT_BYTES);
+        self.request(payload, 1 + operation.elements_cost());
+        self.longest = self.longest.max(payload);
+        self.cost.memory += overhead.saturating_sub(ELEMENT_BYTES);
+        self.cost.growth += Keyspace::counted(payload + overhead) as usize;
+    }
+
+    fn beyond_keys(&mut self, operation: &Operation, steps: usize) {
+        self.request(operation.payload_bytes(), steps);
+        self.work(usize::MAX);
+    }
+
+    fn request(&mut self, payload: usize, steps: usize) {
+        self.cost.steps += steps;
+        self.cost.memory += 2 * payload + OPERATION_MEMORY;
+        self.work(payload + OPERATION_WORK);
+    }
+
+    fn returns(&mut self, key: &[u8], is_wanted: bool) {
+        if is_wanted {
+            let bytes = (self.stored)(key).value.max(self.longest);
+            self.cost.returned_values += bytes;
+            self.metered(bytes);
+        }
+    }
+
+    fn searches(&mut self, key: &[u8], is_search: bool) {
+        if is_search {
+            let elements = (self.stored)(key).elements;
+            self.cost.compared += elements;
+            self.work(elements);
+        }
+    }
+
+    /// Bytes of stored values, which fill an entry.
+    fn metered(&mut self, bytes: usize) {
+        self.cost.steps += bytes / STEP_BYTES;
+        self.work(bytes);
+    }
+
+    fn work(&mut self, bytes: usize) {
+        self.cost.work = self.cost.work.saturating_add(bytes);
+    }
+}

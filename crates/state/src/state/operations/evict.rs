@@ -1,0 +1,79 @@
+//! Evict: see [`early_eviction`](crate::state::early_eviction).
+
+use super::{Alone, AloneFacts};
+use crate::{
+    error::{Rejection, Result},
+    state::{
+        CollectionResult, Command, ENTRY_OVERHEAD_BYTES, Operation, Outcome,
+        apply::Context,
+        codec::{
+            DecodeError,
+            wire::{Reader, Writer},
+        },
+        eviction::EVICTION_SLICE,
+        group::Demand,
+        hash_of_key,
+        keyspace::Standing,
+        map::Record,
+        operation::row,
+    },
+};
+
+impl<'a> Alone<'a> for row::Evict<'a> {
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts::of_admins(size_of_val(&self.spared[..]))
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        Ok(())
+    }
+
+    /// Keyspace, free bytes, count, hashes (4 bytes each).
+    fn put(&self, out: &mut Writer) {
+        out.varint((*self.keyspace).into());
+        out.varint(*self.free);
+        out.varint(self.spared.len() as u64);
+        self.spared.iter().for_each(|hash| out.u32_le(*hash));
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        let (keyspace, free) = (reader.varint_u32()?, reader.varint()?);
+        let spared =
+            (0..reader.count(4)?).map(|_| reader.u32_le()).collect::<Result<Vec<_>, _>>()?;
+        if !spared.is_sorted() {
+            return Err(reader.inconsistent("the spared keys are not in order"));
+        }
+        Ok(Operation::Evict { keyspace, free, spared })
+    }
+
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        let (Context { machine, hash, .. }, id) = (context, *self.keyspace);
+        let is_served = machine.visible(id).is_some_and(|all| all.standing == Standing::Served);
+        let Some(fill) = machine.fill(id).filter(|_| is_served) else { return Ok(Outcome::Done) };
+        let (goal, before) = (fill.cap.saturating_sub(*self.free), machine.revision);
+        let is_spared = |record: &Record| {
+            self.spared.binary_search(&(hash_of_key(id, record.key()) as u32)).is_ok()
+        };
+        if machine.is_in_group(id) {
+            let demand =
+                Demand { bytes: fill.bytes.saturating_sub(goal), removals: EVICTION_SLICE };
+            machine.shrink_group(demand, is_spared, hash);
+        } else {
+            let mut change = machine.change(id, 0, hash)?;
+            loop {
+                // Each removal takes a revision, and frees at least the overhead of a key.
+                let left = (before + EVICTION_SLICE as u64).saturating_sub(*change.revision);
+                let bytes = change.keyspace.bytes();
+                let to = goal.max(bytes.saturating_sub(left * ENTRY_OVERHEAD_BYTES));
+                if to >= bytes || !change.shrink(to, is_spared, self.spared.len()) {
+                    break;
+                }
+            }
+        }
+        let removed = (machine.revision - before) as usize;
+        Ok(match removed > 0 && machine.fill(id).is_some_and(|fill| fill.bytes > goal) {
+            true => Outcome::Collection(CollectionResult::number(removed)),
+            false => Outcome::Done,
+        })
+    }
+}
