@@ -245,23 +245,3 @@ async fn the_cap_holds(leaders: u64, caps_between: u64) {
     let most_counted = most.iter().map(|most| most.counted).max().unwrap();
     assert!(most_counted > cap * 95 / 100, "it was full: {most_counted} of {cap}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_cannot_make_every_node_copy_gigabytes() {
-    let cluster = Cluster::start(&Options::default()).await;
-    let client = cluster.client(0);
-    client.set_all(vec![("large".into(), vec![7; 1_000_000].into())]).await.unwrap();
-    let touches = |count: i64| {
-        let touch = |ms| pb::BatchOperation {
-            operation: Some(Op::Touch(pb::TouchRequest {
-                key: "large".into(),
-                change: Some(pb::touch_request::Change::SetTtlMs(600_000 + ms)),
-                ..Default::default()
-            })),
-        };
-        timed(pb::TxnRequest { then: (0..count).map(touch).collect(), ..Default::default() })
-    };
-    client.cache().txn(touches(20)).await.unwrap();
-    let refused = client.cache().txn(touches(10_000)).await.unwrap_err();
-    assert!(refused.message().contains("would copy"), "{refused:?}");
-}

@@ -204,4 +204,5 @@ def main() -> None:
                 raise
 
 
-run_test(main)
+if __name__ == "__main__":
+    run_test(main)

@@ -1,9 +1,9 @@
-//! Leader transfers in a cluster of the last release and this one, with read leases.
+//! A cluster of the last release and this one: leader transfers with read leases, and large values.
 
 use larder::proto::v1 as pb;
 
 use super::{built, last_release};
-use crate::harness::{Cluster, Load, Node, Options, PATIENCE, Workload, eventually, only};
+use crate::harness::{Cluster, Load, Node, Options, PATIENCE, Redis, Workload, eventually, only};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_between_releases_under_read_leases() {
@@ -35,6 +35,38 @@ async fn leadership_moves_between_releases_under_read_leases() {
         load.finish(&cluster).await;
         cluster.converged().await;
     }
+}
+
+/// The older member copies the values that this one shares.
+#[tokio::test(flavor = "multi_thread")]
+async fn both_releases_accept_and_refuse_the_same_writes_of_large_values() {
+    let args = vec!["--memory-limit=512Mi".into()];
+    let mut cluster = Cluster::prepare(&Options { args, ..Options::default() });
+    cluster.nodes[0].program = built(&last_release());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    for node in &cluster.nodes[..2] {
+        let mut redis = Redis::connect(&node.socket(3)).await.unwrap();
+        redis.ask(&["SET", "a", &"x".repeat(1_000_000)]).await.unwrap();
+        for command in [
+            "GETEX a EX 1000",
+            "COPY a b",
+            "RENAME b c",
+            "COPY c d DB 1 REPLACE",
+            "BITFIELD c SET u8 0 1 SET u8 8000 2",
+            "MULTI",
+        ] {
+            redis.ask(&Vec::from_iter(command.split(' '))).await.unwrap();
+        }
+        for seconds in 1000..1300 {
+            redis.ask(&["EXPIRE", "a", &seconds.to_string()]).await.unwrap();
+        }
+        let refused = format!("{:?}", redis.ask(&["EXEC"]).await);
+        assert!(refused.contains("would copy"), "{refused}");
+        let refused = format!("{:?}", redis.ask(&["SETBIT", "a", "9000000", "1"]).await);
+        assert!(refused.contains("at most 8388608 bits"), "{refused}");
+    }
+    cluster.converged().await;
 }
 
 async fn lead_in_turn(cluster: &Cluster, load: &Load, leaders: &[usize]) {

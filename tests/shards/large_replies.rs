@@ -18,7 +18,7 @@ async fn their_outcomes_do_not_pile_up_at_the_owner() {
     let (before, address) = (owner.most_resident_bytes(), all.node(1).socket(3));
     all.answers_of(0).set(Way::Narrow);
 
-    // Each request is tiny, and leaves an outcome of 1 MB. Only a new TTL copies the value.
+    // Each request is tiny, and leaves an outcome of 1 MB.
     let ask = async |number: usize| {
         let seconds = (1000 + number).to_string();
         let commands = [&["GETEX", "value", "EX", &seconds][..], &["RPOPLPUSH", "ring", "ring"]];

@@ -1,0 +1,150 @@
+"""Tiny writes that copy, return or evict much, on three nodes."""
+
+import os
+import random
+import re
+import shutil
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
+
+from large_values import LIMIT, MIB, VALUE, connect, larder, refusal
+from nodes import Nodes, converges, run_test
+from service import leader
+
+SET_BITS = """
+local before = 0
+for _, bit in ipairs(ARGV) do before = before + redis.call('setbit', KEYS[1], bit, 1) end
+return before
+"""
+FILL = "for i = ARGV[1], ARGV[1] + 9999 do redis.call('set', i, 1) end"
+SUM = """
+local sum = 0
+for i = 1, 11000 do sum = sum + redis.call('get', i) end
+return redis.call('incrby', 'sum', sum)
+"""
+
+
+def bloom_filter(nodes: Nodes) -> None:
+    client, bits = connect(nodes, 0), random.Random(1).sample(range(8 * LIMIT), 7000)
+    assert [client.eval(SET_BITS, 1, "filter", *bits) for _ in range(2)] == [0, len(bits)]
+    assert connect(nodes, 1).bitcount("filter") == len(bits)
+    assert f"{8 * LIMIT} bits" in refusal(lambda: client.setbit("filter", 8 * LIMIT, 1))
+
+
+def beyond_the_allowance(nodes: Nodes) -> None:
+    client = connect(nodes, (leader(nodes) + 1) % 3)
+    many = client.pipeline().incr("count")
+    for key in range(5):
+        client.set(key, VALUE)
+        many.setrange(key, 0, "changed")
+    assert refusal(many.execute).endswith("split it")
+    assert client.get("count") is None and client.get(0) == VALUE
+    for key in range(5):
+        many.expire(key, 900).copy(key, "copy").rename("copy", f"new:{key}")
+    assert all(many.execute()) and client.get("new:4") == VALUE and client.ttl("new:4") > 0
+
+
+def full_entries(nodes: Nodes) -> None:
+    """On nodes of 256Mi, apply postpones some of these transactions. Each runs once."""
+    connect(nodes, 0).set("large", VALUE[:MIB])
+
+    def count(number: int) -> list[int]:
+        many = connect(nodes, number % 3).pipeline()
+        return [many.incr("count").strlen("large").execute()[0] for _ in range(5)]
+
+    with ThreadPoolExecutor(60) as pool:
+        counts = sorted(one for some in pool.map(count, range(60)) for one in some)
+    assert counts == list(range(1, 301))
+
+
+def beside_another_keyspace(nodes: Nodes) -> None:
+    """New TTLs of a large value displace the history, which a large read set needs."""
+    client, other = connect(nodes, 0), connect(nodes, 1).client()
+    for first in (0, 10_000):
+        client.eval(FILL, 0, first)
+    other.execute_command("SELECT", 1)
+    other.set("large", VALUE)
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(client.eval, SUM, 0)
+        while not done.done():
+            other.expire("large", random.randrange(1000, 9000))
+    assert done.result() == 11_000
+
+
+def evictions_in_slices(nodes: Nodes) -> None:
+    client = connect(nodes, leader(nodes))
+    larder(nodes, "limits", "set", "--max-memory", "9MiB")
+    for first in range(0, 100_000, 10_000):
+        client.eval(FILL, 0, first)
+    sizes = [client.dbsize()]
+    assert not client.set("large", VALUE, xx=True) and client.dbsize() == sizes[0]
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(connect(nodes, 0).set, "large", VALUE)
+        while not done.done():
+            sizes.append(client.dbsize())
+    steps = [before - after for before, after in pairwise([*sizes, client.dbsize()])]
+    assert done.result() and max(steps) < sum(steps) - 10_000, "no read ran between the evictions"
+    larder(nodes, "limits", "set", "--max-memory", "0")
+
+
+def restart_with(nodes: Nodes, mib: int) -> None:
+    for ordinal in list(nodes.processes):
+        nodes.kill(ordinal)
+    settings = {"MEMORY_LIMIT": f"{mib}Mi", "SNAPSHOT_LOG_BYTES": "32Mi"}
+    nodes.extra = dict.fromkeys(range(3), settings)
+    nodes.start_all()
+    limit = {"proto-max-bulk-len": str(mib * MIB // 64)}
+    converges("the value limit", lambda: connect(nodes, 0).config_get(*limit) == limit)
+
+
+def lowered_limit(nodes: Nodes) -> None:
+    """Stored values may be far above the limit of new ones."""
+    restart_with(nodes, 4096)
+    sizes = {"a": 44 * MIB, "b": 60 * MIB}
+    for key, size in sizes.items():
+        connect(nodes, 0).set(key, (VALUE * 8)[:size])
+    restart_with(nodes, 256)
+    client = connect(nodes, leader(nodes))
+    assert client.pipeline().expire("a", 900).expire("b", 900).execute() == [True, True]
+    assert refusal(lambda: client.setrange("b", 0, "x")).endswith("split it")
+    wiped = (leader(nodes) + 1) % 3
+    nodes.kill(wiped)
+    shutil.rmtree(nodes.home / f"data-{wiped}")
+    nodes.start(wiped)
+    nodes.wait_ready()
+    for ordinal, process in nodes.processes.items():
+        assert {key: len(connect(nodes, ordinal).get(key)) for key in sizes} == sizes
+        status = Path(f"/proc/{process.pid}/status").read_text()
+        peak = int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) // 1024
+        print(f"node {ordinal} has used {peak} MiB")
+        assert peak < 256
+
+
+STEPS = [
+    bloom_filter,
+    beyond_the_allowance,
+    beside_another_keyspace,
+    evictions_in_slices,
+    lowered_limit,
+    full_entries,
+]
+
+
+def main() -> None:
+    with (
+        tempfile.TemporaryDirectory(prefix="larder-costly-writes-") as home,
+        Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes,
+    ):
+        restart_with(nodes, 512)
+        for step in STEPS:
+            step(nodes)
+            connect(nodes, 0).flushall()
+
+
+if __name__ == "__main__":
+    run_test(main)
