@@ -24,6 +24,7 @@
 //!   moment, the entry is proposed again. An entry that may have been appended never is. No entry
 //!   overtakes a refused one, because that one is not on the disk.
 //! - The commands that apply has postponed keep their slot and their order, and get another entry.
+//!   On a slow network, the entries that are already in flight overtake them.
 //!
 //! # Not here
 //! Finding the leader (`service`), and the meaning of commands (`state`).

@@ -116,7 +116,7 @@ impl<'a> CheckedTxn<'a> {
 
     /// The error of a write that did not fit, if there was one.
     pub fn overflow(&self) -> Option<Error> {
-        self.txn.is_full().then(|| self.txn.too_large())
+        self.txn.overflow()
     }
 
     /// An operation has no checkpoints, so its steps count before it runs.

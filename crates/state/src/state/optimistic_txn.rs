@@ -64,8 +64,8 @@ pub struct OptimisticTxn {
     replay_cost: usize,
     /// Whether a failed attempt has run the writes again.
     has_replayed: bool,
-    /// Whether a write was refused because it did not fit.
-    is_full: bool,
+    /// The error of a write that did not fit.
+    overflow: Option<Error>,
     /// The latest deadline of a key that has expired, and the earliest one of the others.
     deadlines: (UnixMillis, Option<UnixMillis>),
 }
@@ -102,7 +102,7 @@ impl OptimisticTxn {
             kept_copies_bytes: 0,
             replay_cost: 0,
             has_replayed: false,
-            is_full: false,
+            overflow: None,
             deadlines: (UnixMillis::default(), None),
         }
     }
@@ -199,8 +199,10 @@ impl OptimisticTxn {
         let written_bytes = self.written_bytes + operation.payload_bytes() + zeros;
         let (most, most_bytes) = self.most_writes();
         if self.write_set.len() == most || written_bytes > most_bytes {
-            self.is_full = true;
-            return Err(self.too_large());
+            let error = Error::Invalid(format!(
+                "one transaction may write at most {most} times and {most_bytes} bytes; split it"
+            ));
+            return Err(self.overflow.insert(error).clone());
         }
         let ignores_before = ignores_before(&operation);
         for key in operation.keys() {
@@ -215,7 +217,9 @@ impl OptimisticTxn {
         let searched = searched.filter_map(|key| self.view.keyspace.get(key)?.summary());
         let searched: usize = searched.map(|list| list.counted as usize).sum();
         let (outcome, has_changed) = self.view.operate(&operation);
-        self.is_full |= matches!(outcome, Err(Rejection::TooCostly { .. }));
+        if let Err(rejection @ Rejection::TooCostly { .. }) = &outcome {
+            self.overflow = Some(rejection.clone().into());
+        }
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         if has_changed || ignores_before {
@@ -240,12 +244,9 @@ impl OptimisticTxn {
         }
     }
 
-    /// The error of a write that does not fit.
-    pub fn too_large(&self) -> Error {
-        let (most, most_bytes) = self.most_writes();
-        Error::Invalid(format!(
-            "one transaction may write at most {most} times and {most_bytes} bytes; split it"
-        ))
+    /// The error of a write that did not fit, if the transaction is [full](Self::is_full).
+    pub fn overflow(&self) -> Option<Error> {
+        self.overflow.clone()
     }
 
     /// The length of a key's value, or 0 if that is no string.
@@ -263,9 +264,11 @@ impl OptimisticTxn {
         &mut self,
         run: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let mut is_full = false;
-        let done = self.attempt(|txn| run(txn).inspect_err(|_| is_full = txn.is_full));
-        self.is_full |= is_full;
+        let mut overflow = None;
+        let done = self.attempt(|txn| run(txn).inspect_err(|_| overflow = txn.overflow.take()));
+        if overflow.is_some() {
+            self.overflow = overflow;
+        }
         done
     }
 
@@ -286,12 +289,12 @@ impl OptimisticTxn {
         let is_saved = is_costly || self.has_replayed || self.whole.is_some();
         let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
         let (taken, replaced, writes) = (self.taken.len(), self.replaced.len(), self.writes());
-        let before = (self.written_bytes, self.is_full);
+        let before = (self.written_bytes, self.overflow.clone());
         let done = run(self);
         if done.is_ok() {
             return done;
         }
-        (self.written_bytes, self.is_full) = before;
+        (self.written_bytes, self.overflow) = before;
         // These keys have their old values again. A later read must find and compare them.
         self.replaced.drain(replaced..).for_each(|key| drop(self.read_set.remove(&key)));
         let has_written = self.writes() > writes;
@@ -364,7 +367,7 @@ impl OptimisticTxn {
 
     /// Whether a write was refused because it did not fit, and not taken back since.
     pub fn is_full(&self) -> bool {
-        self.is_full
+        self.overflow.is_some()
     }
 
     /// The feature level, on which depends what the change may write.

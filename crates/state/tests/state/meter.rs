@@ -112,6 +112,22 @@ fn a_key_counts_once_and_its_copies_have_a_bound() {
 }
 
 #[test]
+fn the_rebuilt_parts_of_trees_count() {
+    let machine = filled(6, 1, push::<30_000, 900>);
+    let edit = |value_type, edit| Operation::Edit { key: key(0), value_type, edit };
+    let replace = |at| edit(ValueType::List, Edit::Replace { at, element: Bytes::new() });
+    assert!(!admits(&machine, multi((0..30_000).step_by(2).map(replace))));
+    assert!(admits(&machine, multi(vec![push::<1, 1>(key(0)); 15_000])));
+
+    let mut machine = machine_at(6);
+    apply_one(&mut machine, edit(ValueType::Set, Edit::Add((0..10_000).map(key).collect())));
+    let copy = |nth| Operation::Transfer { from: key(0), to: key(nth), copies: true };
+    assert!(
+        admits(&machine, multi((1..50).map(copy))) && !admits(&machine, multi((1..60).map(copy)))
+    );
+}
+
+#[test]
 fn shared_values_cost_nothing() {
     let machine = filled(6, 20, string::<MIB>);
     assert!(admits(&machine, multi((0..20).map(key).map(expire))));

@@ -23,8 +23,8 @@ use crate::{
     planted::{self, Bug},
     service::{ValuePart, budget},
     state::{
-        Condition, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, Range, Right,
-        ScanCursor, Ttl, TxnOperation, View, ViewEntry, validate_key,
+        Condition, DEFAULT_KEYSPACE_NAME, METERED_LEVEL, Operation, Outcome, PartitionSet, Range,
+        Right, ScanCursor, Ttl, TxnOperation, View, ViewEntry, validate_key,
     },
 };
 
@@ -154,7 +154,8 @@ fn transfer(
         if !replaces && txn.get(&to)?.is_some() {
             return Ok(reply(false));
         }
-        if from != to && found.value_type.has_elements() {
+        // Members of release 0.5 would copy a string, so it must count as a part of the write.
+        if from != to && (txn.feature_level() >= METERED_LEVEL || found.value_type.has_elements()) {
             let (from, to) = (from.clone(), to.clone());
             write(txn, Operation::Transfer { from, to, copies: !is_move })?;
         } else if from != to {

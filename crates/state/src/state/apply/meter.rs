@@ -18,7 +18,10 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{error::Rejection, state::ValueLimit};
+use crate::{
+    error::Rejection,
+    state::{ValueLimit, elements::MAX_RUN_BYTES, map::Record},
+};
 
 /// From this feature level on, apply is metered, and all members share large values.
 pub const METERED_LEVEL: u32 = 6;
@@ -27,6 +30,8 @@ pub const METERED_LEVEL: u32 = 6;
 const COPIES: u64 = 8;
 /// The number of operations bounds the time of smaller copies.
 const LARGE_COPY_BYTES: u64 = 16 * 1024;
+/// What a member takes in the index of its tree.
+const INDEX_BYTES: usize = 16;
 /// An entry is full after this part of the allowance.
 const ENTRY_PART: u64 = 2;
 
@@ -113,6 +118,27 @@ impl Meter {
         if self.is_in_txn() {
             self.write.created += bytes as u64;
             self.spent += bytes as u64;
+        }
+    }
+
+    /// The same for the copy of a tree with so many members. One later edit may rebuild its whole
+    /// index. A single copy always fits.
+    pub(in crate::state) fn count_index(&mut self, key: &[u8], members: usize) {
+        let most = self.allowance.map_or(0, |allowance| allowance as usize / 2);
+        self.count_value(key, (members * INDEX_BYTES).min(most));
+    }
+
+    /// The same for the run that an edit of a list rebuilds, at an end or at an index.
+    pub(in crate::state) fn count_run(&mut self, list: Option<&Record>, index: Option<i64>) {
+        let list = list.filter(|list| self.is_in_txn() && list.has_tree());
+        let Some((list, summary)) = list.and_then(|list| Some((list, list.summary()?))) else {
+            return;
+        };
+        if summary.value_type.is_list() {
+            let run = MAX_RUN_BYTES as u64;
+            let in_run = 1 + run * summary.count / (1 + summary.bytes().unwrap_or(0));
+            let nth = index.map_or(1, |index| 2 + index.unsigned_abs() / in_run);
+            self.count(MeterKey(xxh3_64(list.key()), nth), run, run);
         }
     }
 

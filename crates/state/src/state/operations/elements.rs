@@ -13,6 +13,7 @@ use crate::{
             DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
             wire::{Reader, Writer},
         },
+        elements::MAX_RUN_BYTES,
         keyspace::Keyspace,
         limits::validate_elements,
         map::Record,
@@ -88,6 +89,7 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         let Self { key, value_type, edit, .. } = *self;
         forecast.grow_elements(key, edit.payload_bytes(), edit.count());
         forecast.create_elements(found, edit.payload_bytes(), edit.count());
+        forecast.create(if value_type.is_list() { MAX_RUN_BYTES } else { 0 });
         forecast.copy(usize::from(matches!(edit, Edit::RemoveEqual { .. })), size);
         // Packed elements may become a tree.
         forecast.growth += found.and_then(Record::summary).map_or(0, |summary| summary.saved());
@@ -122,6 +124,12 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
             change.make_room_to_grow(growth, counted_before, current.as_ref())?;
         }
         change.count_elements(current.as_ref(), edit.payload_bytes());
+        let index = match edit {
+            Edit::Replace { at, .. } => Some(*at),
+            Edit::Splice { at, .. } => Some(*at as i64),
+            _ => None,
+        };
+        change.meter.count_run(current.as_ref(), index);
         let reorders = current.is_some() && matches!(edit, Edit::Splice { .. });
         change.change_elements(key, value_type, current, reorders, |elements| edit.apply(elements))
     }
@@ -192,6 +200,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         };
         forecast.may_refuse |= !forecast.suits(self.key, found, *self.value_type);
         forecast.create_elements(found, 0, 0);
+        forecast.create(MAX_RUN_BYTES);
         let all = size + forecast.growth;
         forecast.is_open |= all > *most_bytes;
         forecast.answered += all;
@@ -203,6 +212,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         let value_type = *self.value_type;
         let source = change.current(key);
         check_type(value_type, source.as_ref())?;
+        change.meter.count_run(source.as_ref(), None);
         let Some((to, end)) = &take.to else {
             let taken = |elements: &mut Elements| take.apply(elements);
             return change.change_elements(key, value_type, source, false, taken);
@@ -212,6 +222,7 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         };
         let target = change.current(to);
         check_type(ValueType::List, target.as_ref())?;
+        change.meter.count_run(target.as_ref(), None);
         if key == to {
             return change.change_elements(key, value_type, Some(source), true, |elements| {
                 let large = take.large_element(elements);

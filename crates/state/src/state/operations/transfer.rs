@@ -5,7 +5,7 @@ use crate::{
     error::{Rejection, Result},
     state::{
         CollectionResult, Longest, Operation, Outcome, Policy, Right,
-        apply::{Change, Forecast},
+        apply::{Change, Forecast, METERED_LEVEL, Shared},
         codec::{
             DecodeError,
             wire::{Reader, Writer},
@@ -77,7 +77,16 @@ impl<'a> OnKeys<'a> for row::Transfer<'a> {
             _ => 0,
         };
         let gone = replaced + if *copies { 0 } else { counted };
-        change.make_room_to_grow(needed.saturating_sub(gone), gone, Some(&source))?;
+        // A transaction makes room after its last operation, and only a collection has a limit.
+        if change.shared == Shared::No
+            || source.summary().is_some()
+            || change.feature_level < METERED_LEVEL
+        {
+            change.make_room_to_grow(needed.saturating_sub(gone), gone, Some(&source))?;
+        }
+        if let Some(tree) = tree.as_ref().filter(|tree| *copies && !tree.value_type().is_list()) {
+            change.meter.count_index(to, tree.len());
+        }
         change.at_one_revision(|change| {
             if !copies {
                 change.delete(from, true);
