@@ -1,6 +1,8 @@
 //! HTTP/2 for clients, directly on h2. hyper cannot change the [`windows`] of an open connection.
 
 mod body;
+mod inbox;
+mod small_frames;
 mod socket;
 mod windows;
 
@@ -22,7 +24,9 @@ use hyper::{Response, body::Body, rt::Executor};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 pub use self::body::RequestBody;
-use self::{socket::Socket, windows::Windows};
+use self::{
+    body::OpenBodies, inbox::Inbox, small_frames::GateLatch, socket::Socket, windows::Windows,
+};
 use super::{
     CoalescingWriter, Stream,
     connections::{Connection, Footprint, InProgress},
@@ -54,6 +58,8 @@ impl<H> ClientHttp2<H> {
         let mut builder = Builder::new();
         builder
             .initial_connection_window_size(windows::CONNECTION_BYTES)
+            // `small_frames` bounds these frames. h2 would also count those that it has discarded.
+            .data_frame_budget(usize::MAX)
             .max_concurrent_streams(streams)
             .max_header_list_size(MAX_HEADER_BYTES)
             .max_send_buffer_size(SEND_BUFFER_BYTES)
@@ -82,7 +88,9 @@ impl<H: Handler<RequestBody>> Protocol for ClientHttp2<H> {
         stream: &'a mut Stream,
         connection: &Arc<Connection>,
     ) -> Self::Connection<'a> {
-        let socket = CoalescingWriter::new(Socket::new(stream, Arc::clone(connection)));
+        let gate = GateLatch::default();
+        let socket =
+            CoalescingWriter::new(Socket::new(stream, Arc::clone(connection), gate.clone()));
         let mut ticks = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let windows = Windows::new(self.grants.clone(), connection);
@@ -93,6 +101,8 @@ impl<H: Handler<RequestBody>> Protocol for ClientHttp2<H> {
             handler: Arc::clone(&self.handler),
             connection: Arc::clone(connection),
             windows,
+            gate,
+            bodies: OpenBodies::default(),
             ticks,
             must_finish: false,
             has_ended: false,
@@ -115,6 +125,8 @@ pub struct Session<'a, H> {
     handler: Arc<H>,
     connection: Arc<Connection>,
     windows: Windows,
+    gate: GateLatch,
+    bodies: OpenBodies,
     ticks: Interval,
     /// Whether GOAWAY is due.
     must_finish: bool,
@@ -158,11 +170,15 @@ impl<H: Handler<RequestBody>> Future for Session<'_, H> {
             while let Poll::Ready(accepted) = h2.poll_accept(cx)? {
                 let Some((request, sender)) = accepted else { return Poll::Ready(Ok(())) };
                 let progress = this.connection.request();
-                let request = request.map(|stream| RequestBody::new(stream, this.windows.demand()));
+                let request = request
+                    .map(|stream| this.bodies.add(Inbox::new(stream, this.windows.demand())));
                 let answer = this.handler.answer(request, &this.connection);
                 InPlace.execute(respond(answer, sender, progress).map(drop));
             }
-            if !this.has_ended && this.connection.must_free_buffers() {
+            let streams = this.gate.open();
+            if !streams.is_empty() {
+                this.bodies.drain(&streams);
+            } else if !this.has_ended && this.connection.must_free_buffers() {
                 this.has_ended = true;
                 h2.abrupt_shutdown(Reason::NO_ERROR);
             } else if !this.windows.adjust(h2, this.connection.is_link(), cx) {

@@ -1,60 +1,83 @@
 //! The body of a request, which tells the connection what window it needs.
 
 use std::{
+    collections::BTreeMap,
     pin::Pin,
-    task::{Context, Poll, ready},
+    sync::Arc,
+    task::{Context, Poll},
 };
 
 use bytes::Bytes;
-use h2::{Reason, RecvStream};
 use hyper::body::{Body, Frame};
+use parking_lot::Mutex;
 
-use super::windows::Demand;
+use super::inbox::Inbox;
+
+/// The requests of a connection that may receive more frames, by the ID of their stream.
+#[derive(Clone, Default)]
+pub(super) struct OpenBodies(Arc<Mutex<BTreeMap<u32, Arc<Mutex<Inbox>>>>>);
+
+impl OpenBodies {
+    pub(super) fn add(&self, mut inbox: Inbox) -> RequestBody {
+        let Some(id) = inbox.begin() else { return RequestBody(Source::Complete(inbox)) };
+        let inbox = Arc::new(Mutex::new(inbox));
+        self.0.lock().insert(id, Arc::clone(&inbox));
+        RequestBody(Source::Open { inbox, id, bodies: self.clone() })
+    }
+
+    /// Takes the frames of these streams out of h2.
+    pub(super) fn drain(&self, streams: &[u32]) {
+        let bodies = self.0.lock();
+        streams.iter().filter_map(|id| bodies.get(id)).for_each(|inbox| inbox.lock().drain());
+    }
+}
 
 /// The data of a request. Its trailers are ignored.
-pub struct RequestBody {
-    stream: RecvStream,
-    demand: Demand,
-    received: usize,
+pub struct RequestBody(Source);
+
+enum Source {
+    /// Most requests arrive with their headers, and need no allocation.
+    Complete(Inbox),
+    Open {
+        inbox: Arc<Mutex<Inbox>>,
+        id: u32,
+        bodies: OpenBodies,
+    },
 }
 
 impl RequestBody {
-    pub(super) fn new(stream: RecvStream, demand: Demand) -> Self {
-        Self { stream, demand, received: 0 }
-    }
-
     /// Shrinks the connection's windows until the result is dropped, while the request waits for
     /// memory.
     pub fn pause(&self) -> impl Send + use<> {
-        self.demand.pause()
+        self.with_inbox(|inbox| inbox.demand().pause())
     }
 
     /// Notes that the node has no time for this request, so that the next ones send less.
     pub fn record_refusal(&self) {
-        self.demand.record_refusal();
+        self.with_inbox(|inbox| inbox.demand().record_refusal());
     }
 
     /// The next data; `None` at the end.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, h2::Error>> {
-        let data = match ready!(self.stream.poll_data(cx)) {
-            Some(Ok(data)) => data,
-            Some(Err(error)) if error.reason() != Some(Reason::NO_ERROR) => {
-                return Poll::Ready(Err(error));
-            }
-            _ => return Poll::Ready(Ok(None)),
-        };
-        let flow = self.stream.flow_control();
-        // A stream that was reset has released everything.
-        let _ = flow.release_capacity(data.len());
-        self.demand.record_read(flow, self.received..self.received + data.len());
-        self.received += data.len();
-        Poll::Ready(Ok(Some(data)))
+        match &mut self.0 {
+            Source::Complete(inbox) => inbox.poll_data(cx),
+            Source::Open { inbox, .. } => inbox.lock().poll_data(cx),
+        }
+    }
+
+    fn with_inbox<T>(&self, read: impl FnOnce(&Inbox) -> T) -> T {
+        match &self.0 {
+            Source::Complete(inbox) => read(inbox),
+            Source::Open { inbox, .. } => read(&inbox.lock()),
+        }
     }
 }
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        self.demand.record_end(|| self.stream.stream_id(), self.received);
+        if let Source::Open { id, bodies, .. } = &self.0 {
+            bodies.0.lock().remove(id);
+        }
     }
 }
 
@@ -70,6 +93,6 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
+        self.with_inbox(Inbox::is_at_end)
     }
 }

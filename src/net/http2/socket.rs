@@ -9,6 +9,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::small_frames::{FrameGate, GateLatch};
 use crate::net::{ClientsTurn, Stream, connections::Connection};
 
 /// The buffer into which h2 reads at first.
@@ -17,13 +18,18 @@ const FIRST_BUFFER_BYTES: usize = 8 * 1024;
 pub(super) struct Socket<'a> {
     stream: &'a mut Stream,
     connection: Arc<Connection>,
+    gate: FrameGate,
     /// Set while TLS has buffered what the socket does not take. For HTTP/2, that is sent.
     unflushed: Option<ClientsTurn>,
 }
 
 impl<'a> Socket<'a> {
-    pub(super) fn new(stream: &'a mut Stream, connection: Arc<Connection>) -> Self {
-        Self { stream, connection, unflushed: None }
+    pub(super) fn new(
+        stream: &'a mut Stream,
+        connection: Arc<Connection>,
+        latch: GateLatch,
+    ) -> Self {
+        Self { stream, connection, gate: FrameGate::new(latch), unflushed: None }
     }
 
     fn record_write(&mut self, written: &Poll<io::Result<usize>>) {
@@ -39,7 +45,8 @@ impl AsyncRead for Socket<'_> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        let read = Pin::new(&mut *self.stream).poll_read(cx, into);
+        let Self { stream, gate, .. } = &mut *self;
+        let read = gate.poll_read(stream, cx, into);
         if into.capacity() > FIRST_BUFFER_BYTES {
             self.connection.mark_as_grown();
         }
@@ -69,7 +76,7 @@ impl AsyncWrite for Socket<'_> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, connection, unflushed } = self.get_mut();
+        let Self { stream, connection, unflushed, .. } = self.get_mut();
         let flushed = connection.poll_flush(stream, cx);
         *unflushed =
             flushed.is_pending().then(|| unflushed.take().unwrap_or_else(|| connection.wait()));

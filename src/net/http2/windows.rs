@@ -1,6 +1,6 @@
 //! The receive windows of a connection, which follow the node's free memory.
 //!
-//! h2 buffers all that a window allows, even if the stream is not read. So the streams of a
+//! The node buffers all that a window allows, even if the stream is not read. So the streams of a
 //! connection have these windows:
 //!
 //! | window | when |

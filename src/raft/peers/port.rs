@@ -16,6 +16,9 @@ use crate::{
 /// How long a connection may be silent before a ping.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// How many bytes another node may send before this one has read them.
+///
+/// h2 closes a connection whose unread small frames take half as much memory. That bounds the
+/// backlog of a stalled follower. The leader resumes after the last acknowledged entry.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
 /// The address of the node that sent a request, as an extension of the request.
