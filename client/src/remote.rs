@@ -46,6 +46,9 @@ use crate::{
 
 /// HTTP/2 window that fits the largest answers without stalling.
 const WINDOW_BYTES: u32 = 4 << 20;
+/// The largest window of HTTP/2, so that an unread scan or watch delays no other call. h2 also
+/// closes the connection once its unread small frames, at 256 bytes each, take half of this.
+const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 
 /// The largest accepted answer: four previous values of the largest size, with room to spare.
 pub(super) const MAX_ANSWER_BYTES: usize = 272 << 20;
@@ -314,7 +317,7 @@ async fn dial(
     let transport = transport::Endpoint::from_shared(endpoint.url())
         .map_err(|error| unreachable(error.to_string()))?
         .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
     let late = |what: &str| unreachable(format!("{what} within {:?}", options.connect_timeout));

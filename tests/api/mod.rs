@@ -28,6 +28,7 @@ mod rights;
 mod scan;
 mod service;
 mod shutdown;
+mod small_frames;
 pub mod support;
 mod tokens;
 mod watch;
