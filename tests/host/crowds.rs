@@ -5,6 +5,7 @@ mod clients;
 mod ports;
 mod redis;
 mod setup;
+mod small_messages;
 mod waiters;
 
 use std::{collections::BTreeSet, fs, net::SocketAddrV4, sync::Arc, time::Duration};
@@ -94,6 +95,9 @@ impl Crowd {
                     17..,
                     Setup::SMALLEST
                 )
+                | (TinyPipeline, Prompt, 17.., Setup::SMALLEST)
+                | (LongPipeline, Prompt, 1, Setup::SMALLEST)
+                | (GrpcSmallGets, Stalled, 17.., Setup::SMALLEST)
                 | (RedisMset, Slow, 17.., Setup::TLS)
                 | (RedisWorker, Stalled, 17.., Setup::TLS)
                 | (SlotWatch | RedisSet, Prompt, 17.., Setup::SPREAD)

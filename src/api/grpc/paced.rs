@@ -16,7 +16,7 @@ use super::context::{self, Api};
 use crate::{
     error::{Error, Result},
     net::Connection,
-    service::{Access, Ctx, Login, ResponsePermit},
+    service::{Access, Admission, Ctx, Login, ResponsePermit},
 };
 
 /// Who calls a method, and how.
@@ -84,8 +84,14 @@ impl Caller {
         .boxed()
     }
 
-    /// Waits until the response budget has this many bytes. A small answer needs no permit.
+    /// Whether a reply of this many bytes needs a permit now.
+    pub(super) fn needs_permit(&self, bytes: usize) -> bool {
+        Admission::counted_reply_bytes(bytes, &self.connection).is_some()
+    }
+
+    /// Waits until the response budget has this many bytes, if the reply needs a permit.
     pub(super) async fn reserve(&self, bytes: usize) -> Option<ResponsePermit> {
+        let bytes = Admission::counted_reply_bytes(bytes, &self.connection)?;
         self.api.admission.responses.reserve_for(bytes, &self.connection).await
     }
 
@@ -144,7 +150,7 @@ impl<A> Pacer<A> {
         A: Message,
     {
         let bytes = answer.encoded_len();
-        if !ResponsePermit::is_needed(bytes) {
+        if !self.caller.needs_permit(bytes) {
             return Poll::Ready(Some(answer));
         }
         let caller = self.caller.clone();

@@ -13,6 +13,8 @@
 //!   keys and values that are accepted and not answered, plus one message that waits for room. At
 //!   that point nothing more is read, and HTTP/2 makes the client wait. Only for a client that
 //!   sends everything before it reads, `ahead` reads more.
+//! * An operation takes far more memory than a small key and value. So a stream accepts fewer
+//!   operations, its *depth*, unless the node has free memory for all streams to have as many.
 //! * Responses are made when HTTP/2 has room for them. A new run starts only while the pending
 //!   responses are fewer than the queued operations, and have less than [`MAX_ANSWER_BYTES`] of
 //!   values. So a client that does not read costs at most that much, and one run.
@@ -50,6 +52,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
+    memory,
     net::Connection,
     observe::Parents,
     planted::{self, Bug},
@@ -62,10 +65,23 @@ use run::{Answer, Operation, RunDone, run_batch, run_group};
 /// The most accepted operations of a stream without a response. Each operation of a batch or a
 /// transaction counts.
 pub(super) const MAX_OPERATIONS: usize = 1024;
+/// The least depth, on a node without free memory.
+const MIN_OPERATIONS: usize = 8;
 /// The most bytes of keys and values in those operations. A full batch fits.
 pub(super) const MAX_BYTES: usize = 2 * MAX_BATCH_BYTES;
 /// No run starts while the pending responses have this many bytes of values.
 const MAX_ANSWER_BYTES: usize = MAX_BATCH_BYTES;
+
+/// How many operations a stream may have accepted.
+fn depth(api: &Api) -> usize {
+    // An operation is in the queue, in its log entry, and in its response, all with spare capacity.
+    let bytes = api.admission.open_pipelines() * 4 * ahead::OPERATION_BYTES;
+    let mut depth = MAX_OPERATIONS;
+    while depth > MIN_OPERATIONS && !memory::has_room_for((depth * bytes) as u64) {
+        depth /= 2;
+    }
+    depth
+}
 
 pub(super) async fn start(caller: Caller, request: tonic::Request<Requests>) -> Result<Pipeline> {
     let (metadata, _, requests) = request.into_parts();
@@ -92,6 +108,7 @@ pub(super) async fn start(caller: Caller, request: tonic::Request<Requests>) -> 
         ahead_permit: None,
         queue: VecDeque::new(),
         accepted: Load::default(),
+        depth: depth(api),
         run: None,
         running: VecDeque::new(),
         deferred: VecDeque::new(),
@@ -151,6 +168,8 @@ struct State {
     queue: VecDeque<(Ticket, Operation)>,
     /// All accepted operations without a response.
     accepted: Load,
+    /// The limit of its operations, as of the last run.
+    depth: usize,
     run: Option<BoxFuture<'static, RunDone>>,
     /// The operations of `run` and `deferred`, in order.
     running: VecDeque<Ticket>,
@@ -191,14 +210,13 @@ struct Load {
 impl Load {
     /// Whether there is room for more. A stream without any load always has room, so that it makes
     /// progress.
-    fn has_room_for(self, more: Self) -> bool {
+    fn has_room_for(self, more: Self, depth: usize) -> bool {
         self == Self::default()
-            || self.operations + more.operations <= MAX_OPERATIONS
-                && self.bytes + more.bytes <= MAX_BYTES
+            || self.operations + more.operations <= depth && self.bytes + more.bytes <= MAX_BYTES
     }
 
-    fn is_full(self) -> bool {
-        self.operations >= MAX_OPERATIONS || self.bytes >= MAX_BYTES
+    fn is_full(self, depth: usize) -> bool {
+        self.operations >= depth || self.bytes >= MAX_BYTES
     }
 }
 
@@ -218,7 +236,7 @@ impl State {
         if !self.accept_received() {
             return;
         }
-        while matches!(self.input, Input::Open) && !self.accepted.is_full() {
+        while matches!(self.input, Input::Open) && !self.accepted.is_full(self.depth) {
             if let Poll::Ready(error) = self.must_end.poll_unpin(cx) {
                 self.input = Input::Failed(error);
                 return;
@@ -272,7 +290,7 @@ impl State {
         while let Some((mut ticket, operation)) = self.received.pop_front() {
             let load = ticket.load;
             let budget = &self.api.admission.request_bytes;
-            let fits = self.accepted.has_room_for(load)
+            let fits = self.accepted.has_room_for(load, self.depth)
                 && (ticket.memory.is_some()
                     || self.accepted == Load::default()
                     || !RequestBudget::is_needed(self.accepted.bytes + load.bytes)
@@ -316,7 +334,18 @@ impl State {
             self.answer_bytes += answer.value_bytes;
             self.answers.push_back((ticket, answer));
         }
+        self.adjust_depth();
         Poll::Ready(())
+    }
+
+    /// Follows the node's free memory, and frees the capacity of a greater depth.
+    fn adjust_depth(&mut self) {
+        self.depth = depth(&self.api);
+        if self.depth < MAX_OPERATIONS {
+            self.queue.shrink_to(self.depth);
+            self.running.shrink_to(self.depth);
+            self.answers.shrink_to(self.depth);
+        }
     }
 
     /// Runs the deferred operations, or those at the front of the queue that fit together.

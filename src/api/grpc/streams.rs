@@ -70,8 +70,10 @@ impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Encoded<S> {
             pieces.take_if(|pieces| pieces.is_empty());
             return Some(frame);
         }
-        let hold = |data, permit: ResponsePermit| permit.hold(data);
-        (!data.is_empty()).then(|| caller.permits.take().into_iter().fold(data.freeze(), hold))
+        (!data.is_empty()).then(|| match caller.permits.take() {
+            permits if permits.is_empty() => data.freeze(),
+            permits => ResponsePermit::hold_all(permits, data.freeze()),
+        })
     }
 }
 

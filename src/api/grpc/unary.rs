@@ -58,7 +58,7 @@ where
     match done.await {
         Ok(answer) => {
             let length = answer.encoded_len();
-            // A client that does not read its answers gets no more large ones.
+            // A client that does not read its answers gets no more.
             let reply = if let Some(permit) = caller.reserve(length).await {
                 let turn = caller.connection.wait();
                 Reply::Pieces(Pieces::new(BytesMut::new(), answer, vec![permit], turn))

@@ -21,8 +21,8 @@ use crate::{
     planted::{self, Bug},
     proto::v1::{self as pb, ChangeReason},
     service::{
-        Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, Permit, ResponsePermit, RunningScan,
-        RunningWatch, Scan, ScanEntry, Watch, WatchRange, route,
+        Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, Permit, RunningScan, RunningWatch,
+        Scan, ScanEntry, Watch, WatchRange, route,
     },
     state::{
         Cause, DEFAULT_KEYSPACE_NAME, Elements, KeyChange, Position, ValueType, Versioned,
@@ -202,7 +202,7 @@ impl WatchAnswers {
                 self.watch.rewind(before);
             }
             let bytes = response.encoded_len();
-            if bytes <= permitted_bytes || !ResponsePermit::is_needed(bytes) {
+            if bytes <= permitted_bytes || !self.caller.needs_permit(bytes) {
                 self.caller.permits.keep(permit);
                 return Ok(response);
             }

@@ -25,8 +25,10 @@ use crate::memory::{self, Level, Pressure};
 
 /// Closing frees so much more than the excess, because other clients allocate meanwhile.
 const MARGIN_BYTES: u64 = 8 << 20;
-/// The most that an unfinished request takes without a loan or a permit.
-const UNFINISHED_BYTES: u64 = 16 * 1024;
+/// The most that an unfinished request or an unread reply takes without a loan or a permit.
+const TURN_BYTES: u64 = 16 * 1024;
+/// A paused stream or a large reply has up to so many unread frames.
+const FEW_UNREAD: usize = 8;
 /// The time between two measurements near the limit. The data can grow by 4 MiB meanwhile.
 const QUICK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -110,7 +112,8 @@ impl Connection {
         let unfinished =
             self.unfinished.load(Relaxed).saturating_sub(self.held_requests.load(Relaxed));
         let unfinished = if self.is_link() { 0 } else { unfinished as u64 };
-        self.borrowed_bytes() as u64 + self.backlog_bytes() + unfinished * UNFINISHED_BYTES
+        let unread = self.unread_replies().saturating_sub(FEW_UNREAD) as u64;
+        self.borrowed_bytes() as u64 + self.backlog_bytes() + (unfinished + unread) * TURN_BYTES
     }
 }
 

@@ -169,7 +169,18 @@ impl Connection {
         ClientsTurn { connection: Arc::clone(self), since, is_request: false }
     }
 
-    /// The same for the rest of a request, whose beginning takes memory however small it is.
+    /// How many frames and messages the client must read. A link has limits of its own.
+    pub fn unread_replies(&self) -> usize {
+        let turns = if self.is_link() { 0 } else { self.turns.lock().len() };
+        turns.saturating_sub(self.unfinished.load(Relaxed))
+    }
+
+    /// The turns of all clients of its port.
+    pub fn port_turns(&self) -> usize {
+        self.port.turns.load(Relaxed)
+    }
+
+    /// A turn for the rest of a request, whose beginning takes memory however small it is.
     pub fn wait_for_request(self: &Arc<Self>) -> ClientsTurn {
         let mut turn = self.wait();
         self.unfinished.fetch_add(1, Relaxed);

@@ -289,6 +289,20 @@ impl Admission {
                 && (memory::is_short() || !memory::has_room_for(crowd() as u64 * RUNNING_BYTES))
     }
 
+    /// The bytes that a gRPC reply of this size counts as; `None` if it needs no permit. A small
+    /// reply counts as a large one if its client has many unread, and the node has little memory.
+    pub fn counted_reply_bytes(bytes: usize, connection: &Connection) -> Option<usize> {
+        let counts = bytes >= SMALL_BYTES
+            || bytes * connection.unread_replies() >= SMALL_BYTES
+                && !memory::has_room_for(connection.port_turns() as u64 * RUNNING_BYTES);
+        counts.then_some(bytes.max(SMALL_BYTES))
+    }
+
+    /// How many pipelines are open.
+    pub fn open_pipelines(&self) -> usize {
+        self.pipelines.used.load(Ordering::Relaxed)
+    }
+
     /// A permit for one request.
     pub fn request(self: &Arc<Self>, connection: &Arc<Connection>) -> Result<RequestPermit> {
         let permit =

@@ -1,6 +1,6 @@
 //! Limits the memory of responses that clients have not read.
 //!
-//! Only large responses count, because the number of requests already bounds the small ones. A
+//! Large responses count, and small ones of gRPC that pile up (`Admission::counted_reply_bytes`). A
 //! client's response borrows free memory. If there is none, it takes from the guaranteed part, and
 //! waits if that is full. If it waits for long, a client that does not read loses its connection.
 //!

@@ -21,6 +21,7 @@ use tonic_prost::ProstCodec;
 use super::{
     ports::Ports,
     redis::{Refused, begin, command, in_turn, read_replies, redis, send},
+    small_messages,
     waiters::{Broadcast, listener, worker},
 };
 use crate::{
@@ -96,6 +97,12 @@ pub enum Kind {
     GrpcSmallSets,
     /// Five concurrent calls with 100 kB, after which the buffers of its connection have grown.
     GrpcLargeSets,
+    /// 500 concurrent calls for a value of [`SMALL_BYTES`], or of 1 kB.
+    GrpcSmallGets,
+    GrpcTinyGets,
+    /// 1,500 or 30,000 writes of 8 bytes, each in its own frame.
+    TinyPipeline,
+    LongPipeline,
     /// A reply of 4 MB.
     GrpcBatch,
     /// Writes and reads values of 1 MB.
@@ -127,7 +134,7 @@ pub type Open = Box<dyn Any + Send>;
 
 impl Kind {
     /// Each with the size of its largest crowd.
-    pub const ALL: [(Self, usize); 37] = [
+    pub const ALL: [(Self, usize); 41] = [
         (Self::RedisBulkLoad, 4),
         (Self::RedisPing, 4000),
         (Self::RedisSet, 4000),
@@ -152,6 +159,10 @@ impl Kind {
         (Self::GrpcSet, 128),
         (Self::GrpcSmallSets, 30),
         (Self::GrpcLargeSets, 900),
+        (Self::GrpcSmallGets, 20),
+        (Self::GrpcTinyGets, 100),
+        (Self::TinyPipeline, 300),
+        (Self::LongPipeline, 8),
         (Self::GrpcBatch, 300),
         (Self::Pipeline, 256),
         (Self::SharedPipelines, 20),
@@ -170,7 +181,9 @@ impl Kind {
     /// The streaming method that it calls.
     pub fn stream(self) -> Option<&'static str> {
         Some(match self {
-            Self::Pipeline | Self::SharedPipelines => "Pipeline",
+            Self::Pipeline | Self::SharedPipelines | Self::TinyPipeline | Self::LongPipeline => {
+                "Pipeline"
+            }
             Self::Watch | Self::SlotWatch => "Watch",
             Self::Scan => "Scan",
             Self::Events => "Events",
@@ -329,6 +342,10 @@ impl Kind {
                 ensure!(errors.len() < 5, Refused(errors[0].to_string()));
                 Ok(Box::new(cache))
             }
+            Self::GrpcSmallGets => small_messages::gets(&ports, SMALL_BYTES, manner).await,
+            Self::GrpcTinyGets => small_messages::gets(&ports, 1000, manner).await,
+            Self::TinyPipeline => small_messages::pipeline(&ports, 1500, &together, manner).await,
+            Self::LongPipeline => small_messages::pipeline(&ports, 30_000, &together, manner).await,
             Self::GrpcBatch => batch(ports.grpc().await?, manner).await,
             Self::Pipeline => pipeline(cache().await?, number, manner).await,
             Self::SharedPipelines => {

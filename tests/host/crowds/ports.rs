@@ -1,6 +1,8 @@
 //! How the clients of a crowd connect to their node: with or without TLS, and over which link.
 
 use anyhow::Result;
+use bytes::Bytes;
+use h2::client::SendRequest;
 use larder::{
     client::ClientKeys,
     net::{Connector, DialTls, Stream},
@@ -62,6 +64,16 @@ impl Ports {
     pub async fn grpc(&self) -> Result<Channel> {
         let _turn = self.connects.acquire().await;
         Ok(Endpoint::from_static("http://larder").connect_with_connector(self.grpc.clone()).await?)
+    }
+
+    /// The gRPC port, with the default windows of HTTP/2.
+    pub async fn http2(&self) -> Result<SendRequest<Bytes>> {
+        let _turn = self.connects.acquire().await;
+        let mut settings = h2::client::Builder::new();
+        settings.data_frame_budget(usize::MAX);
+        let (client, connection) = settings.handshake(self.grpc.open().await?).await?;
+        tokio::spawn(connection);
+        Ok(client)
     }
 
     pub async fn redis(&self) -> Result<BufReader<Stream>> {

@@ -42,6 +42,7 @@ pub(super) async fn read(state: Weak<Mutex<State>>) {
         if std::mem::replace(&mut polls, now) != now {
             continue;
         }
+        with(&state, State::adjust_depth);
         let mut has_room = Instant::now();
         let mut go_on = |cx: &mut Context<'_>| {
             let is_blocked = with(&state, |state| {
