@@ -4,6 +4,9 @@ No case is written for a particular command. `plan` asks the server for its rows
 that each accepts, and amplifies them. `sweep` runs the cases, and `measure` takes the figures.
 `fixtures` explains the keys `1`, `2` and `3` in the descriptions of findings. `spread_cases`
 repeats cases in a spread keyspace.
+
+`sized_values`, `sized_calls` and `sized_cases` define cases of the same rows on small, medium and
+largest values. `full_sweep` runs them on a full node.
 """
 
 import argparse
@@ -14,6 +17,8 @@ import tempfile
 from pathlib import Path
 
 import busy_scripts
+import full_expire
+import full_sweep
 import spread_cases
 from case import Case
 from exceptions import ONLY_SPREAD
@@ -21,6 +26,8 @@ from fixtures import KINDS
 from installation import Installation, fast_directory
 from plan import Plan, sampled
 from report import Report
+from sized_cases import SizedCase
+from sized_values import SIZES
 from sweep import Sweep
 
 #: Through a follower, the default run has one of so many core cases on these kinds of value.
@@ -32,6 +39,9 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--short", action="store_true", help="the default")
     parser.add_argument("--long", action="store_true", help="run all cases")
     parser.add_argument("--spread", action="store_true", help="only in a spread keyspace")
+    parser.add_argument("--full", action="store_true", help="only on a full node")
+    sizes = [size.name for size in SIZES]
+    parser.add_argument("--size", action="append", choices=sizes, help="on a full node, only these")
     parser.add_argument("--verbose", action="store_true", help="print each request")
     parser.add_argument("rows", nargs="*", type=str.lower, help="only these rows")
     return parser.parse_args()
@@ -52,7 +62,19 @@ def run(options: argparse.Namespace, home: Path, report: Report) -> None:
         is_needed = has_all_cases or not options.spread or row in spread_cases.SPLIT
         return is_selected(row) and is_needed and row not in ONLY_SPREAD
 
+    def on_full_node(case: SizedCase) -> bool:
+        has_size = not options.size or case.size.name in options.size
+        return has_size and (has_all_cases or full_sweep.is_sampled(case))
+
     binary = os.environ["LARDER_BIN"]
+    if not options.spread:
+        full_sweep.run(binary, home / "full", report, is_selected, on_full_node)
+        if is_selected(full_expire.TIME_ROW) and not options.size:
+            full_expire.check_time(binary, home / "full", report)
+        if is_selected(full_expire.OLD_LOG_ROW) and not options.size and has_all_cases:
+            full_expire.check_old_log(binary, home / "full", report)
+    if options.full:
+        return
     with Installation(binary, home / "shards", [1, 1]) as installation:
         sweep = Sweep(installation, report, options.long, has_all_cases)
         plan = Plan(sweep, is_planned)

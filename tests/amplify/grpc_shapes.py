@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import grpc
-from fixtures import KEY, MISSING_KEY, Store
+from exceptions import REFUSED
+from fixtures import KEY, KEYSPACE, KINDS, MISSING_KEY, STRING, Kind, Store
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescriptor
 from redis_rows import ROOT
@@ -89,6 +90,21 @@ class Discovery:
         self.known: dict[str, list[dict]] = {}
         #: By method, request and kind. An invalid request is invalid for every kind.
         self.outcomes: dict[tuple[str, bytes, str | None], tuple[str | None, int]] = {}
+
+    def all(
+        self, every: list[Method], selected: list[Method]
+    ) -> Iterator[tuple[Kind, Method, list[dict]]]:
+        """The shapes of the selected methods, for each kind of value on which they have some."""
+        # A batch needs the shapes of other methods, even if these are not selected.
+        nested = {one for method in selected for one in messages_in(method.request)}
+        needed = [one for one in every if one.request in nested and one.name not in REFUSED]
+        for kind in (kind for kind in KINDS if kind.group is None):
+            self.kind = STRING.name if kind is KEYSPACE else kind.name
+            for method in needed:
+                if kind is not KEYSPACE and not has_key(method.request):
+                    continue
+                if (shapes := self.shapes(method)) and method in selected:
+                    yield kind, method, shapes
 
     def values(self, field: FieldDescriptor) -> list:
         if field.message_type:

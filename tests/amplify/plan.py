@@ -70,14 +70,6 @@ class Plan:
             self.report.skipped[row] = SKIPPED[row]
         return self.is_selected(row) and row not in SKIPPED
 
-    def check_found(self, row: str, is_found: bool) -> None:
-        if not is_found and row not in REFUSED:
-            self.report.fail(
-                row,
-                "[no shape] discovery found no arguments that the server accepts. Add an example "
-                "to tests/api/redis, or the row with a reason to tests/amplify/exceptions.py.",
-            )
-
     def add(self, kind: str, cases: Iterable[Case]) -> None:
         """Shapes overlap, so some cases come twice. A core case wins."""
         unique = {}
@@ -101,7 +93,7 @@ class Plan:
             found = {}
             if row.name not in REFUSED:
                 found = redis_shapes.Discovery(trials, list(names)).shapes()
-            self.check_found(row.name, bool(found))
+            self.report.check_found(row.name, bool(found))
             found = found or {KEYSPACE.name: [redis_shapes.refused(row)]}
             # A row that takes several kinds of value has most of its core cases on one.
             main = STRING.name if STRING.name in found else list(found)[-1]
@@ -114,7 +106,7 @@ class Plan:
         for function in lua_cases.functions(client):
             if self.is_sent(lua_cases.row_of(function)):
                 shapes = lua_cases.shapes(client, function)
-                self.check_found(lua_cases.row_of(function), bool(shapes))
+                self.report.check_found(lua_cases.row_of(function), bool(shapes))
                 self.add("string", lua_cases.cases(function, shapes or [(lua_cases.TEXT,)]))
 
     def add_grpc(self) -> None:
@@ -122,24 +114,16 @@ class Plan:
         selected = [method for method in methods if self.is_sent(method.name)]
         if not selected:
             return
-        # A batch needs the shapes of other methods, even if these are not selected.
-        nested = {one for method in selected for one in grpc_shapes.messages_in(method.request)}
-        needed = [one for one in methods if one.request in nested and one.name not in REFUSED]
         # The shapes of each method on the first kind of value.
         found: dict[str, list[dict]] = {}
         with channel(self.sweep.installation.owner.endpoint()) as on:
             discovery = grpc_shapes.Discovery(on, self.sweep.store)
-            for kind in (kind for kind in KINDS if kind.group is None):
-                discovery.kind = STRING.name if kind is KEYSPACE else kind.name
-                for method in needed:
-                    if kind is not KEYSPACE and not grpc_shapes.has_key(method.request):
-                        continue
-                    if (shapes := discovery.shapes(method)) and method in selected:
-                        usual = found.get(method.name, [])
-                        self.add(kind.name, grpc_cases.cases(method, kind, shapes, usual))
-                        found.setdefault(method.name, shapes)
+            for kind, method, shapes in discovery.all(methods, selected):
+                usual = found.get(method.name, [])
+                self.add(kind.name, grpc_cases.cases(method, kind, shapes, usual))
+                found.setdefault(method.name, shapes)
         for method in selected:
-            self.check_found(method.name, method.name in found)
+            self.report.check_found(method.name, method.name in found)
             if method.name not in found:
                 shapes = [discovery.refused(method)]
                 self.add(KEYSPACE.name, grpc_cases.cases(method, KEYSPACE, shapes, []))

@@ -3,11 +3,14 @@
 import time
 from collections import Counter
 
+from exceptions import REFUSED
 from measure import Figures
 
 MEMORY_BAR_MB = 512
 #: In CPU time of the node.
 TIME_BARS_MS = {"GET": 50, "SMEMBERS": 200, "XADD": 50}
+#: The rows that are no commands.
+CHECKS = ("busy-scripts", "expire-time", "old-log", "replay")
 
 
 def summary(figures: Figures) -> str:
@@ -58,6 +61,14 @@ class Report:
             text = f"[{', '.join(kinds)}] {description}\n    {'; '.join(filter(None, details))}"
             self.fail(row, text)
 
+    def check_found(self, row: str, is_found: bool) -> None:
+        if not is_found and row not in REFUSED:
+            self.fail(
+                row,
+                "[no shape] discovery found no arguments that the server accepts. Add an example "
+                "to tests/api/redis, or the row with a reason to tests/amplify/exceptions.py.",
+            )
+
     def fail(self, row: str, text: str) -> None:
         self.rows[row] = False
         print(f"FINDING {row} {text}")
@@ -73,7 +84,7 @@ class Report:
         for name, (value, description) in sorted(self.worst.items()):
             print(f"worst {name}: {value:.0f} ({description})")
         families = Counter(row.partition(".")[0] for row in self.rows)
-        others = families["grpc"] + families["lua"] + families["busy-scripts"]
+        others = sum(families[name] for name in ("grpc", "lua", *CHECKS))
         print(
             f"{len(self.rows) - others} Redis commands and subcommands, {families['grpc']} gRPC "
             f"methods, {families['lua']} Lua functions; {self.cases} cases in {self.runs} runs"

@@ -96,11 +96,13 @@ def channel(endpoint: str) -> grpc.Channel:
     return grpc.insecure_channel(endpoint, list(options.items()))
 
 
-def start_call(on: grpc.Channel, path: str, messages: list[bytes], seconds: float):
+def start_call(
+    on: grpc.Channel, path: str, messages: list[bytes], seconds: float, header: tuple = ()
+):
     """Starts a call of any method. On the wire, a unary call is a stream of one message."""
     if len(messages) == 1:
-        return on.unary_stream(path)(messages[0], timeout=seconds)
-    return on.stream_stream(path)(iter(messages), timeout=seconds)
+        return on.unary_stream(path)(messages[0], timeout=seconds, metadata=header)
+    return on.stream_stream(path)(iter(messages), timeout=seconds, metadata=header)
 
 
 class GrpcTraffic(Traffic):
