@@ -22,7 +22,9 @@ DEADLINE = 10.0  # seconds for one command
 REST = 0.02  # seconds between two jobs of a producer, and after an error
 
 
-def connect(pod: Pod, password: str, database: int = DATABASE) -> redis.Redis:
+def connect(
+    pod: Pod, password: str, database: int = DATABASE, timeout: float = DEADLINE
+) -> redis.Redis:
     """A client of one pod that never repeats a command."""
     return redis.Redis(
         pod.ip,
@@ -30,7 +32,7 @@ def connect(pod: Pod, password: str, database: int = DATABASE) -> redis.Redis:
         password=password,
         decode_responses=True,
         socket_connect_timeout=1.0,
-        socket_timeout=DEADLINE,
+        socket_timeout=timeout,
         retry=Retry(NoBackoff(), 0),
     )
 
