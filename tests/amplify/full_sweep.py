@@ -39,7 +39,7 @@ ALWAYS = {
     ("string", LARGEST): ("grpc.touch", ALL_KEYS_AND_WRITE),
     ("hash", LARGEST): ("hget", CROWD_AND_WRITE),
 }
-SAMPLE = 60
+SAMPLE = 120
 NODE_ERRORS = (OSError, ReplyError, TimedOut)
 
 
