@@ -3,7 +3,11 @@
 use futures::future::try_join_all;
 
 use super::resp::Redis;
-use crate::harness::{Installation, Node, signal};
+use crate::harness::{
+    Installation, Node,
+    network::{Network, Way},
+    signal,
+};
 
 /// The history of such a node has less than 20 MB.
 const MEMORY: [&str; 2] = ["--memory-limit", "512Mi"];
@@ -61,10 +65,16 @@ async fn assert_all_arrive(nodes: &[&Node], burst: Burst, count: usize, bytes: u
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_burst_of_messages_reaches_all_healthy_nodes() {
-    let mut all = Installation::prepare(&[3, 1], &MEMORY).started().await;
+    let mut all = Installation::prepare(&[3, 1], &MEMORY).with_network(1);
+    let network = Network::between(&mut all.shards[0], 1);
+    all.start_all().await;
     let nodes: Vec<_> = all.nodes().collect();
     assert_all_arrive(&nodes, Burst::Pipeline, 5, 3_000_000).await;
-    assert_all_arrive(&nodes, Burst::Pipeline, 48, 500_000).await;
+    for wire in [network.wire(0, 1), all.calls_to(1)] {
+        wire.set(Way::Narrow);
+        assert_all_arrive(&nodes, Burst::Pipeline, 48, 500_000).await;
+        wire.set(Way::Open);
+    }
     assert_all_arrive(&nodes, Burst::Transaction, 28, 500_000).await;
     assert_all_arrive(&nodes, Burst::Script, 28, 500_000).await;
 

@@ -257,19 +257,37 @@ mod tests {
     use crate::error::Error;
 
     const MIB: usize = 1024 * 1024;
-    const PROMPT: Duration = Duration::from_millis(500);
 
-    /// Publishes messages of these sizes to a member whose calls take `delay`. Returns how long the
-    /// publisher has waited, and the numbers of the messages in each call.
-    async fn burst(sizes: &[usize], delay: Duration, fails: bool) -> (Duration, Vec<Vec<u8>>) {
+    #[derive(Clone, Copy)]
+    enum Member {
+        Healthy,
+        Dead,
+        Frozen,
+    }
+
+    impl Member {
+        async fn call(self, deadline: Instant) -> Result<()> {
+            match self {
+                Self::Healthy => tokio::time::advance(STALL_TIME / 2).map(Ok).await,
+                Self::Dead => Err(Error::Shutdown),
+                Self::Frozen => {
+                    timeout_at(deadline, std::future::pending()).await.map_err(|_| Error::Shutdown)
+                }
+            }
+        }
+    }
+
+    /// Publishes messages of these sizes to a member. Returns how long the publisher has waited,
+    /// and the numbers of the messages in each call.
+    async fn burst(sizes: &[usize], member: Member) -> (Duration, Vec<Vec<u8>>) {
         let (relay, calls) = (Arc::new(Relay::default()), Arc::new(Mutex::new(Vec::new())));
         let (begun, mut senders) = (Instant::now(), tokio::task::JoinSet::new());
         for (number, bytes) in (0..).zip(sizes) {
             if relay.queue(7, &Published::copied(&[number], &vec![0; *bytes])).await {
                 let (relay, calls) = (Arc::clone(&relay), Arc::clone(&calls));
-                let send = move |messages: Vec<Published>, _| {
+                let send = move |messages: Vec<Published>, deadline| {
                     calls.lock().push(messages.iter().map(|one| one.channel[0]).collect());
-                    sleep(delay).map(move |()| if fails { Err(Error::Shutdown) } else { Ok(()) })
+                    member.call(deadline)
                 };
                 senders.spawn(async move { relay.send_all(7, send).await });
             }
@@ -282,7 +300,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_publisher_waits_for_a_member_that_makes_progress() {
-        let (waited, calls) = burst(&[MIB; 60], PROMPT, false).await;
+        let (waited, calls) = burst(&[MIB; 60], Member::Healthy).await;
         assert!(calls.concat().into_iter().eq(0..60));
         assert!(waited > CALL_TIMEOUT, "{waited:?}");
     }
@@ -290,11 +308,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_member_delays_a_publisher_at_most_once() {
         let late = STALL_TIME + transfer_time(MAX_CALL_BYTES.get());
-        let none = Duration::ZERO;
-        for (delay, fails, most) in
-            [(none, true, none), (2 * late, true, late), (2 * late, false, late)]
-        {
-            let (waited, calls) = burst(&[MIB; 60], delay, fails).await;
+        for (member, most) in [(Member::Dead, Duration::ZERO), (Member::Frozen, late)] {
+            let (waited, calls) = burst(&[MIB; 60], member).await;
             assert!(waited <= most, "{waited:?}");
             assert!(calls.concat().len() * MIB <= MAX_WAITING_BYTES + MAX_CALL_BYTES.get());
         }
@@ -303,7 +318,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_message_takes_a_call_of_its_own() {
         let sizes = [1, 1, MAX_CALL_BYTES.get(), 1, 2 * MAX_WAITING_BYTES, 1];
-        let (_, calls) = burst(&sizes, PROMPT, false).await;
+        let (_, calls) = burst(&sizes, Member::Healthy).await;
         assert_eq!(calls, [vec![0, 1], vec![2], vec![3], vec![4], vec![5]]);
     }
 }

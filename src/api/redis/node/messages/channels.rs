@@ -52,6 +52,8 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// The most pauses for all messages of a transaction, or of a call of another member. That member
 /// must not take this node for stalled.
 const MAX_BURST_PAUSES: usize = 250;
+/// Each message takes back one of these pauses for so many of its bytes.
+const BYTES_PER_PAUSE: usize = 8 * 1024;
 /// What the names of all channels for notifications begin with.
 const NOTIFICATIONS: &[u8] = b"__key";
 
@@ -342,7 +344,10 @@ impl Channels {
         pauses: &mut BurstPauses,
     ) -> usize {
         let notice = Notice::published(published);
-        self.pace(pauses, |topics| topics.matching(&notice).any(|(_, all)| is_draining(all))).await;
+        pauses.0 = pauses.0.saturating_sub(published.message.len() / BYTES_PER_PAUSE);
+        let is_awaited =
+            |all: &Subscribers| is_draining(all) || all.values().any(|inbox| inbox.has_grace());
+        self.pace(pauses, |topics| topics.matching(&notice).any(|(_, all)| is_awaited(all))).await;
         self.deliver(&notice)
     }
 

@@ -1,9 +1,9 @@
 //! The messages that wait for a subscriber.
 //!
 //! # Invariants
-//! - A publisher waits only for the node to send a backlog, not for a subscriber that has stopped
-//!   reading. A subscriber that leaves too much unread loses its connection, as in Redis. So it
-//!   knows that it has missed something.
+//! - A publisher waits for the node to send a backlog, but only once and briefly for a subscriber
+//!   that has stopped reading. A subscriber that leaves too much unread loses its connection, as in
+//!   Redis. So it knows that it has missed something.
 //! - Each message is in memory once, for all its subscribers, and counts as unread until the last
 //!   of them has taken it.
 
@@ -35,6 +35,9 @@ const LARGE_MESSAGES: usize = 3;
 pub(super) const BACKLOG_BYTES: usize = 1024 * 1024;
 /// How long a connection may take to send the messages that it has taken.
 const SEND_TIME: Duration = Duration::from_millis(20);
+/// How long publishers wait for a subscriber whose inbox has become half full. A transaction would
+/// fill the rest within microseconds, and even a prompt client is sometimes not scheduled.
+const GRACE_TIME: Duration = Duration::from_millis(500);
 
 /// Bytes that count as unread until this is dropped.
 struct Unread {
@@ -142,6 +145,8 @@ struct UnreadMessages {
     is_awaited: bool,
     /// When the connection last took messages.
     taken_at: Option<Instant>,
+    /// When the present backlog reached half of the limit.
+    half_full_at: Option<Instant>,
     /// Whether the connection ends, and takes no more messages.
     is_closed: bool,
 }
@@ -155,6 +160,7 @@ impl Inbox {
             bytes: 0,
             is_awaited: false,
             taken_at: None,
+            half_full_at: None,
             is_closed: false,
         };
         let (waiting, hears_one_shard) = (Mutex::new(waiting), AtomicBool::new(false));
@@ -184,6 +190,12 @@ impl Inbox {
             && (waiting.is_awaited || waiting.taken_at.is_some_and(|at| at.elapsed() < SEND_TIME))
     }
 
+    /// Whether the subscriber still has time to read a large backlog.
+    pub(super) fn has_grace(&self) -> bool {
+        let waiting = self.waiting.lock();
+        !waiting.is_closed && waiting.half_full_at.is_some_and(|at| at.elapsed() < GRACE_TIME)
+    }
+
     /// Adds a delivery with these [bytes](Delivery::bytes).
     pub(super) fn push(&self, delivery: &SharedItem<Delivery>, bytes: usize) {
         let mut waiting = self.waiting.lock();
@@ -194,6 +206,9 @@ impl Inbox {
         waiting.largest = if waiting.bytes == 0 { large } else { waiting.largest.max(large) };
         waiting.bytes += bytes;
         waiting.messages.push(delivery);
+        if waiting.bytes > MAX_UNREAD_BYTES / 2 {
+            waiting.half_full_at.get_or_insert_with(Instant::now);
+        }
         let is_full = waiting.bytes > MAX_UNREAD_BYTES + LARGE_MESSAGES * waiting.largest;
         drop(waiting);
         if is_full {
@@ -236,6 +251,9 @@ impl Inbox {
             taken.extend(waiting.messages.pop());
         }
         waiting.bytes -= bytes;
+        if waiting.bytes <= BACKLOG_BYTES {
+            waiting.half_full_at = None;
+        }
         if bytes > 0 {
             waiting.taken_at = Some(Instant::now());
         }
