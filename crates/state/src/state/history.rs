@@ -146,6 +146,12 @@ impl KeyChange {
         !self.is_stub && self.payload() > LARGE_BYTES + 2 * self.key().len()
     }
 
+    /// Whether the old and the new record share their value.
+    fn keeps_value(&self) -> bool {
+        let both = self.before.as_ref().zip(self.after.as_ref());
+        both.is_some_and(|(before, after)| before.shares_value_with(after))
+    }
+
     pub(super) fn counted(&self) -> u64 {
         self.counted.into()
     }
@@ -327,7 +333,9 @@ impl History {
         let at = Position { revision, changes: same.map_or(0, |last| last.at.changes) + 1 };
         let change = KeyChange { after, partition, ..KeyChange::new(at, keyspace, cause, before) };
         let most = self.most.unwrap_or(MAX_HISTORY_BYTES);
-        self.excess += if self.bytes > most && change.is_large() { change.counted() } else { 0 };
+        if self.bytes > most && change.is_large() && !change.keeps_value() {
+            self.excess += change.counted();
+        }
         self.push(change);
         if self.excess > most.max(LEAST_SHED_BYTES) / 4 {
             self.shed(revision, most);
@@ -346,6 +354,10 @@ impl History {
         for Chunk { changes: chunk, .. } in self.chunks.iter_mut().rev() {
             for at in (0..chunk.len()).rev() {
                 let change = &chunk[at];
+                // An earlier call for this transaction has done the rest.
+                if change.is_stub && change.at.revision == present {
+                    return;
+                }
                 let later = later.entry((change.keyspace, change.at.revision == present));
                 let (later, counted) = (later.or_default(), change.counted());
                 if *later > most && change.is_large() {
@@ -551,8 +563,11 @@ mod tests {
     #[test]
     fn an_entry_keeps_only_the_values_that_may_outlast_it() {
         const MIB: u64 = 1 << 20;
-        let value = Record::new(b"key", &[7; MIB as usize], ValueType::String, 1, None, 0);
-        let large = || Some(value.clone());
+        let values = [7, 8].map(|byte| {
+            Record::new(b"key", &vec![byte; MIB as usize], ValueType::String, 1, None, 0)
+        });
+        let mut values = values.into_iter().cycle();
+        let mut large = || values.next();
         let has_value = |change: &KeyChange| change.payload() as u64 > MIB;
         let mut history = History::default();
         history.note(1, (0, None), Cause::Set, large(), large());

@@ -118,7 +118,6 @@ fn events_outlast_the_values_of_their_changes() {
         condition: TouchCondition::None,
         return_value: false,
     };
-    // The history sheds most of these values before the entry ends.
     apply(&mut machine, 0, (0..1000).map(touch).collect());
     let read = |machine: &Machine, after| {
         let ranges = [WatchedRange { events_only: true, ..WatchedRange::default() }].into();

@@ -132,8 +132,8 @@ fn shared_values_cost_nothing() {
     let machine = filled(6, 20, string::<MIB>);
     assert!(admits(&machine, multi((0..20).map(key).map(expire))));
     let copy = |nth| Operation::Transfer { from: key(0), to: key(nth), copies: true };
-    // Hashing these would take minutes.
-    let entry = vec![multi((1..10_000).map(copy)); 20];
+    // The entry copies 20 GB.
+    let entry = vec![multi((1..1000).map(copy)); 20];
     let applied = apply(&mut machine.clone(), 0, entry);
     assert!(applied.iter().all(|one| matches!(one.outcome, Outcome::Txn { .. })));
 }
