@@ -174,7 +174,7 @@ impl Change<'_> {
     }
 
     /// Removes expired keys, then victims of the policy, until at most `to` bytes are left. Skips
-    /// spared keys, which are at most `spared_keys`. Returns `false` if the rest is still too large.
+    /// spared keys, at most `spared_keys` of them. Returns `false` if the rest is still too large.
     pub(super) fn shrink(
         &mut self,
         to: u64,
