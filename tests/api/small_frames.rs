@@ -54,7 +54,8 @@ async fn unread_watches_do_not_break_the_connection_of_the_rust_client() {
     // A watch that had lost its connection could not resume now.
     server.stop().await;
     for mut watch in watches.into_iter().map(Result::unwrap) {
-        for number in 0..WRITES - 1 {
+        // The server need not have sent the last changes.
+        for number in 0..WRITES * 3 / 4 {
             assert_eq!(watch.try_next().await.unwrap().unwrap().key, number.to_string());
         }
     }

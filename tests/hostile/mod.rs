@@ -5,7 +5,8 @@
 //! - [`http2`] writes the frames.
 //! - The other files have the attacks: those that hold [`connections`], those that send valid
 //!   [`requests`], those that [`abuse`] frames, those of [`redis`] clients, and those on the
-//!   [`link`] between shards. In [`long_scripts`], the clients are honest, but far too many.
+//!   [`link`] between shards. In [`long_scripts`], [`waiting`] and [`slow_clients`], the clients
+//!   are honest, but far too many or too slow.
 //!
 //! All attacks go to loopback, and end with the measurement.
 
@@ -18,3 +19,5 @@ mod link;
 mod long_scripts;
 mod redis;
 mod requests;
+mod slow_clients;
+mod waiting;

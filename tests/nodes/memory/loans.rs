@@ -1,17 +1,24 @@
 //! While memory is free, clients get more than their guaranteed parts: 8 to 16 MiB on these nodes.
 
 use futures::future::join_all;
+use larder::net::redis_request;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
 
-use super::{connect, one_node, request};
+use super::{connect, one_node};
 use crate::harness::{Cluster, PATIENCE, only};
 
 const CLIENTS: usize = 16;
 const VALUE_BYTES: usize = 1_000_000;
+
+fn request(words: &[&str]) -> Vec<u8> {
+    let mut request = Vec::new();
+    redis_request(&mut request, &Vec::from_iter(words.iter().map(|word| word.as_bytes())));
+    request
+}
 
 /// Clients that have all sent these bytes.
 async fn send(cluster: &Cluster, bytes: &[u8]) -> Vec<TcpStream> {

@@ -8,10 +8,8 @@ mod libraries;
 mod loans;
 mod lower_limit;
 mod rounding;
-mod slow_clients;
-mod waiting;
 
-use larder::{net::redis_request, proto::v1 as pb};
+use larder::proto::v1 as pb;
 
 use crate::harness::{Cluster, Options, PATIENCE, Redis, eventually, larder, said};
 
@@ -21,12 +19,6 @@ fn one_node(memory_limit: &str) -> Options {
 
 async fn connect(cluster: &Cluster) -> Redis {
     Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap()
-}
-
-fn request(words: &[&str]) -> Vec<u8> {
-    let mut request = Vec::new();
-    redis_request(&mut request, &Vec::from_iter(words.iter().map(|word| word.as_bytes())));
-    request
 }
 
 /// Runs the command line.

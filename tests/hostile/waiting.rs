@@ -2,8 +2,18 @@
 
 use futures::future::join_all;
 
-use super::{fill, one_node};
 use crate::harness::{Cluster, Options, Redis, timed_out};
+
+/// One node with so many values of 225 kB.
+pub(super) async fn full_node(memory_limit: &str, values: usize) -> Cluster {
+    let options = Options { nodes: 1, ..Options::with("--memory-limit", memory_limit) };
+    let cluster = Cluster::start(&options).await;
+    let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    for key in 0..values {
+        redis.ask(&["SETRANGE", &key.to_string(), "224999", "x"]).await.unwrap();
+    }
+    cluster
+}
 
 /// Sends the commands from so many clients at once, which use all nodes.
 async fn assert_all_succeed(cluster: &Cluster, clients: usize, commands: &[Vec<&str>]) {
@@ -38,8 +48,7 @@ async fn writes_of_all_members_wait_at_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn half_sent_transactions_all_finish_on_a_full_node() {
-    let cluster = Cluster::start(&one_node("256Mi")).await;
-    fill(&cluster, "0", 0..500, 225_000).await;
+    let cluster = full_node("256Mi", 500).await;
     for (count, bytes) in [(1000, 1000), (3, 300_000)] {
         let value = "v".repeat(bytes);
         let one = transaction(vec![vec!["SET", "key", &value]; count]);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use larder::net::redis_request;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -10,12 +11,18 @@ use tokio::{
     time::{interval, timeout},
 };
 
-use super::{connect, fill, one_node, request};
-use crate::harness::{Cluster, PATIENCE, only, timed_out};
+use super::waiting::full_node;
+use crate::harness::{Cluster, PATIENCE, Redis, only, timed_out};
 
 const LARGE_BYTES: usize = 8 << 20;
 /// A slow client moves so many bytes in each step. A large value then takes 13 s.
 const STEP: (usize, Duration) = (32 * 1024, Duration::from_millis(50));
+
+fn request(words: &[&str]) -> Vec<u8> {
+    let mut request = Vec::new();
+    redis_request(&mut request, &Vec::from_iter(words.iter().map(|word| word.as_bytes())));
+    request
+}
 
 /// Sends a request and reads a large reply, and counts the steps.
 async fn transfer(address: String, request: Vec<u8>, steps: watch::Sender<usize>) -> Option<()> {
@@ -34,7 +41,8 @@ async fn transfer(address: String, request: Vec<u8>, steps: watch::Sender<usize>
 }
 
 async fn write_and_read(cluster: &Cluster, key: String, bytes: usize) {
-    let (mut redis, value) = (connect(cluster).await, "v".repeat(bytes));
+    let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    let value = "v".repeat(bytes);
     let set = vec!["SET", &key, &value, "EX", "600"];
     let reads = [vec!["GET", &key], vec!["GETEX", &key, "EX", "600"]];
     for reply in redis.pipeline(&[set.clone(), vec!["MULTI"], set, vec!["EXEC"]]).await {
@@ -51,9 +59,8 @@ async fn write_and_read(cluster: &Cluster, key: String, bytes: usize) {
 /// All clients have the same role and address, so no share protects the prompt ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_full_node() {
-    let cluster = Cluster::start(&one_node("512Mi")).await;
+    let cluster = full_node("512Mi", 1330).await;
     let large = "v".repeat(LARGE_BYTES);
-    fill(&cluster, "0", 0..1330, 225_000).await;
     only(&cluster.nodes[0]).set("large", large.clone()).await.unwrap();
     let set = request(&["SET", "other", &large]);
     for (name, request) in [
