@@ -7,8 +7,8 @@ use super::{
     FRAGMENT, GHOST, GROUP, HAD_VALUE, HAS_DEADLINE, HAS_LAST_APPLIED, HAS_MEMBERSHIP_ENTRY,
     HAS_SURCHARGE, HEADER, IN_PARTITION, IS_COLLECTION, IS_HASH, IS_LAST, IS_OPEN, IS_PACKED,
     KEYSPACES, LIMITS, MAGIC, MARK_SHIFT, OUTCOME, POSITION, RETIRED, SESSION, SESSIONS, SHARDS,
-    STAGED, STATE, SnapshotError, VERSION, WATCH,
-    section::{Section, chain},
+    STAGED, STATE, SnapshotError, USUAL_SECTION_BYTES, VERSION, WATCH,
+    section::{Section, announced_bytes, chain},
 };
 use crate::{
     state::{
@@ -170,6 +170,10 @@ impl SnapshotDecoder {
             [flags @ (0 | IS_LAST), part @ ..] if self.fragments.len() < most => (*flags, part),
             _ => return Err(SnapshotError::Inconsistent("the fragments of a section are wrong")),
         };
+        // A buffer that doubles leaves as much again in freed pages, which stay resident a while.
+        if self.fragments.is_empty() && part.len() == USUAL_SECTION_BYTES {
+            self.fragments.reserve_exact(announced_bytes(part).unwrap_or(0).min(most));
+        }
         self.fragments.extend_from_slice(part);
         if flags != IS_LAST {
             return Ok(());

@@ -47,6 +47,12 @@ impl SectionWriter {
     }
 }
 
+/// The length of the section that begins with these bytes. Nothing is verified.
+pub(super) fn announced_bytes(beginning: &[u8]) -> Option<usize> {
+    let length = beginning.get(..CHECKED_HEAD_BYTES)?.last_chunk()?;
+    HEAD_BYTES.checked_add(u32::from_le_bytes(*length) as usize)
+}
+
 /// A section with a valid checksum.
 pub(super) struct Section {
     pub(super) kind: u16,
