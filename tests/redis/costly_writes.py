@@ -13,7 +13,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
 
 from large_values import LIMIT, MIB, VALUE, connect, larder, refusal
-from nodes import Nodes, converges, run_test
+from nodes import Nodes, converges, eventually, run_test
 from service import leader
 
 SET_BITS = """
@@ -102,12 +102,26 @@ def restart_with(nodes: Nodes, mib: int) -> None:
     converges("the value limit", lambda: connect(nodes, 0).config_get(*limit) == limit)
 
 
+def await_snapshots(nodes: Nodes) -> None:
+    """As the manual asks before a lower limit. The first one may have begun before this call."""
+    client, logs = connect(nodes, 0), list(nodes.home.glob("node-*.log"))
+    before = {log: log.read_text().count("snapshot written") for log in logs}
+
+    def grow_log() -> bool:
+        for _ in range(16):
+            client.set("missing", VALUE[:MIB], xx=True)
+        return all(log.read_text().count("snapshot written") >= before[log] + 2 for log in logs)
+
+    eventually("two snapshots", grow_log, 180)
+
+
 def lowered_limit(nodes: Nodes) -> None:
     """Stored values may be far above the limit of new ones."""
     restart_with(nodes, 4096)
-    sizes = {"a": 44 * MIB, "b": 60 * MIB}
+    sizes = {"a": 44 * MIB, "b": 44 * MIB}
     for key, size in sizes.items():
         connect(nodes, 0).set(key, (VALUE * 8)[:size])
+    await_snapshots(nodes)
     restart_with(nodes, 256)
     client = connect(nodes, leader(nodes))
     assert client.pipeline().expire("a", 900).expire("b", 900).execute() == [True, True]
