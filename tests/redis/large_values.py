@@ -152,7 +152,7 @@ def many_writes(nodes: Nodes, number: int) -> bool:
     with socket.create_connection((nodes.address, nodes.port(number % 3, 3)), 120) as connection:
         connection.sendall(request)
         *_, last = islice(connection.makefile("rb"), 100_002)
-    assert last.startswith((b"*100000", b"-EXECABORT", b"-TRYAGAIN", b"-ERR the request needs"))
+    assert last.startswith((b"*100000", b"-EXECABORT", b"-TRYAGAIN")), last
     return last.startswith(b"*")
 
 
