@@ -444,7 +444,7 @@ impl Admission {
         *loan = None;
         match permit {
             Some(permit) => permit.merge(more),
-            None => *permit = Some(more),
+            None => *permit = Some(Box::new(more)),
         }
         Ok(())
     }
@@ -547,7 +547,8 @@ impl Admission {
 /// Memory for what a client keeps while it is connected. Few bytes need none.
 #[derive(Default)]
 pub struct Kept {
-    permit: Option<Permit>,
+    /// Boxed, so that an idle connection does not keep its size.
+    permit: Option<Box<Permit>>,
     loan: Option<Loan>,
     overdraft: Option<Box<Overdraft>>,
     /// What these cover together.
