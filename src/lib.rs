@@ -5,7 +5,7 @@
 //!
 //! | layer | module | purpose |
 //! |---|---|---|
-//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
+//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
 //! | 1 | [`state`] | PURE: what each command does. No clock, file, socket, thread or random numbers |
 //! | 1 | [`store`] | files on disk: log, vote, identity, snapshots. Handles bytes, not commands |
 //! | 1 | [`history`] | this node's event history on disk: starts, elections, limits, commands |
@@ -57,6 +57,7 @@ pub mod raft;
 #[cfg(not(fuzzing))]
 pub mod server;
 pub mod service;
+pub mod shortcuts;
 
 #[cfg(any(test, fuzzing))]
 use larder_base::fuzz;

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("memory", 0),
     ("observe", 0),
     ("planted", 0),
+    ("shortcuts", 0),
     ("threshold", 0),
     ("proto", 0),
     ("fuzz", 0),

@@ -239,6 +239,10 @@ pub struct Settings {
     /// uses all features of the new one. 0: as soon as all nodes are upgraded. See larder upgrade.
     #[arg(long, value_name = "TIME", default_value = "24h")]
     pub upgrade_hold: TimeSpan,
+    /// Do without these routes and aids, to test or measure the others.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', hide = true)]
+    #[serde(skip)]
+    pub routes_off: Vec<crate::shortcuts::Shortcut>,
     /// Run with this bug, to test the tests.
     #[cfg(debug_assertions)]
     #[arg(long, value_name = "BUG", hide = true)]

@@ -156,7 +156,8 @@ fn a_setting_has_one_name() {
     // Those of the file itself, of the pod, of the service and of tests are only flags. Those of
     // the keys are flags of every command.
     keys.retain(|key| {
-        !["config", "pod_ips", "bootstrap_record", "plant", "threshold_seed"].contains(key)
+        !["config", "pod_ips", "bootstrap_record", "routes_off", "plant", "threshold_seed"]
+            .contains(key)
     });
     let of_a_file = Settings::keys().iter().copied();
     let known: Vec<_> = of_a_file.filter(|key| !["keys_dir", "tls_name"].contains(key)).collect();

@@ -45,7 +45,7 @@ pub use metrics::{
     SnapshotKind, StateGauges,
 };
 pub use reads::{ReadCount, Reads};
-pub use redis::RedisTraffic;
+pub use redis::{RedisRoute, RedisTraffic};
 pub use shards::{MoveSample, ShardSamples, ShardsSample};
 pub use slow_log::{SlowEntry, SlowLog, SlowRequest};
 pub use spans::{Parents, Step, step};

@@ -22,6 +22,31 @@ use super::metrics::{GaugeU64, Labels, OpenConnection, REQUEST_SECONDS, RequestK
 const FAILURES: [&str; 6] =
     ["MASTERDOWN", "CLUSTERDOWN", "OUTCOMEUNKNOWN", "LOADING", "TRYAGAIN", "OOM"];
 
+/// A way in which a command on data runs. A command that is handed on counts for each.
+#[derive(Debug, Clone, Copy)]
+pub enum RedisRoute {
+    /// As operations: a read, or a write of the log.
+    Log,
+    /// In a batch.
+    Batch,
+    /// In a batch of the client's node.
+    LocalBatch,
+    /// On its own copy.
+    Solo,
+    /// The same on another shard.
+    Proxy,
+    /// In a batch, without a read of the function libraries.
+    CachedCall,
+    /// It has waited for a batch that might follow.
+    Held,
+    /// On a copy, after the log has refused it.
+    HandedOn,
+}
+
+/// The labels, in the order of [`RedisRoute`].
+const ROUTES: [&str; 8] =
+    ["log", "batch", "local_batch", "solo", "proxy", "cached_call", "held", "handed_on"];
+
 /// What the Redis port has served.
 #[derive(Debug, Clone, Default)]
 pub struct RedisTraffic {
@@ -39,11 +64,18 @@ pub struct RedisTraffic {
     pub written_bytes: Counter,
     /// `larder_redis_failures_total`, in the order of [`FAILURES`].
     failures: [Counter; FAILURES.len()],
+    /// `larder_redis_routes_total`, in the order of [`ROUTES`].
+    routes: [Counter; ROUTES.len()],
     /// `larder_redis_command_seconds`, of reads, writes and other commands.
     seconds: [BatchHistogram; 3],
 }
 
 impl RedisTraffic {
+    /// Counts so many commands on a route.
+    pub fn routed(&self, route: RedisRoute, commands: usize) {
+        self.routes[route as usize].inc_by(commands as u64);
+    }
+
     /// Counts an error reply with this text.
     pub fn error(&self, text: &[u8]) {
         self.errors.inc();
@@ -84,7 +116,10 @@ pub(super) fn redis_traffic(registry: &mut Registry) -> RedisTraffic {
     let seconds = Family::<Labels, BatchHistogram>::default();
     let help = "Seconds that Redis commands took, without waits for elements";
     registry.register("redis_command_seconds", help, seconds.clone());
+    let routes = Family::<Labels, Counter>::default();
+    registry.register("redis_routes", "Redis commands and transactions, by route", routes.clone());
     RedisTraffic {
+        routes: ROUTES.map(|route| routes.get_or_create_owned(&[("route", route)])),
         failures: FAILURES.map(|code| failures.get_or_create_owned(&[("code", code)])),
         seconds: ["read", "write", "other"]
             .map(|kind| seconds.get_or_create_owned(&[("kind", kind)])),

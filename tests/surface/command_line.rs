@@ -3,8 +3,8 @@
 use clap::{ArgAction, CommandFactory};
 use larder::cmd::{Cli, Exit, VARIABLES_WITHOUT_FLAG};
 
-/// The flags of test builds.
-const OF_TESTS: [&str; 2] = ["plant", "threshold_seed"];
+/// The flags of tests.
+const OF_TESTS: [&str; 3] = ["plant", "routes_off", "threshold_seed"];
 
 pub fn lines() -> Vec<String> {
     let mut root = Cli::command();

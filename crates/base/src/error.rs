@@ -188,6 +188,17 @@ pub enum Rejection {
         /// The limit, in bytes.
         limit: u64,
     },
+    /// A write exceeds the count or the bytes of one write.
+    #[error(
+        "one write or transaction may write at most {count} times and {bytes} bytes; nothing was \
+         applied; split it"
+    )]
+    WriteTooLarge {
+        /// The most operations.
+        count: u64,
+        /// The most bytes of keys and values.
+        bytes: u64,
+    },
     /// Earlier commands have used up the allowance of the log entry. The leader proposes the
     /// command again.
     #[error("the log entry was full; nothing was applied; try again")]
@@ -246,6 +257,41 @@ impl Rejection {
         Self::CrossSlot(text.into())
     }
 
+    /// As [`Error::aborts`]. Apply depends on it, so a change needs a new feature level.
+    pub fn aborts(&self) -> bool {
+        match self {
+            Self::ConditionFailed { .. }
+            | Self::NotANumber
+            | Self::OutOfRange
+            | Self::WrongType
+            | Self::HashTooLarge
+            | Self::Held
+            | Self::NotHeld => false,
+            Self::NoRoom { .. }
+            | Self::AnswerTooLarge { .. }
+            | Self::TooCostly { .. }
+            | Self::WriteTooLarge { .. }
+            | Self::TooMany { .. }
+            | Self::CrossSlot(_)
+            | Self::Txn { .. }
+            | Self::NotOpen
+            | Self::TooLate
+            | Self::EntryFull
+            | Self::Elsewhere { .. }
+            | Self::Apart { .. }
+            | Self::Frozen
+            | Self::AwaitingShards
+            | Self::OutOfStep
+            | Self::NoKeyspace
+            | Self::KeyspaceExists
+            | Self::CapsTooLarge { .. }
+            | Self::CapBelowUsage { .. }
+            | Self::SessionExists
+            | Self::SessionExpired
+            | Self::SequenceExpired => true,
+        }
+    }
+
     /// Whether the same request may succeed a moment later.
     pub fn passes(&self) -> bool {
         matches!(
@@ -280,7 +326,7 @@ impl Rejection {
             Self::TooMany { .. } => "TOO_MANY",
             Self::Txn { rejection, .. } => rejection.reason(),
             Self::AnswerTooLarge { .. } => "ANSWER_TOO_LARGE",
-            Self::TooCostly { .. } => "INVALID",
+            Self::TooCostly { .. } | Self::WriteTooLarge { .. } => "INVALID",
             Self::Held => "HELD",
             Self::NotHeld => "NOT_HELD",
             Self::TooLate => "TOO_LATE",
@@ -374,6 +420,30 @@ pub enum Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
+    /// Whether the error of a command aborts its transaction or script, of which nothing is then
+    /// applied. Only an error that follows from the command's arguments and from what its keys have
+    /// is its own: the other commands take effect, and `pcall` catches it.
+    pub fn aborts(&self) -> bool {
+        match self {
+            Self::Invalid(_) => false,
+            Self::Rejected(rejection) => rejection.aborts(),
+            Self::NotLeader { .. }
+            | Self::Unavailable(_)
+            | Self::Starting(_)
+            | Self::DeadlineExceeded(_)
+            | Self::OutcomeUnknown(_)
+            | Self::Unauthenticated(_)
+            | Self::PermissionDenied(_)
+            | Self::Unimplemented(_)
+            | Self::ResourceExhausted(_)
+            | Self::PageExpired { .. }
+            | Self::Compacted { .. }
+            | Self::ForeignPosition(_)
+            | Self::Storage(_)
+            | Self::Shutdown => true,
+        }
+    }
+
     /// The shard that has the keyspace, if that is why the request was refused.
     pub fn elsewhere(&self) -> Option<u32> {
         match self {

@@ -45,7 +45,7 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         | Rejection::AwaitingShards
         | Rejection::OutOfStep
         | Rejection::EntryFull => Code::Unavailable,
-        Rejection::TooCostly { .. } => Code::InvalidArgument,
+        Rejection::TooCostly { .. } | Rejection::WriteTooLarge { .. } => Code::InvalidArgument,
         Rejection::NoKeyspace => Code::NotFound,
         Rejection::KeyspaceExists => Code::AlreadyExists,
         Rejection::SessionExists | Rejection::SessionExpired => Code::Aborted,

@@ -33,6 +33,7 @@ pub async fn run(given: &Given, global: &Global) -> Result<(), Failure> {
     let settings = given.settings();
     start_log(settings.as_ref().ok().or(given.without_file().ok().as_ref()))?;
     let mut settings = settings?;
+    settings.routes_off.iter().for_each(|shortcut| shortcut.switch_off());
     #[cfg(debug_assertions)]
     settings.plant.into_iter().for_each(crate::planted::plant);
     #[cfg(debug_assertions)]

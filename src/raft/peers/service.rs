@@ -221,7 +221,7 @@ impl peer_server::Peer for PeerService {
             // client's.
             let decoded = state::codec::decode_command(command.clone())
                 .map_err(|e| Error::Invalid(e.to_string()))?;
-            decoded.validate()?;
+            decoded.validate_write(state::ValueLimit::MOST)?;
             if decoded.operation.is_leaders_own() {
                 return Err(Error::Invalid(
                     "this command cannot be forwarded: only the leader itself may propose it"

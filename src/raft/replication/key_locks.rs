@@ -19,8 +19,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::state::{
-    Applied, Command, Operation, Outcome, Txn, TxnOperation, codec::decode_command, hash_of_key,
+use crate::{
+    shortcuts::Shortcut,
+    state::{
+        Applied, Command, Operation, Outcome, Txn, TxnOperation, codec::decode_command, hash_of_key,
+    },
 };
 
 /// How long others wait for a change that does not come. A node needs some milliseconds to try
@@ -121,7 +124,7 @@ impl KeyLocks {
     /// Whether a command must wait, because it touches a key that is held for another change. The
     /// change that has waited for the longest time comes first.
     pub(crate) fn stop(&self, command: &Bytes) -> bool {
-        if !self.any.load(Ordering::Relaxed) {
+        if !self.any.load(Ordering::Relaxed) || !Shortcut::KeyLocks.is_on() {
             return false;
         }
         let Ok(command) = decode_command(command.clone()) else { return false };

@@ -405,6 +405,11 @@ impl Writes {
         self.operations.iter().filter(is_take).count()
     }
 
+    /// Whether an operation may lack room for its answer, which stops those after it.
+    pub(super) fn may_stop(&self) -> bool {
+        self.takes() > 0 || self.operations.len() > 1 && self.answered > 0 && self.have_txns()
+    }
+
     /// The operations at these places.
     pub(super) fn at(&self, places: &[usize]) -> Self {
         let mut some = Self::new(self.session);
@@ -469,8 +474,8 @@ fn may_join(operation: &Operation) -> bool {
         Operation::Txn(txn) => txn.may_join(),
         operation => operation.is_plain(),
     };
-    // The cluster may refuse a large value, and with it the whole command.
-    is_small && !operation.longest().is_large()
+    // The cluster may refuse a large write, and with it the whole command.
+    is_small && !operation.longest().is_large() && operation.check_usual_size().is_ok()
 }
 
 fn is_txn(operation: &Operation) -> bool {

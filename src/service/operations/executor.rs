@@ -313,7 +313,7 @@ impl Frontend {
         let mixed = writes.are_of_several_levels().then(|| writes.clone());
         let with_removals =
             (apart.is_none() && writes.mix_removals_with_growth()).then(|| writes.clone());
-        let takes = (writes.takes() > 0).then(|| writes.clone());
+        let stoppable = writes.may_stop().then(|| writes.clone());
         let Writes { session, operations, take_room, .. } = writes;
         let mut operations = without(operations, &refused);
         for operation in &mut operations {
@@ -384,7 +384,7 @@ impl Frontend {
         });
         let mut results: Vec<_> = results.collect();
         let mut deferred = VecDeque::new();
-        if let Some(mut writes) = takes
+        if let Some(mut writes) = stoppable
             && let Some(place) = results.iter().position(Completed::is_too_large)
         {
             results.truncate(place);

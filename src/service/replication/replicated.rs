@@ -398,9 +398,13 @@ impl ReplicatedCache {
 
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
     fn validate(&self, command: &Command, ctx: Ctx) -> Result<()> {
-        match command.depends_on_value_limit() && !ctx.puts_back {
-            true => command.validate_within(self.value_limit()),
-            false => command.validate(),
+        if !command.depends_on_value_limit() && command.validate().is_ok() {
+            return Ok(());
+        }
+        let limit = if ctx.puts_back { ValueLimit::MOST } else { self.value_limit() };
+        match self.has_level(METERED_LEVEL) {
+            true => command.validate_write(limit),
+            false => command.validate_within(limit),
         }
     }
 

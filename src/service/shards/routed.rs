@@ -91,7 +91,7 @@ impl Routed {
     async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
         let (shards, begun) = (&self.shards, Instant::now());
         route!(self.write_here(command, ctx.remaining(begun)).await, shard if self.forwards => {
-            command.validate()?;
+            command.validate_write(ValueLimit::MOST)?;
             let request = Request::Write(encode_command(command));
             let answer = shards.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
             answer.await?.map(|answer| decode_applied(answer).map_err(unreadable)).transpose()

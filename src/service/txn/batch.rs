@@ -48,13 +48,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{batch_queues::WaitingTxn, overlap::Overlap};
+use super::{batch_queues::WaitingTxn, overlap::Overlap, solo::assert_repeated};
 use crate::{
     error::{Error, Rejection, Result},
     observe::Parents,
     planted::{self, Bug},
     raft::{Tail, Turn, is_disk_full},
     service::{Consistency, Ctx, TxnResult, frontend::Frontend, request::KeyspaceName},
+    shortcuts::Shortcut,
     state::{
         Command, Fields, LogPosition, LoggedAnswer, Operation, OptimisticTxn, Outcome, View,
         WriteNumber,
@@ -125,8 +126,6 @@ pub struct Share {
 pub enum Step {
     /// The answer to the client, once the writes are applied. It is not empty.
     Done(Bytes),
-    /// The write set does not fit into the batch.
-    Full,
     /// The node of the client must run the transaction. What it did on the copy is forgotten.
     Fallback,
 }
@@ -192,7 +191,7 @@ impl Lanes {
             let share = Share { time, goes_first: has_turn };
             let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
                 Step::Done(answer) => Ok(answer),
-                other => Err(other),
+                Step::Fallback => Err(()),
             });
             let ended = Instant::now();
             self.used[usize::from(next.txn.is_expensive)] += ended - started;
@@ -201,12 +200,7 @@ impl Lanes {
                     answered += answer.len().min(MAX_LOGGED);
                     ran.push_back((next, answer));
                 }
-                // It may fit into an empty batch.
-                Err(Step::Full) if !ran.is_empty() => {
-                    self.put_back(next);
-                    break;
-                }
-                Err(_) => next.fall_back(),
+                Err(()) => next.fall_back(),
             }
             // Without a result so far, the batch goes on. Newer transactions must get their chance.
             if ran.is_empty() && ended - begun >= longest {
@@ -322,7 +316,9 @@ impl Frontend {
         is_idle: bool,
     ) -> Option<(VecDeque<WaitingTxn>, Option<Turn>)> {
         let turn = match self.cache.tail() {
-            Some(tail) if self.batch_queues.wants_turn(keyspace) => tail.turn().await,
+            Some(tail) if Shortcut::Turns.is_on() && self.batch_queues.wants_turn(keyspace) => {
+                tail.turn().await
+            }
             _ => None,
         };
         Some((self.batch_queues.next(keyspace, is_idle)?, turn))
@@ -397,7 +393,8 @@ impl Frontend {
             }
             return VecDeque::new();
         }
-        let overlaps = optimistic.is_small()
+        let overlaps = Shortcut::Overlap.is_on()
+            && optimistic.is_small()
             && answered < MAX_ALL_LOGGED.get() / 8
             && (is_tail || optimistic.is_complete() && self.has_slow_network());
         let written: Option<HashSet<_>> =
@@ -472,7 +469,7 @@ impl Frontend {
             ran.iter().filter_map(|(one, _)| one.txn.number).all(|one| Some(one.term) == term),
             "a transaction is proposed outside the term of its number"
         );
-        let txn = optimistic.into_txn();
+        let (digest, txn) = (optimistic.digest(), optimistic.into_txn());
         debug_assert!(txn.is_some(), "a batch that only reads is answered without a quorum");
         let Some(txn) = txn else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingTxn, Bytes)| {
@@ -502,7 +499,10 @@ impl Frontend {
         };
         let is_shared = ran.len() > 1;
         match applied.outcome {
-            Outcome::Txn { succeeded: true, .. } => reply(ran, &Ok(applied.revision)),
+            Outcome::Txn { succeeded: true, results } => {
+                assert_repeated(digest, &results);
+                reply(ran, &Ok(applied.revision))
+            }
             // A plain write was faster.
             Outcome::Txn { succeeded: false, .. } => again(ran),
             // The next batch leaves out the partition that has begun to move.

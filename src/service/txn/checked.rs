@@ -1,4 +1,5 @@
-//! [`CheckedTxn`]: checks the caller's rights while a change runs on a copy.
+//! [`CheckedTxn`]: checks the caller's rights while a change runs on a copy, and keeps the error
+//! that aborts it.
 //!
 //! A right is checked before its key is touched. Otherwise the time that a change takes, or the way
 //! in which it fails, would tell what a hidden key has. Each access is also a checkpoint of the
@@ -10,12 +11,14 @@ use super::reach::Reach;
 use crate::{
     error::{Error, Result},
     service::{
-        Collection,
+        Collection, MAX_ATOMIC_READ_BYTES,
         budget::{self, STEP_BYTES},
+        wrong_outcome,
     },
     state::{
-        CollectionQuery, CollectionResult, Compare, Edit, Extent, Operation, OptimisticTxn,
-        Outcome, Right, Touched, ValueLimit, Versioned, View, Wanted,
+        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Extent, METERED_LEVEL,
+        Operation, OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType,
+        Versioned, View, Wanted,
     },
 };
 
@@ -33,21 +36,21 @@ pub struct CheckedTxn<'a> {
     check: Check<'a>,
     /// Set where the slot rule holds.
     reach: Option<&'a Reach>,
-    /// The first right that was missing. Nothing is allowed afterwards.
-    denied: &'a mut Option<Error>,
+    /// The error that has aborted the transaction. Nothing is allowed afterwards.
+    aborted: &'a mut Option<Error>,
     /// The number of writes by other changes before this one.
     others: usize,
 }
 
 impl<'a> CheckedTxn<'a> {
-    /// `denied` gets the error of the first right that is missing.
+    /// `aborted` gets the error that aborts the transaction.
     pub fn new(
         txn: &'a mut OptimisticTxn,
         check: Check<'a>,
-        denied: &'a mut Option<Error>,
+        aborted: &'a mut Option<Error>,
     ) -> Self {
         let others = txn.writes();
-        Self { txn, check, reach: None, denied, others }
+        Self { txn, check, reach: None, aborted, others }
     }
 
     /// Limits it to these keys if its keyspace has the slot rule.
@@ -57,9 +60,19 @@ impl<'a> CheckedTxn<'a> {
         Self { reach: has_slot_rule.then_some(reach), ..self }
     }
 
-    /// Why the whole change fails: it lacked a right, or has exceeded a limit.
+    /// Why the whole transaction fails, if it does.
     pub fn failed(&self) -> Option<Error> {
-        self.denied.clone().or_else(budget::failure)
+        self.aborted.clone().or_else(budget::failure)
+    }
+
+    /// Fails the whole transaction, unless it has failed already. Returns its error.
+    pub fn abort(&mut self, error: Error) -> Error {
+        self.failed().unwrap_or_else(|| self.aborted.insert(error).clone())
+    }
+
+    /// No command can ignore an error that [aborts](Error::aborts).
+    fn judge<T>(&mut self, done: Result<T>) -> Result<T> {
+        done.map_err(|error| if error.aborts() { self.abort(error) } else { error })
     }
 
     /// The value of a key, after the operations so far.
@@ -75,17 +88,13 @@ impl<'a> CheckedTxn<'a> {
     ///
     /// # Errors
     /// If the caller may not read the key, and as [`OptimisticTxn::query`].
-    pub fn query(
-        &mut self,
-        key: &Bytes,
-        query: &CollectionQuery,
-        most_bytes: usize,
-    ) -> Result<CollectionResult> {
+    pub fn query(&mut self, key: &Bytes, query: &CollectionQuery) -> Result<CollectionResult> {
         self.allow(&Extent::key(key), Right::Read)?;
         let cost = self.txn.elements(key).ok().flatten().map(|all| query.cost(&all));
-        budget::pick(query.value_type, cost.unwrap_or_default(), most_bytes, |most| {
-            self.txn.query(key, query, most)
-        })
+        let answer = |most| self.txn.query(key, query, most);
+        let done =
+            budget::pick(query.value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer);
+        self.judge(done)
     }
 
     /// A frozen copy of the elements of a key, after the operations so far. `None` if the key is
@@ -111,12 +120,39 @@ impl<'a> CheckedTxn<'a> {
         });
         allowed?;
         budget::step(self.steps_of(&operation))?;
-        self.txn.write(operation)
+        let done = match operation {
+            Operation::Take { key, value_type, take } => {
+                self.take(&key, value_type, &take).map(Outcome::Collection)
+            }
+            other => self.txn.write(other),
+        };
+        self.judge(done)
     }
 
-    /// The error of a write that did not fit, if there was one.
-    pub fn overflow(&self) -> Option<Error> {
-        self.txn.overflow()
+    /// Takes as many bytes of elements as a read may return. Below feature level 6, apply would
+    /// return them too, so its limit holds.
+    fn take(
+        &mut self,
+        key: &Bytes,
+        value_type: ValueType,
+        take: &Take,
+    ) -> Result<CollectionResult> {
+        let within = |txn: &mut OptimisticTxn, most: usize| {
+            let take = Take { most_bytes: most.max(ANY_ELEMENT_ROOM) as u64, ..take.clone() };
+            match txn.write(Operation::Take { key: key.clone(), value_type, take })? {
+                Outcome::Collection(taken) => Ok(taken),
+                _ => Err(wrong_outcome(None)),
+            }
+        };
+        if take.count <= 1 || self.feature_level() < METERED_LEVEL {
+            return within(self.txn, 0);
+        }
+        let wanted =
+            Wanted::Elements { span: Span::ALL, backwards: false, skip: 0, most: take.count };
+        let cost =
+            self.txn.elements(key)?.map(|all| CollectionQuery { value_type, wanted }.cost(&all));
+        let answer = |most| within(self.txn, most);
+        budget::pick(value_type, cost.unwrap_or_default(), MAX_ATOMIC_READ_BYTES, answer)
     }
 
     /// An operation has no checkpoints, so its steps count before it runs.
@@ -162,9 +198,9 @@ impl<'a> CheckedTxn<'a> {
         &mut self,
         run: impl FnOnce(&mut CheckedTxn<'_>) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let Self { txn, check, reach, denied, others } = self;
+        let Self { txn, check, reach, aborted, others } = self;
         let (check, reach, others) = (*check, *reach, *others);
-        txn.attempt_part(|txn| run(&mut CheckedTxn { txn, check, reach, denied, others }))
+        txn.attempt(|txn| run(&mut CheckedTxn { txn, check, reach, aborted, others }))
     }
 
     /// Whether the state was so when the change began. It must be asked before its first operation.
@@ -209,16 +245,17 @@ impl<'a> CheckedTxn<'a> {
     fn allow(&mut self, part: &Extent<'_>, right: Right) -> Result<()> {
         // Every use of a key.
         budget::check()?;
-        if self.denied.is_none() {
-            *self.denied = (self.check)(part, right).err();
+        if self.aborted.is_none() {
+            self.judge((self.check)(part, right))?;
         }
         self.allow_slots(part)
     }
 
     fn allow_slots(&mut self, part: &Extent<'_>) -> Result<()> {
-        if let (None, Some(reach)) = (&self.denied, self.reach) {
-            *self.denied = reach.check(part).err();
+        match (&self.aborted, self.reach) {
+            (Some(error), _) => Err(error.clone()),
+            (None, Some(reach)) => self.judge(reach.check(part)),
+            (None, None) => Ok(()),
         }
-        self.denied.clone().map_or(Ok(()), Err)
     }
 }

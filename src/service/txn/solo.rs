@@ -19,9 +19,10 @@ use crate::{
         offload,
         request::{KeyspaceName, Write},
     },
+    shortcuts::Shortcut,
     state::{
         Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, MAX_BATCH_BYTES, Operation, OptimisticTxn,
-        Outcome, PartitionSet, Query, View, partition,
+        Outcome, PartitionSet, Query, ResultDigest, View, partition,
     },
     time::UnixMillis,
 };
@@ -32,6 +33,14 @@ enum CommitResult<T> {
     Committed(u64, T),
     /// Another client writes a key of this read set.
     Conflict(Vec<Compare>),
+}
+
+/// Asserts in a debug build that apply has given the results of the copy.
+pub(super) fn assert_repeated(digest: Option<ResultDigest>, results: &[Outcome]) {
+    debug_assert!(
+        digest.is_none_or(|digest| digest.into_results() == results),
+        "a transaction has stored something else than it replies"
+    );
 }
 
 impl Frontend {
@@ -63,12 +72,16 @@ impl Frontend {
             CommitResult::Conflict(read_set) => read_set,
         };
         let contended = || {
-            let why = "other clients kept changing the same keys; nothing was applied; try again";
+            let why = "other clients kept changing the same keys, or they kept expiring; nothing \
+                       was applied; try again";
             Error::ResourceExhausted(why.into())
         };
         work.forget_attempt();
         let ctx = work.extend(ctx);
-        let queue = self.retry_queues.join(&key, &read_set);
+        let queue = match Shortcut::RetryQueue.is_on() {
+            true => self.retry_queues.join(&key, &read_set),
+            false => Default::default(),
+        };
         let head = timeout(ctx.remaining(begun).timeout, queue.head.lock());
         let _head = head.await.map_err(|_| contended())?;
         while !ctx.remaining(begun).timeout.is_zero() {
@@ -153,6 +166,7 @@ impl Frontend {
         let ctx = Ctx { timeout: ctx.timeout + (work.extend(ctx).timeout - before), ..ctx };
         // This frees the copies of what the change has written. Without writes, the result stands
         // even if the deadline has passed.
+        let digest = optimistic.digest();
         let txn = work.enter(|| {
             let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
             txn.map(|txn| crate::service::budget::keep().map(|()| txn))
@@ -174,7 +188,8 @@ impl Frontend {
         let write = Write { keyspace: keyspace.clone(), session: None, operation };
         let (_, applied) = self.write_in_any_slots(write, ctx.remaining(begun)).await?;
         match applied.outcome {
-            Outcome::Txn { succeeded: true, .. } => {
+            Outcome::Txn { succeeded: true, results } => {
+                assert_repeated(digest, &results);
                 Ok(CommitResult::Committed(applied.revision, done))
             }
             Outcome::Txn { succeeded: false, .. } => Ok(CommitResult::Conflict(found)),
@@ -194,11 +209,11 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<T> {
         let check = |part: &Extent<'_>, right| self.cache.check_right(id, part, right, ctx);
-        let (now, mut denied) = (optimistic.clock(), None);
+        let (now, mut aborted) = (optimistic.clock(), None);
         let done = work.run(|| {
-            change(&mut CheckedTxn::new(optimistic, &check, &mut denied).within(reach), now)
+            change(&mut CheckedTxn::new(optimistic, &check, &mut aborted).within(reach), now)
         });
-        denied.map_or(done, Err)
+        aborted.map_or(done, Err)
     }
 
     /// Whether the keys still have what a change has found there.

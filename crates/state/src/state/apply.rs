@@ -75,6 +75,7 @@ pub(super) struct Change<'a> {
     /// Rules of a higher level do not apply yet, because nodes of older releases lack them.
     pub(super) feature_level: u32,
     pub(super) shared: Shared,
+    pub(super) pass: Pass,
     /// See [`Machine::plan_eviction`].
     pub(super) is_trial: bool,
     /// The most bytes of values that a transaction may return.
@@ -89,6 +90,18 @@ pub(super) enum Shared {
     Coming,
     /// All changes share one revision, which is taken.
     Taken,
+}
+
+/// An optimistic transaction runs twice, and must have the same results. So from feature level 6,
+/// no deadline passes during either run: see [`repeatable`](super::optimistic_txn::repeatable).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// The only run of any other write.
+    Only,
+    /// On the copy.
+    First,
+    /// In apply. Nobody needs the values that it returns.
+    Second,
 }
 
 impl Change<'_> {
@@ -271,6 +284,7 @@ impl Machine {
             claims_limit,
             feature_level,
             shared: Shared::No,
+            pass: Pass::Only,
             is_trial: self.is_trial,
             answer_limit,
         })

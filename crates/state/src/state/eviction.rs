@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use super::{
     Cause, MAX_SESSIONS_BYTES, METERED_LEVEL, Machine, Operation, Policy, SESSIONS_PART,
     TxnOperation,
-    apply::{Change, Shared},
+    apply::{Change, Pass, Shared},
     databases::{from_hint_id, is_database},
     early_eviction::SLICE_BYTES,
     hash::{EntryHash, Gone},
@@ -279,6 +279,7 @@ impl Machine {
                 claims_limit,
                 feature_level,
                 shared: Shared::No,
+                pass: Pass::Only,
                 is_trial: false,
                 answer_limit: 0,
             };

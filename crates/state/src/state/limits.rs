@@ -5,9 +5,9 @@
 //! state, such as caps and dropped keyspaces, happen in apply.
 
 use super::{
-    Command, LoggedAnswer, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_EDIT_ELEMENTS,
-    MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query,
-    SessionId, ValueLimit, WriteNumber, highest_level,
+    Command, LoggedAnswer, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_KEY_BYTES,
+    MAX_KEYSPACE_NAME_BYTES, MAX_TTL_MS, MAX_VALUE_BYTES, Operation, Query, SessionId, ValueLimit,
+    WriteNumber, highest_level,
 };
 use crate::{
     error::{Error, Result},
@@ -91,15 +91,8 @@ pub(super) fn validate_field_ttl(ttl_ms: u64) -> Result<()> {
 }
 
 impl Command {
-    /// Checks the command against the limits of any cluster. Called for every command of a client
-    /// before it is proposed, but not for the leader's own commands.
-    ///
-    /// Two checks are separate: whether a client may send the command
-    /// ([`Operation::is_leaders_own`]) and whether all members support it ([`Command::level`]).
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] if the command can never succeed.
-    pub fn validate(&self) -> Result<()> {
+    /// Checks all but the [size](super::write_size) of the command.
+    pub(super) fn check_form(&self) -> Result<()> {
         if let Some(session) = &self.session {
             session.validate()?;
             if self.operation.is_leaders_own() {
@@ -110,29 +103,6 @@ impl Command {
             self.operation.check_in_session()?;
         }
         self.operation.check(self)
-    }
-
-    /// Whether only some clusters take it, so that it needs [`Self::validate_within`].
-    pub fn depends_on_value_limit(&self) -> bool {
-        matches!(&self.operation, Operation::Txn(txn) if txn.is_large())
-            || self.operation.longest().is_large()
-    }
-
-    /// As [`Self::validate`], for a cluster with this limit.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] if the command is too large for this cluster, too.
-    pub fn validate_within(&self, limit: ValueLimit) -> Result<()> {
-        let longest = self.operation.longest();
-        limit.check(longest)?;
-        match &self.operation {
-            Operation::Txn(txn) if txn.is_large() => txn.check_large(limit)?,
-            operation if longest.is_large() => {
-                check_payload("command", operation.payload_bytes(), limit.write_bytes())?;
-            }
-            _ => {}
-        }
-        self.validate()
     }
 
     /// The feature level that this command needs. Members with an older release cannot apply it.
@@ -195,29 +165,10 @@ impl SessionId {
     }
 }
 
-/// Checks the bytes of keys and values. With a large value, there may be more.
-pub(super) fn validate_payload(what: &str, bytes: usize, longest: Longest) -> Result<()> {
-    let limit = if longest.is_large() { ValueLimit::MOST } else { ValueLimit::LEAST };
-    check_payload(what, bytes, limit.write_bytes())
-}
-
-fn check_payload(what: &str, bytes: usize, most: usize) -> Result<()> {
-    if bytes <= most {
-        return Ok(());
+/// Checks that an operation names elements, and none that is too long for any cluster.
+pub(super) fn validate_elements(count: usize, longest: usize) -> Result<()> {
+    match count {
+        0 => Err(Error::Invalid("the command names 0 elements or fields; name at least 1".into())),
+        _ => ValueLimit::MOST.check(Longest::element(longest)),
     }
-    Err(Error::Invalid(format!(
-        "the keys and values of the {what} have {bytes} bytes and the limit is {most}; split it"
-    )))
-}
-
-/// Checks how many elements an operation names, and their bytes.
-pub(super) fn validate_elements(count: usize, longest: usize, bytes: usize) -> Result<()> {
-    let longest = Longest::element(longest);
-    ValueLimit::MOST.check(longest)?;
-    if !(1..=MAX_EDIT_ELEMENTS).contains(&count) {
-        return Err(Error::Invalid(format!(
-            "the command names {count} elements and the limit is 1 to {MAX_EDIT_ELEMENTS}; split it"
-        )));
-    }
-    validate_payload("command", bytes, longest)
 }

@@ -19,7 +19,7 @@
 //! # Reading order
 //! `command` (the vocabulary), `operation` (the table of operations), `operations` (all about each
 //! of them), `machine` (the state and its invariants), `apply` (what operations have in common),
-//! `cost`, `limits`, `sizes`,
+//! `cost`, `limits`, `write_size`, `sizes`,
 //! `fields` (hashes), `elements` (sets, sorted sets and lists), `stream`,
 //! `value_limit` and `assembly` (large writes), `staged` (the same below feature level 5),
 //! `eviction` (expiry and eviction), `keyspace`, `ghost` and `map` (keys and their eviction order),
@@ -77,6 +77,7 @@ mod trimmed;
 mod value_limit;
 mod victims;
 mod view;
+mod write_size;
 
 pub use apply::METERED_LEVEL;
 pub use assembly::in_pieces;
@@ -110,7 +111,7 @@ pub use operations::{
     TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields,
     hash_of_key,
 };
-pub use optimistic_txn::OptimisticTxn;
+pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use partitions::*;
 pub use shards::{
     CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable,

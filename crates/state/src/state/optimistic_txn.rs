@@ -9,16 +9,18 @@
 //! the transaction does that.
 
 mod merge;
+pub(super) mod repeatable;
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 
+use self::repeatable::{ResultDigest, resolve_deadlines, without_checks};
 use super::{
     CollectionQuery, CollectionResult, Compare, Condition, Elements, HashedReadSet, LogPosition,
     MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, METERED_LEVEL, Operation, Outcome, Test, Ttl, Txn,
     TxnOperation, ValueType, Versioned, View,
-    apply::{Change, Meter, Shared},
+    apply::{Change, Meter, Pass, Shared},
     hash::{EntryHash, EntryKind},
     hash_of_key,
     history::History,
@@ -27,7 +29,7 @@ use super::{
     operations::overwrite_part,
 };
 use crate::{
-    error::{Error, Rejection, Result},
+    error::{Rejection, Result},
     time::UnixMillis,
 };
 
@@ -64,8 +66,7 @@ pub struct OptimisticTxn {
     replay_cost: usize,
     /// Whether a failed attempt has run the writes again.
     has_replayed: bool,
-    /// The error of a write that did not fit.
-    overflow: Option<Error>,
+    digest: ResultDigest,
     /// The latest deadline of a key that has expired, and the earliest one of the others.
     deadlines: (UnixMillis, Option<UnixMillis>),
 }
@@ -102,7 +103,7 @@ impl OptimisticTxn {
             kept_copies_bytes: 0,
             replay_cost: 0,
             has_replayed: false,
-            overflow: None,
+            digest: ResultDigest::default(),
             deadlines: (UnixMillis::default(), None),
         }
     }
@@ -181,10 +182,13 @@ impl OptimisticTxn {
     /// Runs a [plain](Operation::is_plain) operation. If it is rejected, it changes nothing.
     ///
     /// # Errors
-    /// The rejection that the state would return, or `Invalid` if the transaction would become too
-    /// large.
-    pub fn write(&mut self, operation: Operation) -> Result<Outcome> {
+    /// The rejection that the state would return, `Invalid` if a value is too long, or
+    /// `WriteTooLarge`.
+    pub fn write(&mut self, mut operation: Operation) -> Result<Outcome> {
         self.view.value_limit.check(operation.longest())?;
+        if self.view.feature_level >= METERED_LEVEL {
+            resolve_deadlines(&mut operation, self.clock());
+        }
         let length = match &operation {
             Operation::Overwrite { key, .. } => self.string_len(key),
             Operation::Touch { key, .. } if self.view.feature_level < METERED_LEVEL => {
@@ -199,10 +203,8 @@ impl OptimisticTxn {
         let written_bytes = self.written_bytes + operation.payload_bytes() + zeros;
         let (most, most_bytes) = self.most_writes();
         if self.write_set.len() == most || written_bytes > most_bytes {
-            let error = Error::Invalid(format!(
-                "one transaction may write at most {most} times and {most_bytes} bytes; split it"
-            ));
-            return Err(self.overflow.insert(error).clone());
+            let (count, bytes) = (most as u64, most_bytes as u64);
+            return Err(Rejection::WriteTooLarge { count, bytes }.into());
         }
         let ignores_before = ignores_before(&operation);
         for key in operation.keys() {
@@ -217,9 +219,6 @@ impl OptimisticTxn {
         let searched = searched.filter_map(|key| self.view.keyspace.get(key)?.summary());
         let searched: usize = searched.map(|list| list.counted as usize).sum();
         let (outcome, has_changed) = self.view.operate(&operation);
-        if let Err(rejection @ Rejection::TooCostly { .. }) = &outcome {
-            self.overflow = Some(rejection.clone().into());
-        }
         let outcome = outcome?;
         self.whole.iter_mut().for_each(|whole| drop(whole.operate(&operation)));
         if has_changed || ignores_before {
@@ -231,7 +230,9 @@ impl OptimisticTxn {
             let cost = WRITE_COST + (written_bytes - self.written_bytes) + searched;
             self.replay_cost = self.replay_cost.saturating_add(cost);
             self.written_bytes = written_bytes;
-            self.write_set.push(TxnOperation::Write(without_checks(operation)));
+            let write = TxnOperation::Write(without_checks(operation));
+            self.digest.add(&write, &outcome);
+            self.write_set.push(write);
         }
         Ok(outcome)
     }
@@ -244,32 +245,11 @@ impl OptimisticTxn {
         }
     }
 
-    /// The error of a write that did not fit, if the transaction is [full](Self::is_full).
-    pub fn overflow(&self) -> Option<Error> {
-        self.overflow.clone()
-    }
-
     /// The length of a key's value, or 0 if that is no string.
     fn string_len(&mut self, key: &Bytes) -> usize {
         self.add_to_read_set(key);
         let found = self.view.keyspace.live(key, self.view.clock);
         found.filter(|one| one.value_type() == ValueType::String).map_or(0, |one| one.value().len())
-    }
-
-    /// As [`Self::attempt`], for a part of a change. The transaction stays [full](Self::is_full).
-    ///
-    /// # Errors
-    /// The error of `run`.
-    pub fn attempt_part<T, E>(
-        &mut self,
-        run: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
-    ) -> std::result::Result<T, E> {
-        let mut overflow = None;
-        let done = self.attempt(|txn| run(txn).inspect_err(|_| overflow = txn.overflow.take()));
-        if overflow.is_some() {
-            self.overflow = overflow;
-        }
-        done
     }
 
     /// Runs several operations, and takes back their writes if `run` fails. What they have read
@@ -289,12 +269,12 @@ impl OptimisticTxn {
         let is_saved = is_costly || self.has_replayed || self.whole.is_some();
         let saved = is_saved.then(|| Box::new((self.view.clone(), self.whole.clone())));
         let (taken, replaced, writes) = (self.taken.len(), self.replaced.len(), self.writes());
-        let before = (self.written_bytes, self.overflow.clone());
+        let before = (self.written_bytes, self.digest);
         let done = run(self);
         if done.is_ok() {
             return done;
         }
-        (self.written_bytes, self.overflow) = before;
+        (self.written_bytes, self.digest) = before;
         // These keys have their old values again. A later read must find and compare them.
         self.replaced.drain(replaced..).for_each(|key| drop(self.read_set.remove(&key)));
         let has_written = self.writes() > writes;
@@ -365,9 +345,9 @@ impl OptimisticTxn {
             && self.kept_copies_bytes < MANY_COPIED_BYTES
     }
 
-    /// Whether a write was refused because it did not fit, and not taken back since.
-    pub fn is_full(&self) -> bool {
-        self.overflow.is_some()
+    /// What apply must return for the writes so far. `None` below feature level 6.
+    pub fn digest(&self) -> Option<ResultDigest> {
+        (self.view.feature_level >= METERED_LEVEL).then_some(self.digest)
     }
 
     /// The feature level, on which depends what the change may write.
@@ -414,10 +394,11 @@ impl OptimisticTxn {
         let is_small = self.read_set.len() < MANY_KEYS
             && self.write_set.len() < MANY_WRITES
             && self.written_bytes < MANY_BYTES;
-        if is_small || self.view.feature_level < 3 {
+        if is_small && self.view.feature_level < METERED_LEVEL || self.view.feature_level < 3 {
             let compares = self.read().collect();
             return Some(Txn { compares, then: self.write_set, ..Txn::default() });
         }
+        let is_exact = is_exact || is_small;
         let read = self.read_set.iter().filter(|(_, test)| test.is_some() && !is_exact);
         let keys = read.map(|(key, _)| hash_of_key(self.view.id, key)).collect();
         let compares = if is_exact { self.read().collect() } else { self.tested };
@@ -457,23 +438,6 @@ impl OptimisticTxn {
 fn ignores_before(operation: &Operation) -> bool {
     let Operation::Set { condition, ttl, return_previous, .. } = operation else { return false };
     *condition == Condition::None && *ttl != Ttl::Keep && !return_previous
-}
-
-/// A write that has succeeded on the copy, as the log needs it. The read set implies its condition,
-/// and nobody wants its previous value. Without both, apply can tell that it will not fail.
-fn without_checks(mut operation: Operation) -> Operation {
-    match &mut operation {
-        Operation::Set { condition, return_previous, .. } => {
-            if matches!(condition, Condition::IfAbsent | Condition::IfPresent) {
-                *condition = Condition::None;
-            }
-            *return_previous = false;
-        }
-        Operation::Delete { return_previous, .. } => *return_previous = false,
-        Operation::Touch { return_value, .. } => *return_value = false,
-        _ => {}
-    }
-    operation
 }
 
 impl View {
@@ -553,6 +517,7 @@ impl View {
             claims_limit: 0,
             feature_level: *feature_level,
             shared,
+            pass: if *feature_level >= METERED_LEVEL { Pass::First } else { Pass::Only },
             is_trial: false,
             answer_limit: usize::MAX,
         });

@@ -63,7 +63,7 @@ impl ValueLimit {
         self > Self::LEAST
     }
 
-    /// The most bytes of keys and values in a command that has a large value.
+    /// The most bytes of keys and values in one write.
     pub const fn write_bytes(self) -> usize {
         let bytes = 2 * self.0 + BESIDES_BYTES;
         if self.0 > MAX_VALUE_BYTES && bytes > MAX_BATCH_BYTES { bytes } else { MAX_BATCH_BYTES }
@@ -80,12 +80,17 @@ impl ValueLimit {
         2 * self.txn_bytes() as u64
     }
 
-    /// The most writes of an optimistic transaction.
+    /// The most keys that a command or a transaction writes.
     pub fn txn_writes(self) -> usize {
         (self.0 / WRITES.0).clamp(MAX_STAGED_OPERATIONS, WRITES.1)
     }
 
-    /// The most keys that it depends on.
+    /// The most elements that one command names: as many as the longest MSET has arguments.
+    pub fn elements(self) -> usize {
+        2 * self.txn_writes()
+    }
+
+    /// The most keys that a transaction depends on.
     pub fn txn_reads(self) -> usize {
         READS_PER_WRITE * self.txn_writes()
     }

@@ -502,6 +502,7 @@ fn further_outcomes() -> Vec<(&'static str, Outcome)> {
         ("applied-rejected-type", Rejection::WrongType),
         ("applied-rejected-hash", Rejection::HashTooLarge),
         ("applied-rejected-too-costly", Rejection::TooCostly { limit: 300 }),
+        ("applied-rejected-write-too-large", Rejection::WriteTooLarge { count: 2, bytes: 300 }),
         ("applied-rejected-entry-full", Rejection::EntryFull),
         ("applied-rejected-answer", Rejection::AnswerTooLarge { limit: 300 }),
         (

@@ -4,6 +4,7 @@
 // Clippy does not see these helper functions as test code.
 #![allow(clippy::unwrap_used)]
 
+mod aborts;
 mod attempts;
 mod codec;
 mod cost;
@@ -27,6 +28,7 @@ mod packed;
 mod patches;
 mod read_sets;
 mod relocate;
+mod repeatable;
 mod scripts;
 mod shared_values;
 mod snapshot;

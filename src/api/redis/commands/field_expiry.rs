@@ -19,8 +19,8 @@ use crate::{
     },
     service::{CheckedTxn, wrong_outcome},
     state::{
-        CollectionQuery, CollectionResult, HashEdit, MAX_TXN_ANSWER_BYTES, Operation, Outcome,
-        TouchCondition, Ttl, TxnOperation, ValueType, Wanted, validate_key,
+        CollectionQuery, CollectionResult, HashEdit, Operation, Outcome, TouchCondition, Ttl,
+        TxnOperation, ValueType, Wanted, validate_key,
     },
     time::UnixMillis,
 };
@@ -148,7 +148,7 @@ fn deadlines(
     fields: &[Bytes],
 ) -> Result<Vec<Option<i64>>, Reply> {
     let query = CollectionQuery { value_type: HASH, wanted: Wanted::Deadlines(fields.to_vec()) };
-    Ok(txn.query(key, &query, MAX_TXN_ANSWER_BYTES)?.numbers)
+    Ok(txn.query(key, &query)?.numbers)
 }
 
 /// The deadline in such an answer.
@@ -163,7 +163,7 @@ fn values(
     fields: &[Bytes],
 ) -> Result<Vec<Option<Bytes>>, Reply> {
     let query = CollectionQuery { value_type: HASH, wanted: Wanted::Fields(fields.to_vec()) };
-    let CollectionResult { numbers, elements } = txn.query(key, &query, MAX_TXN_ANSWER_BYTES)?;
+    let CollectionResult { numbers, elements } = txn.query(key, &query)?;
     let mut values = elements.into_iter().map(|(value, _)| value);
     Ok(numbers.into_iter().map(|exists| exists.and_then(|_| values.next())).collect())
 }

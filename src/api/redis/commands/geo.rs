@@ -24,10 +24,7 @@ use crate::{
     },
     planted::{self, Bug},
     service::{CheckedTxn, budget},
-    state::{
-        CollectionQuery, CollectionResult, MAX_STAGED_BYTES, Score, ScoreRule, Span, ValueType,
-        Wanted,
-    },
+    state::{CollectionQuery, CollectionResult, Score, ScoreRule, Span, ValueType, Wanted},
     threshold,
 };
 
@@ -390,7 +387,7 @@ impl Search {
             From::Place(middle) => *middle,
             From::Member(member) => {
                 let wanted = Wanted::Scores(vec![member.clone()]);
-                let found = places(txn.query(key, &look(wanted), MAX_STAGED_BYTES)?);
+                let found = places(txn.query(key, &look(wanted))?);
                 // A missing key has nothing near it.
                 if txn.get(key)?.is_none() {
                     return Ok(Vec::new());
@@ -414,7 +411,7 @@ impl Search {
                 let span = Span::Scores(low, high);
                 let wanted =
                     Wanted::Elements { span, backwards: false, skip, most: PAGE.get() as u64 };
-                let page = txn.query(key, &look(wanted), usize::MAX)?.elements;
+                let page = txn.query(key, &look(wanted))?.elements;
                 let (is_last, missing) = (page.len() < PAGE.get(), enough - found.len());
                 let inside = page.into_iter().filter_map(|(member, score)| {
                     Some((member, self.shape.distance(middle, place_of(score))?, score))

@@ -22,8 +22,8 @@ use crate::{
     },
     service::wrong_outcome,
     state::{
-        CollectionQuery, CollectionResult, Field, Fields, HashEdit, MAX_TXN_ANSWER_BYTES,
-        Operation, Outcome, Span, Ttl, TxnOperation, ValueType, Wanted, validate_key,
+        CollectionQuery, CollectionResult, Field, Fields, HashEdit, Operation, Outcome, Span, Ttl,
+        TxnOperation, ValueType, Wanted, validate_key,
     },
 };
 
@@ -271,7 +271,7 @@ fn hincrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
     Plan::change([key], move |txn| {
         let wanted = Wanted::Fields(vec![field.clone()]);
         let look = CollectionQuery { value_type: HASH, wanted };
-        let before = value(txn.query(&edited, &look, MAX_TXN_ANSWER_BYTES)?);
+        let before = value(txn.query(&edited, &look)?);
         let before = before.as_deref().unwrap_or(b"0");
         decimal::sum(before, b"0").map_err(|_| Reply::error("ERR hash value is not a float"))?;
         let sum = Bytes::from(decimal::sum(before, &delta)?);

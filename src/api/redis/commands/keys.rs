@@ -20,6 +20,7 @@ use crate::{
             pattern::Pattern,
         },
     },
+    error::Error,
     planted::{self, Bug},
     service::{ValuePart, budget},
     state::{
@@ -182,7 +183,9 @@ fn keys(arguments: &Arguments) -> Result<Plan, Reply> {
     let pattern = Pattern::new(&arguments[1])?;
     Plan::change([], move |txn| {
         let view = txn.view(pattern.prefix())?.clone();
-        all_keys(&view, &pattern)
+        // It fails only at a limit of the whole request.
+        let too_many = || Error::Invalid(TOO_MANY_KEYS.trim_start_matches("ERR ").into());
+        all_keys(&view, &pattern).map_err(|_| txn.abort(too_many()).into())
     })
 }
 

@@ -18,7 +18,7 @@ use crate::{
         values::{elements::store, operations::string, scores},
     },
     service::{CheckedTxn, Collection, budget},
-    state::{CollectionQuery, MAX_TXN_ANSWER_BYTES, Score, ValueType, Wanted},
+    state::{CollectionQuery, Score, ValueType, Wanted},
 };
 
 /// The commands of this file.
@@ -67,7 +67,7 @@ impl Pattern {
         }
         let wanted = Wanted::Fields(vec![field.clone()]);
         let query = CollectionQuery { value_type: ValueType::Hash, wanted };
-        let picked = txn.query(&key, &query, MAX_TXN_ANSWER_BYTES)?;
+        let picked = txn.query(&key, &query)?;
         Ok(picked.elements.into_iter().next().map(|(value, _)| value))
     }
 }

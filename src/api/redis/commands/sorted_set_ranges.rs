@@ -20,9 +20,6 @@ use crate::{
 
 const SORTED_SET: ValueType = ValueType::SortedSet;
 
-/// The most memory of a part that ZRANGESTORE keeps.
-const MAX_STORED_BYTES: usize = 64 * 1024 * 1024;
-
 /// By what a range chooses members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
@@ -125,7 +122,7 @@ pub(crate) fn zrangestore(arguments: &Arguments) -> Result<Plan, Reply> {
     let (to, from) = (arguments[1].clone(), arguments[2].clone());
     Plan::change([&arguments[1], &arguments[2]], move |txn| {
         let look = CollectionQuery { value_type: SORTED_SET, wanted: wanted.clone() };
-        let elements = txn.query(&from, &look, MAX_STORED_BYTES)?.elements;
+        let elements = txn.query(&from, &look)?.elements;
         let elements = elements.iter().map(|(member, score)| (&member[..], *score));
         store(txn, &to, SORTED_SET, elements)
     })

@@ -12,13 +12,18 @@ use crate::{
             command::{Command, Flag, Keys, Run},
             plan::Plan,
         },
-        protocol::{arguments::Arguments, reply::Reply, request::bytes_of_copy},
+        protocol::{
+            arguments::{Arguments, number},
+            reply::Reply,
+            request::{ARGUMENT_BYTES, bytes_of_copy},
+        },
         session::{
             client::Client,
             queue::{Queue, Transactions},
         },
         values::operations::Operations,
     },
+    error,
     state::{Compare, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, ValueLimit, validate_key},
 };
 
@@ -58,31 +63,30 @@ pub(crate) fn refuses(command: &Command, arguments: &Arguments) -> bool {
     }
 }
 
+/// Whether a command is a SELECT that changes nothing.
+fn selects(database: u32, command: &Command, arguments: &Arguments) -> bool {
+    command.name == "select" && number(&arguments[1]) == Some(database.into())
+}
+
 /// Queues a command, or refuses it.
-pub(crate) fn queue(
-    transactions: &mut Transactions,
-    command: &Command,
-    arguments: &Arguments,
-    limit: impl FnOnce() -> ValueLimit,
-) -> Reply {
-    let Some(queue) = &mut transactions.queue else {
+pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Arguments) -> Reply {
+    let Some(queue) = &mut client.transactions.queue else {
         return Reply::error("ERR EXEC without MULTI");
     };
-    if refuses(command, arguments) {
+    if refuses(command, arguments) && !selects(client.database, command, arguments) {
         queue.break_off();
         return Reply::error("ERR Command not allowed inside a transaction");
     }
     if queue.is_broken {
         return Reply::Simple("QUEUED");
     }
-    queue.steps += command.keys.count(arguments);
-    queue.payload += payload(command, arguments);
-    queue.writes |= command.may_write();
-    // Reads alone are no entry of the log.
-    let is_logged = queue.writes || !transactions.watched.is_empty();
-    let exceeds = |queue: &Queue, (keys, bytes): (usize, usize)| {
-        is_logged && (queue.steps > keys || queue.payload > bytes)
-    };
+    let limit = || client.node.frontend.value_limit();
+    if let Err(error) = count(queue, command, arguments, limit) {
+        queue.break_off();
+        return error.into();
+    }
+    let exceeds =
+        |queue: &Queue, (keys, bytes): (usize, usize)| queue.steps > keys || queue.payload > bytes;
     let usual = (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES);
     if !queue.is_large()
         && (exceeds(queue, usual) || queue.bytes + bytes_of_copy(arguments) > MAX_QUEUED_BYTES)
@@ -95,14 +99,15 @@ pub(crate) fn queue(
     queue.push(arguments, queue.is_large() && is_on_data(arguments));
     if let Some(packed) = &queue.packed {
         let most = (packed.limit.txn_writes(), packed.limit.txn_bytes());
-        if queue.bytes - packed.bytes > MAX_QUEUED_BYTES {
+        let data = packed.bytes + queue.script_bytes;
+        if queue.bytes - data > MAX_QUEUED_BYTES {
             queue.break_off();
             return Reply::Error(format!(
                 "ERR the scripts of a transaction, and its commands that use no data, may take \
                  {MAX_QUEUED_BYTES} bytes of memory; split it"
             ));
         }
-        if exceeds(queue, most) || packed.bytes > 2 * most.1 {
+        if exceeds(queue, most) || data > 2 * most.1 {
             return refuse(queue, most);
         }
     }
@@ -122,17 +127,38 @@ fn is_on_data(arguments: &Arguments) -> bool {
     matches!(run, Some(Run::Data(_) | Run::Waiting(_) | Run::Publish(_)))
 }
 
-/// The bytes of a command's keys and values.
-fn payload(command: &Command, arguments: &Arguments) -> usize {
-    let Some(plan) = command.run_for(arguments).plan(arguments) else { return 0 };
-    match plan {
-        Ok(Plan::Operations(Operations { list, .. })) => {
-            list.iter().map(TxnOperation::payload_bytes).sum()
+/// Adds the sizes of a command to those of its transaction.
+///
+/// # Errors
+/// If it has a value that is too long.
+fn count(
+    queue: &mut Queue,
+    command: &Command,
+    arguments: &Arguments,
+    limit: impl Fn() -> ValueLimit,
+) -> error::Result<()> {
+    let run = command.run_for(arguments);
+    queue.arguments += arguments.len() - 1;
+    queue.writes |= command.may_write();
+    if let Run::Script(_) = run {
+        queue.script_bytes +=
+            arguments[3..].iter().map(|one| ARGUMENT_BYTES + one.len()).sum::<usize>();
+    }
+    match command.may_write().then(|| run.plan(arguments)).flatten() {
+        Some(Ok(Plan::Operations(Operations { list, .. }))) => {
+            queue.steps += list.len();
+            queue.payload += list.iter().map(TxnOperation::payload_bytes).sum::<usize>();
+            let mut large = list.iter().map(TxnOperation::longest).filter(|one| one.is_large());
+            large.try_for_each(|longest| limit().check(longest))?;
         }
         // It depends on what the keys have.
-        Ok(Plan::Change(_)) => arguments[1..].iter().map(Bytes::len).sum(),
-        Ok(Plan::Publish(_)) | Err(_) => 0,
+        Some(Ok(Plan::Change(_))) => {
+            queue.steps += 1;
+            queue.payload += arguments[1..].iter().map(Bytes::len).sum::<usize>();
+        }
+        Some(Ok(Plan::Publish(_)) | Err(_)) | None => {}
     }
+    Ok(())
 }
 
 /// Begins a transaction. The commands before it may still be waiting.

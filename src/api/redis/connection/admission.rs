@@ -36,8 +36,7 @@ impl Client {
         });
         match found {
             Ok(command) if takes(&self.transactions, command) => {
-                let limit = || self.node.frontend.value_limit();
-                Err(queue(&mut self.transactions, command, arguments, limit))
+                Err(queue(self, command, arguments))
             }
             Ok(command) => Ok(command),
             Err(error) => {

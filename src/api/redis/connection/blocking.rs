@@ -44,6 +44,7 @@ impl Handler<'_> {
         // The commands before this one were not paused.
         self.settle().await?;
         self.wire.send().await?;
+        self.client.libraries = None;
         let node = Arc::clone(&self.node);
         let paused = node.pauses.count();
         self.pause(self.may_write(command)).await?;

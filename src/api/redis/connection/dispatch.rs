@@ -1,14 +1,21 @@
-//! Decides how each command runs: in the pipeline, in a batch of the leader, or alone.
+//! Plans each command, and sends it on its [route](super::route).
 
 use bytes::Bytes;
 
-use super::{Handler, command_timer::count_queued, ends::End, pacing};
+use super::{
+    Handler,
+    command_timer::count_queued,
+    ends::End,
+    pacing,
+    route::{Facts, Kind, Route, choose},
+};
 use crate::{
     api::redis::{
         commands::{client_command, help::other_subcommand, monitor, pubsub, table, transactions},
         execution::{
             exec,
             function_calls::{self, CachedCall},
+            prepared::Prepared,
             remote::{
                 message::{Origin, RemoteCommand, RemoteStep},
                 queue::short_script,
@@ -25,9 +32,8 @@ use crate::{
         scripting::lua,
         values::operations::Operations,
     },
-    observe::SlowRequest,
-    service::Consistency,
-    state::TxnOperation,
+    observe::{RedisRoute, SlowRequest},
+    shortcuts::Shortcut,
 };
 
 /// Begins the wait of a command.
@@ -52,17 +58,16 @@ impl Handler<'_> {
             && !self.is_paused(command)
         {
             self.client.note_reads(Some(command), &arguments);
+            let (writes, origin) = (command.may_write(), Origin::Command(&arguments));
             match plan(&arguments) {
                 Ok(Plan::Operations(one))
-                    if self.for_leader.is_empty() && one.is_single() && !self.may_hold() =>
+                    if self.for_leader.is_empty()
+                        && one.is_single()
+                        && self.route(Kind::Plain, writes, true) == Route::Log =>
                 {
-                    self.push(one);
+                    self.push(one, origin);
                 }
-                plan => {
-                    let writes = command.may_write();
-                    let origin = Origin::Command(&arguments);
-                    Box::pin(self.schedule(origin, Some(command), plan, writes)).await?;
-                }
+                plan => Box::pin(self.schedule(origin, Some(command), plan, writes)).await?,
             }
             self.time(Some(command), arguments);
             return Ok(());
@@ -156,12 +161,12 @@ impl Handler<'_> {
             Ok(Run::Exec) => {
                 let queue = self.client.transactions.queue.iter();
                 queue.for_each(|queue| count_queued(&self.node.command_stats, queue));
-                exec::prepare(&mut self.client).await;
+                let prepared = Prepared::of(&mut self.client).await;
                 writes = self.client.transactions.writes();
                 if exec::needs_earlier_replies(&self.client.transactions) {
                     self.settle().await?;
                 }
-                exec::plan(&mut self.client, &mut origin)
+                exec::plan(&mut self.client, prepared, &mut origin)
             }
             Ok(Run::Publish(topics)) => Ok(Plan::Publish(topics::message(topics, arguments))),
             Ok(Run::Script(_)) => {
@@ -231,19 +236,17 @@ impl Handler<'_> {
         Ok(None)
     }
 
-    /// Runs a lone `FCALL` without a read of the libraries, and returns whether it has a reply. The
-    /// calls of a pipeline share that read instead.
+    /// Runs a lone `FCALL` without a read of the libraries, and returns whether it has a reply.
     async fn run_cached_call(&mut self, arguments: &Arguments) -> Result<bool, End> {
-        let is_alone = self.wire.input.is_empty()
-            && self.pipeline.is_empty()
-            && self.for_leader.is_empty()
-            && !self.is_large
-            && !self.wire.is_over();
-        let Some(call) = is_alone.then(|| CachedCall::of(&self.client, arguments)).flatten() else {
+        let is_chosen =
+            self.route(Kind::Call, true, true) == Route::CachedCall && !self.wire.is_over();
+        let Some(call) = is_chosen.then(|| CachedCall::of(&self.client, arguments)).flatten()
+        else {
             return Ok(false);
         };
         self.begin().await?;
         let Some(reply) = Box::pin(call.run(&mut self.client)).await else { return Ok(false) };
+        self.node.metrics.redis.routed(RedisRoute::CachedCall, 1);
         self.answer(reply).await.map(|()| true)
     }
 
@@ -264,93 +267,101 @@ impl Handler<'_> {
         plan: Result<Plan, Reply>,
         writes: bool,
     ) -> Result<(), End> {
-        match plan {
-            Err(error) if self.for_leader.is_empty() => self.pipeline.push_reply(error),
-            Err(error) => self.for_leader.push_reply(error),
-            Ok(plan) if self.goes_to_leader(&plan, &origin, writes) => {
-                let is_script = command.is_some_and(|one| matches!(one.run, Run::Script(_)));
+        let plan = match plan {
+            Ok(plan) => plan,
+            Err(error) if self.for_leader.is_empty() => {
+                self.pipeline.push_reply(error);
+                return Ok(());
+            }
+            Err(error) => {
+                self.for_leader.push_reply(error);
+                return Ok(());
+            }
+        };
+        let kind = match &plan {
+            Plan::Operations(operations) => Kind::of(operations),
+            Plan::Change(_) => Kind::Change,
+            Plan::Publish(_) => Kind::Empty,
+        };
+        let fits_batch = !matches!(&origin, Origin::Remote(one) if !one.fits_batch());
+        match self.route(kind, writes, fits_batch) {
+            Route::Batch | Route::CachedCall => {
                 let remote = match origin {
-                    Origin::Remote(transaction) => transaction,
-                    Origin::Command(words) => {
-                        let words = match is_script {
-                            true => short_script(&self.node.scripts, words),
-                            false => words.to_vec(),
-                        };
-                        RemoteCommand::One(RemoteStep::Words(words))
+                    Origin::Command(words)
+                        if command.is_some_and(|one| matches!(one.run, Run::Script(_))) =>
+                    {
+                        RemoteCommand::One(RemoteStep::Words(short_script(
+                            &self.node.scripts,
+                            words,
+                        )))
                     }
+                    other => other.into_remote(),
                 };
                 self.settle_pipeline().await?;
                 self.for_leader.push(remote, plan);
-                if self.for_leader.is_full() {
-                    self.settle().await?;
-                }
+                if self.for_leader.is_full() { self.settle().await } else { Ok(()) }
             }
-            Ok(plan) => {
-                if let Origin::Command(words) = origin
-                    && plan.is_plain()
-                    && self.may_hold()
-                {
-                    let remote = RemoteCommand::One(RemoteStep::Words(words.to_vec()));
-                    self.for_leader.hold(remote, plan);
-                    return Ok(());
-                }
+            Route::Held => {
+                self.node.metrics.redis.routed(RedisRoute::Held, 1);
+                self.for_leader.hold(origin.into_remote(), plan);
+                Ok(())
+            }
+            Route::Solo if kind != Kind::Change && !self.needs_several_slots(&origin) => {
+                drop(plan);
+                self.settle().await?;
+                Box::pin(self.run_plain_solo(origin.into_remote())).await
+            }
+            Route::Log | Route::Solo => {
                 self.settle_leader().await?;
-                self.run_plan(plan, (&origin, writes)).await?;
+                self.run_plan(plan, origin, writes).await
             }
         }
-        Ok(())
     }
 
-    /// Whether a plain command should wait for the next ones, which may go to the leader.
-    fn may_hold(&self) -> bool {
-        self.has_slow_network
-            && !self.wire.input.is_empty()
-            && !self.is_large
-            && self.pipeline.is_empty()
-            && self.for_leader.may_hold()
-            && self.client.transactions.watched.is_empty()
-            // With NOLOOP, a batch would invalidate the client's own writes.
-            && self.client.caching.is_none()
-            && !matches!(self.client.consistency(), Consistency::Local { .. })
-    }
-
-    /// Whether the leader should run a command: it must read before it writes, or follows one that
-    /// does.
-    fn goes_to_leader(&self, plan: &Plan, origin: &Origin<'_>, writes: bool) -> bool {
+    /// The route of the present command.
+    fn route(&self, kind: Kind, writes: bool, fits_batch: bool) -> Route {
         // A local read must not fail with the write before it.
         let stays = || !writes && self.client.has_local_reads() && self.node.cluster.is_cut_off();
-        let follows = self.for_leader.needs_leader() && !stays();
-        let goes = match plan {
-            Plan::Publish(_) => false,
-            Plan::Change(_) => writes || follows,
-            Plan::Operations(Operations { list, transaction, .. }) => {
-                // Here, such transactions do not share an entry with the commands after them.
-                let may_answer = || {
-                    list.iter().any(|one| match one {
-                        TxnOperation::Write(operation) => operation.returns_value(),
-                        TxnOperation::Get(_) | TxnOperation::Query(..) => true,
-                    })
-                };
-                let has_more = !self.wire.input.is_empty();
-                let is_alone = transaction.is_some() && writes && has_more && may_answer();
-                !list.is_empty() && (follows || is_alone)
-            }
+        let facts = Facts {
+            kind,
+            writes,
+            fits_batch: fits_batch && !self.is_large,
+            has_earlier: !self.pipeline.is_empty() || !self.for_leader.is_empty(),
+            follows_batch: self.for_leader.needs_leader() && !stays(),
+            has_later: !self.wire.input.is_empty(),
+            may_hold: self.has_slow_network
+                && self.pipeline.is_empty()
+                && self.for_leader.may_hold()
+                && !self.client.transactions.is_watching()
+                // With NOLOOP, a batch would invalidate the client's own writes.
+                && self.client.caching.is_none()
+                && !self.client.has_local_reads(),
         };
-        goes && !self.is_large && !matches!(origin, Origin::Remote(one) if !one.fits_batch())
+        choose(facts, Shortcut::is_on)
+    }
+
+    /// Whether no single copy has all keys of a command.
+    fn needs_several_slots(&self, origin: &Origin<'_>) -> bool {
+        let map = self.node.frontend.partition_map(self.client.keyspace());
+        map.is_some_and(|map| map.has_slot_rule()) && origin.clone().into_remote().slot().is_err()
     }
 
     /// Adds the operations of a command to those that run together.
-    pub(super) async fn join(&mut self, operations: Operations) {
+    pub(super) async fn join(&mut self, operations: Operations, origin: Origin<'_>) {
         // All rights first: a refused command has no effect.
         let (keyspace, ctx) = (self.client.keyspace(), self.client.ctx());
         match self.node.frontend.check(keyspace, &operations.list, ctx).await {
-            Ok(()) => self.push(operations),
+            Ok(()) => self.push(operations, origin),
             Err(error) => self.pipeline.push_reply(error.into()),
         }
     }
 
-    fn push(&mut self, operations: Operations) {
+    fn push(&mut self, operations: Operations, origin: Origin<'_>) {
+        let may_exceed_log = operations.may_exceed_log();
         let operations = self.client.transactions.follow(operations);
         self.pipeline.push(&self.client, operations);
+        if may_exceed_log {
+            self.pipeline.allow_hand_on(origin.into_remote());
+        }
     }
 }

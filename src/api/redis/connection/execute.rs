@@ -4,14 +4,15 @@ use super::{Handler, ends::End, pacing};
 use crate::{
     api::redis::{
         execution::remote::{
-            message::Origin,
+            message::{Origin, RemoteCommand},
             queue::{CommandOrReply, Piece},
         },
         planning::plan::Plan,
         protocol::reply::Reply,
-        session::client::ReadIndex,
+        session::{caller::ReadModifyWrite, client::ReadIndex},
     },
     error::Error,
+    observe::RedisRoute,
     service::{WorkBudget, run_with_restarts},
 };
 
@@ -24,49 +25,18 @@ fn unread() -> Error {
 }
 
 impl Handler<'_> {
-    /// Runs a command without the leader. `origin` also says whether it may write.
+    /// Runs a command without a batch.
     pub(super) async fn run_plan(
         &mut self,
         plan: Plan,
-        origin: (&Origin<'_>, bool),
+        origin: Origin<'_>,
+        writes: bool,
     ) -> Result<(), End> {
         match plan {
-            Plan::Operations(operations) => self.join(operations).await,
+            Plan::Operations(operations) => self.join(operations, origin).await,
             Plan::Change(change) => {
                 self.settle_pipeline().await?;
-                self.has_executed = true;
-                self.wire.send().await?;
-                self.timer.start();
-                // Neighbouring reads that arrived together share a read index. A command between
-                // them may have seen a later state than this node has.
-                let (only_reads, arrivals) =
-                    (!origin.1 && !origin.0.is_watched(), self.wire.arrivals);
-                let shares = self.confirmed_read.take() == Some((self.commands - 1, arrivals));
-                self.client.read_index = match (only_reads, shares) {
-                    (true, true) => ReadIndex::Shared,
-                    (true, false) => ReadIndex::ByLevel,
-                    (false, _) => ReadIndex::Own,
-                };
-                let mut work = self.client.work();
-                let reply = match self.wire.is_over() {
-                    true => Err(unread()),
-                    false => run_with_restarts!(
-                        work,
-                        self.client.change_anywhere(&change, origin, &mut work).await,
-                        self.wait_for_turn(&mut work).await?
-                    ),
-                };
-                let read_index = std::mem::replace(&mut self.client.read_index, ReadIndex::Own);
-                if only_reads && read_index == ReadIndex::Confirmed {
-                    self.confirmed_read = Some((self.commands, arrivals));
-                }
-                let reply = reply.unwrap_or_else(Reply::from);
-                self.take_permit(&mut work, &reply);
-                drop(work);
-                self.answer(reply).await?;
-                if pacing::is_over(pacing::CLOCK_WEIGHT) {
-                    self.throttle().await;
-                }
+                self.run_solo(&change, &origin, writes).await?;
             }
             Plan::Publish(published) => {
                 self.settle_pipeline().await?;
@@ -76,6 +46,57 @@ impl Handler<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Runs a command on its own copy. Those before it have their replies.
+    async fn run_solo(
+        &mut self,
+        change: &ReadModifyWrite,
+        origin: &Origin<'_>,
+        writes: bool,
+    ) -> Result<(), End> {
+        self.node.metrics.redis.routed(RedisRoute::Solo, 1);
+        self.has_executed = true;
+        self.wire.send().await?;
+        self.timer.start();
+        // Neighbouring reads that arrived together share a read index. A command between
+        // them may have seen a later state than this node has.
+        let (only_reads, arrivals) = (!writes && !origin.is_watched(), self.wire.arrivals);
+        let shares = self.confirmed_read.take() == Some((self.commands - 1, arrivals));
+        self.client.read_index = match (only_reads, shares) {
+            (true, true) => ReadIndex::Shared,
+            (true, false) => ReadIndex::ByLevel,
+            (false, _) => ReadIndex::Own,
+        };
+        let mut work = self.client.work();
+        let reply = match self.wire.is_over() {
+            true => Err(unread()),
+            false => run_with_restarts!(
+                work,
+                self.client.change_anywhere(change, (origin, writes), &mut work).await,
+                self.wait_for_turn(&mut work).await?
+            ),
+        };
+        let read_index = std::mem::replace(&mut self.client.read_index, ReadIndex::Own);
+        if only_reads && read_index == ReadIndex::Confirmed {
+            self.confirmed_read = Some((self.commands, arrivals));
+        }
+        let reply = reply.unwrap_or_else(Reply::from);
+        self.take_permit(&mut work, &reply);
+        drop(work);
+        self.answer(reply).await?;
+        if pacing::is_over(pacing::CLOCK_WEIGHT) {
+            self.throttle().await;
+        }
+        Ok(())
+    }
+
+    /// The same for a command that has planned operations.
+    pub(super) async fn run_plain_solo(&mut self, command: RemoteCommand) -> Result<(), End> {
+        match command.to_change() {
+            Ok(change) => self.run_solo(&change, &Origin::Remote(command), true).await,
+            Err(error) => self.answer(error.into()).await,
+        }
     }
 
     /// Has the leader run the commands that wait for it, if any, and writes their replies.
@@ -138,7 +159,7 @@ impl Handler<'_> {
     /// same reason, such as large values, and each would cost a round trip to find that out.
     async fn run_next_here(&mut self) -> Result<(), End> {
         if let Some(CommandOrReply::Command(command, plan)) = self.for_leader.next() {
-            self.run_plan(plan, (&Origin::Remote(command), true)).await?;
+            self.run_plan(plan, Origin::Remote(command), true).await?;
             self.join_plain().await;
             self.settle_pipeline().await?;
         }
@@ -149,7 +170,7 @@ impl Handler<'_> {
     async fn join_plain(&mut self) {
         while let Some(next) = self.for_leader.next_plain() {
             match next {
-                Ok(operations) => self.join(operations).await,
+                Ok((command, operations)) => self.join(operations, Origin::Remote(command)).await,
                 Err(reply) => self.pipeline.push_reply(reply),
             }
         }
@@ -159,6 +180,8 @@ impl Handler<'_> {
     /// their replies leave. That also tells whether the client is still there.
     pub(super) async fn begin(&mut self) -> Result<(), End> {
         self.settle().await?;
+        // A function library may be replaced meanwhile.
+        self.client.libraries = None;
         self.has_executed = true;
         self.wire.send().await?;
         self.timer.start();

@@ -8,8 +8,8 @@
 //! 1. `wire` reads and writes the socket.
 //! 2. `admission` refuses a command that the client may not run now, and `redirect` sends a client
 //!    of Redis Cluster to a leader. `transaction_memory` makes MULTI and EXEC wait for memory.
-//! 3. `dispatch` decides how the command runs, and `execute` runs it. `pipeline` joins neighbouring
-//!    operations, `steps` splits a command by hash slot, and `blocking` waits.
+//! 3. `dispatch` plans the command, `route` chooses how it runs, and `execute` runs it. `pipeline`
+//!    joins neighbouring operations, `steps` splits a command by hash slot, and `blocking` waits.
 //! 4. `replies` writes the reply, and `command_timer` counts the command. `pacing` keeps a busy
 //!    client from delaying others.
 
@@ -23,6 +23,7 @@ pub(super) mod pacing;
 mod pipeline;
 mod redirect;
 mod replies;
+mod route;
 mod steps;
 mod transaction_memory;
 mod wire;
@@ -40,6 +41,7 @@ use self::{
     wire::{ARRIVAL_TIMEOUT, IDLE_BYTES, Wire},
 };
 use super::{
+    commands::table,
     execution::remote::queue::BatchQueue,
     node::{Node, messages::inbox::Inbox, topology::Port},
     protocol::{
@@ -53,6 +55,7 @@ use crate::{
     net::{Connection, Stream, socket},
     observe::{Limit, Step},
     service::{ITEM_BYTES, ResponsePermit, is_large, offload_polls},
+    state::{MAX_TXN_OPERATIONS, MAX_VALUE_BYTES},
 };
 
 /// Libraries know this error by its exact text, and connect again.
@@ -118,9 +121,10 @@ async fn arrived(inbox: Option<&Inbox>) {
     }
 }
 
-/// The bytes of the large values among some arguments.
+/// The bytes of a command's arguments, if they exceed a usual value.
 fn large_bytes(arguments: &Arguments) -> usize {
-    arguments.iter().map(Bytes::len).filter(|bytes| *bytes > crate::state::MAX_VALUE_BYTES).sum()
+    let bytes = arguments.iter().map(Bytes::len).sum();
+    if bytes > MAX_VALUE_BYTES { bytes } else { 0 }
 }
 
 /// Returns at this time; never if there is none.
@@ -249,7 +253,12 @@ impl Handler<'_> {
         self.timer.settled(&self.client);
         self.has_executed = false;
         self.has_slow_network = self.node.frontend.has_slow_network();
+        let mut arrivals = self.wire.arrivals;
         while !self.client.is_leaving() {
+            // Only commands that had arrived may share a read of the function libraries.
+            if std::mem::replace(&mut arrivals, self.wire.arrivals) != arrivals {
+                self.client.libraries = None;
+            }
             if self.must_repay() {
                 self.settle().await?;
                 self.settle_reservation();
@@ -343,7 +352,10 @@ impl Handler<'_> {
     async fn run_large(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         self.settle().await?;
         let packed = self.queue_before(&arguments).filter(|queue| queue.is_large());
-        let (bytes, commands) = packed.map_or((0, 0), |queue| (queue.bytes, queue.len()));
+        let own = arguments.len() / 2;
+        let own = if own > MAX_TXN_OPERATIONS && table::may_write(&arguments) { own } else { 0 };
+        let (bytes, commands) =
+            packed.map_or((0, own), |queue| (queue.bytes, queue.len().max(queue.arguments / 2)));
         self.client.allow_time_for(bytes + large_bytes(&arguments), commands);
         self.is_large = true;
         let done = self.run(arguments).await;

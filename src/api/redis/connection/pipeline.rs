@@ -11,12 +11,14 @@ use tokio::time::Instant;
 use super::steps::{accepted, by_slot, in_steps};
 use crate::{
     api::redis::{
+        execution::remote::message::RemoteCommand,
         node::messages::tracking::WrittenKey,
         protocol::reply::{MAX_REPLY_BYTES, Reply},
         session::client::Client,
         values::operations::{Answer, Operations, Outcomes, Transaction, next},
     },
-    error::Error,
+    error::{Error, Rejection},
+    observe::RedisRoute,
     planted::{self, Bug},
     service::{
         AtomicRead, Completed, Frontend, ITEM_BYTES, Overflow, ReadKeys, Request, RequestBatch,
@@ -63,6 +65,8 @@ struct UnansweredCommand {
     /// How many outcomes the answer takes.
     outcomes: usize,
     answer: Answer,
+    /// The command itself, if it runs on a copy once it exceeds a limit of the log.
+    again: Option<Box<RemoteCommand>>,
 }
 
 impl Pipeline {
@@ -112,11 +116,11 @@ impl Pipeline {
         let Operations { mut list, transaction, part, mut answer } = operations;
         let has_slot_rule =
             || frontend.partition_map(keyspace).is_some_and(|map| map.has_slot_rule());
-        let mut are_independent = true;
+        let mut are_independent = None;
         match transaction {
             Some(Transaction { independent, splits: true, .. }) if has_slot_rule() => {
                 (list, answer) = by_slot(list, independent, answer);
-                are_independent = independent;
+                are_independent = Some(independent);
             }
             Some(Transaction { compares, independent, .. }) => {
                 answer = of_transaction(answer);
@@ -131,12 +135,18 @@ impl Pipeline {
             None => {}
         }
         let requests = list.len();
-        if requests > 1 && list.iter().any(|one| matches!(one, TxnOperation::Write(_))) {
-            answer = in_steps(are_independent, answer);
+        let writes = || list.iter().any(|one| matches!(one, TxnOperation::Write(_)));
+        if are_independent.is_some() || requests > 1 && writes() {
+            answer = in_steps(are_independent.unwrap_or(true), answer);
         }
         let request = |one| Request::new(keyspace.clone(), one, part, consistency);
         self.requests.extend(list.into_iter().map(request));
-        self.commands.push_back(UnansweredCommand { outcomes: requests, requests, answer });
+        self.commands.push_back(UnansweredCommand {
+            outcomes: requests,
+            requests,
+            answer,
+            again: None,
+        });
     }
 
     /// Adds a command that reads several keys: as one request, or as one for each hash slot.
@@ -152,13 +162,43 @@ impl Pipeline {
             (client.keyspace(), client.consistency(), reads.len());
         let request = |read| ReadKeys { keyspace: keyspace.clone(), read, consistency };
         self.requests.extend(reads.into_iter().map(request).map(Request::Read));
-        self.commands.push_back(UnansweredCommand { outcomes: requests, requests, answer });
+        self.commands.push_back(UnansweredCommand {
+            outcomes: requests,
+            requests,
+            answer,
+            again: None,
+        });
+    }
+
+    /// Lets the last command run on a copy if the log refuses it because of a limit.
+    pub(crate) fn allow_hand_on(&mut self, command: RemoteCommand) {
+        if let Some(last) = self.commands.back_mut().filter(|last| last.outcomes == 1) {
+            last.again = Some(Box::new(command));
+        }
+    }
+
+    /// Takes the first command if it must run on a copy. The log has applied nothing of it, and no
+    /// later command on its keys.
+    pub(crate) fn next_handed_on(&mut self) -> Option<Box<RemoteCommand>> {
+        let is_limit = matches!(
+            self.outcomes.front()?.outcome,
+            Err(Error::Invalid(_) | Error::Rejected(Rejection::AnswerTooLarge { .. }))
+        );
+        let command = self.commands.front_mut().filter(|_| is_limit)?.again.take()?;
+        self.commands.pop_front();
+        self.outcomes.pop_front();
+        Some(command)
     }
 
     /// Adds a reply that needs no operation.
     pub(crate) fn push_reply(&mut self, reply: Reply) {
         let answer = Box::new(|_: Outcomes<'_>| Ok(reply));
-        self.commands.push_back(UnansweredCommand { requests: 0, outcomes: 0, answer });
+        self.commands.push_back(UnansweredCommand {
+            requests: 0,
+            outcomes: 0,
+            answer,
+            again: None,
+        });
     }
 
     /// Whether the first command is done.
@@ -241,6 +281,7 @@ impl Pipeline {
                         client.notify_written(keys.collect(), revision);
                     }
                 }
+                client.node.metrics.redis.routed(RedisRoute::Log, done.results.len());
                 let (traffic, took) = (&client.node.metrics.traffic, begun.elapsed());
                 if writes > 0 {
                     traffic.wrote(writes, took);

@@ -12,6 +12,7 @@ use crate::{
         protocol::reply::Reply,
     },
     memory,
+    observe::RedisRoute,
     service::{WorkBudget, offload},
 };
 
@@ -24,7 +25,15 @@ impl Handler<'_> {
     pub(super) async fn write_replies(&mut self, work: &mut WorkBudget) -> Result<(), End> {
         // Plain values share the memory of the state, and count once they are written.
         let copied = if work.covers(0) { work.bytes() } else { 0 };
-        while let Some((reply, weight)) = self.pipeline.next_reply() {
+        loop {
+            if let Some(command) = self.pipeline.next_handed_on() {
+                // Nobody may hold memory while waiting for more.
+                drop(work.take_permit());
+                self.node.metrics.redis.routed(RedisRoute::HandedOn, 1);
+                Box::pin(self.run_plain_solo(*command)).await?;
+                continue;
+            }
+            let Some((reply, weight)) = self.pipeline.next_reply() else { break };
             self.take_permit(work, &reply);
             // Long work must not keep its thread while the client reads.
             if work.is_long() && !work.must_wait() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    api::redis::{protocol::errors::is_of_cluster, values::operations::Answer},
+    api::redis::values::operations::Answer,
     error::Error,
     service::{Completed, wrong_outcome},
     state::{Operation, Outcome, Txn, TxnOperation, slot},
@@ -57,19 +57,24 @@ pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Error> {
 }
 
 /// Once a step may have been applied, no error may say that the command had no effect. If the steps
-/// are `independent`, the answer has a place for errors that are their own.
+/// are `independent`, the answer has a place for the errors of a step, but not for an outage.
 pub(super) fn in_steps(independent: bool, answer: Answer) -> Answer {
     Box::new(move |outcomes| {
         let all: Vec<_> = outcomes.collect();
         let errors = || all.iter().filter_map(|one| one.outcome.as_ref().err());
         let has_effect =
             errors().filter(|error| error.applied() == Some(false)).count() < all.len();
-        match errors().find(|error| !independent || is_of_cluster(error)) {
+        let is_of_step = |error: &Error| match error {
+            Error::Rejected(rejection) => !rejection.passes(),
+            other => !other.aborts(),
+        };
+        match errors().find(|error| !(independent && is_of_step(error))) {
             Some(error) if has_effect && error.applied().is_some() => {
                 let why = format!("only some keys have been written; the others got this: {error}");
                 Err(Error::OutcomeUnknown(why).into())
             }
-            _ => answer(&mut all.into_iter()),
+            Some(error) => Err(error.clone().into()),
+            None => answer(&mut all.into_iter()),
         }
     })
 }

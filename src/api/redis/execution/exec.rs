@@ -1,16 +1,16 @@
 //! EXEC: plans the queued commands as one transaction of the service, which is atomic on all nodes.
 //!
-//! As in Redis, a command that fails does not undo the others. If a command must read before it
-//! writes, all commands first run on a copy of the keyspace ([`Plan::Change`]).
+//! As in Redis, a command's own error does not undo the others. Any other error
+//! [aborts](crate::error::Error::aborts) the transaction. If a command must read before it writes,
+//! all commands first run on a copy of the keyspace ([`Plan::Change`]).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::{
-    function_calls,
+    prepared::Prepared,
     remote::message::{Origin, RemoteCommand, RemoteStep},
-    script_calls::cached_script,
 };
 use crate::{
     api::redis::{
@@ -22,18 +22,19 @@ use crate::{
         },
         protocol::{
             arguments::Arguments,
-            errors::{self, is_of_cluster},
-            reply::{MAX_REPLY_BYTES, Reply, TOO_MANY_VALUES},
+            errors,
+            reply::{MAX_REPLY_BYTES, Reply},
             words::unpack_words,
         },
         scripting::lua,
         session::{
+            caller::ReadModifyWrite,
             client::Client,
             queue::{Queue, Transactions},
         },
         values::operations::{Answer, Operations, Transaction},
     },
-    service::{ValuePart, offload},
+    service::{ValuePart, offload, read_too_large},
     state::{
         ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
         TxnOperation,
@@ -44,19 +45,6 @@ use crate::{
 pub(crate) fn read_keys(transactions: &Transactions) -> Vec<Bytes> {
     let queued = transactions.queue.iter().flat_map(Queue::all);
     queued.flat_map(|arguments| table::read_keys(&arguments)).collect()
-}
-
-/// Runs what the commands since MULTI need of the cluster, apart from their keyspace.
-pub(crate) async fn prepare(client: &mut Client) {
-    function_calls::prepare(client).await;
-    let queue = client.transactions.queue.iter().filter(|queue| !queue.is_broken);
-    let early =
-        queue.flat_map(|queue| &queue.commands).filter(|one| scripts::runs_before_exec(one));
-    let mut replies = Vec::new();
-    for arguments in early.cloned().collect::<Vec<_>>() {
-        replies.push(scripts::script(client, &arguments).await.unwrap_or_else(|error| error));
-    }
-    client.transactions.queue.iter_mut().for_each(|queue| queue.early_replies.append(&mut replies));
 }
 
 /// Whether a queued command needs nothing of its client, so that any node can run its words.
@@ -73,13 +61,16 @@ pub(crate) fn needs_earlier_replies(transactions: &Transactions) -> bool {
 }
 
 /// Plans the commands since MULTI as one, and sets what the plan is made of.
-pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan, Reply> {
+pub(crate) fn plan(
+    client: &mut Client,
+    prepared: Result<Prepared, Reply>,
+    origin: &mut Origin<'_>,
+) -> Result<Plan, Reply> {
     if !client.transactions.is_open() {
         return Err(Reply::error("ERR EXEC without MULTI"));
     }
     let Transactions { watched, fields, queue } = std::mem::take(&mut client.transactions);
-    let Queue { commands, packed, is_broken, payload, early_replies, .. } =
-        queue.unwrap_or_default();
+    let Queue { commands, packed, is_broken, payload, arguments, .. } = queue.unwrap_or_default();
     let capacity = MAX_BATCH_BYTES.saturating_sub(payload);
     let watched = fields.conditions(watched, capacity, || client.node.frontend.feature_level());
     if is_broken {
@@ -91,57 +82,35 @@ pub(crate) fn plan(client: &mut Client, origin: &mut Origin<'_>) -> Result<Plan,
     };
     let many = commands.len() > FEW_COMMANDS;
     let weight = if many { commands.iter().filter(uses_no_data).count() * REPLY_WEIGHT } else { 0 };
-    let steps = offload(weight, || steps_of(client, commands.clone(), early_replies))?;
-    let remote = commands.into_iter().zip(&steps).map(|(words, step)| match is_portable(&words) {
-        true => RemoteStep::Words(words),
-        false => step.clone().into(),
+    let steps = offload(weight, || steps_of(client, commands.clone(), prepared?))?;
+    let remote = commands.into_iter().zip(&steps).map(|(words, step)| {
+        match is_portable(&words) && !matches!(step, Step::Replied(_)) {
+            true => RemoteStep::Words(words),
+            false => step.clone().into(),
+        }
     });
-    let remote: Vec<_> = remote.collect();
+    let (mut remote, mut steps): (Vec<_>, _) = (remote.collect(), steps);
+    // Operations take their memory outside the budget, so they are no more than one command has.
+    let is_huge = packed.as_ref().is_some_and(|packed| arguments > packed.limit.elements());
     if let Some(packed) = packed {
         let runs: Vec<(_, Arc<[Bytes]>)> =
             packed.runs.into_iter().map(|(place, run)| (place, run.into())).collect();
-        let remote = interleave(remote, &runs, RemoteStep::Packed);
-        let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
-        let (splits, steps) =
-            (client.check_transaction(&remote, true)?, interleave(steps, &runs, Step::Packed));
-        *origin = Origin::Remote(remote);
-        return if splits { in_slots(&steps) } else { Ok(as_change(watched, steps)) };
+        remote = interleave(remote, &runs, RemoteStep::Packed);
+        steps = interleave(steps, &runs, Step::Packed);
     }
     let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
-    let planned = |step: &Step| match step.plan() {
-        Plan::Operations(planned) => Some(planned),
-        Plan::Change(_) | Plan::Publish(_) => None,
-    };
-    let operations: Option<Vec<_>> = steps.iter().map(planned).collect();
-    let splits = client.check_transaction(&remote, operations.is_some())?;
+    let joined = (!is_huge).then(|| Joined::of(&steps)).flatten();
+    let splits = client.check_transaction(&remote, joined.is_some())?;
     *origin = Origin::Remote(remote);
-    let Some(operations) = operations else { return Ok(as_change(watched, steps)) };
-    let list = || operations.iter().flat_map(|planned| &planned.list);
-    let writes = list().any(|operation| matches!(operation, TxnOperation::Write(_)));
-    // So many commands make their replies within the budget.
-    if !writes && !splits && watched.is_empty() && list().count() > MAX_QUERY_KEYS {
-        return Ok(as_change(watched, steps));
-    }
-    Ok(as_operations(watched, operations, splits))
-}
-
-/// Plans a large transaction that runs slot by slot, in a keyspace with `--split-multi`.
-fn in_slots(steps: &[Step]) -> Result<Plan, Reply> {
-    let mut operations = Vec::new();
-    for plan in steps.iter().flat_map(Step::plans) {
-        match plan {
-            Plan::Operations(planned) if operations.len() < MAX_TXN_OPERATIONS => {
-                operations.push(planned);
-            }
-            _ => {
-                return Err(Reply::Error(format!(
-                    "CROSSSLOT a transaction with keys in several hash slots may have \
-                     {MAX_TXN_OPERATIONS} commands, and only plain ones; split it"
-                )));
-            }
-        }
-    }
-    Ok(as_operations(Vec::new(), operations, true))
+    // More reads need the budget of a copy.
+    let has_few_reads = |joined: &Joined| match joined.writes() || !watched.is_empty() {
+        true => joined.reads <= MAX_TXN_OPERATIONS,
+        false => joined.reads <= MAX_QUERY_KEYS,
+    };
+    Ok(match joined.filter(|joined| splits || has_few_reads(joined)) {
+        Some(joined) => as_operations(watched, joined, splits),
+        None => Plan::Change(as_change(watched, steps)),
+    })
 }
 
 /// Puts each run of packed commands before the step at its place.
@@ -165,17 +134,13 @@ fn interleave<T>(
 fn steps_of(
     client: &mut Client,
     commands: Vec<Vec<Bytes>>,
-    early_replies: Vec<Reply>,
+    mut prepared: Prepared,
 ) -> Result<Vec<Step>, Reply> {
-    let mut early_replies = early_replies.into_iter();
     let (mut steps, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for arguments in commands {
         // A reply such as that of ECHO is no larger than its command, which has been admitted.
         let own: usize = arguments.iter().map(|one| size_of::<Reply>() + one.len()).sum();
-        let step = match scripts::runs_before_exec(&arguments) {
-            true => Step::Replied(early_replies.next().unwrap_or(Reply::Null)),
-            false => Step::new(client, arguments),
-        };
+        let step = Step::new(client, &mut prepared, arguments);
         if let Step::Replied(reply) = &step {
             if bytes > MAX_REPLIED_BYTES {
                 return Err(Reply::error(
@@ -208,7 +173,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    pub(crate) fn new(client: &mut Client, arguments: Vec<Bytes>) -> Self {
+    fn new(client: &mut Client, prepared: &mut Prepared, arguments: Vec<Bytes>) -> Self {
         // Only known commands are queued.
         let Some(command) = table::find(&arguments[0]) else {
             return Self::Replied(errors::unknown_command(&arguments));
@@ -218,13 +183,17 @@ impl Step {
             Run::Client(run) | Run::Cluster(run) => {
                 Self::Replied(run(client, &arguments).unwrap_or_else(|error| error))
             }
-            Run::Script(_) => match queued_script(client, &arguments) {
+            Run::Script(_) => match prepared.script(client, &arguments) {
                 Ok(script) => Self::Script(script),
                 Err(error) => Self::Replied(error),
             },
+            Run::Node(_) if scripts::runs_before_exec(&arguments) => {
+                Self::Replied(prepared.early_replies.pop_front().unwrap_or(Reply::Null))
+            }
+            // SELECT of the client's own database.
+            Run::Node(_) => Self::Replied(Reply::OK),
             // They are never queued.
-            Run::Node(_)
-            | Run::Subscribe(_)
+            Run::Subscribe(_)
             | Run::Unsubscribe(_)
             | Run::Multi
             | Run::Exec
@@ -241,7 +210,7 @@ impl Step {
             }
             Self::Script(script) => lua::plan(script, table::find),
             Self::Replied(reply) => replied(reply.clone()),
-            Self::Packed(_) => as_change(Vec::new(), vec![self.clone()]),
+            Self::Packed(_) => Plan::Change(as_change(Vec::new(), vec![self.clone()])),
         }
     }
 
@@ -268,45 +237,58 @@ impl From<Step> for RemoteStep {
     }
 }
 
-/// The script of EVAL or EVALSHA, if this node knows it.
-fn queued_script(client: &Client, arguments: &Arguments) -> Result<Script, Reply> {
-    scripts::check_reader(client)?;
-    let call = function_calls::as_known_script(client, arguments)?;
-    let arguments = call.as_deref().unwrap_or(arguments);
-    cached_script(&client.node.scripts, arguments, || client.role_name())
+/// The operations of all commands, and the answer of each with the number of its operations.
+#[derive(Default)]
+struct Joined {
+    list: Vec<TxnOperation>,
+    answers: Vec<(usize, Answer)>,
+    /// How much of their values the reads need.
+    part: Option<ValuePart>,
+    reads: usize,
 }
 
-fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>, splits: bool) -> Plan {
-    let mut list = Vec::new();
-    let mut answers: Vec<(usize, Answer)> = Vec::with_capacity(commands.len());
-    let shared = commands.first().map(|first| first.part);
-    let part = shared.filter(|part| commands.iter().all(|one| one.part == *part));
-    for command in commands {
-        answers.push((command.list.len(), command.answer));
-        list.extend(command.list);
+impl Joined {
+    /// `None` if a command needs a copy.
+    fn of(steps: &[Step]) -> Option<Self> {
+        let mut all = Self::default();
+        for plan in steps.iter().flat_map(Step::plans) {
+            let Plan::Operations(Operations { list, part, answer, .. }) = plan else { return None };
+            all.reads += list.iter().filter(|one| !matches!(one, TxnOperation::Write(_))).count();
+            let is_shared = all.part.is_none_or(|shared| shared == part);
+            all.part = Some(if is_shared { part } else { ValuePart::Whole });
+            all.answers.push((list.len(), answer));
+            all.list.extend(list);
+        }
+        Some(all)
     }
+
+    fn writes(&self) -> bool {
+        self.list.len() > self.reads
+    }
+}
+
+fn as_operations(watched: Vec<Compare>, joined: Joined, splits: bool) -> Plan {
+    let (writes, Joined { mut list, answers, part, .. }) = (joined.writes(), joined);
     if list.is_empty() {
         // The conditions count even without commands, and a transaction needs an operation.
         list.extend(watched.first().map(|compare| TxnOperation::Get(compare.key.clone())));
     }
-    // Nothing of a transaction runs again, so it needs all its room at once.
+    // No single pop of a transaction can run again, so it needs all its room at once.
     for one in &mut list {
         if let Some(wider) = one.with_room(ANY_ELEMENT_ROOM) {
             *one = wider;
         }
     }
-    let writes = list.iter().any(|operation| matches!(operation, TxnOperation::Write(_)));
     let transaction = (writes || !watched.is_empty()).then_some(Transaction {
         compares: watched,
         independent: true,
         splits,
     });
-    let answer: Answer = Box::new(|outcomes| {
-        // A failure of the cluster is one of the whole transaction. Clients do not look for it in
-        // the array.
+    let answer: Answer = Box::new(move |outcomes| {
+        // With writes, apply has decided whether the transaction aborts.
         let mut failure = None;
         let mut outcomes = outcomes.inspect(|one| {
-            let error = one.outcome.as_ref().err().filter(|error| is_of_cluster(error));
+            let error = one.outcome.as_ref().err().filter(|error| !writes && error.aborts());
             failure = failure.take().or_else(|| error.cloned());
         });
         let replies = answers.into_iter().map(|(count, answer)| {
@@ -326,28 +308,26 @@ fn as_operations(watched: Vec<Compare>, commands: Vec<Operations>, splits: bool)
     })
 }
 
-/// Plans steps as one change, if the watched keys are still the same.
-pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> Plan {
-    Plan::Change(Box::new(move |txn, caller| {
+/// Runs steps as one change, if the watched keys are still the same.
+pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> ReadModifyWrite {
+    Box::new(move |txn, caller| {
         for compare in &watched {
             if !txn.holds(compare)? {
                 return Ok(Reply::NullArray);
             }
         }
-        txn.attempt(|txn| {
-            let (mut replies, mut bytes) = (Vec::with_capacity(steps.len()), 0);
-            for plan in steps.iter().flat_map(Step::plans) {
-                let reply = plan.run(txn, caller);
-                bytes += reply.value_bytes();
-                if bytes > MAX_REPLY_BYTES {
-                    return Err(Reply::error(TOO_MANY_VALUES));
-                }
-                replies.push(reply);
-                if let Some(error) = txn.failed().or_else(|| txn.overflow()) {
-                    return Err(error.into());
-                }
+        let (mut replies, mut bytes) = (Vec::with_capacity(steps.len()), 0);
+        for plan in steps.iter().flat_map(Step::plans) {
+            let reply = plan.run(txn, caller);
+            bytes += reply.value_bytes();
+            if bytes > MAX_REPLY_BYTES {
+                txn.abort(read_too_large());
             }
-            Ok(Reply::Array(replies))
-        })
-    }))
+            replies.push(reply);
+            if let Some(error) = txn.failed() {
+                return Err(error.into());
+            }
+        }
+        Ok(Reply::Array(replies))
+    })
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     api::redis::{
         commands::{scripts, table},
-        node::{catalog::Catalog, costs::CostClass, script_cache::split_keys},
+        node::{catalog::Catalog, costs::CostClass, library::Library, script_cache::split_keys},
         planning::command::Source,
         protocol::{arguments::Arguments, reply::Reply},
         session::client::Client,
@@ -106,26 +106,27 @@ async fn read_catalog(
     Ok(Arc::clone(client.libraries.insert(catalog)))
 }
 
-/// Reads the libraries if the transaction calls any function. After an error, the transaction finds
-/// none, and fails for the same reason.
-pub(crate) async fn prepare(client: &mut Client) {
+/// Reads the libraries if the transaction calls any function.
+pub(super) async fn prepare(client: &mut Client) -> Result<(), Reply> {
     let queued = client.transactions.queue.iter().flat_map(|queue| &queue.commands);
     let functions: Vec<_> = queued.filter(|one| is_call(one)).map(|one| one[1].clone()).collect();
     if !functions.is_empty() {
-        drop(load_catalog(client, &functions, client.transactions.writes()).await);
+        load_catalog(client, &functions, client.transactions.writes()).await?;
     }
+    Ok(())
 }
 
-/// The same for a transaction, after [`prepare`].
-pub(crate) fn as_known_script(
-    client: &Client,
+/// As [`as_script`] for a transaction, after [`prepare`]. Also returns the function's library.
+pub(super) fn as_known_script<'a>(
+    client: &'a Client,
     arguments: &Arguments,
-) -> Result<Option<Vec<Bytes>>, Reply> {
-    let translated = || match &client.libraries {
-        Some(catalog) => translate(client, catalog, arguments),
-        None => Err(Reply::error(NOT_FOUND)),
-    };
-    is_call(arguments).then(translated).transpose()
+) -> Result<Option<(&'a Library, Vec<Bytes>)>, Reply> {
+    if !is_call(arguments) {
+        return Ok(None);
+    }
+    let catalog = client.libraries.as_ref().ok_or_else(|| Reply::error(NOT_FOUND))?;
+    let (library, _) = catalog.function(&arguments[1]).ok_or_else(|| Reply::error(NOT_FOUND))?;
+    Ok(Some((library, translate(client, catalog, arguments)?)))
 }
 
 /// Whether the command is FCALL or FCALL_RO.

@@ -1,5 +1,7 @@
 //! Finds the script that EVAL or EVALSHA names.
 
+use bytes::Bytes;
+
 use crate::api::redis::{
     commands::{scripts::check_reader, table},
     node::script_cache::{Header, Script, Scripts, split_keys},
@@ -33,7 +35,7 @@ pub(crate) fn cached_script(
     arguments: &Arguments,
     role: impl FnOnce() -> String,
 ) -> Result<Script, Reply> {
-    let (keys, values) = split_keys(arguments)?;
+    split_keys(arguments)?;
     let text = match by_sha1(arguments) {
         Some(sha1) => scripts.text(&sha1).ok_or_else(unknown)?,
         None => {
@@ -48,7 +50,13 @@ pub(crate) fn cached_script(
             }
         }
     };
-    let header = Header::parse(&text)?;
+    with_text(&text, arguments)
+}
+
+/// The script of a command with this text.
+pub(super) fn with_text(text: &Bytes, arguments: &Arguments) -> Result<Script, Reply> {
+    let (keys, values) = split_keys(arguments)?;
+    let header = Header::parse(text)?;
     let only_reads = header.only_reads || !table::may_write(arguments);
     let (keys, arguments) = (keys.to_vec(), values.to_vec());
     Ok(Script { text: text.slice(header.bytes..), keys, arguments, only_reads })
@@ -57,12 +65,22 @@ pub(crate) fn cached_script(
 /// The script of EVAL or EVALSHA. Asks the cluster if this node does not know it.
 pub(crate) async fn find(client: &Client, arguments: &Arguments) -> Result<Script, Reply> {
     check_reader(client)?;
-    let scripts = &client.node.scripts;
     if let Some(sha1) = by_sha1(arguments)
-        && scripts.text(&sha1).is_none()
-        && let Some(text) = stored::find(client, &sha1).await?
+        && let Some(text) = text_of(client, &sha1).await?
     {
-        scripts.remember(sha1, scripts.accept(&text)?, client.role_name());
+        return with_text(&text, arguments);
     }
-    cached_script(scripts, arguments, || client.role_name())
+    cached_script(&client.node.scripts, arguments, || client.role_name())
+}
+
+/// The text with this SHA-1, from this node or else from the cluster.
+pub(super) async fn text_of(client: &Client, sha1: &str) -> Result<Option<Bytes>, Reply> {
+    let scripts = &client.node.scripts;
+    if let Some(text) = scripts.text(sha1) {
+        return Ok(Some(text));
+    }
+    let Some(stored) = stored::find(client, sha1).await? else { return Ok(None) };
+    let text = scripts.accept(&stored)?;
+    scripts.remember(sha1.to_owned(), text.clone(), client.role_name());
+    Ok(Some(text))
 }

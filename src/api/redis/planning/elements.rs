@@ -8,7 +8,7 @@ use crate::{
         protocol::{
             arguments::{Arguments, integer},
             errors::SYNTAX,
-            reply::{MAX_REPLY_BYTES, Reply},
+            reply::Reply,
         },
         values::{
             combine::{Combination, all_elements, combined},
@@ -65,9 +65,7 @@ impl Plan {
         }
         // Only a change has a budget while it makes its reply.
         let (own, look) = (key.clone(), CollectionQuery { value_type, wanted });
-        Self::change([key], move |txn| {
-            Ok(reply(txn.query(&own, &look, MAX_REPLY_BYTES)?, &pattern))
-        })
+        Self::change([key], move |txn| Ok(reply(txn.query(&own, &look)?, &pattern)))
     }
 
     /// Changes elements of a key.

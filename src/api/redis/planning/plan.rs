@@ -12,16 +12,13 @@ use crate::{
     api::redis::{
         protocol::{
             errors::WRONG_TYPE,
-            reply::{MAX_REPLY_BYTES, Reply},
+            reply::{Reply, TOO_MANY_VALUES},
         },
         session::caller::{Caller, ReadModifyWrite},
         values::operations::{Answer, Operations, Outcomes, next, string},
     },
-    service::{CheckedTxn, Completed, Published, ValuePart, budget, wrong_outcome},
-    state::{
-        ANY_ELEMENT_ROOM, LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned,
-        validate_key,
-    },
+    service::{CheckedTxn, Completed, Published, ValuePart, budget, read_too_large, wrong_outcome},
+    state::{LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned, validate_key},
     time::UnixMillis,
 };
 
@@ -179,18 +176,23 @@ impl Plan {
             }
             Self::Operations(operations) => {
                 let Operations { list, answer, .. } = operations.by_date(caller.date_ahead_ms);
+                // All keys of an MSET are written, or none.
+                let limit = txn.value_limit();
+                if list.len() > 1
+                    && let Err(error) = list.iter().try_for_each(|one| limit.check(one.longest()))
+                {
+                    return error.into();
+                }
                 let outcome = |operation| match operation {
                     TxnOperation::Get(key) => txn.get(&key).map(Outcome::Got),
                     TxnOperation::Query(key, look) => {
-                        txn.query(&key, &look, MAX_REPLY_BYTES).map(Outcome::Collection)
+                        txn.query(&key, &look).map(Outcome::Collection)
                     }
                     TxnOperation::Write(operation) => txn.write(operation),
                 };
-                let list =
-                    list.into_iter().map(|one| one.with_room(ANY_ELEMENT_ROOM).unwrap_or(one));
                 let ttl_clock = caller.now;
                 let completed = |outcome| Completed { outcome, ttl_clock };
-                let outcomes: Vec<_> = list.map(outcome).map(completed).collect();
+                let outcomes: Vec<_> = list.into_iter().map(outcome).map(completed).collect();
                 // An answer has no checkpoints. Its time grows with the elements that it gets.
                 let steps = outcomes.iter().map(Completed::items).sum();
                 budget::step(steps)
@@ -198,6 +200,10 @@ impl Plan {
                     .and_then(|()| answer(&mut outcomes.into_iter()))
             }
         };
-        reply.unwrap_or_else(|error| error)
+        reply.unwrap_or_else(|error| match error {
+            // The limit of a reply is one of the whole transaction.
+            Reply::Error(text) if text == TOO_MANY_VALUES => txn.abort(read_too_large()).into(),
+            error => error,
+        })
     }
 }

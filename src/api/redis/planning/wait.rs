@@ -21,8 +21,8 @@ use crate::{
     },
     service::{Collection, wrong_outcome},
     state::{
-        ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Edit, End, EntryId, Operation,
-        Outcome, Span, Take, TxnOperation, ValueType, Wanted, validate_key,
+        CollectionQuery, CollectionResult, Edit, End, EntryId, Operation, Outcome, Span, Take,
+        TxnOperation, ValueType, Wanted, validate_key,
     },
 };
 
@@ -279,9 +279,7 @@ impl Wait {
                 }
             };
             for key in &self.keys {
-                let operation = self.operation(key, take);
-                let operation = operation.with_room(ANY_ELEMENT_ROOM).unwrap_or(operation);
-                match txn.write(operation)? {
+                match txn.write(self.operation(key, take))? {
                     Outcome::Collection(picked) if picked.elements.is_empty() => {}
                     Outcome::Collection(picked) => return Ok(reply(key, picked)),
                     _ => return Err(wrong_outcome(None).into()),

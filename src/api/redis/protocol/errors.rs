@@ -97,13 +97,3 @@ pub(crate) fn missing(name: &str) -> Option<&'static str> {
     let begins = |names: &&[&str]| names.iter().any(|begin| name.starts_with(begin));
     MISSING.iter().find(|(_, names)| begins(names)).map(|(what, _)| *what)
 }
-
-/// Whether an error has nothing to do with its command. Those within a transaction of the log are
-/// rejections that stay.
-pub(crate) fn is_of_cluster(error: &Error) -> bool {
-    match error {
-        Error::Rejected(rejection) => rejection.passes(),
-        Error::Invalid(_) | Error::PermissionDenied(_) | Error::Unimplemented(_) => false,
-        _ => true,
-    }
-}

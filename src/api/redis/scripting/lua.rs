@@ -43,8 +43,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::{
     limits::{
-        MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, TIME_PER_KEY, at_call, broken, failed, late,
-        text_of, within_budget,
+        MAX_MEMORY, MAX_TIME, OVER, PRELUDE_NAME, TIME_PER_KEY, at_call, broken, exceeded_limit,
+        failed, late, text_of, within_budget,
     },
     pattern::{Capture, Length, Match},
     state::{STEP, State},
@@ -128,7 +128,10 @@ pub(crate) fn run(
     if let Some((role, sandbox)) = role.zip(sandbox.cleaned()) {
         pool::keep(role, sandbox);
     }
-    done
+    done.map_err(|error| match txn.failed().or_else(|| exceeded_limit(&error)) {
+        Some(error) => txn.abort(error).into(),
+        None => error,
+    })
 }
 
 /// Where scripts run.
@@ -200,7 +203,15 @@ impl Sandbox {
                 }
                 state.gets(lua, bytes)?;
                 let is_error = matches!(reply, Reply::Error(_));
-                Ok((reply::from_reply(lua, reply, state.version())?, is_error))
+                // The script must not go on without what the command has removed.
+                let value =
+                    reply::from_reply(lua, reply, state.version()).inspect_err(|error| {
+                        if let Some(error) = exceeded_limit(&broken(error.clone())) {
+                            state.is_over.store(true, Relaxed);
+                            txn.abort(error);
+                        }
+                    })?;
+                Ok((value, is_error))
             })?;
             functions.raw_set("call", call)?;
             let arguments = self.arguments(function, script)?;
@@ -237,12 +248,12 @@ impl Sandbox {
         const FEW: usize = 200;
         let (lua, Script { keys, arguments, .. }) = (&self.lua, script);
         let mut values = vec![Value::Function(function)];
-        let bytes = keys.iter().chain(arguments).map(Bytes::len).sum();
+        let bytes: usize = keys.iter().chain(arguments).map(Bytes::len).sum();
         within_budget(keys.len() + arguments.len()).map_err(Error::runtime)?;
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
-        self.state.make_room_for(lua, longest)?;
+        self.state.make_room_for(lua, longest.max(bytes / 2))?;
         self.state.gets(lua, bytes)?;
-        if keys.len() + arguments.len() > FEW || longest > MAX_VALUE_BYTES {
+        if keys.len() + arguments.len() > FEW || bytes > MAX_VALUE_BYTES {
             for texts in [keys, arguments] {
                 let table = lua.create_table_with_capacity(texts.len(), 0)?;
                 for (at, text) in texts.iter().enumerate() {

@@ -28,7 +28,7 @@ use crate::{
 
 impl Client {
     /// Runs a change, and returns its reply. If its work must wait, it has no effect yet. The
-    /// errors are those of the cluster, not of the change.
+    /// errors are those that [abort](crate::error::Error::aborts) it.
     pub(crate) async fn change(
         &mut self,
         change: &ReadModifyWrite,
@@ -116,10 +116,10 @@ impl Client {
         let reply = self.compute(|| {
             let empty = Machine::default().read(&Query::Scan { keyspace: 0 }).found;
             let Found::View(view) = empty else { return Err(wrong_answer().into()) };
-            let (mut txn, mut denied) = (OptimisticTxn::new(*view), None);
+            let (mut txn, mut aborted) = (OptimisticTxn::new(*view), None);
             let mut caller = Caller::new(self.node.frontend.ttl_clock(txn.clock()), self);
             let allow = |_: &Extent<'_>, _| Ok(());
-            change(&mut CheckedTxn::new(&mut txn, &allow, &mut denied), &mut caller)
+            change(&mut CheckedTxn::new(&mut txn, &allow, &mut aborted), &mut caller)
         });
         Ok(reply.await?.unwrap_or_else(|error| error))
     }

@@ -8,7 +8,6 @@ use super::watched_fields::WatchedFields;
 use crate::{
     api::redis::{
         protocol::{
-            reply::Reply,
             request::{bytes_of_copy, copied},
             words::{pack_words, unpack_words},
         },
@@ -27,15 +26,17 @@ pub(crate) struct Transactions {
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    /// During EXEC, the replies of the commands that have run before the transaction.
-    pub(crate) early_replies: Vec<Reply>,
     /// The commands that are not packed.
     pub(crate) commands: Vec<Vec<Bytes>>,
     /// Set once the transaction is large.
     pub(crate) packed: Option<Box<Packed>>,
     /// The memory that all of them take.
     pub(crate) bytes: usize,
-    /// The keys that they name, and the bytes of their keys and values.
+    /// The part of it that the arguments of scripts take.
+    pub(crate) script_bytes: usize,
+    /// The number of their arguments.
+    pub(crate) arguments: usize,
+    /// The keys that their writes name, and the bytes of those keys and their values.
     pub(crate) steps: usize,
     pub(crate) payload: usize,
     /// Whether one of them may write.

@@ -24,6 +24,16 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
+    /// Whether the log may refuse it for a limit that a copy does not have: an EXEC, or a pop of
+    /// several elements.
+    pub(crate) fn may_exceed_log(&self) -> bool {
+        match (&self.transaction, &self.list[..]) {
+            (Some(transaction), _) => !transaction.splits,
+            (None, [TxnOperation::Write(Operation::Take { take, .. })]) => take.count > 1,
+            (None, _) => false,
+        }
+    }
+
     /// Whether it is one operation, or none.
     pub(crate) fn is_single(&self) -> bool {
         self.list.len() < 2 && self.transaction.is_none()

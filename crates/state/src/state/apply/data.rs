@@ -2,10 +2,13 @@
 
 use std::borrow::Cow;
 
-use super::{Change, METERED_LEVEL, Shared};
+use super::{Change, METERED_LEVEL, Pass, Shared};
 use crate::{
     error::Rejection,
-    state::{Cause, Elements, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record},
+    state::{
+        Cause, Elements, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record,
+        optimistic_txn::repeatable::PASSED,
+    },
     time::UnixMillis,
 };
 
@@ -16,7 +19,7 @@ impl Change<'_> {
     /// The key's record. Removes the key if it has expired.
     pub(in crate::state) fn current(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.keyspace.get(key)?.clone();
-        if is_live(&record, self.clock) {
+        if is_live(&record, self.clock) || self.pass == Pass::Second {
             return Some(record);
         }
         self.expire(&record);
@@ -38,7 +41,12 @@ impl Change<'_> {
     }
 
     pub(in crate::state) fn has_passed(&self, deadline: Option<UnixMillis>) -> bool {
-        deadline.is_some_and(|deadline| deadline <= self.ttl_clock)
+        deadline.is_some_and(|deadline| deadline <= self.passed_until())
+    }
+
+    /// A write removes what it gives a deadline up to this time.
+    pub(in crate::state) fn passed_until(&self) -> UnixMillis {
+        if self.pass == Pass::Only { self.ttl_clock } else { PASSED }
     }
 
     /// Removes a key if it exists, and returns the revision.

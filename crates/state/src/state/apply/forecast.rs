@@ -169,7 +169,7 @@ impl<'a> Forecast<'a> {
     }
 
     /// Whether the transaction may fail, so that a copy is needed. An `independent` one goes on
-    /// after a refusal.
+    /// after an operation's own error.
     pub(super) fn may_fail(&self, change: &Change<'_>, independent: bool) -> bool {
         let Self { growth, answered, largest, may_refuse, is_open, .. } = self;
         let copied = self.copied.saturating_add(self.copies.saturating_mul(self.rebuilt));
@@ -178,7 +178,7 @@ impl<'a> Forecast<'a> {
             || *answered > change.answer_limit as u64
             || !independent && *may_refuse
             || !independent && !change.has_large_hashes()
-            || !change.has_room_to_grow(*growth, if independent { 0 } else { *largest })
+            || !change.has_room_to_grow(*growth, *largest)
     }
 }
 

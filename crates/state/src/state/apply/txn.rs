@@ -9,13 +9,14 @@ use std::collections::HashSet; // lookup only: keys of a condition
 
 use bytes::Bytes;
 
-use super::{Change, METERED_LEVEL, Shared, data::check_type, forecast::Forecast};
+use super::{Change, METERED_LEVEL, Pass, Shared, data::check_type, forecast::Forecast};
 use crate::{
     error::Rejection,
     state::{
         Cause, Compare, DATABASES_LEVEL, HashedReadSet, LARGE_VALUES_LEVEL, ONE_ELEMENT_BYTES,
-        Outcome, Position, Relation, Test, Txn, TxnOperation, ValueType, database_id, fields::find,
-        hash::EntryHash, hash_of_key, keyspace::Keyspace, leases::Leases, map::Record,
+        Outcome, Position, Relation, ResultDigest, Test, Txn, TxnOperation, ValueType, database_id,
+        fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace, leases::Leases,
+        map::Record,
     },
     time::UnixMillis,
 };
@@ -56,7 +57,10 @@ impl Change<'_> {
         let bound = self.bound(self.keyspace.effective_cap.unwrap_or(u64::MAX));
         let before = may_fail.then(|| self.copy());
         self.shared = Shared::Coming;
-        let done = self.branch(branch, txn);
+        let done = match hashed_reads {
+            Some(_) if self.feature_level >= METERED_LEVEL => self.repeat(branch, txn),
+            _ => self.branch(branch, txn),
+        };
         let created = self.meter.end_txn();
         debug_assert!(
             forecast.is_open || created <= forecast.created(),
@@ -94,32 +98,50 @@ impl Change<'_> {
         self.history.truncate(changes);
     }
 
+    /// Runs the writes of an optimistic transaction. Its only result is their digest.
+    fn repeat(&mut self, branch: &[TxnOperation], txn: &Txn) -> Result<Vec<Outcome>, Rejection> {
+        let mut digest = ResultDigest::default();
+        self.pass = Pass::Second;
+        let done = branch.iter().enumerate().try_for_each(|(index, operation)| {
+            self.step(txn, index, operation).map(|outcome| digest.add(operation, &outcome))
+        });
+        self.pass = Pass::Only;
+        done.map(|()| digest.into_results())
+    }
+
+    /// Runs one operation. An error aborts the transaction.
+    fn step(
+        &mut self,
+        txn: &Txn,
+        index: usize,
+        operation: &TxnOperation,
+    ) -> Result<Outcome, Rejection> {
+        let done = match operation {
+            TxnOperation::Get(key) => {
+                let found = self.current(key);
+                Ok(Outcome::Got(found.map(|found| self.keyspace.whole(&found))))
+            }
+            TxnOperation::Query(key, look) => self.query(key, look),
+            TxnOperation::Write(operation) => self.operate(operation),
+        };
+        self.meter.check()?;
+        done.or_else(|rejection| match rejection {
+            Rejection::AnswerTooLarge { .. } | Rejection::TooCostly { .. } => Err(rejection),
+            _ if !txn.independent => {
+                Err(Rejection::Txn { index: index as u32, rejection: Box::new(rejection) })
+            }
+            _ if rejection.aborts() && self.feature_level >= METERED_LEVEL => Err(rejection),
+            _ => Ok(Outcome::Rejected(rejection)),
+        })
+    }
+
     fn branch(&mut self, branch: &[TxnOperation], txn: &Txn) -> Result<Vec<Outcome>, Rejection> {
         // The node of such a transaction knows the results, because it has run it on a copy.
         let (independent, has_results) = (txn.independent, txn.hashed_reads.is_none());
         let (mut answered, mut large) = (0, 0);
         let mut results = Vec::with_capacity(if has_results { branch.len() } else { 0 });
         for (index, operation) in branch.iter().enumerate() {
-            let done = match operation {
-                TxnOperation::Get(key) => {
-                    let found = self.current(key);
-                    Ok(Outcome::Got(found.map(|found| self.keyspace.whole(&found))))
-                }
-                TxnOperation::Query(key, look) => self.query(key, look),
-                TxnOperation::Write(operation) => self.operate(operation),
-            };
-            self.meter.check()?;
-            let outcome = match done {
-                Ok(outcome) => outcome,
-                Err(
-                    too_large @ (Rejection::AnswerTooLarge { .. } | Rejection::TooCostly { .. }),
-                ) => return Err(too_large),
-                Err(rejection) if independent => Outcome::Rejected(rejection),
-                Err(rejection) => {
-                    let rejection = Box::new(rejection);
-                    return Err(Rejection::Txn { index: index as u32, rejection });
-                }
-            };
+            let outcome = self.step(txn, index, operation)?;
             answered += outcome.value_bytes();
             if answered > ONE_ELEMENT_BYTES {
                 large = match outcome.large_bytes() {
@@ -164,6 +186,9 @@ impl Change<'_> {
         // Another shard has had the keyspace since, and its changes are not here.
         if *since < self.keyspace.arrival.since {
             return false;
+        }
+        if keys.is_empty() && self.feature_level >= METERED_LEVEL {
+            return true;
         }
         let since = Position::after(*since);
         let is_known = self.feature_level >= METERED_LEVEL || since >= self.history.floor();

@@ -59,6 +59,7 @@ const APART: u8 = 25;
 const CROSS_SLOT: u8 = 26;
 const TOO_COSTLY: u8 = 27;
 const ENTRY_FULL: u8 = 28;
+const WRITE_TOO_LARGE: u8 = 29;
 
 const HAS_PREVIOUS: u8 = 1;
 const EXISTED: u8 = 2;
@@ -349,6 +350,11 @@ fn put_rejection(out: &mut Writer, rejection: &Rejection) {
             put_rejection(out, rejection);
         }
         Rejection::EntryFull => out.u8(ENTRY_FULL),
+        Rejection::WriteTooLarge { count, bytes } => {
+            out.u8(WRITE_TOO_LARGE);
+            out.varint(*count);
+            out.varint(*bytes);
+        }
         Rejection::TooCostly { limit } => {
             out.u8(TOO_COSTLY);
             out.varint(*limit);
@@ -418,6 +424,9 @@ fn get_plain_rejection(reader: &mut Reader, tag: u8) -> Result<Rejection, Decode
             Ok(Rejection::TooMany { what, limit: reader.varint()? })
         }
         ENTRY_FULL => Ok(Rejection::EntryFull),
+        WRITE_TOO_LARGE => {
+            Ok(Rejection::WriteTooLarge { count: reader.varint()?, bytes: reader.varint()? })
+        }
         TOO_COSTLY => Ok(Rejection::TooCostly { limit: reader.varint()? }),
         ANSWER_TOO_LARGE => Ok(Rejection::AnswerTooLarge { limit: reader.varint()? }),
         tag => Err(reader.unknown("rejection", tag.into())),

@@ -24,7 +24,7 @@
 //! | outcome 3 Incremented | value (signed), version |
 //! | outcome 4 Batch | count, outcomes |
 //! | outcome 5 Opened | |
-//! | outcome 6 Rejected | 1 ConditionFailed: flags (1: exists), \[version\]; 2 NotANumber; 3 OutOfRange; 4 NotOpen; 5 NoRoom: needed, cap; 6 NoKeyspace; 7 KeyspaceExists; 8 CapsTooLarge: available; 9 CapBelowUsage: stored, cap, excess; 10 SessionExpired; 11 SequenceExpired; 12 TooMany: what (1 sessions, 2 outcomes, 3 bytes, 4 keyspaces), limit; 13 in a transaction: index, rejection; 14 AnswerTooLarge: limit; 15 SessionExists; 16 WrongType; 17 HashTooLarge; 18 Held; 19 NotHeld; 20 TooLate; 21 Elsewhere: shard; 22 Frozen; 23 Unheard; 24 OutOfStep; 25 Apart: partition; 26 CrossSlot: text; 27 TooCostly: limit; 28 EntryFull |
+//! | outcome 6 Rejected | 1 ConditionFailed: flags (1: exists), \[version\]; 2 NotANumber; 3 OutOfRange; 4 NotOpen; 5 NoRoom: needed, cap; 6 NoKeyspace; 7 KeyspaceExists; 8 CapsTooLarge: available; 9 CapBelowUsage: stored, cap, excess; 10 SessionExpired; 11 SequenceExpired; 12 TooMany: what (1 sessions, 2 outcomes, 3 bytes, 4 keyspaces), limit; 13 in a transaction: index, rejection; 14 AnswerTooLarge: limit; 15 SessionExists; 16 WrongType; 17 HashTooLarge; 18 Held; 19 NotHeld; 20 TooLate; 21 Elsewhere: shard; 22 Frozen; 23 Unheard; 24 OutOfStep; 25 Apart: partition; 26 CrossSlot: text; 27 TooCostly: limit; 28 EntryFull; 29 WriteTooLarge: count, bytes |
 //! | outcome 7 BootRecorded | flags (1: accepted) |
 //! | outcome 8 Touched | flags (1: value, 2: existed, 4: deadline), \[deadline (signed)\], \[versioned\] |
 //! | outcome 9 Txn | flags (1: succeeded), count, outcomes |

@@ -358,12 +358,7 @@ impl Take {
         if count.saturating_mul(TAKEN_BYTES) as u64 > self.most_bytes {
             return too_large;
         }
-        // Only sets have no ends.
-        let end = self.from.or((from.value_type != ValueType::Set).then_some(End::First));
-        let places = match end {
-            Some(_) => Vec::new(),
-            None => Vec::from_iter(Random(self.seed).distinct(count, len)),
-        };
+        let (end, places) = self.choose(from, count);
         let taken: Vec<(&[u8], Score)> = match end {
             Some(End::First) => from.scored(0..count).collect(),
             Some(End::Last) => from.backwards(len - count..len).collect(),
@@ -382,16 +377,37 @@ impl Take {
             Some(End::Last) => from.shared(len - 1 - nth),
             None => from.shared(places[nth]),
         });
-        match end {
-            Some(End::First) => from.remove_places(0..count),
-            Some(End::Last) => from.remove_places(len - count..len),
-            None => places.iter().rev().for_each(|at| from.remove_from_set(*at)),
-        }
+        from.remove_taken(count, end, &places);
         Ok(CollectionResult { elements, ..CollectionResult::number(len) })
+    }
+
+    /// The same without returning the elements, so that they may have any size.
+    pub(in crate::state) fn discard(&self, from: &mut Elements) -> CollectionResult {
+        let len = from.len();
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(len);
+        let (end, places) = self.choose(from, count);
+        from.remove_taken(count, end, &places);
+        CollectionResult::number(len)
+    }
+
+    /// The end from which so many elements go, or their places in a set, which has no ends.
+    fn choose(&self, from: &Elements, count: usize) -> (Option<End>, Vec<usize>) {
+        match self.from.or((from.value_type != ValueType::Set).then_some(End::First)) {
+            None => (None, Vec::from_iter(Random(self.seed).distinct(count, from.len()))),
+            end => (end, Vec::new()),
+        }
     }
 }
 
 impl Elements {
+    fn remove_taken(&mut self, count: usize, end: Option<End>, places: &[usize]) {
+        match end {
+            Some(End::First) => self.remove_places(0..count),
+            Some(End::Last) => self.remove_places(self.len() - count..self.len()),
+            None => places.iter().rev().for_each(|at| self.remove_from_set(*at)),
+        }
+    }
+
     /// A place from 0. Negative ones count from the end.
     fn place(&self, at: i64) -> Option<usize> {
         let at = if at < 0 { at.saturating_add(self.len() as i64) } else { at };

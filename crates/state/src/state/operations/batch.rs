@@ -14,8 +14,8 @@ use crate::{
             DecodeError,
             wire::{Reader, Writer},
         },
-        limits::validate_payload,
         operation::{Row, get_on_keys, row},
+        write_size::validate_payload,
     },
 };
 

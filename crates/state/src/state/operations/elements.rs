@@ -8,7 +8,7 @@ use crate::{
     state::{
         CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome,
         Right, Summary, Take, ValueType,
-        apply::{Change, Forecast, Kept, MeterKey, check_type},
+        apply::{Change, Forecast, Kept, MeterKey, Pass, check_type},
         codec::{
             DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
             wire::{Reader, Writer},
@@ -64,7 +64,7 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
                 "the command edits another type of value than it names; name the right one".into(),
             ));
         }
-        validate_elements(edit.count(), edit.longest(), edit.payload_bytes())
+        validate_elements(edit.count(), edit.longest())
     }
 
     /// Type (1 hash, 2 set, 3 sorted set, 4 list, 5 large hash), edit, key.
@@ -214,7 +214,11 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         check_type(value_type, source.as_ref())?;
         change.meter.count_run(source.as_ref(), None);
         let Some((to, end)) = &take.to else {
-            let taken = |elements: &mut Elements| take.apply(elements);
+            let pass = change.pass;
+            let taken = |elements: &mut Elements| match pass {
+                Pass::Only | Pass::First => take.apply(elements),
+                Pass::Second => Ok(take.discard(elements)),
+            };
             return change.change_elements(key, value_type, source, false, taken);
         };
         let Some(source) = source else {

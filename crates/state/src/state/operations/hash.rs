@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::{Effort, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
 use crate::{
-    error::{Error, Rejection, Result},
+    error::{Rejection, Result},
     state::{
         CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
-        MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueLimit, ValueType,
+        MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType,
         apply::{
             Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, Meter, MeterKey, check_type,
             is_small_delta, is_small_number,
@@ -17,7 +17,7 @@ use crate::{
             wire::{Reader, Writer},
         },
         fields::{Edited, find},
-        limits::{validate_field_ttl, validate_payload},
+        limits::{validate_elements, validate_field_ttl},
         map::Record,
         operation::row,
     },
@@ -87,21 +87,13 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
     }
 
     fn check(&self) -> Result<()> {
-        let fields = self.edit.fields();
-        if !(1..=MAX_HASH_FIELDS).contains(&fields) {
-            return Err(Error::Invalid(format!(
-                "the command names {fields} fields and the limit is 1 to {MAX_HASH_FIELDS}; split \
-                 it"
-            )));
-        }
         if let HashEdit::Put(fields) = self.edit {
             fields.iter().try_for_each(|(.., ttl)| match ttl {
                 Ttl::After(ms) => validate_field_ttl(*ms),
                 Ttl::Never | Ttl::At(_) | Ttl::Keep => Ok(()),
             })?;
         }
-        ValueLimit::MOST.check(self.longest())?;
-        validate_payload("edit", self.edit.payload_bytes(), self.longest())
+        validate_elements(self.edit.fields(), self.edit.longest())
     }
 
     /// 1 set, 2 set if absent: count, each name and value; 3 delete: count, names; 4 increment:
@@ -269,7 +261,7 @@ impl Change<'_> {
         self.count_elements(Some(&current), edit.payload_bytes());
         // As in a packed hash, a write counts even if the value stays the same.
         let writes = !matches!(edit, HashEdit::Delete(_) | HashEdit::Put(_));
-        let clock = self.ttl_clock;
+        let clock = self.passed_until();
         let mut result = 0;
         self.change_elements(key, ValueType::LargeHash, Some(current), writes, |hash| {
             result = edit.apply_to(hash, clock)?;
@@ -289,7 +281,7 @@ impl Change<'_> {
         let mut fields = Elements::of_hash(current.map_or(b"", Record::value));
         edit.count_retimed(key, &fields, self.meter)?;
         let before = fields.summary();
-        let result = edit.apply_to(&mut fields, self.ttl_clock)?;
+        let result = edit.apply_to(&mut fields, self.passed_until())?;
         let packed = fields.pack_hash().filter(|packed| packed.len() <= MAX_PACKED_HASH_BYTES);
         let deadline = current.and_then(Record::deadline).map(UnixMillis);
         match packed {

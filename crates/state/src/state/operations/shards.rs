@@ -11,11 +11,11 @@ use crate::{
             DecodeError,
             wire::{Reader, Writer},
         },
-        limits::validate_payload,
         operation::row,
         shards::codec::{
             get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
         },
+        write_size::validate_payload,
     },
 };
 

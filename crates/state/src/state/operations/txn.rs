@@ -15,9 +15,10 @@ use crate::{
             DecodeError, flag, get_optional, get_query, put_optional, put_query,
             wire::{Reader, Writer},
         },
-        limits::{validate_key, validate_payload, validate_value},
+        limits::{validate_key, validate_value},
         operation::{get_on_keys, row},
         touches::Extent,
+        write_size::validate_payload,
     },
     time::UnixMillis,
 };
@@ -72,9 +73,10 @@ pub struct Txn {
     /// The operations if a compare fails.
     pub otherwise: Vec<TxnOperation>,
     /// Whether each operation stands alone: a rejected one gets its rejection as its outcome, and
-    /// the others take effect.
+    /// the others take effect, unless the rejection [aborts](Rejection::aborts).
     pub independent: bool,
-    /// Another condition: what a change has read must be as it was.
+    /// Another condition: what a change has read must be as it was. From feature level 6, every
+    /// optimistic transaction has it, if only without keys.
     pub hashed_reads: Option<HashedReadSet>,
     /// The number of [staged](Operation::Stage) operations, which come before `then`. Only with
     /// `hashed_reads`.
@@ -337,10 +339,8 @@ impl<'a> Group<'a> for row::Txn<'a> {
 
     fn check(&self, command: &Command) -> Result<()> {
         let txn = self.txn;
-        let is_large = txn.is_large();
         let parts = [
             ("compares", txn.compares.len()),
-            ("operations in its first branch", if is_large { 0 } else { txn.then.len() }),
             ("operations in its second branch", txn.otherwise.len()),
         ];
         for (what, count) in parts {
@@ -357,13 +357,11 @@ impl<'a> Group<'a> for row::Txn<'a> {
                 "the transaction has no operations; add at least one to a branch".into(),
             ));
         }
-        let mut bytes = 0;
         for Compare { key, test } in &txn.compares {
             validate_key(key)?;
             if let Test::Value(_, value) = test {
                 validate_value(value)?;
             }
-            bytes += key.len() + test.payload_bytes();
         }
         for operation in txn.operations() {
             match operation {
@@ -379,18 +377,17 @@ impl<'a> Group<'a> for row::Txn<'a> {
                     ));
                 }
             }
-            bytes += operation.payload_bytes();
         }
         let searches =
             |branch: &[TxnOperation]| branch.iter().filter(|one| one.is_search()).count();
         let searches = searches(&txn.then).max(searches(&txn.otherwise));
-        if searches > MAX_TXN_SEARCHES && !is_large {
+        if searches > MAX_TXN_SEARCHES && !txn.is_large() {
             return Err(Error::Invalid(format!(
                 "the transaction searches lists {searches} times and the limit is \
                  {MAX_TXN_SEARCHES}; split it"
             )));
         }
-        if is_large { Ok(()) } else { validate_payload("transaction", bytes, self.longest()) }
+        Ok(())
     }
 
     /// Counts of compares and of the operations in each branch; compares, each a test (1 exists; 2
@@ -454,7 +451,10 @@ impl<'a> Alone<'a> for row::Stage<'a> {
     fn check(&self, command: &Command) -> Result<()> {
         for operation in self.operations {
             match decode_txn_operation(operation.clone()) {
-                Ok(TxnOperation::Write(operation)) => operation.check(command)?,
+                Ok(TxnOperation::Write(operation)) => {
+                    operation.check(command)?;
+                    operation.check_usual_size()?;
+                }
                 Ok(TxnOperation::Get(_) | TxnOperation::Query(..)) => {}
                 Err(error) => return Err(Error::Invalid(error.to_string())),
             }

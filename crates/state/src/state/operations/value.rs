@@ -192,7 +192,7 @@ impl<'a> OnKeys<'a> for row::Set<'a> {
         if value_type.has_elements() {
             let elements = self.elements();
             let longest = longest_element(*value_type, &elements);
-            validate_elements(elements.len(), longest, value.len())?;
+            validate_elements(elements.len(), longest)?;
             deadlines(*value_type, &elements)
                 .try_for_each(|ttl| validate_field_ttl(u64::try_from(ttl.0).unwrap_or(0)))?;
         } else {

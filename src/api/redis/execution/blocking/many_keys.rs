@@ -1,5 +1,5 @@
-//! A pop that skips more keys than its log entry can name. It runs as a solo transaction, whose
-//! read set travels as hashes.
+//! A pop that skips more keys than its log entry can name, or takes more than apply may return. It
+//! runs as a solo transaction.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
     proto::link::{StreamWait, redis_command::Work as Wanted},
     service::{CheckedTxn, Reach, WorkBudget, route, run_with_restarts, wrong_outcome},
     state::{
-        ANY_ELEMENT_ROOM, Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
+        Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
         codec::{decode_applied, encode_applied},
     },
     time::UnixMillis,
@@ -89,7 +89,7 @@ impl ManyKeys {
                 continue;
             }
             let take = Operation::Take { key: key.clone(), value_type, take: self.take.clone() };
-            let outcome = match txn.write(take.with_room(ANY_ELEMENT_ROOM).unwrap_or(take)) {
+            let outcome = match txn.write(take) {
                 Err(Error::Rejected(rejection)) => Outcome::Rejected(rejection),
                 outcome => outcome?,
             };

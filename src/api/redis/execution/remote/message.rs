@@ -67,9 +67,19 @@ pub(crate) enum RemoteStep {
 }
 
 /// What a plan was made of, in case another node must run it.
+#[derive(Clone)]
 pub(crate) enum Origin<'a> {
     Command(&'a [Bytes]),
     Remote(RemoteCommand),
+}
+
+impl Origin<'_> {
+    pub(crate) fn into_remote(self) -> RemoteCommand {
+        match self {
+            Self::Command(words) => RemoteCommand::One(RemoteStep::Words(words.to_vec())),
+            Self::Remote(command) => command,
+        }
+    }
 }
 
 impl RemoteStep {

@@ -8,14 +8,11 @@ use std::sync::Arc;
 use super::{
     message::{RemoteCommand, RemoteCommands, RemoteStep, encode_reply, unknown},
     release_0_3,
-    run::resolved_step,
 };
 use crate::{
     api::redis::{
         commands::{databases::CrossDatabaseStep, table},
-        execution::exec::as_change,
         node::{Node, costs::CostClass, script_cache::Script},
-        planning::plan::Plan,
         protocol::{
             databases::keyspace_of,
             reply::{Reply, Version},
@@ -25,12 +22,13 @@ use crate::{
             client::{Client, ReadIndex},
         },
     },
-    error::Result,
+    error::{Error, Rejection, Result},
     net::Connection,
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
     service::{
         Ctx, ITEM_BYTES, Reach, WorkBudget, consistency_of, is_large, offload, run_with_restarts,
     },
+    shortcuts::Shortcut,
     state::PartitionSet,
 };
 
@@ -123,7 +121,7 @@ fn suits_batch(command: &RemoteCommand) -> bool {
             RemoteStep::Replied(_) => {}
         }
     }
-    writes && !is_large(items * ITEM_BYTES) && command.fits_batch()
+    writes && !is_large(items * ITEM_BYTES + command.bytes().0) && command.fits_batch()
 }
 
 impl Client {
@@ -132,19 +130,14 @@ impl Client {
         command: RemoteCommand,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
-        let step = |step: &RemoteStep| resolved_step(step).ok_or_else(unknown);
-        let plan = match &command {
-            RemoteCommand::One(RemoteStep::Replied(reply)) => return Ok(reply.clone()),
-            RemoteCommand::One(one) => step(one)?.plan(),
-            RemoteCommand::Transaction { steps, watched } => {
-                as_change(watched.clone(), steps.iter().map(step).collect::<Result<_>>()?)
-            }
-        };
-        // The client's node runs any other plan itself.
-        let Plan::Change(change) = plan else { return Err(unknown()) };
+        if let RemoteCommand::One(RemoteStep::Replied(reply)) = command {
+            return Ok(reply);
+        }
+        let change = command.to_change()?;
         let (reach, class) = (command.reach(), CostClass::of_remote(self.role(), &command));
         // The client's node may have been unable to reach a batch of this shard.
-        if suits_batch(&command)
+        if Shortcut::Batch.is_on()
+            && suits_batch(&command)
             && let Some(reply) = self.try_batched(command).await?
         {
             return Ok(Reply::Encoded(reply));
@@ -159,10 +152,15 @@ impl Client {
         kind: (&Reach, CostClass),
         work: &mut WorkBudget,
     ) -> Result<Reply> {
-        run_with_restarts!(
+        let done = run_with_restarts!(
             work,
             self.change(change, kind, work).await,
             self.wait_for_turn(work, None).await
-        )
+        );
+        match done {
+            // A node of release 0.5 cannot decode this rejection.
+            Err(error @ Error::Rejected(Rejection::WriteTooLarge { .. })) => Ok(error.into()),
+            done => done,
+        }
     }
 }

@@ -103,12 +103,14 @@ impl BatchQueue {
     }
 
     /// Takes the next command if it is plain, or the next reply.
-    pub(crate) fn next_plain(&mut self) -> Option<Result<Operations, Reply>> {
+    pub(crate) fn next_plain(&mut self) -> Option<Result<(RemoteCommand, Operations), Reply>> {
         if matches!(self.waiting.front()?, CommandOrReply::Command(_, plan) if !plan.is_plain()) {
             return None;
         }
         match self.next()? {
-            CommandOrReply::Command(_, Plan::Operations(operations)) => Some(Ok(operations)),
+            CommandOrReply::Command(command, Plan::Operations(operations)) => {
+                Some(Ok((command, operations)))
+            }
             CommandOrReply::Command(..) => unreachable!("a plain plan has operations"),
             CommandOrReply::Reply(reply) => Some(Err(reply)),
         }

@@ -1,6 +1,6 @@
 //! The side of the leader: runs the messages of all nodes in batches.
 //!
-//! Each key and each Pub/Sub channel is checked against the client's role. A command that is denied
+//! Each key and each Pub/Sub channel is checked against the client's role. A command that aborts
 //! falls back to the client's node, which makes the error and the audit record.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -9,7 +9,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 
-use super::message::{RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep, encode_reply};
+use super::message::{
+    RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep, encode_reply, unknown,
+};
 use crate::{
     api::redis::{
         commands::table,
@@ -18,18 +20,19 @@ use crate::{
             script_calls::cached_script,
         },
         node::{Node, costs::CHEAP},
-        planning::command::Run,
+        planning::{command::Run, plan::Plan},
         protocol::{databases::database_of_keyspace, reply::Reply},
         scripting::stored_libraries,
-        session::caller::{Caller, ScriptCalls},
+        session::caller::{Caller, ReadModifyWrite, ScriptCalls},
     },
     error::{Error, Result},
-    observe::Parents,
+    observe::{Parents, RedisRoute},
     planted::{self, Bug},
     service::{
         self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn,
         Published, QueuedTxn, RoleId, Share, TxnResult, WorkBudget,
     },
+    shortcuts::Shortcut,
     state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},
     threshold,
     time::UnixMillis,
@@ -44,8 +47,6 @@ threshold! {
 enum Refusal {
     /// The command must run solo.
     Fallback,
-    /// The write set does not fit into the batch.
-    Full,
     /// This node does not know the script.
     NeedsText,
 }
@@ -141,9 +142,10 @@ pub(super) async fn run_here(
     message: RemoteCommands,
     ctx: Ctx,
 ) -> Result<TxnResult> {
-    if !message.libraries.is_empty() {
+    if !message.libraries.is_empty() || !Shortcut::LocalBatch.is_on() {
         return Ok(TxnResult::FALLBACK);
     }
+    node.metrics.redis.routed(RedisRoute::LocalBatch, message.commands.len());
     let (keyspace, deadline) = (message.keyspace.clone(), Instant::now() + ctx.timeout);
     let txn = queued(node, message, ctx.role, None, Parents::current());
     match node.frontend.run_batched(&keyspace, vec![txn], deadline).await.pop() {
@@ -211,7 +213,6 @@ fn run_all(
                 answer.replies.push(reply);
                 answer.messages.extend(messages);
             }
-            Err(Refusal::Full) if answer.replies.is_empty() => return service::Step::Full,
             Err(Refusal::NeedsText) => {
                 answer.needs_text = true;
                 break;
@@ -219,7 +220,11 @@ fn run_all(
             Err(_) if answer.replies.is_empty() => return service::Step::Fallback,
             Err(_) => break,
         }
-        if share.goes_first && node.wait_queues.clients() > 0 && node.frontend.has_slow_network() {
+        if share.goes_first
+            && Shortcut::EarlyPops.is_on()
+            && node.wait_queues.clients() > 0
+            && node.frontend.has_slow_network()
+        {
             wake_blocked(node, &all.keyspace, optimistic, others);
         }
         if all.names_written {
@@ -269,12 +274,12 @@ fn run_one(
         RemoteCommand::Transaction { steps, watched } => {
             let steps = steps.iter().map(|one| step(node, one, role));
             let steps = steps.collect::<std::result::Result<_, _>>()?;
-            as_change(watched.clone(), steps)
+            Plan::Change(as_change(watched.clone(), steps))
         }
     };
     let keyspace = all.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
     let allows_all = node.access.allows_all(role_id) || planted::has(Bug::UncheckedBatch);
-    let mut denied = None;
+    let mut aborted = None;
     let spread = optimistic.spread().filter(|(_, has_slot_rule)| *has_slot_rule);
     let reach = spread.map(|(served, _)| (served, command.reach()));
     if reach.as_ref().is_some_and(|(served, reach)| !(reach.partitions() - *served).is_empty()) {
@@ -287,20 +292,33 @@ fn run_one(
     let mut caller = Caller::on_leader(now, &node.channels, (role_id, role));
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     caller.script_calls = all.is_monitored.then(ScriptCalls::default);
-    let mut checked = CheckedTxn::new(optimistic, &allow, &mut denied);
+    let mut checked = CheckedTxn::new(optimistic, &allow, &mut aborted);
     if let Some((_, reach)) = &reach {
         checked = checked.within(reach);
     }
     let reply = WorkBudget::default().run(|| plan.run(&mut checked, &mut caller));
     // A range must show one partition, and the copy of the batch has many.
-    if denied.is_some() || reach.is_some() && !optimistic.is_complete() {
+    if aborted.is_some() || reach.is_some() && !optimistic.is_complete() {
         return Err(Refusal::Fallback);
-    }
-    if optimistic.is_full() {
-        return Err(Refusal::Full);
     }
     let reply = reply.ok().filter(|_| !caller.needs_client).ok_or(Refusal::Fallback)?;
     Ok((reply, caller.messages, caller.script_calls.unwrap_or_default().shown))
+}
+
+impl RemoteCommand {
+    /// The command as one change on a copy. Its scripts must have been resolved.
+    pub(crate) fn to_change(&self) -> Result<ReadModifyWrite> {
+        let step = |step: &RemoteStep| resolved_step(step).ok_or_else(unknown);
+        Ok(match self {
+            Self::One(one) => {
+                let step = step(one)?;
+                Box::new(move |txn, caller| Ok(step.plan().run(txn, caller)))
+            }
+            Self::Transaction { steps, watched } => {
+                as_change(watched.clone(), steps.iter().map(step).collect::<Result<_>>()?)
+            }
+        })
+    }
 }
 
 /// A command as a step of a transaction.

@@ -14,7 +14,7 @@ use crate::{
     api::redis::{
         commands::table,
         execution::{
-            exec::Step,
+            script_calls::{cached_script, source},
             slots::{is_survey, reach_of},
         },
         node::costs::CostClass,
@@ -23,8 +23,10 @@ use crate::{
         session::{caller::ReadModifyWrite, client::Client},
     },
     error::{Error, Result},
+    observe::RedisRoute,
     proto::link::redis_command::Work as Wanted,
     service::{Reach, TxnResult, WorkBudget, route, wrong_answer},
+    shortcuts::Shortcut,
     threshold,
 };
 
@@ -81,7 +83,8 @@ impl Client {
         let send = async |(partition, commands): (u8, Vec<RemoteCommand>)| {
             let classes: Vec<_> =
                 commands.iter().map(|command| CostClass::of_remote(this.role(), command)).collect();
-            let is_expensive = classes.iter().any(|class| this.node.costs.is_expensive(*class));
+            let is_expensive = Shortcut::Lanes.is_on()
+                && classes.iter().any(|class| this.node.costs.is_expensive(*class));
             let libraries = libraries.to_vec();
             let message = RemoteCommands { is_expensive, libraries, ..this.message(commands) };
             Ok((classes, this.send(partition, message).await?))
@@ -94,6 +97,7 @@ impl Client {
                 self.node.costs.note(class, replies.expensive.contains(&index));
             }
             if !replies.replies.is_empty() {
+                self.node.metrics.redis.routed(RedisRoute::Batch, replies.replies.len());
                 self.node.metrics.traffic.wrote(replies.replies.len(), begun.elapsed());
             }
             self.committed(result.revision, &replies.script_calls, &replies.written);
@@ -191,14 +195,17 @@ impl Client {
         writes: bool,
         work: &mut WorkBudget,
     ) -> Result<Option<Reply>> {
-        let mut command = match origin {
-            Origin::Command(words) => RemoteCommand::One(RemoteStep::Words(words.to_vec())),
-            Origin::Remote(command) => command.clone(),
-        };
-        // The other shard may not know the scripts.
+        self.node.metrics.redis.routed(RedisRoute::Proxy, 1);
+        let mut command = origin.clone().into_remote();
+        // The other shard may not know the scripts. If this node has dropped one, nothing runs.
         for step in command.steps_mut() {
-            if let RemoteStep::Words(words) = step {
-                *step = Step::new(self, std::mem::take(words)).into();
+            if let RemoteStep::Words(words) = step
+                && source(words).is_some()
+            {
+                match cached_script(&self.node.scripts, words, || self.role_name()) {
+                    Ok(script) => *step = RemoteStep::Script(script),
+                    Err(error) => return Ok(Some(error)),
+                }
             }
         }
         let message = self.message(vec![command]);

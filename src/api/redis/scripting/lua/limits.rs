@@ -41,6 +41,14 @@ pub(super) fn late() -> Reply {
     Reply::Error(format!("ERR the script ran longer than {MAX_TIME:?}"))
 }
 
+/// The error of a script that has run out of time or memory, if this is its reply. Redis has no
+/// such limits, so the script's transaction must not go on without it.
+pub(super) fn exceeded_limit(reply: &Reply) -> Option<crate::error::Error> {
+    let Reply::Error(text) = reply else { return None };
+    let why = text.strip_prefix("ERR ").filter(|_| [late(), failed(NO_MEMORY)].contains(reply))?;
+    Some(crate::error::Error::Invalid(why.into()))
+}
+
 pub(super) fn failed(why: &str) -> Reply {
     if why.ends_with(NO_MEMORY) {
         return Reply::Error(format!("ERR the script needs more than {} MiB", MAX_MEMORY >> 20));

@@ -1,0 +1,92 @@
+//! Makes apply give the results that the copy gave, although its clock is another one.
+//!
+//! The copy decides all that depends on the clock. A deadline that has passed there becomes
+//! [`PASSED`], and no other one passes while the transaction runs. A key whose new deadline comes
+//! before the commit expires right after it.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{
+    state::{
+        CollectionResult, Condition, HashEdit, Operation, Outcome, TouchCondition, Ttl, TtlChange,
+        TxnOperation,
+    },
+    time::UnixMillis,
+};
+
+/// The deadline that removes a key or a field at once.
+pub(in crate::state) const PASSED: UnixMillis = UnixMillis(0);
+
+/// Decides which of an operation's deadlines have passed.
+pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis) {
+    let resolve = |at: &mut UnixMillis| *at = if *at <= now { PASSED } else { *at };
+    match operation {
+        Operation::Set { ttl: Ttl::At(at), .. }
+        | Operation::Touch { change: TtlChange::At(at), .. } => resolve(at),
+        Operation::EditHash { edit: HashEdit::Put(fields), .. } => {
+            for (.., ttl) in fields {
+                match ttl {
+                    Ttl::At(at) => resolve(at),
+                    Ttl::After(ms) => {
+                        *ttl = Ttl::At(UnixMillis(now.0.saturating_add_unsigned(*ms)))
+                    }
+                    Ttl::Never | Ttl::Keep => {}
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// A write that has succeeded on the copy, as the log needs it. The copy has decided its condition,
+/// and nobody wants its previous value. Without both, apply can tell that it will not fail.
+pub(super) fn without_checks(mut operation: Operation) -> Operation {
+    match &mut operation {
+        Operation::Set { condition, return_previous, .. } => {
+            if matches!(condition, Condition::IfAbsent | Condition::IfPresent) {
+                *condition = Condition::None;
+            }
+            *return_previous = false;
+        }
+        Operation::Delete { return_previous, .. } => *return_previous = false,
+        Operation::Touch { condition, return_value, .. } => {
+            (*condition, *return_value) = (TouchCondition::None, false);
+        }
+        _ => {}
+    }
+    operation
+}
+
+/// A hash of the numbers that the writes of an optimistic transaction return. From feature level 6,
+/// it is the transaction's only result.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ResultDigest(Option<u64>);
+
+impl ResultDigest {
+    pub(in crate::state) fn add(&mut self, operation: &TxnOperation, outcome: &Outcome) {
+        let mut add = |number: i64| {
+            self.0 = Some(xxh3_64_with_seed(&number.to_le_bytes(), self.0.unwrap_or(0)));
+        };
+        match (operation, outcome) {
+            // The log may get several as one.
+            (TxnOperation::Write(Operation::Overwrite { .. } | Operation::Patch { .. }), _) => {}
+            (_, Outcome::Incremented { value, .. } | Outcome::HashEdited { result: value }) => {
+                add(*value)
+            }
+            (_, Outcome::Deleted { existed, .. } | Outcome::Touched { existed, .. }) => {
+                add((*existed).into())
+            }
+            (_, Outcome::Collection(result)) => {
+                result.numbers.iter().flatten().copied().for_each(add)
+            }
+            _ => {}
+        }
+    }
+
+    /// The results of a transaction with this digest.
+    pub fn into_results(self) -> Vec<Outcome> {
+        let result =
+            |hash| CollectionResult { numbers: vec![Some(hash as i64)], elements: Vec::new() };
+        self.0.map(result).map(Outcome::Collection).into_iter().collect()
+    }
+}

@@ -1,0 +1,153 @@
+//! How large a write may be.
+//!
+//! From feature level 6, any write may have the bytes and the count of the cluster's
+//! [`ValueLimit`], whatever its form: [`Command::validate_write`]. A write of the *usual* size is
+//! valid in every cluster and release, so most writes need no look at the state.
+
+use super::{
+    Command, Elements, Longest, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_TXN_OPERATIONS, Operation,
+    TxnOperation, ValueLimit,
+};
+use crate::error::{Error, Result};
+
+impl Command {
+    /// Checks a client's command, which must have the usual size unless it
+    /// [depends on the value limit](Self::depends_on_value_limit).
+    ///
+    /// Two checks are separate: whether a client may send the command
+    /// ([`Operation::is_leaders_own`]) and whether all members support it ([`Command::level`]).
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn validate(&self) -> Result<()> {
+        self.check_form()?;
+        self.operation.check_usual_size()
+    }
+
+    /// Whether only some clusters take it, although [`Self::validate`] does.
+    pub fn depends_on_value_limit(&self) -> bool {
+        matches!(&self.operation, Operation::Txn(txn) if txn.is_large())
+            || self.operation.longest().is_large()
+    }
+
+    /// Checks the command for a cluster with this limit, below feature level 6.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn validate_within(&self, limit: ValueLimit) -> Result<()> {
+        if self.depends_on_value_limit() {
+            self.check_bytes(limit)?;
+        }
+        self.validate()
+    }
+
+    /// The same from feature level 6.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn validate_write(&self, limit: ValueLimit) -> Result<()> {
+        self.check_bytes(limit)?;
+        self.check_form()?;
+        self.operation.try_each_part(&|part| match part {
+            Operation::Txn(txn) => {
+                check_count("keys", txn.then.len().max(txn.otherwise.len()), limit.txn_writes())
+            }
+            _ => check_count("elements", part.elements(), limit.elements()),
+        })
+    }
+
+    fn check_bytes(&self, limit: ValueLimit) -> Result<()> {
+        limit.check(self.operation.longest())?;
+        match &self.operation {
+            Operation::Txn(txn) if txn.is_large() => txn.check_large(limit),
+            operation => check_payload("command", operation.payload_bytes(), limit.write_bytes()),
+        }
+    }
+}
+
+impl Operation {
+    /// Checks the counts and the bytes that every release takes.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn check_usual_size(&self) -> Result<()> {
+        self.try_each_part(&|part| {
+            let (what, bytes) = match part {
+                Self::Txn(txn) if txn.is_large() => return Ok(()),
+                Self::Txn(txn) if txn.then.len() > MAX_TXN_OPERATIONS => {
+                    return Err(Error::Invalid(format!(
+                        "the transaction has {} operations in its first branch and the limit is \
+                         {MAX_TXN_OPERATIONS}; split it",
+                        txn.then.len()
+                    )));
+                }
+                Self::Txn(txn) => ("transaction", txn.payload_bytes()),
+                Self::EditHash { key, edit } => {
+                    check_count("fields", edit.fields(), MAX_HASH_FIELDS)?;
+                    ("edit", part.payload_bytes() - key.len())
+                }
+                Self::Edit { key, value_type, .. } | Self::Set { key, value_type, .. }
+                    if value_type.has_elements() =>
+                {
+                    check_count("elements", part.elements(), MAX_EDIT_ELEMENTS)?;
+                    ("command", part.payload_bytes() - key.len())
+                }
+                _ => return Ok(()),
+            };
+            check_payload(what, bytes, ValueLimit::LEAST.write_bytes())
+                .or_else(|_| validate_payload(what, bytes, part.longest()))
+        })
+    }
+
+    /// How many elements or fields it names.
+    fn elements(&self) -> usize {
+        match self {
+            Self::Edit { edit, .. } => edit.count(),
+            Self::EditHash { edit, .. } => edit.fields(),
+            Self::Set { value, value_type, .. } if value_type.has_elements() => {
+                Elements::list(value.clone()).map_or(0, |(_, all)| all.len())
+            }
+            _ => 0,
+        }
+    }
+
+    /// Checks the operations in this one, and then itself.
+    fn try_each_part(&self, check: &impl Fn(&Self) -> Result<()>) -> Result<()> {
+        match self {
+            Self::Batch(all) => all.iter().try_for_each(|part| part.try_each_part(check))?,
+            Self::Txn(txn) => {
+                for part in txn.then.iter().chain(&txn.otherwise) {
+                    if let TxnOperation::Write(part) = part {
+                        check(part)?;
+                    }
+                }
+            }
+            _ => {}
+        }
+        check(self)
+    }
+}
+
+fn check_count(what: &str, count: usize, most: usize) -> Result<()> {
+    if count <= most {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the command names {count} {what} and the limit is 1 to {most}; split it"
+    )))
+}
+
+/// Checks the usual bytes of keys and values. With a large value, there may be more.
+pub(super) fn validate_payload(what: &str, bytes: usize, longest: Longest) -> Result<()> {
+    let limit = if longest.is_large() { ValueLimit::MOST } else { ValueLimit::LEAST };
+    check_payload(what, bytes, limit.write_bytes())
+}
+
+fn check_payload(what: &str, bytes: usize, most: usize) -> Result<()> {
+    if bytes <= most {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the keys and values of the {what} have {bytes} bytes and the limit is {most}; split it"
+    )))
+}

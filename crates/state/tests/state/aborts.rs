@@ -1,0 +1,58 @@
+//! Lack of room aborts a transaction, and its size has one limit whatever its form.
+
+use bytes::Bytes;
+use larder_base::error::Rejection;
+use larder_state::state::{
+    Command, Edit, End, HashEdit, Operation, Outcome, ValueLimit, ValueType,
+};
+
+use crate::support::{apply_one, copy, machine_at, multi, set};
+
+fn of_list(edit: Edit) -> Operation {
+    Operation::Edit { key: "queue".into(), value_type: ValueType::List, edit }
+}
+
+fn push(elements: Vec<Bytes>) -> Operation {
+    of_list(Edit::Push { end: End::Last, elements, creates: true })
+}
+
+#[test]
+fn a_job_stays_where_it_is_if_its_list_has_no_room() {
+    for (level, stays) in [(5, false), (6, true)] {
+        let mut machine = machine_at(level);
+        apply_one(&mut machine, Operation::SetBudget(1 << 20));
+        apply_one(&mut machine, set("job", "1"));
+        let push = push(vec![vec![0; 10_000].into()]);
+        while let Outcome::Collection(_) = apply_one(&mut machine, push.clone()).outcome {}
+        let take =
+            Operation::Delete { key: "job".into(), if_version: None, return_previous: false };
+        let outcome = apply_one(&mut machine, multi([take, push])).outcome;
+        assert_eq!(matches!(outcome, Outcome::Rejected(Rejection::NoRoom { .. })), stays);
+        assert_eq!(copy(&machine).get(&"job".into()).is_some(), stays);
+    }
+}
+
+#[test]
+fn every_form_of_a_write_has_the_same_size() {
+    let limit = ValueLimit::of_memory(256 << 20);
+    let forms: [fn(Vec<Bytes>) -> Operation; 4] = [
+        push,
+        |all| multi([push(all)]),
+        |all| Operation::EditHash { key: "queue".into(), edit: HashEdit::Delete(all) },
+        |all| Operation::Edit {
+            key: "queue".into(),
+            value_type: ValueType::Set,
+            edit: Edit::Remove(all),
+        },
+    ];
+    for form in forms {
+        let fits = |count, bytes| {
+            Command::new(form(vec![vec![0; bytes].into(); count])).validate_write(limit).is_ok()
+        };
+        for bytes in [100, 100_000, limit.bytes()] {
+            let count = (limit.write_bytes() - "queue".len()) / bytes;
+            assert!(fits(count, bytes) && !fits(count + 1, bytes), "{bytes}");
+        }
+        assert!(fits(limit.elements(), 1) && !fits(limit.elements() + 1, 1));
+    }
+}

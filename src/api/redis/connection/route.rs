@@ -1,0 +1,124 @@
+//! Chooses the route of a command on data. Every route gives the same result.
+//!
+//! A route that cannot take a command hands it on, unapplied:
+//!
+//! ```text
+//!   cached call --> batch --> log --> solo
+//!                     |                ^
+//!                     +----------------+  if it must read before it writes
+//! ```
+
+use crate::{api::redis::values::operations::Operations, shortcuts::Shortcut, state::TxnOperation};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// As operations, which share a read or a log entry with their neighbours.
+    Log,
+    /// The same, unless a command for a batch follows in its pipeline.
+    Held,
+    /// On the leader's copy, together with the transactions of other clients.
+    Batch,
+    /// The same for FCALL, without a read of the libraries.
+    CachedCall,
+    /// On its own copy.
+    Solo,
+}
+
+/// What a command needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// No keys.
+    Empty,
+    /// Operations.
+    Plain,
+    /// Operations in a transaction, which may return values.
+    Transaction { returns: bool },
+    /// A copy, because it reads before it writes.
+    Change,
+    /// The same, and its function's library first.
+    Call,
+}
+
+impl Kind {
+    pub(super) fn of(Operations { list, transaction, .. }: &Operations) -> Self {
+        let returns = |one: &TxnOperation| match one {
+            TxnOperation::Write(operation) => operation.returns_value(),
+            TxnOperation::Get(_) | TxnOperation::Query(..) => true,
+        };
+        match transaction {
+            _ if list.is_empty() => Self::Empty,
+            None => Self::Plain,
+            Some(_) => Self::Transaction { returns: list.iter().any(returns) },
+        }
+    }
+}
+
+/// All that the route depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Facts {
+    pub(super) kind: Kind,
+    pub(super) writes: bool,
+    /// Whether it is small enough for a batch.
+    pub(super) fits_batch: bool,
+    /// Whether earlier commands of the client have not run yet.
+    pub(super) has_earlier: bool,
+    /// Whether those go to a batch, and this one may join them.
+    pub(super) follows_batch: bool,
+    /// Whether later commands have arrived.
+    pub(super) has_later: bool,
+    /// Whether the network is slow, and the client's plain commands may join a batch.
+    pub(super) may_hold: bool,
+}
+
+pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
+    let Facts { kind, writes, fits_batch, has_earlier, follows_batch, has_later, may_hold } = facts;
+    let may_batch = fits_batch && is_on(Shortcut::Batch);
+    let needs_copy = matches!(kind, Kind::Change | Kind::Call) || writes && !is_on(Shortcut::Log);
+    match kind {
+        Kind::Empty => Route::Log,
+        // The calls of a pipeline share one read of the libraries instead.
+        Kind::Call if may_batch && !has_earlier && !has_later && is_on(Shortcut::CachedCall) => {
+            Route::CachedCall
+        }
+        _ if may_batch && (follows_batch || needs_copy && writes) => Route::Batch,
+        _ if needs_copy => Route::Solo,
+        // In the log, it would not share an entry with the commands after it.
+        Kind::Transaction { returns: true }
+            if may_batch && writes && has_later && is_on(Shortcut::PipelinedExec) =>
+        {
+            Route::Batch
+        }
+        Kind::Plain if may_batch && may_hold && has_later && is_on(Shortcut::Held) => Route::Held,
+        _ => Route::Log,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_write_can_be_forced_to_a_batch_or_solo_and_no_change_goes_to_the_log() {
+        let kinds = [Kind::Plain, Kind::Transaction { returns: true }, Kind::Change, Kind::Call];
+        for (kind, bits) in kinds.into_iter().flat_map(|kind| (0..32).map(move |bits| (kind, bits)))
+        {
+            let [fits_batch, has_earlier, follows_batch, has_later, may_hold] =
+                [0, 1, 2, 3, 4].map(|bit| bits >> bit & 1 == 1);
+            let facts = Facts {
+                kind,
+                writes: true,
+                fits_batch,
+                has_earlier,
+                follows_batch,
+                has_later,
+                may_hold,
+            };
+            let only = |on| choose(facts, |shortcut| Some(shortcut) == on);
+            let is_change = matches!(kind, Kind::Change | Kind::Call);
+            assert_eq!(only(None), Route::Solo);
+            assert_eq!(only(Some(Shortcut::Batch)) == Route::Batch, fits_batch, "{facts:?}");
+            assert_eq!(only(Some(Shortcut::Log)) == Route::Solo, is_change, "{facts:?}");
+            assert!(!is_change || !matches!(choose(facts, |_| true), Route::Log | Route::Held));
+        }
+    }
+}
