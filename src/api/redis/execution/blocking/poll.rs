@@ -150,7 +150,13 @@ impl Client {
         };
         let (begun, mut consistency) = (Instant::now(), consistency);
         loop {
-            match self.pop_first(wait, take, ticket, consistency).await? {
+            let popped = match self.pop_first(wait, take, ticket, consistency).await {
+                Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
+                    Box::pin(self.pop_among_many(wait, take, ticket)).await
+                }
+                popped => popped,
+            };
+            match popped? {
                 Pop::Taken(taken) => {
                     let reply = reply(&taken.key, taken.picked.clone());
                     return Ok(Some(PollResult { taken: Some(*taken), reply }));
