@@ -23,8 +23,8 @@ use crate::{
     },
     service::{CheckedTxn, ValuePart},
     state::{
-        Condition, LARGEST_VALUE_BYTES, MAX_TXN_OPERATIONS, Operation, Outcome, TouchCondition,
-        Ttl, TtlChange, TxnOperation, ValueType, validate_value,
+        Condition, LARGEST_VALUE_BYTES, Operation, Outcome, TouchCondition, Ttl, TtlChange,
+        TxnOperation, ValueType, validate_value,
     },
 };
 
@@ -314,14 +314,6 @@ fn pairs(arguments: &Arguments) -> Result<Vec<Operation>, Reply> {
     if !pairs.remainder().is_empty() {
         let why = format!("ERR wrong number of arguments for '{}' command", name());
         return Err(Reply::error(why));
-    }
-    if pairs.len() > MAX_TXN_OPERATIONS {
-        return Err(Reply::Error(format!(
-            "ERR '{}' has {} keys, which would change together, and the limit is \
-             {MAX_TXN_OPERATIONS}; split the command",
-            name(),
-            pairs.len()
-        )));
     }
     pairs.map(|pair| plain_set(&pair[0], checked(&pair[1])?, Ttl::Never)).collect()
 }

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! * The result does not depend on how the bytes were split on their way.
-//! * A partial request takes at most [`MAX_BYTES`], or with a large argument what the cluster takes
-//!   in one write. A stranger's has at most 10 arguments of 16 KiB.
+//! * A partial request takes at most [`MAX_BYTES`], or what the cluster takes in one write. A
+//!   stranger's has at most 10 arguments of 16 KiB.
 //! * Arguments share the memory of the bytes that were read.
 //! * After an error nothing more can be read, because the next request cannot be found.
 
@@ -15,8 +15,8 @@ use super::{
 };
 use crate::state::{MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, ValueLimit};
 
-/// The most bytes of a request: an MSET may set as many keys as a transaction. Larger ones are
-/// skipped, so that their sender learns the limit.
+/// The bytes that a request may have in any cluster. One that also exceeds the size of one write is
+/// skipped, so that its sender learns the limit.
 pub(crate) const MAX_BYTES: usize =
     MAX_BATCH_BYTES + 64 * 1024 + 2 * MAX_TXN_OPERATIONS * ARGUMENT_BYTES;
 /// What an argument costs besides its bytes.
@@ -69,13 +69,50 @@ pub(crate) struct Parser {
     refusal: Option<Box<Reply>>,
     /// Whether it is.
     is_too_large: bool,
-    /// The bytes of its longest argument if that is large, and the cluster's limit for it.
-    large: Option<Box<(u32, ValueLimit)>>,
+    /// The number of its arguments.
+    count: u32,
+    large: Option<Box<Large>>,
+}
+
+/// A request that only some clusters take.
+#[derive(Debug)]
+struct Large {
+    count: usize,
+    /// The bytes of its longest argument.
+    longest: usize,
+    limit: ValueLimit,
+}
+
+impl Large {
+    /// The most memory of its arguments. Its options and scores are no part of the write.
+    fn most_bytes(&self) -> usize {
+        self.limit.write_bytes() + FRAME_BYTES + self.count * ARGUMENT_BYTES
+    }
+
+    fn has_too_many(&self) -> bool {
+        self.count > self.limit.elements() + FEW_ARGUMENTS
+    }
+
+    fn fits(&self, bytes: usize) -> bool {
+        bytes <= self.most_bytes()
+            && self.longest <= self.limit.bytes() + FRAME_BYTES
+            && !self.has_too_many()
+    }
+
+    fn refusal(&self, bytes: usize) -> Reply {
+        let Self { count, longest, limit } = *self;
+        let (size, unit, most) = match self.has_too_many() {
+            _ if longest > limit.bytes() => return limit.exceeded_by("the value", longest).into(),
+            true => (count - 1, "arguments", limit.elements()),
+            false => (bytes - count * ARGUMENT_BYTES, "bytes", limit.write_bytes()),
+        };
+        Reply::Error(format!("ERR the command has {size} {unit} and the limit is {most}; split it"))
+    }
 }
 
 impl Parser {
     /// Takes the next request from the front of `input`; `None` if it is not complete. Only a large
-    /// argument asks for the `limit`.
+    /// request asks for the `limit`.
     pub(crate) fn next(
         &mut self,
         input: &mut BytesMut,
@@ -109,7 +146,8 @@ impl Parser {
             if is_stranger && count > STRANGERS_ARGUMENTS {
                 return Err(broken("unauthenticated multibulk length"));
             }
-            self.missing = usize::try_from(count).unwrap_or(0);
+            self.count = u32::try_from(count).unwrap_or(0);
+            self.missing = self.count as usize;
         }
         while self.missing > 0 {
             let Some(rest) = self.rest_of_argument(input, is_stranger, &limit)? else {
@@ -119,12 +157,11 @@ impl Parser {
                 return Ok(None);
             }
         }
-        let most = self.most_bytes();
         let Self { arguments, bytes, refusal, is_too_large, large, .. } = std::mem::take(self);
-        Ok(Some(match refusal {
-            _ if is_too_large => too_large(bytes, most, large.map(|large| *large)),
-            Some(error) => Request::Skipped(*error),
-            None => Request::Command(arguments),
+        Ok(Some(match (large, refusal) {
+            (Some(large), _) if is_too_large => Request::Skipped(large.refusal(bytes)),
+            (_, Some(error)) => Request::Skipped(*error),
+            (_, None) => Request::Command(arguments),
         }))
     }
 
@@ -135,10 +172,6 @@ impl Parser {
 
     fn skips(&self) -> bool {
         self.is_too_large || self.refusal.is_some()
-    }
-
-    fn most_bytes(&self) -> usize {
-        self.large.as_deref().map_or(0, |(_, limit)| limit.write_bytes()).max(MAX_BYTES)
     }
 
     /// How many more bytes the next argument needs, if that is known.
@@ -165,12 +198,17 @@ impl Parser {
     pub(crate) fn estimate(&self) -> usize {
         /// A value and its options, as in `SET key value NX GET EX 60`.
         const LAST_ARGUMENTS: usize = 5;
-        if self.large.is_some() || self.arguments.len() + self.missing <= 2 + LAST_ARGUMENTS {
-            return self.held() + self.missing.min(MAX_TXN_OPERATIONS) * OPERATION_BYTES;
+        let count = self.arguments.len() + self.missing;
+        if count <= 2 + LAST_ARGUMENTS {
+            return self.held() + self.missing * OPERATION_BYTES;
         }
         let known = self.arguments.len() + usize::from(self.rest.is_some());
         let each = self.held().div_ceil(known.max(1)) + OPERATION_BYTES;
-        each.saturating_mul(self.arguments.len() + self.missing).min(MAX_BYTES)
+        let most = match self.large.as_deref().filter(|_| !self.skips()) {
+            Some(large) => large.most_bytes() + count * OPERATION_BYTES,
+            None => MAX_BYTES,
+        };
+        each.saturating_mul(count).min(most)
     }
 
     fn rest_of_argument(
@@ -195,12 +233,14 @@ impl Parser {
         }
         let length = length as usize;
         self.bytes = self.bytes.saturating_add(length + ARGUMENT_BYTES);
-        if length > MAX_VALUE_BYTES {
-            let (longest, limit) = &mut **self.large.get_or_insert_with(|| Box::new((0, limit())));
-            *longest = (*longest).max(length as u32);
-            self.is_too_large |= length > MAX_BYTES.max(limit.bytes() + FRAME_BYTES);
+        if length > MAX_VALUE_BYTES || self.bytes > MAX_BYTES {
+            let count = self.count as usize;
+            let large = self
+                .large
+                .get_or_insert_with(|| Box::new(Large { count, longest: 0, limit: limit() }));
+            large.longest = large.longest.max(length);
+            self.is_too_large |= self.bytes > MAX_BYTES && !large.fits(self.bytes);
         }
-        self.is_too_large |= self.bytes > self.most_bytes();
         if self.is_too_large {
             self.arguments = Vec::new();
         }
@@ -296,17 +336,6 @@ fn take_line(input: &mut BytesMut, too_long: &str) -> Result<Option<Bytes>, Brok
         Some(short) => line.slice(..short.len()),
         None => line,
     }))
-}
-
-fn too_large(bytes: usize, most: usize, large: Option<(u32, ValueLimit)>) -> Request {
-    Request::Skipped(match large {
-        Some((longest, limit)) if longest as usize > limit.bytes() => {
-            limit.exceeded_by("the value", longest as usize).into()
-        }
-        _ => Reply::Error(format!(
-            "ERR the command has {bytes} bytes and the limit is {most}; split it"
-        )),
-    })
 }
 
 fn broken(why: &str) -> Broken {
@@ -437,15 +466,14 @@ mod tests {
         input.extend_from_slice(b"\r\nPING\r\n");
         let parts: Vec<&[u8]> = input.chunks(9999).collect();
         let (found, broken) = parse(&parts, false);
-        let size = large + 3 + 2 * ARGUMENT_BYTES;
-        let refusal = too_large(size, MAX_BYTES, Some((large as u32, ValueLimit::LEAST)));
+        let refusal = Request::Skipped(ValueLimit::LEAST.exceeded_by("the value", large).into());
         assert_eq!((found, broken), (vec![refusal, command(&["PING"])], None));
 
         // No argument is too large, and the request has arrived as a whole.
         let argument = [&b"$999999\r\n"[..], &[b'x'; 999_999], b"\r\n"].concat();
         let input = [b"*5\r\n", &argument.repeat(5)[..]].concat();
-        let size = 5 * (999_999 + ARGUMENT_BYTES);
-        assert_eq!(parse(&[&input], false), (vec![too_large(size, MAX_BYTES, None)], None));
+        let why = "ERR the command has 4999995 bytes and the limit is 4194304; split it";
+        assert_eq!(parse(&[&input], false), (vec![Request::Skipped(Reply::error(why))], None));
     }
 
     #[test]
