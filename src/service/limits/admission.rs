@@ -31,7 +31,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -45,7 +45,9 @@ use crate::{
     memory,
     net::{AddressPlace, Connection, Loan, PortGroup},
     observe::{Limit, Metrics, step},
-    service::{Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner},
+    service::{
+        Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner, transfer_time,
+    },
 };
 
 /// Requests and answers below this size take no permit for their bytes.
@@ -167,6 +169,14 @@ pub struct Admission {
     pub work: Arc<WorkPool>,
     /// The ports whose clients share all this.
     pub ports: PortGroup,
+}
+
+/// What a client keeps memory for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keeper {
+    /// The next command of an open transaction, which can wait.
+    Transaction,
+    Other,
 }
 
 /// Which of the limits has been reached.
@@ -298,6 +308,18 @@ impl Admission {
         counts.then_some(bytes.max(SMALL_BYTES))
     }
 
+    /// Whether a request of this size may arrive in borrowed memory, of which it has `loan`.
+    pub fn may_arrive_on_loan(&self, bytes: usize, loan: &Option<Loan>) -> bool {
+        bytes <= MEDIUM_BYTES || self.lends_to_write(bytes, loan)
+    }
+
+    /// Whether the loan of a write that can wait instead may have this size. It must leave memory
+    /// for the copies of the write that runs, or these would make the node close the borrower.
+    fn lends_to_write(&self, bytes: usize, loan: &Option<Loan>) -> bool {
+        let more = bytes.saturating_sub(Loan::bytes_of(loan));
+        more == 0 || self.ports.can_lend(self.clients.limit.saturating_mul(2).saturating_add(more))
+    }
+
     /// How many pipelines are open.
     pub fn open_pipelines(&self) -> usize {
         self.pipelines.used.load(Ordering::Relaxed)
@@ -345,7 +367,7 @@ impl Admission {
         bytes: usize,
         connection: &Arc<Connection>,
     ) -> Result<()> {
-        self.resize(kept, bytes, self.clients.limit, connection)
+        self.resize(kept, bytes, Keeper::Other, connection)
             .map_err(|full| self.refuse_to_keep(full))
     }
 
@@ -356,17 +378,14 @@ impl Admission {
         bytes: usize,
         connection: &Arc<Connection>,
     ) -> bool {
-        // Large transactions leave a part of their address's share to small ones.
-        let Counter { limit, .. } = self.clients;
-        let most = if bytes > MEDIUM_BYTES { self.clients.share() - limit / 8 } else { limit };
-        self.resize(kept, bytes, most, connection).is_ok()
+        self.resize(kept, bytes, Keeper::Transaction, connection).is_ok()
     }
 
     /// Waits until a client with an open transaction may keep this many bytes. The caller must hold
     /// no memory of [`Self::request_bytes`].
     ///
     /// # Errors
-    /// `ResourceExhausted` if the wait takes too long, or the node has no free memory.
+    /// `ResourceExhausted` if the wait takes too long.
     pub async fn keep_transaction(
         self: &Arc<Self>,
         kept: &mut Kept,
@@ -381,7 +400,16 @@ impl Admission {
                 Grant::Refusal => return Err(self.refuse_to_keep(Full::Node)),
             }
         }
-        let fits = self.try_keep_transaction(kept, bytes, connection);
+        // Earlier writes and snapshots free their memory soon. All other transactions wait behind
+        // this one, so it gets only the time of a write.
+        let _step = step("admission");
+        let deadline = Instant::now() + Ctx::DEFAULT_TIMEOUT + transfer_time(bytes);
+        let mut fits = self.try_keep_transaction(kept, bytes, connection);
+        while !fits && Instant::now() < deadline {
+            kept.overdraft.iter_mut().for_each(|overdraft| overdraft.renew_turn(connection));
+            sleep(memory::POLL).await;
+            fits = self.try_keep_transaction(kept, bytes, connection);
+        }
         if fits { Ok(()) } else { Err(self.refuse_to_keep(Full::Node)) }
     }
 
@@ -390,12 +418,11 @@ impl Admission {
         self.refuse(full, |a| &a.clients, what, Limit::ClientBytes)
     }
 
-    /// Fills the guaranteed part up to `most` bytes for all clients.
     fn resize(
         self: &Arc<Self>,
         kept: &mut Kept,
         bytes: usize,
-        most: usize,
+        keeper: Keeper,
         connection: &Arc<Connection>,
     ) -> Result<(), Full> {
         let bytes = if bytes < 2 * UNIT { 0 } else { bytes.div_ceil(UNIT).saturating_mul(UNIT) };
@@ -405,7 +432,7 @@ impl Admission {
             // EXEC will copy the transaction.
             Some(_) if !memory::has_room_for(bytes as u64) => return Err(Full::Node),
             Some(overdraft) => overdraft.record_growth(kept.bytes, bytes, connection),
-            None => self.resize_within(kept, bytes, most, connection)?,
+            None => self.resize_within(kept, bytes, keeper, connection)?,
         }
         if bytes < std::mem::replace(&mut kept.bytes, bytes) {
             self.transactions.wake();
@@ -418,7 +445,7 @@ impl Admission {
         self: &Arc<Self>,
         Kept { permit, loan, .. }: &mut Kept,
         bytes: usize,
-        most: usize,
+        keeper: Keeper,
         connection: &Arc<Connection>,
     ) -> Result<(), Full> {
         let held = permit.as_ref().map_or(0, |permit| permit.amount);
@@ -432,12 +459,17 @@ impl Admission {
         }
         let ctx = Ctx { from: Some(connection.address()), ..Ctx::default() };
         let address = Owner::of(ctx).map(|owner| owner.address);
+        let (limit, can_wait) = (self.clients.limit, keeper == Keeper::Transaction);
+        // Large transactions leave a part of their address's share to small ones.
+        let is_large = can_wait && bytes > MEDIUM_BYTES;
+        let most = if is_large { self.clients.share() - limit / 8 } else { limit };
         let more = match self.clients.used.load(Ordering::Relaxed).saturating_add(bytes - held) {
             used if used > most => Err(Full::Node),
             _ => self.enter(|a| &a.clients, bytes - held, address, held),
         };
         let more = match more {
             Ok(more) => more,
+            Err(full) if can_wait && !self.lends_to_write(bytes - held, loan) => return Err(full),
             Err(_) if connection.resize_loan(loan, bytes - held) => return Ok(()),
             Err(full) => return Err(full),
         };

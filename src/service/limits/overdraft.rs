@@ -109,9 +109,14 @@ pub(super) struct Overdraft {
 impl Overdraft {
     /// Notes that the transaction grows from one size to another.
     pub(super) fn record_growth(&mut self, from: usize, to: usize, connection: &Arc<Connection>) {
-        if let Some(turn) = &mut self.unfinished
-            && from / MESSAGE_BYTES < to / MESSAGE_BYTES
-        {
+        if from / MESSAGE_BYTES < to / MESSAGE_BYTES {
+            self.renew_turn(connection);
+        }
+    }
+
+    /// Notes that the client has not stalled so far: it makes progress, or waits for the node.
+    pub(super) fn renew_turn(&mut self, connection: &Arc<Connection>) {
+        if let Some(turn) = &mut self.unfinished {
             *turn = connection.wait();
         }
     }

@@ -275,7 +275,11 @@ impl<'a> Wire<'a> {
         let Self { node, connection, request, request_loan: loan, unfinished, .. } = self;
         let may = match request {
             Some(memory) => memory.covers(bytes),
-            None => bytes <= Loan::bytes_of(loan) || connection.resize_loan(loan, estimate),
+            None => {
+                bytes <= Loan::bytes_of(loan)
+                    || node.admission.may_arrive_on_loan(estimate, loan)
+                        && connection.resize_loan(loan, estimate)
+            }
         } || node.admission.request_bytes.try_reserve_any(request, estimate, connection);
         loan.take_if(|_| request.is_some());
         *unfinished =

@@ -22,7 +22,7 @@
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
 //! - A request has a permit for all that it keeps while it waits, beyond [`FEW_BYTES`].
 //! - At most one request uses more memory than its permit, and only while the node has some left.
-//!   None uses more than `request_bytes`.
+//!   Otherwise a change waits and begins again. None uses more than `request_bytes`.
 //! - Long work ends at its deadline, and soon after its client has gone.
 
 pub mod budget;
@@ -57,6 +57,7 @@ use crate::{
     error::{Error, Result},
     memory::{self, Hold},
     net::Connection,
+    raft::wait_for_memory,
     service::{Ctx, ResponsePermit},
     threshold,
 };
@@ -128,6 +129,10 @@ struct Long {
     /// The part of the deadline that scripts have earned.
     earned: Duration,
     client: Option<Presence>,
+    /// Whether it keeps no results between its attempts, and so can wait for free memory.
+    is_change: bool,
+    /// The bytes for which an attempt has found no free memory.
+    lacked: Option<usize>,
 }
 
 impl WorkBudget {
@@ -167,6 +172,9 @@ impl WorkBudget {
     /// Comes before each attempt of a change. The previous attempt has been dropped.
     pub(crate) async fn begin_attempt(&mut self) {
         self.forget_attempt();
+        if let Some(long) = &mut self.long {
+            long.is_change = true;
+        }
         if let Some(pool) = self.pool.as_ref().filter(|_| self.is_expensive && !self.is_long()) {
             pool.throttle().await;
         }
@@ -238,9 +246,10 @@ impl WorkBudget {
 
     /// Ends long work at its deadline.
     fn fail_late(&mut self) -> Error {
-        let error = match &self.long {
+        let error = match self.long.as_deref() {
+            Some(Long { lacked: Some(bytes), .. }) => no_memory(*bytes),
             Some(long) if long.is_to_blame() => too_long(long.deadline - long.begun),
-            long => self.miss(long.as_ref().map_or(Duration::ZERO, |long| long.attained)),
+            long => self.miss(long.map_or(Duration::ZERO, |long| long.attained)),
         };
         self.fail(error)
     }
@@ -341,9 +350,19 @@ impl WorkBudget {
             None if !SHORT_BYTES.reached_if(bytes > SHORT_BYTES.get()) => Ok(()),
             _ if bytes > self.request_bytes() => Err(self.fail(too_large(self.request_bytes()))),
             None => Err(self.restart(bytes)),
-            Some(_) if !self.finds_memory(bytes, more) => Err(self.fail(no_memory(bytes))),
+            Some(_) if !self.finds_memory(bytes, more) => Err(self.lack_memory(bytes)),
             Some(_) => self.cover(bytes),
         }
+    }
+
+    /// Ends an attempt for which the node has too little free memory now.
+    fn lack_memory(&mut self, bytes: usize) -> Error {
+        let Some(long) = self.long.as_mut().filter(|long| long.is_change) else {
+            return self.fail(no_memory(bytes));
+        };
+        // More each time, so that a change that never fits begins again only a few times.
+        long.lacked = Some(long.lacked.map_or(bytes, |before| bytes.max(before + before / 8)));
+        self.restart(bytes)
     }
 
     /// Checks only that the node has so many more bytes free. They count towards no limit.
@@ -392,10 +411,7 @@ impl WorkBudget {
     /// Long work that waits for nothing.
     #[cfg(test)]
     pub(crate) fn unlimited() -> Self {
-        let (begun, (thread, slice, attained, client)) = (Instant::now(), Default::default());
-        let deadline = begun + Duration::from_secs(3600);
-        let long =
-            Long { thread, slice, attained, begun, deadline, earned: Duration::ZERO, client };
+        let long = Long::new(Duration::from_secs(3600), None);
         Self { long: Some(Box::new(long)), ..Self::default() }
     }
 
@@ -438,20 +454,7 @@ impl WorkBudget {
         let pool = pool.ok_or_else(busy)?;
         let _step = crate::observe::step("admission");
         *self = Self { caller_bytes, class, ..Self::new(&pool) };
-        let now = Instant::now();
-        let mut long = long.unwrap_or_else(|| {
-            let (thread, slice, attained) = Default::default();
-            let deadline = now + ctx.timeout;
-            Box::new(Long {
-                thread,
-                slice,
-                attained,
-                begun: now,
-                deadline,
-                earned: Duration::ZERO,
-                client,
-            })
-        });
+        let mut long = long.unwrap_or_else(|| Box::new(Long::new(ctx.timeout, client)));
         if let Some(class) = class {
             pool.overload.record_need(class, wanted);
         }
@@ -461,6 +464,12 @@ impl WorkBudget {
         let before = permit.map_or(0, |permit| permit.bytes());
         if wanted > FEW_BYTES {
             long.thread = None;
+        }
+        if let Some(bytes) = long.lacked {
+            // With the margin of `finds_memory`. Time that a script has earned is only for running.
+            let freed = wait_for_memory((bytes + bytes / 4) as u64);
+            let freed = Box::pin(timeout_at(end.min(Instant::now() + ctx.timeout), freed));
+            freed.await.map_err(|_| no_memory(bytes))?;
         }
         if long.thread.is_none() && !pool.admit(estimate, end).await {
             return Err(self.miss(Duration::ZERO));
@@ -561,6 +570,13 @@ impl WorkBudget {
 }
 
 impl Long {
+    fn new(timeout: Duration, client: Option<Presence>) -> Self {
+        let begun = Instant::now();
+        let deadline = begun + timeout;
+        let (thread, slice, attained, earned, is_change, lacked) = Default::default();
+        Self { thread, slice, attained, begun, deadline, earned, client, is_change, lacked }
+    }
+
     fn end_slice(&mut self) -> Option<Slice> {
         self.slice.take().inspect(|slice| self.attained += slice.begun.elapsed())
     }
@@ -568,7 +584,7 @@ impl Long {
     /// Whether the request has had most of its time, and has not waited for others.
     fn is_to_blame(&self) -> bool {
         let running = self.slice.map_or(Duration::ZERO, |slice| slice.begun.elapsed());
-        self.attained + running >= (self.deadline - self.begun) / 2
+        self.lacked.is_none() && self.attained + running >= (self.deadline - self.begun) / 2
     }
 }
 
