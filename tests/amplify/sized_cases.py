@@ -14,8 +14,8 @@ from sized_values import MEDIUM, NUMEROUS, SIZES, SMALL, VALUE_BYTES, Size, numb
 TIMES, CLIENTS = 1000, 64
 #: The write beside a call. It has more bytes than a full node has free, so it evicts.
 OTHER_KEY, OTHER_VALUE = b"other", b"1" * 8000
-#: These rows only change the TTL of a key, which copies nothing. That of a field copies the field.
-ONLY_TTL = re.compile(r"p?expire(at)?|persist|grpc\.touch")
+#: These rows only change the TTL of a key or a field, which copies nothing.
+ONLY_TTL = re.compile(r"h?p?expire(at)?|h?persist|grpc\.touch")
 METHODS = {method.descriptor.name: method for method in grpc_shapes.methods()}
 #: The field of a Txn's operation for each type of request.
 OPERATIONS = {

@@ -14,6 +14,7 @@ mod difference;
 mod edit;
 mod expiring;
 mod hash;
+mod large_field;
 mod list;
 mod pack;
 mod packed;
@@ -31,9 +32,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::{
     expiring::Expiring,
+    large_field::LargeField,
     list::List,
     packed::Packed,
     random::mix,
+    score::StoredScore,
     summary::{COLLECTION_BYTES, element_bytes},
 };
 use super::{
@@ -65,11 +68,17 @@ pub(super) struct Element {
     shared: ThinArc<Head, u8>,
 }
 
-#[derive(Clone, Copy)]
-struct Head {
-    hash: u64,
-    score: Score,
+enum Head {
+    /// The bytes follow.
+    Inline {
+        hash: u64,
+        score: StoredScore,
+    },
+    Large(Box<LargeField>),
 }
+
+// Small elements must not pay for the second form.
+const _: () = assert!(size_of::<Head>() == 2 * size_of::<u64>());
 
 impl Element {
     fn new(bytes: &[u8], score: Score) -> Self {
@@ -77,8 +86,8 @@ impl Element {
     }
 
     fn with_hash(hash: u64, bytes: &[u8], score: Score) -> Self {
-        let shared = ThinArc::from_header_and_slice(Head { hash, score }, bytes);
-        Self { order: hash, shared }
+        let head = Head::Inline { hash, score: score.into() };
+        Self { order: hash, shared: ThinArc::from_header_and_slice(head, bytes) }
     }
 
     /// The same element for the sequence by score.
@@ -88,25 +97,37 @@ impl Element {
 
     /// The order in a sorted sequence. It reads the bytes only if that is necessary.
     fn compare(&self, other: &Self) -> Ordering {
-        self.order.cmp(&other.order).then_with(|| self.bytes().cmp(other.bytes()))
+        self.order.cmp(&other.order).then_with(|| self.compare_bytes(other.bytes()))
     }
 
     /// The same for an element with this order and these bytes. A comparison of two pairs would
     /// always read the length of the bytes, which is stored with them.
     fn compare_to(&self, order: u64, bytes: &[u8]) -> Ordering {
-        self.order.cmp(&order).then_with(|| self.bytes().cmp(bytes))
+        self.order.cmp(&order).then_with(|| self.compare_bytes(bytes))
     }
 
+    /// A search for a stored element ends at that element, which need not be read.
+    fn compare_bytes(&self, bytes: &[u8]) -> Ordering {
+        if std::ptr::eq(self.bytes(), bytes) { Ordering::Equal } else { self.bytes().cmp(bytes) }
+    }
+
+    /// Those of a [`LargeField`] lack its deadline.
     fn bytes(&self) -> &[u8] {
-        &self.shared.slice
+        self.large().map_or(&self.shared.slice, LargeField::packed)
     }
 
     fn hash(&self) -> u64 {
-        self.shared.header.header.hash
+        match &self.shared.header.header {
+            Head::Inline { hash, .. } => *hash,
+            Head::Large(field) => field.hash,
+        }
     }
 
     fn score(&self) -> Score {
-        self.shared.header.header.score
+        match &self.shared.header.header {
+            Head::Inline { score, .. } => (*score).into(),
+            Head::Large(field) => field.score,
+        }
     }
 }
 
@@ -126,7 +147,7 @@ impl fmt::Debug for Element {
 impl Item for Element {
     fn sum(&self) -> Sum {
         let digest = digest_of(self.hash(), self.score().sortable());
-        Sum { count: 1, items: 1, bytes: self.bytes().len() as u64, digest }
+        Sum { count: 1, items: 1, bytes: self.whole_len() as u64, digest }
     }
 }
 
@@ -247,6 +268,7 @@ impl Elements {
 
     /// The elements with their scores: a list in its order, a sorted set by score, a set in the
     /// order of its scans. Those of a hash are packed [`Fields`](super::Fields), in its order.
+    /// [`Self::field_deadline`] has their deadlines.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Score)> {
         self.scored(0..self.len())
     }
@@ -331,13 +353,15 @@ impl Elements {
         let mut bytes = 0;
         let mut part = Vec::new();
         for element in self.scored(from.min(self.len())..self.len()) {
-            bytes += element.0.len() + overhead;
+            bytes += self.whole_len(element.0) + overhead;
             if bytes > most_bytes && !part.is_empty() {
                 break;
             }
             part.push(element);
         }
-        for_reply(&part, |nth| self.shared(from + nth))
+        let mut part = for_reply(&part, |nth| self.shared(from + nth));
+        self.make_whole(&mut part);
+        part
     }
 
     /// About how many bytes an answer with so many elements takes until it is sent: each element

@@ -84,7 +84,7 @@ fn tiny_writes_that_rebuild_much_are_rejected_whole_from_level_6() {
         (9, string::<MIB>, overwrite),
         (9, string::<1>, overwrite),
         (5000, string::<2000>, expire),
-        (9, hash::<1, MIB>, expire_field),
+        (600, hash::<1, 16_000>, expire_field),
         (1400, hash::<8, 1000>, hash::<1, 1>),
         (120, hash::<1000, 0>, expire_field),
         (900, push::<128, 1>, push::<1, 1>),
@@ -129,6 +129,8 @@ fn the_rebuilt_parts_of_trees_count() {
 
 #[test]
 fn shared_values_cost_nothing() {
+    let hashes = filled(6, 20, hash::<1, MIB>);
+    assert!(admits(&hashes, multi((0..1000).map(|nth| expire_field(key(nth % 20))))));
     let machine = filled(6, 20, string::<MIB>);
     assert!(admits(&machine, multi((0..20).map(key).map(expire))));
     let copy = |nth| Operation::Transfer { from: key(0), to: key(nth), copies: true };

@@ -89,8 +89,9 @@ pub(super) fn whole(
         }
         ValueType::Stream => Value::Stream(names()),
         ValueType::LargeHash if all.has_deadlines() => {
-            let fields = all.iter().filter_map(|(element, _)| Field::of_element(element));
-            let field = |(one, deadline): (Field<'_>, Option<UnixMillis>)| {
+            let fields = all.iter().filter_map(|(element, _)| Fields::new(element).next());
+            let field = |one: Field<'_>| {
+                let deadline = all.field_deadline(one.name).flatten();
                 let expires = deadline.map(|at| date_of(at, date_ahead_ms));
                 (copied(one.name), copied(one.value), expires)
             };

@@ -134,6 +134,14 @@ impl Writer {
         self.raw(bytes);
     }
 
+    /// The same for bytes in two parts. The buffer grows at most once.
+    pub(in crate::state) fn joined(&mut self, first: &[u8], second: &[u8]) {
+        self.0.reserve(MAX_VARINT_BYTES + first.len() + second.len());
+        self.varint((first.len() + second.len()) as u64);
+        self.raw(first);
+        self.raw(second);
+    }
+
     /// Everything written after a position.
     pub(in crate::state) fn since(&self, at: usize) -> &[u8] {
         &self.0[at..]

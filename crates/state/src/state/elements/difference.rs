@@ -4,7 +4,7 @@ use std::{cmp::Ordering::Equal, collections::BTreeMap, iter::successors, ops::Ra
 
 use bytes::Bytes;
 
-use super::{Element, Elements, Score, hash, pack::later};
+use super::{Element, Elements, Score, hash};
 use crate::state::{
     ValueType,
     map::{Stretch, pairs},
@@ -90,10 +90,10 @@ impl Elements {
             match pair {
                 (Some(old), Some(new)) if is(old, new) => {}
                 (Some(old), Some(new))
-                    if (old.score(), old.bytes()) == (new.score(), new.bytes()) => {}
+                    if (old.score(), old.deadline_apart(), old.bytes())
+                        == (new.score(), new.deadline_apart(), new.bytes()) => {}
                 (_, Some(new)) => {
-                    let bytes =
-                        if is_hash { later(new.bytes(), later_ms) } else { new.bytes().into() };
+                    let bytes = self.whole(new.bytes(), later_ms);
                     take(ElementEdit::Put(bytes.into_owned().into(), new.score()))?;
                 }
                 (Some(old), None) => {

@@ -4,10 +4,7 @@
 //! reads need not compare deadlines.
 
 use super::{Element, Elements, hash::by_name};
-use crate::{
-    state::{Field, map::Sequence},
-    time::UnixMillis,
-};
+use crate::{state::map::Sequence, time::UnixMillis};
 
 /// Counted bytes of a field's place among the deadlines. This is replicated state: a change needs a
 /// new feature level.
@@ -24,7 +21,7 @@ pub(super) struct Expiring(Option<Box<Sequence<Element>>>);
 impl Element {
     /// When the field of a hash expires.
     fn deadline(&self) -> Option<UnixMillis> {
-        Field::of_element(self.bytes())?.1
+        self.as_field()?.1
     }
 
     /// The same field for the sequence by deadline.

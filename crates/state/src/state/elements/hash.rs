@@ -1,15 +1,19 @@
 //! Hashes that are too large for one value.
 //!
 //! Each field is an element with the bytes that it has in a packed hash, so packing again only
-//! joins them. Its deadline follows if it has one. The score is the number of its addition, which
-//! keeps the order.
+//! joins them. Its deadline follows if it has one, except in a [`LargeField`]. The score is the
+//! number of its addition, which keeps the order.
 
 use std::cmp::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Element, Elements, Score, element_bytes, expiring::Expiring};
+use super::{
+    Element, Elements, Score, element_bytes,
+    expiring::Expiring,
+    large_field::{LARGE_FIELD_BYTES, LargeField},
+};
 use crate::{
     error::Rejection,
     state::{Field, Fields, HashEdit, MAX_VALUE_BYTES, Ttl, ValueType, apply::parse_number},
@@ -20,10 +24,25 @@ use crate::{
 /// the digest of the elements shows a changed value, too.
 const NAME_BITS: u64 = 0xffff_ffff_0000_0000;
 
+pub(super) fn field_hash(packed: &[u8], of_all_bytes: u64) -> u64 {
+    xxh3_64(name(packed)) & NAME_BITS | of_all_bytes & !NAME_BITS
+}
+
 impl Element {
-    fn field(packed: &[u8], score: Score) -> Self {
-        let hash = xxh3_64(name(packed)) & NAME_BITS | xxh3_64(packed) & !NAME_BITS;
-        Self::with_hash(hash, packed, score)
+    fn field(bytes: &[u8], score: Score) -> Self {
+        if bytes.len() >= LARGE_FIELD_BYTES
+            && let Some((field, deadline)) = Field::of_element(bytes)
+            && field.packed().len() >= LARGE_FIELD_BYTES
+        {
+            return LargeField::element(field.packed(), deadline, score);
+        }
+        Self::with_hash(field_hash(bytes, xxh3_64(bytes)), bytes, score)
+    }
+
+    /// The field of a hash, and its deadline.
+    pub(super) fn as_field(&self) -> Option<(Field<'_>, Option<UnixMillis>)> {
+        let (field, deadline) = Field::of_element(self.bytes())?;
+        Some((field, deadline.or(self.deadline_apart())))
     }
 
     /// The hash by which a scan finds the member.
@@ -70,30 +89,39 @@ impl Elements {
         Some(packed.freeze())
     }
 
+    pub(super) fn named(&self, name: &[u8]) -> Option<&Element> {
+        self.items.get(self.member(name).ok()?)
+    }
+
     /// The value of a field.
     pub fn field(&self, name: &[u8]) -> Option<&[u8]> {
-        let field = self.items.get(self.member(name).ok()?)?;
-        Fields::new(field.bytes()).next().map(|field| field.value)
+        Fields::new(self.named(name)?.bytes()).next().map(|field| field.value)
     }
 
     /// The deadline of a field, if it has one; `None` if there is no such field.
     pub fn field_deadline(&self, name: &[u8]) -> Option<Option<UnixMillis>> {
-        let field = self.items.get(self.member(name).ok()?)?;
-        Field::of_element(field.bytes()).map(|(_, deadline)| deadline)
+        self.named(name)?.as_field().map(|(_, deadline)| deadline)
     }
 
     /// Sets a field: packed, with its deadline. Without a score, it keeps its place, or comes last
     /// if it is new.
     pub(super) fn put_field(&mut self, field: &[u8], score: Option<Score>) {
         let place = self.member(name(field));
-        let before = place.ok().and_then(|at| self.items.get(at)).cloned();
+        let before = place.ok().and_then(|at| self.items.get(at));
         let next = || {
             let last = self.by_score.len().checked_sub(1).and_then(|last| self.by_score.get(last));
             last.map_or(Score::default(), |last| last.score().next())
         };
-        let score = score.or(before.as_ref().map(Element::score)).unwrap_or_else(next);
-        let field = Element::field(field, score);
-        before.iter().for_each(|before| self.expiring.remove(before));
+        let score = score.or(before.map(Element::score)).unwrap_or_else(next);
+        self.put_element(place, Element::field(field, score));
+    }
+
+    fn put_element(&mut self, place: Result<usize, usize>, field: Element) {
+        if self.has_deadlines()
+            && let Some(before) = place.ok().and_then(|at| self.items.get(at))
+        {
+            self.expiring.remove(before);
+        }
         self.expiring.add(&field);
         self.put_scored(place, field);
     }
@@ -101,8 +129,9 @@ impl Elements {
     /// Sets the deadline of a field, and its value if there is one. Returns whether the field is
     /// new.
     fn put(&mut self, name: &[u8], value: Option<&[u8]>, ttl: Ttl, clock: UnixMillis) -> bool {
-        let present = self.member(name).ok().and_then(|at| self.items.get(at)).cloned();
-        let before = present.as_ref().and_then(|field| Field::of_element(field.bytes()));
+        let present = self.named(name).cloned();
+        let before = present.as_ref().and_then(Element::as_field);
+        let kept = present.as_ref().and_then(Element::large).filter(|_| value.is_none());
         let Some(value) = value.or(before.map(|(field, _)| field.value)) else { return false };
         let deadline = match ttl {
             Ttl::Never => None,
@@ -112,6 +141,10 @@ impl Elements {
         };
         if deadline.is_some_and(|deadline| deadline <= clock) {
             self.remove_member(name);
+        } else if let Some(large) = kept {
+            if large.deadline != deadline {
+                self.put_element(self.member(name), large.with_deadline(deadline));
+            }
         } else if before.map(|(field, at)| (field.value, at)) != Some((value, deadline)) {
             self.put_field(&Field::to_element(name, value, deadline), None);
         }
@@ -125,8 +158,8 @@ impl HashEdit {
         let longest = i64::MIN.to_string();
         let set = |name: &[u8], value: &[u8]| {
             let field = Fields::packed_len(name, value) as u64;
-            match before.member(name).ok().and_then(|at| before.items.get(at)) {
-                Some(present) => field.saturating_sub(present.bytes().len() as u64),
+            match before.named(name) {
+                Some(present) => field.saturating_sub(present.whole_len() as u64),
                 None => field + element_bytes(ValueType::LargeHash),
             }
         };

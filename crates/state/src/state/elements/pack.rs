@@ -24,7 +24,7 @@ impl Elements {
         let mut left = bytes;
         let fits = |element: &&[u8]| {
             let had_room = left > 0;
-            left = left.saturating_sub(element.len() + 10);
+            left = left.saturating_sub(self.whole_len(element) + 10);
             had_room
         };
         from + self.range(from..self.len()).take_while(fits).count().max(1)
@@ -33,7 +33,7 @@ impl Elements {
     /// Writes the elements at some places, in the order that users see.
     pub(in crate::state) fn put_part(&self, places: Range<usize>, out: &mut Writer) {
         for (element, score) in self.scored(places) {
-            put_one(out, self.value_type, element, score);
+            put_one(out, self.value_type, (element, self.deadline_apart(element)), score);
         }
     }
 
@@ -61,8 +61,9 @@ impl Elements {
         out.u8(self.value_type as u8);
         if self.has_deadlines() {
             for (element, score) in self.scored(from..end) {
-                let element = later(element, later_ms);
-                put_one(&mut out, self.value_type, &element, score);
+                let apart = self.deadline_apart(element);
+                let apart = apart.map(|at| UnixMillis(at.0.saturating_add(later_ms)));
+                put_one(&mut out, self.value_type, (&later(element, later_ms), apart), score);
             }
         } else {
             self.put_part(from..end, &mut out);
@@ -78,7 +79,7 @@ impl Elements {
         let mut out = Writer::default();
         out.u8(value_type as u8);
         for (element, score) in elements {
-            put_one(&mut out, value_type, element, score);
+            put_one(&mut out, value_type, (element, None), score);
         }
         out.finish()
     }
@@ -136,11 +137,19 @@ pub(super) fn later(element: &[u8], ms: i64) -> Cow<'_, [u8]> {
     }
 }
 
-fn put_one(out: &mut Writer, value_type: ValueType, element: &[u8], score: Score) {
+fn put_one(
+    out: &mut Writer,
+    value_type: ValueType,
+    (element, deadline_apart): (&[u8], Option<UnixMillis>),
+    score: Score,
+) {
     if value_type.has_scores() {
         out.u64_le(score.sortable() as u64);
     }
-    out.bytes(element);
+    match deadline_apart {
+        Some(at) => out.joined(element, &at.0.to_le_bytes()),
+        None => out.bytes(element),
+    }
 }
 
 fn get_one(reader: &mut Reader, value_type: ValueType) -> Result<(Bytes, Score), DecodeError> {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{Element, Elements, SHARED_BYTES, Score, for_reply, random::Random};
 use crate::{
     error::Rejection,
-    state::{Fields, MAX_TXN_ANSWER_BYTES, ValueType, fields::find, value_limit},
+    state::{Fields, MAX_TXN_ANSWER_BYTES, METERED_LEVEL, ValueType, fields::find, value_limit},
     time::UnixMillis,
 };
 
@@ -266,7 +266,7 @@ impl CollectionQuery {
         elements: Option<&Elements>,
         most_bytes: usize,
     ) -> Result<CollectionResult, Rejection> {
-        self.answer_at(WHOLE_SCAN_LEVEL, elements, most_bytes)
+        self.answer_at(METERED_LEVEL, elements, most_bytes)
     }
 
     /// The same within a log entry, whose result depends on the feature level.
@@ -283,6 +283,8 @@ impl CollectionQuery {
         }
         let len = elements.len();
         let fits = |count: usize| check(count.saturating_mul(ANSWERED_BYTES), most_bytes);
+        // No reply needs the deadlines of large fields, but the outcomes of release 0.5 have them.
+        let whole_of = (feature_level < METERED_LEVEL).then_some(elements);
         let result = match &self.wanted {
             Wanted::Count(span) => CollectionResult::number(span.of(elements, false).len()),
             Wanted::Elements { span, backwards, skip, most } => {
@@ -296,7 +298,9 @@ impl CollectionQuery {
                     elements.scored(start + skipped..start + skipped + count).collect()
                 };
                 let place = |nth| if *backwards { end - 1 - nth } else { start + nth };
-                elements_of(&found, most_bytes, |nth| elements.shared(place(skipped + nth)))?
+                elements_of(&found, whole_of, most_bytes, |nth| {
+                    elements.shared(place(skipped + nth))
+                })?
             }
             Wanted::Scores(members) => {
                 let score = |member: &Bytes| elements.score(member).map(Score::sortable);
@@ -345,7 +349,7 @@ impl CollectionQuery {
                 let places = Random(*seed).places(count, *repeats, len);
                 let found = places.iter().filter_map(|&at| elements.scored(at..at + 1).next());
                 let found: Vec<_> = found.collect();
-                elements_of(&found, most_bytes, |nth| elements.shared(places[nth]))?
+                elements_of(&found, whole_of, most_bytes, |nth| elements.shared(places[nth]))?
             }
             Wanted::Scan { from, count } => {
                 let is_whole =
@@ -364,8 +368,9 @@ impl CollectionQuery {
                 }
                 fits(end - start)?;
                 let found: Vec<_> = elements.scanned(start..end).collect();
-                let found =
-                    elements_of(&found, most_bytes, |nth| elements.shared_member(start + nth))?;
+                let found = elements_of(&found, whole_of, most_bytes, |nth| {
+                    elements.shared_member(start + nth)
+                })?;
                 CollectionResult { numbers: vec![Some(hash(end).unwrap_or(0) as i64)], ..found }
             }
         };
@@ -524,9 +529,13 @@ fn deadlines(
 /// Checks the size before it copies anything: an element may have come many times.
 fn elements_of(
     found: &[(&[u8], Score)],
+    whole_of: Option<&Elements>,
     most_bytes: usize,
     stored: impl Fn(usize) -> Option<Bytes>,
 ) -> Result<CollectionResult, Rejection> {
-    check_elements(found.iter().map(|(one, _)| one.len()), 0, most_bytes)?;
-    Ok(CollectionResult { elements: for_reply(found, stored), ..CollectionResult::default() })
+    let length = |one: &[u8]| whole_of.map_or(one.len(), |all| all.whole_len(one));
+    check_elements(found.iter().map(|(one, _)| length(one)), 0, most_bytes)?;
+    let mut elements = for_reply(found, stored);
+    whole_of.iter().for_each(|all| all.make_whole(&mut elements));
+    Ok(CollectionResult { elements, ..CollectionResult::default() })
 }

@@ -10,7 +10,10 @@ impl Elements {
             return self.list.reallocate(at).map(|(old, bytes)| moved.add(old, bytes)).is_some();
         }
         let Some(old) = self.items.get(at).cloned() else { return false };
-        let new = Element::with_hash(old.hash(), old.bytes(), old.score());
+        let new = match old.large() {
+            Some(field) => field.reallocated(),
+            None => Element::with_hash(old.hash(), old.bytes(), old.score()),
+        };
         if !self.expiring.is_empty() {
             self.expiring.remove(&old);
             self.expiring.add(&new);

@@ -1,5 +1,7 @@
 //! Scores of sorted sets.
 
+use std::num::NonZeroI64;
+
 /// A score: a float of 64 bits, as an integer with the same order. It is never NaN.
 ///
 /// This is the only float in the replicated state. All processors add two of them to the same sum,
@@ -46,6 +48,22 @@ impl Score {
     /// The score with this integer; `None` if it has none.
     pub fn from_sortable(number: i64) -> Option<Self> {
         Self::new(Self(number).value()).filter(|score| score.0 == number)
+    }
+}
+
+/// A score that leaves a value free for the tag of an enum: that of the negative zero.
+#[derive(Clone, Copy)]
+pub(super) struct StoredScore(NonZeroI64);
+
+impl From<Score> for StoredScore {
+    fn from(score: Score) -> Self {
+        Self(NonZeroI64::new(!score.0).expect("there is only one zero"))
+    }
+}
+
+impl From<StoredScore> for Score {
+    fn from(stored: StoredScore) -> Self {
+        Self(!stored.0.get())
     }
 }
 

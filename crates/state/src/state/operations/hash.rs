@@ -322,7 +322,7 @@ impl HashEdit {
         fields.iter().filter(|(_, value, _)| value.is_none()).map(|(name, ..)| name)
     }
 
-    /// A field has its deadline in its element, so a new TTL copies the field.
+    /// A small field has its deadline in its element, so a new TTL copies the field.
     fn count_retimed(
         &self,
         key: &[u8],
@@ -330,7 +330,7 @@ impl HashEdit {
         meter: &mut Meter,
     ) -> Result<(), Rejection> {
         self.retimed().try_for_each(|name| {
-            let bytes = hash.field(name).map_or(0, <[u8]>::len) as u64;
+            let bytes = hash.inline_bytes(name) as u64;
             meter.count_copy(MeterKey::field(key, name), bytes, bytes)
         })
     }
