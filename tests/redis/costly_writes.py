@@ -102,26 +102,42 @@ def restart_with(nodes: Nodes, mib: int) -> None:
     converges("the value limit", lambda: connect(nodes, 0).config_get(*limit) == limit)
 
 
-def await_snapshots(nodes: Nodes) -> None:
-    """As the manual asks before a lower limit. The first one may have begun before this call."""
-    client, logs = connect(nodes, 0), list(nodes.home.glob("node-*.log"))
-    before = {log: log.read_text().count("snapshot written") for log in logs}
+def peak_mib(pid: int) -> int:
+    """0 once the process has ended."""
+    found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return int(found[1]) // 1024 if found else 0
 
-    def grow_log() -> bool:
-        for _ in range(16):
-            client.set("missing", VALUE[:MIB], xx=True)
-        return all(log.read_text().count("snapshot written") >= before[log] + 2 for log in logs)
 
-    eventually("two snapshots", grow_log, 180)
+def refused_start(nodes: Nodes, mib: int) -> None:
+    """Stops all nodes. Node 0 stops gracefully, so that its start replays the whole log."""
+    stopped = nodes.processes.pop(0)
+    stopped.terminate()
+    stopped.wait()
+    for ordinal in list(nodes.processes):
+        nodes.kill(ordinal)
+    nodes.extra[0] = {"MEMORY_LIMIT": f"{mib}Mi"}
+    nodes.start(0)
+    peaks = []
+
+    def has_ended() -> bool:
+        peaks.append(peak_mib(nodes.processes[0].pid))
+        return peaks[-1] >= mib or nodes.ended(0)
+
+    eventually("the refusal of the start", has_ended)
+    assert max(peaks) < mib, f"the node has used {max(peaks)} MiB"
+    del nodes.processes[0]
+    log = (nodes.home / "node-0.log").read_text()
+    assert re.search(rf"higher limit do not fit into the memory limit of {mib}Mi.*about \d+Mi", log)
 
 
 def lowered_limit(nodes: Nodes) -> None:
     """Stored values may be far above the limit of new ones."""
     restart_with(nodes, 4096)
-    sizes = {"a": 44 * MIB, "b": 44 * MIB}
+    sizes = {"a": 44 * MIB, "b": 60 * MIB}
     for key, size in sizes.items():
-        connect(nodes, 0).set(key, (VALUE * 8)[:size])
-    await_snapshots(nodes)
+        connect(nodes, leader(nodes)).set(key, (VALUE * 8)[:size])
+    assert connect(nodes, 0).strlen("b") == sizes["b"]
+    refused_start(nodes, 176)
     restart_with(nodes, 256)
     client = connect(nodes, leader(nodes))
     assert client.pipeline().expire("a", 900).expire("b", 900).execute() == [True, True]
@@ -133,10 +149,9 @@ def lowered_limit(nodes: Nodes) -> None:
     nodes.wait_ready()
     for ordinal, process in nodes.processes.items():
         assert {key: len(connect(nodes, ordinal).get(key)) for key in sizes} == sizes
-        status = Path(f"/proc/{process.pid}/status").read_text()
-        peak = int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) // 1024
+        peak = peak_mib(process.pid)
         print(f"node {ordinal} has used {peak} MiB")
-        assert peak < 256
+        assert 0 < peak < 256
 
 
 STEPS = [

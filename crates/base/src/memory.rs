@@ -16,6 +16,7 @@
 //! Nothing here has an effect before [`set_limit`]. Several nodes in one process have no limit.
 
 mod cgroup;
+mod large_blocks;
 mod meter;
 
 use std::{
@@ -33,7 +34,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::meter::Meter;
-pub use self::{cgroup::Cgroup, meter::Usage};
+pub use self::{cgroup::Cgroup, large_blocks::return_large_blocks_at_once, meter::Usage};
 
 const MIB: u64 = 1 << 20;
 /// What a hold may retain in any case.

@@ -144,7 +144,7 @@ fn write(
         membership: encode_membership(membership),
     };
     let file = write_sections(into, head, machine.freeze().sections())?;
-    let read = decode_snapshot(&file, SnapshotDecoder::verifier(), || {})?;
+    let read = decode_snapshot(&file, SnapshotDecoder::verifier(), |_| Ok(()))?;
     let essence = |one: &Machine| (one.state_hash(), one.last_applied(), one.revision());
     if essence(&read) != essence(machine) {
         return Err(io::Error::other(

@@ -26,7 +26,10 @@ use crate::{
         convert,
         node::Node,
         reads::freshness::LeaderReport,
-        storage::state_machine::{SnapshotDir, meta_of, meta_of_file},
+        storage::{
+            oversized,
+            state_machine::{SnapshotDir, meta_of, meta_of_file},
+        },
         types::{SnapshotMeta, TypeConfig},
     },
     state::{SnapshotDecoder, highest_level},
@@ -196,6 +199,8 @@ fn write_snapshot(
                 }
                 for section in writer.write_raw_block(block).map_err(internal)? {
                     decoder.push(section).map_err(malformed)?;
+                    oversized::wait_for_room(decoder.pending_bytes(), || false)
+                        .map_err(|error| Status::resource_exhausted(error.to_string()))?;
                 }
             }
             Chunk::End(pb::SnapshotEnd { blocks, crc32c: checksum, uncompressed }) => {

@@ -4,6 +4,7 @@ pub(super) mod disk_admission;
 pub(super) mod freeing;
 pub(super) mod full_disk;
 pub(super) mod log;
+pub(super) mod oversized;
 pub(super) mod replay;
 mod restore;
 pub(super) mod snapshot_transfers;

@@ -5,10 +5,10 @@
 
 use std::io;
 
-use super::state_machine::apply_log_with;
+use super::{oversized, state_machine::apply_log_with};
 use crate::{
     memory,
-    state::{Machine, SnapshotDecoder},
+    state::{LARGEST_VALUE_BYTES, Machine, SnapshotDecoder},
     store::{Log, Snapshots},
 };
 
@@ -19,11 +19,16 @@ const MIB: u64 = 1 << 20;
 /// # Errors
 /// Of the kind `OutOfMemory` if the process would exceed its limit.
 pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64)> {
-    let mut machine = Machine::new();
+    let (mut machine, mut largest) = (Machine::new(), 0_u64);
+    let mut make_room = |bytes: u64| {
+        largest = bytes.max(largest);
+        oversized::wait_for_room(bytes, || false)
+    };
     if let Some(file) = snapshots.newest().map_err(io::Error::other)? {
         let mut decoder = SnapshotDecoder::new();
         let log_bytes = log.bytes_since(file.meta().last.map_or(0, |last| last.index));
         for section in file.sections() {
+            make_room(decoder.pending_bytes())?;
             decoder.push(section.map_err(io::Error::other)?).map_err(io::Error::other)?;
             check_memory(|| decoder.announced_bytes().saturating_add(log_bytes))?;
         }
@@ -31,11 +36,18 @@ pub(super) fn load(snapshots: &Snapshots, log: &Log) -> io::Result<(Machine, u64
     }
     let mut peak_bytes = machine.bytes();
     let end = log.committed().map_or(0, |committed| committed.index + 1);
-    let machine = apply_log_with(machine, log, end, |machine| {
+    let mut check = |machine: &Machine| {
         peak_bytes = peak_bytes.max(machine.bytes());
         let applied = machine.last_applied().map_or(0, |last| last.index);
         check_memory(|| peak_bytes + log.bytes_since(applied))
+    };
+    let machine = apply_log_with(machine, log, end, |machine, next| {
+        check(machine)?;
+        make_room(next.oversized_bytes(machine))
     })?;
+    check(&machine)?;
+    // The next snapshot copies each value.
+    oversized::wait_for_room(largest.min(LARGEST_VALUE_BYTES as u64), || false)?;
     Ok((machine, peak_bytes))
 }
 

@@ -33,7 +33,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     freeing::Freeing,
     log::{MAX_APPEND_BYTES, PayloadReader},
-    restore,
+    oversized, restore,
 };
 use crate::{
     memory::{self, Hold},
@@ -258,6 +258,14 @@ fn failed(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }
 
+/// A broken invariant must end the node at once. openraft does not watch its worker, and an idle
+/// leader would continue.
+fn catch_panic<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).map_err(|_| {
+        io::Error::other("an entry broke an invariant of the state; see the panic above")
+    })
+}
+
 async fn off_the_runtime<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -305,13 +313,17 @@ impl StateMachine {
         }
     }
 
-    fn apply_one(&self, entry: Entry, leads: bool) -> io::Result<Outcomes> {
-        let log_id = entry.log_id;
+    /// Decodes an entry, and returns it with its [oversized bytes](Change::oversized_bytes).
+    fn prepare(&self, entry: Entry) -> io::Result<(Change, u64)> {
         if let openraft::EntryPayload::Normal(proposal) = &entry.payload {
             self.shared.applied_bytes.fetch_add(proposal.0.len() as u64, Relaxed);
         }
-        // Decode before taking the lock.
         let change = Change::decode(entry)?;
+        let bytes = change.oversized_bytes(&self.shared.read());
+        Ok((change, bytes))
+    }
+
+    fn apply_one(&self, log_id: LogId, change: Change, leads: bool) -> Outcomes {
         let term = log_id.leader_id.term;
         let stamped_in = change.is_stamped().then_some(term);
         let commands = change.commands();
@@ -344,7 +356,7 @@ impl StateMachine {
         // that was acknowledged.
         self.shared.own_writes.applied(term, own_writes, &outcomes);
         self.shared.key_locks.applied(dependent, &outcomes);
-        Ok(Outcomes(outcomes))
+        Outcomes(outcomes)
     }
 }
 
@@ -460,6 +472,11 @@ impl Change {
         self.is_stamped().then(|| all.fold(0, usize::saturating_add))
     }
 
+    /// The memory that it needs if it was admitted under a higher limit than this node's.
+    pub(super) fn oversized_bytes(&self, machine: &Machine) -> u64 {
+        machine.memory_beyond(oversized::own_limit(), self.commands())
+    }
+
     /// Whether the entry carries its leader's clock.
     fn is_stamped(&self) -> bool {
         matches!(self.kind, ChangeKind::Commands(..))
@@ -499,15 +516,15 @@ impl Change {
 
 /// Applies the entries of the log below index `to`. Only a slice of them is in memory at a time.
 pub(crate) fn apply_log(machine: Machine, log: &Log, to: u64) -> io::Result<Machine> {
-    apply_log_with(machine, log, to, |_| Ok(()))
+    apply_log_with(machine, log, to, |_, _| Ok(()))
 }
 
-/// The same with a check after each entry.
+/// The same with a check before each entry.
 pub(super) fn apply_log_with(
     mut machine: Machine,
     log: &Log,
     to: u64,
-    mut check: impl FnMut(&Machine) -> io::Result<()>,
+    mut check: impl FnMut(&Machine, &Change) -> io::Result<()>,
 ) -> io::Result<Machine> {
     if machine.is_unloaded() {
         return Err(io::Error::other("this node is installing a snapshot; try again afterwards"));
@@ -520,9 +537,10 @@ pub(super) fn apply_log_with(
         }
         for record in records {
             let entry = convert::entry(record).map_err(failed)?;
-            Change::decode(entry)?.apply(&mut machine);
+            let change = Change::decode(entry)?;
+            check(&machine, &change)?;
+            change.apply(&mut machine);
             machine.take_garbage();
-            check(&machine)?;
         }
     }
 }
@@ -531,11 +549,11 @@ pub(super) fn apply_log_with(
 pub(crate) fn decode_snapshot(
     file: &SnapshotFile,
     mut decoder: SnapshotDecoder,
-    mut rest: impl FnMut(),
+    mut rest: impl FnMut(&SnapshotDecoder) -> io::Result<()>,
 ) -> io::Result<Machine> {
     for section in file.sections() {
         decoder.push(section.map_err(failed)?).map_err(failed)?;
-        rest();
+        rest(&decoder)?;
     }
     decoder.finish().map_err(failed)
 }
@@ -548,11 +566,12 @@ fn unload_and_decode(shared: &SharedState, file: &SnapshotFile) -> io::Result<Ma
     };
     shared.release(released);
     garbage.free(&mut || {});
-    decode_snapshot(file, SnapshotDecoder::new(), || {
+    decode_snapshot(file, SnapshotDecoder::new(), |decoder| {
         // A snapshot or a backup of the old state may still be in progress.
         while memory::must_wait() {
             std::thread::sleep(memory::POLL);
         }
+        oversized::wait_for_room(decoder.pending_bytes(), || shared.is_writing_snapshot())
     })
 }
 
@@ -648,16 +667,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 memory::backpressure().await;
             }
             payloads.fill(&mut entry, entries.size_hint().0)?;
-            // A broken invariant must end the node at once. openraft does not watch its worker, and
-            // an idle leader would continue.
-            let applied = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                self.apply_one(entry, responder.is_some())
-            }));
-            let outcomes = applied.unwrap_or_else(|_| {
-                Err(io::Error::other(
-                    "an entry broke an invariant of the state; see the panic above",
-                ))
-            })?;
+            let log_id = entry.log_id;
+            let (change, bytes) = catch_panic(|| self.prepare(entry))??;
+            if oversized::is_oversized(bytes) {
+                let shared = Arc::clone(&self.shared);
+                let wait = move || oversized::wait_for_room(bytes, || shared.is_writing_snapshot());
+                off_the_runtime(wait).await?;
+            }
+            let outcomes = catch_panic(|| self.apply_one(log_id, change, responder.is_some()))?;
             if let Some(responder) = responder {
                 responder.send(outcomes);
             }

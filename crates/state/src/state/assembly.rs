@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Command, Operation,
+    Command, Cost, Machine, Operation, ValueLimit, ValueType,
     codec::{decode_command, encode_command},
 };
 use crate::time::UnixMillis;
@@ -47,6 +47,41 @@ impl Assembly {
     pub(super) fn into_command(self, id: u64, length: u64) -> Option<Command> {
         let is_whole = self.id == id && self.bytes.len() as u64 == length;
         decode_command(is_whole.then(|| Arc::unwrap_or_clone(self.bytes))?.into()).ok()
+    }
+}
+
+impl AsRef<[u8]> for Assembly {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Machine {
+    /// The memory that these commands need if they were admitted under a higher limit than `own`.
+    pub fn memory_beyond(&self, own: ValueLimit, commands: &[Command]) -> u64 {
+        let (mut of_pieces, mut work) = (0, 0);
+        for command in commands {
+            match command.operation {
+                Operation::Piece { length, .. } | Operation::Assemble { length, .. }
+                    if length <= own.message_bytes() as u64 => {}
+                Operation::Piece { length, .. } => of_pieces = length,
+                Operation::Assemble { length, .. } if self.assembles_string() => of_pieces = length,
+                // Elements may be packed before they are stored.
+                Operation::Assemble { length, .. } => of_pieces = 2 * length,
+                _ if self.value_limit > own => match Cost::of(command, || self).work {
+                    usize::MAX => {}
+                    bytes => work += bytes as u64,
+                },
+                _ => {}
+            }
+        }
+        of_pieces + work.min(self.value_limit.allowance())
+    }
+
+    fn assembles_string(&self) -> bool {
+        let whole = self.assembly.clone().map(|all| decode_command(Bytes::from_owner(all)));
+        let operation = whole.and_then(Result::ok).map(|command| command.operation);
+        matches!(operation, Some(Operation::Set { value_type: ValueType::String, .. }))
     }
 }
 

@@ -19,6 +19,8 @@ pub(in crate::state) const MAX_RUN_BYTES: usize = 1000;
 const FEW_BYTES: usize = MAX_RUN_BYTES / 2;
 /// A copy from before so large a removal is freed elsewhere.
 const MANY_ELEMENTS: usize = 1000;
+/// A larger element goes into its run without a second copy, which is slower for each byte.
+const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
 
 /// Neighbouring elements. Each has its length before it.
 #[derive(Clone)]
@@ -39,13 +41,16 @@ impl AsRef<[u8]> for LargeElement {
 pub(super) struct List(Sequence<Run>);
 
 pub(super) fn put(packed: &mut Vec<u8>, element: &[u8]) {
-    let mut length = element.len();
+    put_length(packed, element.len());
+    packed.extend_from_slice(element);
+}
+
+fn put_length(packed: &mut Vec<u8>, mut length: usize) {
     while length >= 0x80 {
         packed.push(length as u8 | 0x80);
         length >>= 7;
     }
     packed.push(length as u8);
-    packed.extend_from_slice(element);
 }
 
 /// Takes an element from the front.
@@ -246,6 +251,13 @@ impl List {
     }
 
     fn run_of(element: &[u8]) -> Run {
+        if element.len() > BUFFERED_BYTES {
+            let mut head = Vec::new();
+            put_length(&mut head, element.len());
+            let byte = |at| if at < head.len() { head[at] } else { element[at - head.len()] };
+            let bytes = (0..head.len() + element.len()).map(byte);
+            return Run(ThinArc::from_header_and_iter(sum_of(element), bytes));
+        }
         let mut packed = Vec::with_capacity(element.len() + 5);
         put(&mut packed, element);
         Run::new(sum_of(element), &packed)
@@ -452,5 +464,13 @@ mod tests {
             let place = list.partition_point(|one| *one < wanted.to_be_bytes()[..]);
             prop_assert_eq!(place, wanted.min(count) as usize);
         }
+    }
+
+    #[test]
+    fn a_run_is_the_same_without_a_buffer() {
+        let element = b"abcd".repeat(BUFFERED_BYTES / 4 + 1);
+        let (run, buffered) =
+            (List::run_of(&element), Run::of([&element[..]].into_iter()).unwrap());
+        assert!(run.packed() == buffered.packed() && run.sum() == buffered.sum());
     }
 }

@@ -107,6 +107,13 @@ impl SnapshotDecoder {
         self.announced.values().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
+    /// The memory that must be free for the next fragment of a section, because the last one copies
+    /// its value. A verifier needs room only for the missing fragments.
+    pub fn pending_bytes(&self) -> u64 {
+        let whole = announced_bytes(&self.fragments).unwrap_or(0);
+        whole.saturating_sub(if self.skips_data { self.fragments.len() } else { 0 }) as u64
+    }
+
     /// Returns the state after the last section.
     ///
     /// # Errors

@@ -1,0 +1,29 @@
+//! When the allocator returns its largest blocks to the system.
+
+use std::sync::Once;
+
+use tikv_jemalloc_ctl::{Access, AsName, Result, opt};
+
+/// From now on, a freed block of 8 MiB or more does not stay resident for reuse. That makes the
+/// next one slower.
+pub fn return_large_blocks_at_once() {
+    static ONCE: Once = Once::new();
+    // It fails only if an operator has turned off the arena of these blocks.
+    ONCE.call_once(|| _ = end_decay());
+}
+
+/// Their arena follows the usual ones, and exists from its first block on.
+fn end_decay() -> Result<()> {
+    let least: usize = b"opt.oversize_threshold\0".name().read()?;
+    let _first = std::hint::black_box(Vec::<u8>::with_capacity(least));
+    let key = format!("arena.{}.dirty_decay_ms\0", opt::narenas::read()?);
+    key.as_bytes().name().write(0_isize)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_allocator_has_an_arena_for_large_blocks() {
+        super::end_decay().unwrap();
+    }
+}
