@@ -16,6 +16,7 @@ use super::{
     apply::{Change, Pass, Shared},
     databases::{from_hint_id, is_database},
     early_eviction::SLICE_BYTES,
+    group::SharedCap,
     hash::{EntryHash, Gone},
     keyspace::{Keyspace, SURELY_SPARED, Standing},
     map::Record,
@@ -76,7 +77,7 @@ impl Change<'_> {
         let Some(cap) = self.keyspace.effective_cap else { return Ok(()) };
         let needed = Keyspace::counted(payload);
         let is_refused = planted::has(Bug::RefusedWhenFull) && self.keyspace.bytes() + needed > cap;
-        if needed > cap || is_refused {
+        if needed > self.shared_cap(cap).cap || is_refused {
             return Err(Rejection::NoRoom { needed, cap });
         }
         let gone = self.bytes_of(current);
@@ -111,8 +112,14 @@ impl Change<'_> {
         })
     }
 
+    /// The cap of the keyspace's group, or else its own `cap`.
+    fn shared_cap(&self, cap: u64) -> SharedCap {
+        self.keyspace.shared_cap.unwrap_or(SharedCap { cap, pinned: 0 })
+    }
+
     /// The most bytes of a key with elements.
     fn most_of_one(&self, cap: u64) -> u64 {
+        let cap = self.shared_cap(cap).cap;
         if self.keyspace.policy == Policy::NoEviction { cap } else { cap / 2 }
     }
 
@@ -125,7 +132,7 @@ impl Change<'_> {
         cap: u64,
         spared: Option<&Record>,
     ) -> Result<(), Rejection> {
-        let bound = self.bound(cap) - growth;
+        let bound = self.bound(cap).checked_sub(growth).ok_or(Rejection::NoRoom { needed, cap })?;
         // Orders are unique only within a partition.
         let is_spared = |record: &Record| {
             spared.is_some_and(|one| one.order() == record.order() && one.key() == record.key())
@@ -157,8 +164,9 @@ impl Change<'_> {
                 return Err(Rejection::NoRoom { needed: self.keyspace.bytes(), cap });
             }
         }
+        let SharedCap { cap: whole, pinned } = self.shared_cap(cap);
         if self.shrink(bound, |record| record.version() == version, 2 * branch.len())
-            || empties && self.keyspace.bytes() <= cap + cap / MARKS_PART
+            || empties && pinned + self.keyspace.bytes() <= whole + whole / MARKS_PART
         {
             return Ok(());
         }

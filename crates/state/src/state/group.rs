@@ -4,7 +4,8 @@
 //!
 //! A command changes one member, and a failed transaction rolls back only that member. So the
 //! command runs with a cap of its own: the group's cap less what the other members cannot evict.
-//! Whatever fits there also fits into the group, which shrinks after the command.
+//! Whatever fits there also fits into the group, which shrinks after the command. Limits that
+//! are a fraction of the cap follow the group's cap, so they are the same in every member.
 //!
 //! Each member has its own SIEVE queues. The group moves one hand by one key at a time, and chooses
 //! the member in proportion to its evictable keys. So every key is visited equally often, as in one
@@ -17,7 +18,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    ENTRY_OVERHEAD_BYTES, Machine, Policy,
+    ENTRY_OVERHEAD_BYTES, METERED_LEVEL, Machine, Policy,
     databases::{BASE_ID, is_database},
     hash::EntryHash,
     keyspace::{Keyspace, MARK_MAX, Standing},
@@ -38,6 +39,14 @@ pub(super) struct GroupChange {
     revision: u64,
     /// The database that the command has inserted.
     inserted: Option<u32>,
+}
+
+/// The group's cap, as a write to one member sees it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SharedCap {
+    pub(super) cap: u64,
+    /// The bytes that the other members cannot evict. They may exceed the cap.
+    pub(super) pinned: u64,
 }
 
 /// A member that may give victims.
@@ -116,21 +125,24 @@ impl Machine {
         })
     }
 
-    /// The group's cap less some bytes of each other member.
-    fn cap_beside(&self, id: u32, bytes: impl Fn(&Keyspace) -> u64) -> Option<u64> {
-        let others = self.members().filter(|(other, _)| **other != id);
-        Some(self.group_cap()?.saturating_sub(others.map(|(_, other)| bytes(other)).sum()))
+    /// The sum of some bytes of each other member.
+    fn bytes_beside(&self, id: u32, bytes: impl Fn(&Keyspace) -> u64) -> u64 {
+        self.members().filter(|(other, _)| **other != id).map(|(_, other)| bytes(other)).sum()
     }
 
     /// The most bytes that a member can have, once the others have evicted all that they may.
-    pub(super) fn cap_for_writes(&self, id: u32) -> Option<u64> {
-        self.cap_beside(id, |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() })
+    /// From [`METERED_LEVEL`] on, also returns the group's cap.
+    pub(super) fn caps_for_writes(&self, id: u32) -> (Option<u64>, Option<SharedCap>) {
+        let Some(cap) = self.group_cap() else { return (None, None) };
+        let pinned = self.bytes_beside(id, |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() });
+        let shared = (self.feature_level >= METERED_LEVEL).then_some(SharedCap { cap, pinned });
+        (Some(cap.saturating_sub(pinned)), shared)
     }
 
     /// The most bytes that a member can have without an eviction. At least 1, because clients take
     /// 0 for no cap.
     pub(super) fn cap_without_eviction(&self, id: u32) -> Option<u64> {
-        self.cap_beside(id, Keyspace::bytes).map(|cap| cap.max(1))
+        Some(self.group_cap()?.saturating_sub(self.bytes_beside(id, Keyspace::bytes)).max(1))
     }
 
     /// Whether the reads of a keyspace should produce access hints because of its group.
@@ -144,6 +156,7 @@ impl Machine {
         let shared = (default.effective_cap, default.policy);
         for (_, database) in self.keyspaces.range_mut(BASE_ID..) {
             (database.effective_cap, database.policy) = shared;
+            database.shared_cap = None;
         }
     }
 
@@ -162,9 +175,9 @@ impl Machine {
             change.inserted = Some(id);
             self.keyspaces.insert(id, new);
         }
-        let cap = self.cap_for_writes(id);
+        let caps = self.caps_for_writes(id);
         if let Some(member) = self.keyspaces.get_mut(&id) {
-            member.effective_cap = cap;
+            (member.effective_cap, member.shared_cap) = caps;
         }
     }
 
@@ -174,7 +187,9 @@ impl Machine {
         if let Some(id) = before.inserted.filter(|_| self.revision == before.revision) {
             self.keyspaces.remove(&id);
         }
-        self.keyspaces.entry(0).and_modify(|default| default.effective_cap = before.cap);
+        if let Some(default) = self.keyspaces.get_mut(&0) {
+            (default.effective_cap, default.shared_cap) = (before.cap, None);
+        }
         self.share_with_databases();
         // Above a lowered cap, a write removes only as much as it adds.
         let Some(bound) = before.cap.filter(|_| !self.is_trial).map(|cap| cap.max(before.bytes))

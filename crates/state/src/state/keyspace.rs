@@ -36,6 +36,7 @@ use self::{
     usage::Usage,
 };
 use super::{
+    group::SharedCap,
     AccessHint, Elements, Garbage, PartitionSet, Policy, Summary, ValueType, Versioned,
     databases::to_hint_id, garbage::Dismantle, ghost::Ghost, map::Record, partition,
 };
@@ -91,6 +92,8 @@ pub(super) struct Keyspace {
     pub(super) expirations: u64,
     /// Derived: the cap in force; `None` for no cap.
     pub(super) effective_cap: Option<u64>,
+    /// Derived: set only while `effective_cap` is lowered for a write to a member of the group.
+    pub(super) shared_cap: Option<SharedCap>,
     /// All keys, or those that have not gone to their partitions yet.
     pub(super) whole: Trees,
     divided: Option<Divided>,
@@ -134,6 +137,7 @@ impl Keyspace {
             evictions: 0,
             expirations: 0,
             effective_cap: None,
+            shared_cap: None,
             whole: Trees::default(),
             divided: None,
             ghost: Ghost::default(),

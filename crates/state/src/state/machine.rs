@@ -302,7 +302,7 @@ impl Machine {
     fn view(&self, id: u32) -> Option<View> {
         let mut keyspace = self.new_database(id).or_else(|| self.visible(id).cloned())?;
         if self.is_in_group(id) {
-            keyspace.effective_cap = self.cap_for_writes(id);
+            (keyspace.effective_cap, keyspace.shared_cap) = self.caps_for_writes(id);
         }
         Some(View {
             id,

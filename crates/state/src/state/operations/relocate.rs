@@ -5,7 +5,8 @@ use crate::{
     error::{Rejection, Result},
     state::{
         CollectionResult, Command, Operation, Outcome, PartitionSet, Right, Touched,
-        apply::{Context, Shared},
+        apply::{Context, METERED_LEVEL, Shared},
+        databases::is_database,
         codec::{
             DecodeError,
             wire::{Reader, Writer},
@@ -105,11 +106,16 @@ fn relocate(row: &row::Relocate<'_>, mut context: Context<'_>) -> Result<Relocat
     if replaced.is_some() && how != Relocation::Overwrite {
         return Ok(Relocated::Skipped);
     }
-    if record.summary().is_some() {
+    // A move between keyspaces that share their cap frees as much memory as it takes.
+    let needs_room = how != Relocation::Move
+        || to.len() > from.len()
+        || [source, target].into_iter().any(|id| id != 0 && !is_database(id))
+        || change.feature_level < METERED_LEVEL;
+    if needs_room && record.summary().is_some() {
         let needed = change.bytes_of(Some(&record)) + to.len() as u64 - from.len() as u64;
         let before = change.bytes_of(replaced.as_ref());
         change.make_room_to_grow(needed.saturating_sub(before), before, replaced.as_ref())?;
-    } else {
+    } else if needs_room {
         change.make_room(to.len() + record.value().len(), replaced.as_ref())?;
     }
     change.share(to, &record, tree);
