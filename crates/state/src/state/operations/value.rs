@@ -8,7 +8,7 @@ use crate::{
     state::{
         Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
         Outcome, Right, Score, Summary, ValueType, Versioned,
-        apply::{
+        apply::{METERED_LEVEL, 
             Change, Forecast, Kept, check_type, is_small, is_small_delta, is_small_number,
             parse_number,
         },
@@ -506,6 +506,12 @@ impl<'a> OnKeys<'a> for row::Touch<'a> {
     fn apply(&self, change: &mut Change<'_>) -> Result<Outcome, Rejection> {
         let return_value = *self.return_value;
         let Some(current) = change.current(self.key) else {
+            // A deadline in the past is a deletion, which ends the fill of a missing key.
+            if matches!(self.change, TtlChange::At(at) if change.has_passed(Some(*at)))
+                && change.feature_level >= METERED_LEVEL
+            {
+                change.delete(self.key, false);
+            }
             return Ok(Outcome::Touched { existed: false, deadline: None, value: None });
         };
         change.check_returned(Some(&current).filter(|_| return_value))?;
