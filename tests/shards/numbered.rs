@@ -163,7 +163,7 @@ async fn the_settings_adopt_a_used_database_and_keep_writes_from_creating_one() 
     .await;
     let refused = all.at(0).call(set("2", "key", "value")).await.unwrap_err();
     assert_eq!(refused.reason, "NO_KEYSPACE");
-    Redis::connect(&all, 0).await.is("SELECT 2", "-ERR DB index is out of range").await;
+    Redis::connect(&all, 0).await.script("SELECT 2 => OK\nSET key value => -ERR").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -43,7 +43,7 @@ async fn a_new_replica_is_loading_until_it_has_caught_up() {
         let is_loading = |error: &String| error.contains("does not serve requests yet");
         assert!(reply.as_ref().is_err_and(is_loading), "{:?}: {reply:?}", probe.read);
     }
-    for line in ["PING", "SELECT 16", "GET large"] {
+    for line in ["PING", "GET large"] {
         assert!(ask(&mut reader.redis, line).await.unwrap_err().starts_with("LOADING"), "{line}");
     }
     let info = ask(&mut reader.redis, "INFO").await.unwrap();

@@ -46,7 +46,8 @@ pub(crate) fn tracking<'a>(
         }
         let options = check(client.caching.as_deref(), options, reads)?;
         // From here on no change is missed.
-        let notified = client.node.notifications.begin(client.ctx().timeout).await?;
+        let notified = client.node.notifications.begin(client.ctx().timeout).await;
+        let notified = notified.map_err(|error| client.fail_setup(error))?;
         let tracking = Arc::clone(&client.node.tracking);
         tracking.set(&client.peer, options.clone());
         match &mut client.caching {

@@ -14,14 +14,16 @@ use crate::{
         planning::command::{Command, Flag, Keys, Run},
         protocol::{
             arguments::{Arguments, integer, number},
+            databases::keyspace_of,
             errors::SYNTAX,
             reply::{Reply, Version},
         },
         session::{caller::Caller, client::Client},
     },
-    error::{Error, Rejection},
+    error::Error,
+    observe::Denial,
     service::KeyspaceName,
-    state::{DATABASES, DATABASES_LEVEL},
+    state::DATABASES,
 };
 
 /// The commands of this file.
@@ -164,46 +166,42 @@ fn reset(client: &mut Client, _: &Arguments) -> Result<Reply, Reply> {
 
 /// The keyspace of a database. Number 0 is "default", and any other is the keyspace with the number
 /// as its name. Numbers below 16 need no creation.
+///
+/// This never fails for a transient reason: after a failed SELECT, libraries go on in database 0.
+/// Each command resolves the name again, and fails if the keyspace is missing.
 pub(super) async fn database_of(
     client: &Client,
     number: &Bytes,
 ) -> Result<(u32, KeyspaceName), Reply> {
-    let out_of_range = || Reply::error("ERR DB index is out of range");
-    let database = u32::try_from(integer(number)?).map_err(|_| out_of_range())?;
-    if database == 0 {
-        return Ok((0, KeyspaceName::default()));
+    let out_of_range = |why: &str| Reply::Error(format!("ERR DB index is out of range: {why}"));
+    let range = || format!("the databases are 0 to {}", DATABASES - 1);
+    let database = u32::try_from(integer(number)?).map_err(|_| out_of_range(&range()))?;
+    let keyspace = keyspace_of(database)?;
+    let Some(name) = keyspace.other() else { return Ok((database, keyspace)) };
+    if !client.node.access.sees(client.role(), name) {
+        client.refused("use a keyspace", Denial::NoRight);
+        return Err(out_of_range(&format!(
+            "the role {} may not use the keyspace {name:?}; ask an administrator for the \
+             permission",
+            client.role_name()
+        )));
     }
-    let name = database.to_string();
-    let frontend = &client.node.frontend;
-    if database < DATABASES && frontend.feature_level() >= DATABASES_LEVEL {
-        let keyspace = KeyspaceName::try_from(name)?;
-        let why = match frontend.keyspace(&keyspace, client.ctx()).await {
-            Ok(_) => return Ok((database, keyspace)),
-            Err(Error::PermissionDenied(why)) => why,
-            Err(Error::Rejected(Rejection::NoKeyspace)) => {
-                "this database does not exist yet; if the \
-                setting `keyspaces` declares it, `larder check` says why"
-                    .into()
-            }
-            Err(error) => return Err(error.into()),
-        };
-        return Err(Reply::Error(format!("ERR DB index is out of range: {why}")));
+    if database >= DATABASES && matches!(keyspace_exists(client, name).await, Ok(false)) {
+        return Err(out_of_range(&format!(
+            "{}; create this one with `larder keyspace create {name} --max-memory SIZE`",
+            range()
+        )));
     }
+    Ok((database, keyspace))
+}
+
+async fn keyspace_exists(client: &Client, name: &str) -> Result<bool, Error> {
     let mut known = client.keyspaces(client.consistency()).await?;
     let may_lag = client.confirms_misses() || !client.has_local_reads();
     if may_lag && known.iter().all(|keyspace| keyspace.name != name) {
         known = client.current_keyspaces().await?;
     }
-    if known.iter().any(|keyspace| keyspace.name == name) {
-        return Ok((database, name.try_into()?));
-    }
-    Err(match database < DATABASES {
-        false => out_of_range(),
-        true => Reply::Error(format!(
-            "ERR DB index is out of range: this database does not exist yet; an administrator can \
-             create it with `larder keyspace create {name} --max-memory SIZE`"
-        )),
-    })
+    Ok(known.iter().any(|keyspace| keyspace.name == name))
 }
 
 fn select<'a>(

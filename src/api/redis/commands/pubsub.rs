@@ -123,7 +123,8 @@ pub(crate) async fn subscribe(
         }
     }
     if names.iter().any(gets_notifications) {
-        let notified = client.node.notifications.begin(client.ctx().timeout).await?;
+        let notified = client.node.notifications.begin(client.ctx().timeout).await;
+        let notified = notified.map_err(|error| client.fail_setup(error))?;
         client.subscriber().notified = Some(notified);
     }
     let subscriber = client.subscriber();

@@ -135,6 +135,7 @@ impl Client {
                 Some(queue) if queue.is_broken => 0,
                 _ => return self.grow_reservation(bytes_of_copy(arguments)),
             },
+            Run::Node(_) if command.name == "select" => 0,
             Run::Waiting(_) | Run::Node(_) | Run::Subscribe(_) => {
                 bytes_of_copy(arguments) + ARGUMENT_BYTES * (arguments.len() - 1)
             }
@@ -152,7 +153,11 @@ impl Client {
         if bytes == 0 || arguments.len() == 1 || self.is_stranger() {
             return Ok(());
         }
-        self.grow_reservation(bytes)
+        let sets_up = match command.run {
+            Run::Subscribe(_) => self.subscriber.is_none(),
+            _ => command.has(Flag::BeforeLogin) || command.has(Flag::ManagesClients),
+        };
+        self.grow_reservation(bytes).map_err(|error| if sets_up { self.fail_setup(error) } else { error })
     }
 }
 

@@ -247,7 +247,11 @@ impl Client {
         let Node { access, metrics, .. } = &*self.node;
         let login = access.admit(Some(token), &self.connection, metrics);
         let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
-        let login = login.map_err(|_| Reply::error(wrong))?;
+        let login = match login {
+            Ok(login) => login,
+            Err(Error::Unavailable(why)) => return Err(self.fail_setup(Error::Starting(why)).into()),
+            Err(_) => return Err(Reply::error(wrong)),
+        };
         if user != b"default" && user != access.name(login.role).as_bytes() {
             self.refused("login", Denial::WrongToken);
             return Err(Reply::error(wrong));
@@ -322,6 +326,14 @@ impl Client {
     /// The connection ends after the reply to this command.
     pub(crate) fn leave(&mut self) {
         self.is_leaving = true;
+    }
+
+    /// Ends the connection after a transient error of a command that sets it up. Libraries repeat
+    /// such commands when they reconnect. Many ignore the reply, and go on without the effect.
+    pub(crate) fn fail_setup(&mut self, error: Error) -> Error {
+        self.connection.log_closing("a command that sets it up has failed for a transient reason");
+        self.leave();
+        error
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
