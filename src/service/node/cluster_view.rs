@@ -47,7 +47,7 @@ pub trait ClusterView: Administration + Messaging {
         false
     }
 
-    /// Whether this node has never caught up with a leader, and so answers no `local` read.
+    /// Whether this node lacks keys: it has never caught up with a leader, or installs a snapshot.
     fn is_loading(&self) -> bool {
         false
     }

@@ -60,6 +60,7 @@ pub(super) type Lines = Vec<(String, String)>;
 
 fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     let node = &client.node;
+    let was_loading = node.cluster.is_loading();
     let (traffic, status) = (&node.metrics.redis, node.cluster.status());
     let keyspaces = node.cluster.all_keyspaces();
     let sum = |of: fn(&KeyspaceInfo) -> u64| keyspaces.iter().map(of).sum::<u64>();
@@ -70,7 +71,9 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
         ..sum
     });
     let seconds = node.started.elapsed().as_secs();
-    let loading = node.waits_for().is_some();
+    let counted = counted_here(client, &keyspaces);
+    // The installation of a snapshot may begin or end while the keys are counted.
+    let loading = was_loading || node.cluster.is_loading() || node.waits_for().is_some();
     let mut replication = Replication::of(client).info(loading || node.cluster.is_cut_off());
     if loading {
         // CLUSTER NODES cannot mark a loading replica. Lettuce sends no reads to one at offset 0.
@@ -82,12 +85,14 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
     let is_failing = |check: &ReadinessCheck| check.name == "disk" && check.failing.is_some();
     let disk_status = if status.checks.iter().any(is_failing) { "err" } else { "ok" };
     let refusals = node.metrics.refusals().find(|(limit, _)| *limit == Limit::Connections);
-    let counted = counted_here(client, &keyspaces);
     let databases = counted.iter().filter(|keyspace| keyspace.keys > 0).filter_map(|keyspace| {
         let number = if keyspace.id == 0 { 0 } else { number(keyspace.name.as_bytes())? };
         let KeyspaceInfo { keys, expiring, .. } = keyspace;
-        Some((format!("db{number}"), format!("keys={keys},expires={expiring},avg_ttl=0")))
+        Some((number, format!("keys={keys},expires={expiring},avg_ttl=0")))
     });
+    let mut databases: Vec<_> = databases.collect();
+    databases.sort_unstable();
+    let databases = databases.into_iter().map(|(number, counts)| (format!("db{number}"), counts));
     [
         (
             "Server",
