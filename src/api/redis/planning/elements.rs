@@ -25,6 +25,9 @@ use crate::{
     },
 };
 
+/// The most members of a sorted set that a scan returns whole, whatever its count is.
+const SORTED_SCAN_MEMBERS: usize = 512;
+
 impl Plan {
     /// An operation on elements. `reply` gets what it returned.
     fn on_elements(
@@ -105,8 +108,12 @@ pub(crate) fn scan(arguments: &Arguments, value_type: ValueType) -> Result<Plan,
             _ => return Err(Reply::error(SYNTAX)),
         }
     }
-    Plan::scan(&arguments[1], value_type, scan, pattern, move |result, pattern| {
+    Plan::scan(&arguments[1], value_type, scan, pattern, move |mut result, pattern| {
         let next = result.first();
+        // Redis returns a small sorted set in the order of its scores, and libraries rely on that.
+        if value_type == ValueType::SortedSet && result.elements.len() <= SORTED_SCAN_MEMBERS {
+            result.elements.sort_unstable_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
+        }
         let mut found = Vec::new();
         for (member, score) in result.elements {
             if pattern.matches(&member) {
