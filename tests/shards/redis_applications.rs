@@ -117,9 +117,9 @@ async fn rare_forms_of_commands_work_as_in_redis() {
     client.gets("1").await;
     let long = format!("#!lua{}\nreturn 1", " flags=".repeat(3000));
     client.send_words(&["EVAL", &long, "0"]).await;
-    client.gets("-ERR Invalid engine in script shebang").await;
+    client.gets("-ERR the shebang line has 21005 bytes and the limit is 16384").await;
     client.send_words(&["FUNCTION", "LOAD", &long]).await;
-    client.gets("-ERR Invalid library metadata").await;
+    client.gets("-ERR the shebang line has 21005 bytes and the limit is 16384").await;
     let code = "#!lua NAME=\"b\"\nredis.register_function{function_name = 'f', \
                 callback = function() end, flags = {'allow-stale', 'no-writes', 'allow-oom'}}";
     client.send_words(&["FUNCTION", "LOAD", code]).await;

@@ -17,11 +17,12 @@ use crate::{
         flags::{InKeyspace, shown_ttl, ttl_ms},
         output::{escaped, put_bytes, put_value, table, value_text},
     },
+    state::ValueLimit,
     text::decode,
 };
 
-/// More text than any valid transaction has.
-const MAX_FILE_BYTES: u64 = 16 << 20;
+/// More text than any valid transaction has, also in UTF-16. It only stops an endless input.
+const MAX_FILE_BYTES: u64 = 3 * ValueLimit::MOST.write_bytes() as u64;
 
 /// Run one of two lists of operations atomically, depending on conditions.
 #[derive(Debug, Clone, Args)]

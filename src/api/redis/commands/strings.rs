@@ -409,9 +409,11 @@ pub(crate) fn overwrite(
 ) -> Result<Reply, Reply> {
     let end = offset.saturating_add(part.len());
     if end > LARGEST_VALUE_BYTES {
-        return Err(Reply::error(
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len), which is at most 64 MiB",
-        ));
+        return Err(Reply::Error(format!(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len), which is {} bytes; \
+             split it over several keys",
+            txn.value_limit().bytes()
+        )));
     }
     let length = old.len().max(end);
     write(

@@ -146,7 +146,7 @@ pub(crate) fn decode(value: &Bytes) -> Vec<Arc<Library>> {
 /// The name in the first line, such as `#!lua name=counters`.
 pub(crate) fn name_in(code: &[u8]) -> Result<String, Reply> {
     let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let words = match shebang_words(line) {
+    let words = match shebang_words(line)? {
         None if line.starts_with(b"#!") => {
             return Err(Reply::error("ERR Invalid library metadata"));
         }

@@ -162,7 +162,7 @@ impl Header {
         }
         let bytes = text.iter().position(|byte| *byte == b'\n');
         let bytes = bytes.ok_or_else(|| Reply::error("ERR Invalid script shebang"))?;
-        let words = shebang_words(&text[..bytes]);
+        let words = shebang_words(&text[..bytes])?;
         let words = words.ok_or_else(|| Reply::error("ERR Invalid engine in script shebang"))?;
         let (mut words, mut only_reads) =
             (words.iter().map(|word| String::from_utf8_lossy(word)), false);

@@ -342,11 +342,18 @@ fn broken(why: &str) -> Broken {
     Broken(format!("ERR Protocol error: {why}"))
 }
 
-/// The [`words`] of a shebang line; `None` also if the line is too long. The line is part of an
-/// argument, and its words take some thirty times its size.
-pub(crate) fn shebang_words(line: &[u8]) -> Option<Vec<Bytes>> {
+/// The [`words`] of a shebang line. The line has a limit, because it is part of an argument, and
+/// its words take some thirty times its size.
+pub(crate) fn shebang_words(line: &[u8]) -> Result<Option<Vec<Bytes>>, Reply> {
     const MAX_SHEBANG_BYTES: usize = 16 * 1024;
-    (line.len() <= MAX_SHEBANG_BYTES).then(|| words(line))?
+    match line.len() {
+        ..=MAX_SHEBANG_BYTES => Ok(words(line)),
+        bytes if line.starts_with(b"#!") => Err(Reply::Error(format!(
+            "ERR the shebang line has {bytes} bytes and the limit is {MAX_SHEBANG_BYTES}; begin \
+             the code on a new line"
+        ))),
+        _ => Ok(None),
+    }
 }
 
 /// Splits a line into words, which may be quoted; `None` if a quote does not end, or a word follows
