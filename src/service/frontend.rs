@@ -205,8 +205,12 @@ impl Frontend {
         write: Write,
         ctx: Ctx,
     ) -> Result<(u32, Applied)> {
+        Self::write_to(&*self.cache, write, ctx).await
+    }
+
+    /// The same for a task that outlives its request, and has only the cache.
+    pub(crate) async fn write_to(cache: &dyn Cache, write: Write, ctx: Ctx) -> Result<(u32, Applied)> {
         let begun = Instant::now();
-        let cache = &self.cache;
         let Write { keyspace: name, session, operation } = write;
         let Some(name) = name.other() else {
             return Ok((

@@ -16,7 +16,7 @@ use crate::{
         frontend::{Frontend, Got, accepted, wrong_answer, wrong_outcome},
         request::{KeyspaceName, Read, Write},
     },
-    state::{Applied, Command, Found, LeaseKind, Operation, Outcome, Query, SessionId, Versioned},
+    state::{Applied, Found, LeaseKind, Operation, Outcome, Query, SessionId, Versioned},
     time::UnixMillis,
 };
 
@@ -165,20 +165,21 @@ impl Frontend {
             Some(token) => Operation::KeepLock { name, token, ttl_ms },
             None => Operation::Lock { name, ttl_ms, queue: !wait.is_zero() },
         };
-        let (keyspace, locked) =
+        let locked =
             self.claim(&wanted.keyspace, wanted.session, operation, ctx).await?;
         if locked.held || wait.is_zero() {
             return Ok(locked);
         }
         let operation = Operation::Unlock { name: wanted.name.clone(), token: locked.token };
-        let command = Command { keyspace, ..Command::new(operation) };
+        // By name, because a keyspace may adopt the database during the wait.
+        let unlock = Write { keyspace: wanted.keyspace.clone(), session: None, operation };
         // With a session or a token, the client may go on with the same place at another node.
         let is_new = wanted.session.is_none() && wanted.token.is_none();
-        let command = is_new.then_some(command);
-        let mut place = LockPlace { cache: Arc::clone(&self.cache), timeout: ctx.timeout, command };
+        let unlock = is_new.then_some(unlock);
+        let mut place = LockPlace { cache: Arc::clone(&self.cache), timeout: ctx.timeout, unlock };
         let _waiting = may_wait()?;
         let locked = self.wait_for_lock(&wanted, locked.token, begun, ctx).await?;
-        place.command = None;
+        place.unlock = None;
         Ok(locked)
     }
 
@@ -211,7 +212,7 @@ impl Frontend {
             {
                 // This also gives a new holder the whole time to live.
                 let operation = Operation::KeepLock { name: name.clone(), token, ttl_ms: *ttl_ms };
-                let (_, locked) =
+                let locked =
                     self.claim(keyspace, None, operation, ctx.remaining(begun)).await?;
                 if is_over || locked.held {
                     return Ok(locked);
@@ -237,7 +238,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<Locked> {
         let operation = Operation::KeepLock { name, token, ttl_ms };
-        Ok(self.claim(keyspace, None, operation, ctx).await?.1)
+        self.claim(keyspace, None, operation, ctx).await
     }
 
     /// Gives a lock back, or leaves its queue.
@@ -262,12 +263,12 @@ impl Frontend {
         session: Option<SessionId>,
         operation: Operation,
         ctx: Ctx,
-    ) -> Result<(u32, Locked)> {
+    ) -> Result<Locked> {
         let write = Write { keyspace: keyspace.clone(), session, operation };
-        let (id, applied) = self.write(write, ctx).await?;
+        let (_, applied) = self.write(write, ctx).await?;
         let Applied { revision, clock, outcome } = accepted(applied)?;
         let Outcome::Claimed { token, held } = outcome else { return Err(wrong_outcome(session)) };
-        Ok((id, Locked { revision, clock, token, held }))
+        Ok(Locked { revision, clock, token, held })
     }
 }
 
@@ -276,17 +277,17 @@ struct LockPlace {
     cache: Arc<dyn Cache>,
     timeout: Duration,
     /// Leaves the queue. `None` if the caller may know its token.
-    command: Option<Command>,
+    unlock: Option<Write>,
 }
 
 impl Drop for LockPlace {
     fn drop(&mut self) {
-        if let (Some(command), Ok(runtime)) = (self.command.take(), Handle::try_current()) {
+        if let (Some(unlock), Ok(runtime)) = (self.unlock.take(), Handle::try_current()) {
             let cache = Arc::clone(&self.cache);
             // The node does this for a client that may have lost its rights since.
             let ctx = Ctx::within(self.timeout);
             // If this fails, the place ends with its time to live.
-            runtime.spawn(async move { cache.write(command, ctx).await });
+            runtime.spawn(async move { Frontend::write_to(&*cache, unlock, ctx).await });
         }
     }
 }
