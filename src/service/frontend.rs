@@ -209,7 +209,11 @@ impl Frontend {
     }
 
     /// The same for a task that outlives its request, and has only the cache.
-    pub(crate) async fn write_to(cache: &dyn Cache, write: Write, ctx: Ctx) -> Result<(u32, Applied)> {
+    pub(crate) async fn write_to(
+        cache: &dyn Cache,
+        write: Write,
+        ctx: Ctx,
+    ) -> Result<(u32, Applied)> {
         let begun = Instant::now();
         let Write { keyspace: name, session, operation } = write;
         let Some(name) = name.other() else {

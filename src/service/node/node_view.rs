@@ -205,7 +205,9 @@ impl ClusterView for NodeView {
     }
 
     fn is_loading(&self) -> bool {
-        self.host.node().is_none_or(|node| !node.leader_view().has_caught_up() || node.state().read().is_unloaded())
+        self.host.node().is_none_or(|node| {
+            !node.leader_view().has_caught_up() || node.state().read().is_unloaded()
+        })
     }
 
     fn is_lagging(&self) -> bool {

@@ -165,8 +165,7 @@ impl Frontend {
             Some(token) => Operation::KeepLock { name, token, ttl_ms },
             None => Operation::Lock { name, ttl_ms, queue: !wait.is_zero() },
         };
-        let locked =
-            self.claim(&wanted.keyspace, wanted.session, operation, ctx).await?;
+        let locked = self.claim(&wanted.keyspace, wanted.session, operation, ctx).await?;
         if locked.held || wait.is_zero() {
             return Ok(locked);
         }
@@ -212,8 +211,7 @@ impl Frontend {
             {
                 // This also gives a new holder the whole time to live.
                 let operation = Operation::KeepLock { name: name.clone(), token, ttl_ms: *ttl_ms };
-                let locked =
-                    self.claim(keyspace, None, operation, ctx.remaining(begun)).await?;
+                let locked = self.claim(keyspace, None, operation, ctx.remaining(begun)).await?;
                 if is_over || locked.held {
                     return Ok(locked);
                 }

@@ -134,7 +134,8 @@ impl Machine {
     /// From [`METERED_LEVEL`] on, also returns the group's cap.
     pub(super) fn caps_for_writes(&self, id: u32) -> (Option<u64>, Option<SharedCap>) {
         let Some(cap) = self.group_cap() else { return (None, None) };
-        let pinned = self.bytes_beside(id, |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() });
+        let pinned = self
+            .bytes_beside(id, |one| if is_served(one) { one.pinned_bytes() } else { one.bytes() });
         let shared = (self.feature_level >= METERED_LEVEL).then_some(SharedCap { cap, pinned });
         (Some(cap.saturating_sub(pinned)), shared)
     }

@@ -36,9 +36,9 @@ use self::{
     usage::Usage,
 };
 use super::{
-    group::SharedCap,
     AccessHint, Elements, Garbage, PartitionSet, Policy, Summary, ValueType, Versioned,
-    databases::to_hint_id, garbage::Dismantle, ghost::Ghost, map::Record, partition,
+    databases::to_hint_id, garbage::Dismantle, ghost::Ghost, group::SharedCap, map::Record,
+    partition,
 };
 use crate::time::UnixMillis;
 

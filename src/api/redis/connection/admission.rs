@@ -157,7 +157,8 @@ impl Client {
             Run::Subscribe(_) => self.subscriber.is_none(),
             _ => command.has(Flag::BeforeLogin) || command.has(Flag::ManagesClients),
         };
-        self.grow_reservation(bytes).map_err(|error| if sets_up { self.fail_setup(error) } else { error })
+        self.grow_reservation(bytes)
+            .map_err(|error| if sets_up { self.fail_setup(error) } else { error })
     }
 }
 

@@ -249,7 +249,9 @@ impl Client {
         let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
         let login = match login {
             Ok(login) => login,
-            Err(Error::Unavailable(why)) => return Err(self.fail_setup(Error::Starting(why)).into()),
+            Err(Error::Unavailable(why)) => {
+                return Err(self.fail_setup(Error::Starting(why)).into());
+            }
             Err(_) => return Err(Reply::error(wrong)),
         };
         if user != b"default" && user != access.name(login.role).as_bytes() {

@@ -6,11 +6,11 @@ use crate::{
     state::{
         CollectionResult, Command, Operation, Outcome, PartitionSet, Right, Touched,
         apply::{Context, METERED_LEVEL, Shared},
-        databases::is_database,
         codec::{
             DecodeError,
             wire::{Reader, Writer},
         },
+        databases::is_database,
         limits::validate_key,
         operation::row,
     },

@@ -8,9 +8,9 @@ use crate::{
     state::{
         Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
         Outcome, Right, Score, Summary, ValueType, Versioned,
-        apply::{METERED_LEVEL, 
-            Change, Forecast, Kept, check_type, is_small, is_small_delta, is_small_number,
-            parse_number,
+        apply::{
+            Change, Forecast, Kept, METERED_LEVEL, check_type, is_small, is_small_delta,
+            is_small_number, parse_number,
         },
         codec::{
             DecodeError, collection_type, flag, get_optional, put_optional,
