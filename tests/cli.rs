@@ -453,6 +453,9 @@ async fn a_transaction_is_read_from_a_file_and_says_by_the_exit_code_which_list_
         stderr(&wrong)
     );
     assert_eq!(exit(&bed.run(&["txn", "/nowhere/file"])), 1);
+    // Only the cluster limits a transaction.
+    std::fs::write(&file, format!("then get a\n# {}\n", "x".repeat(17 << 20))).unwrap();
+    assert_eq!(exit(&bed.run(&["txn", path(&file)])), 0);
 }
 
 #[test]

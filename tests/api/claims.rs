@@ -1,7 +1,12 @@
 //! Locks, and loading a missing key only once.
 
-use larder::proto::v1::{self as pb, condition::Condition as Rule, locks_client::LocksClient};
-use tokio::task::JoinHandle;
+use std::time::Duration;
+
+use larder::{
+    proto::v1::{self as pb, condition::Condition as Rule, locks_client::LocksClient},
+    state::{Command, Operation, Policy},
+};
+use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, transport::Channel};
 
 use super::support::{Server, verdict};
@@ -92,6 +97,23 @@ async fn a_caller_that_is_too_slow_loses_its_token_to_the_next() {
 }
 
 #[tokio::test]
+async fn a_deadline_in_the_past_ends_the_fill_of_a_missing_key() {
+    let server = Server::start().await;
+    let mut redis = super::redis::Client::new(&server).await;
+    for (command, ends) in [
+        ("EXPIRE k 0", true),
+        ("PEXPIREAT k -1", true),
+        ("EVAL \"return redis.call('EXPIRE', 'k', -1)\" 0", true),
+        ("EXPIRE k 100", false),
+    ] {
+        let token = get(&server, fill("k", 0)).await.fill_token;
+        redis.ask(command, ":0").await;
+        assert_eq!(set(&server, "k", token, None).await.is_err(), ends, "{command}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn one_caller_renews_a_key_that_expires_soon() {
     let server = Server::start().await;
     set(&server, "k", 0, Some(100)).await.unwrap();
@@ -173,6 +195,27 @@ async fn a_client_that_goes_away_leaves_the_queue() {
     while take(&server, lock(0, 0)).await.is_err() {
         changes.changed().await.unwrap();
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_that_goes_away_after_an_adoption_leaves_the_queue() {
+    let server = Server::start().await;
+    let request = |wait_ms, token| pb::LockRequest { keyspace: "5".into(), ..lock(wait_ms, token) };
+    let (_, first) = take(&server, request(0, 0)).await.unwrap();
+    let (mut client, waits) = (locks(&server), request(60_000, 0));
+    let mut changes = server.cache.entered.subscribe();
+    let gone = tokio::spawn(async move { client.lock(waits).await });
+    while server.cache.revision() == first {
+        changes.changed().await.unwrap();
+    }
+    let place = server.cache.revision();
+    let create = Operation::CreateKeyspace { name: "5".into(), cap: 0, policy: Policy::NoEviction };
+    server.cache.behind_its_back(Command::new(create));
+    assert_eq!(take(&server, request(0, place)).await, Ok((false, place)));
+    gone.abort();
+    let left = async { while take(&server, request(0, place)).await.is_ok() {} };
+    timeout(Duration::from_secs(30), left).await.expect("the waiter leaves the queue");
     server.stop().await;
 }
 

@@ -704,6 +704,23 @@ async fn hidden_channels_have_no_subscribers() {
 }
 
 #[tokio::test]
+async fn a_login_that_cannot_be_checked_yet_ends_the_connection() {
+    let server = Server::start().await;
+    let roles = tempfile::NamedTempFile::new().unwrap();
+    let text = "[roles.price]\nservice_accounts = [\"shop/price\"]\nread = [\"shop\"]\n";
+    fs::write(&roles, text).unwrap();
+    server.access.set_tokens(&["sesame".into()], &[]);
+    server.access.read_file(roles.path()).unwrap();
+    for login in ["AUTH a.b.c\r\n", "HELLO 3 AUTH default a.b.c\r\n"] {
+        let mut client = Client::new(&server).await;
+        client.send(login.as_bytes()).await;
+        client.expect("-LOADING", login).await;
+        client.read_to_end().await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_node_that_does_not_serve_yet_says_so() {
     let server = Server::start().await;
     server.cluster.set_check("member", Some("it waits for seeds"));

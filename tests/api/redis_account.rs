@@ -82,6 +82,10 @@ async fn all_that_clients_keep_is_one_sum() {
             if reply.starts_with("-TRYAGAIN") {
                 assert!(reply.contains("try another node"), "{what}: {reply}");
                 refused += 1;
+                if ["subscriptions", "prefixes"].contains(&what) {
+                    let next = timeout(PATIENCE, client.read_u8()).await.unwrap();
+                    assert!(next.is_err(), "{what}: the connection is half set up");
+                }
             } else {
                 assert!(!reply.starts_with('-'), "{what}: {reply}");
             }

@@ -424,6 +424,8 @@ def same(command: list, ours: bytes, theirs: bytes, begun: float) -> bool:
     """
     # Redis adds the place in the script to an error.
     theirs = re.sub(rb" script: \w+, on @user_(script|function):\d+\.", b"", theirs)
+    # Larder adds the range.
+    ours = re.sub(rb"(?<=DB index is out of range):[^\r]*", b"", ours)
     if command[:2] == ["FUNCTION", "LOAD"] and theirs[:1] == b"-":
         return ours[:1] == b"-"
     # Larder checks the arguments before it looks at the keys.

@@ -20,7 +20,9 @@ import dumps  # noqa: E402
 import expiring_fields  # noqa: E402
 import failover  # noqa: E402
 import hostile  # noqa: E402
+import loading  # noqa: E402
 import lossy  # noqa: E402
+import shared_memory  # noqa: E402
 from nodes import Nodes, eventually, run_test  # noqa: E402
 from wire import Connection  # noqa: E402
 
@@ -87,6 +89,10 @@ def main() -> None:
                 # The reason comes last, because a long output loses its beginning.
                 print(f"failed; the nodes said:\n{nodes.logs()}", file=sys.stderr)
                 raise
+    with tempfile.TemporaryDirectory(prefix="larder-redis-") as home:
+        with Nodes(os.environ["LARDER_BIN"], Path(home)) as nodes:
+            loading.run(nodes)
+            shared_memory.run(nodes)
 
 
 run_test(main)

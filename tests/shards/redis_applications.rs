@@ -116,10 +116,12 @@ async fn rare_forms_of_commands_work_as_in_redis() {
     client.send_words(&["EVAL", "#!lua flags=\"no-writes\"\nreturn 1", "0"]).await;
     client.gets("1").await;
     let long = format!("#!lua{}\nreturn 1", " flags=".repeat(3000));
+    let too_long = "-ERR the shebang line has 21005 bytes and the limit is 16384; begin the code \
+                    on a new line";
     client.send_words(&["EVAL", &long, "0"]).await;
-    client.gets("-ERR the shebang line has 21005 bytes and the limit is 16384").await;
+    client.gets(too_long).await;
     client.send_words(&["FUNCTION", "LOAD", &long]).await;
-    client.gets("-ERR the shebang line has 21005 bytes and the limit is 16384").await;
+    client.gets(too_long).await;
     let code = "#!lua NAME=\"b\"\nredis.register_function{function_name = 'f', \
                 callback = function() end, flags = {'allow-stale', 'no-writes', 'allow-oom'}}";
     client.send_words(&["FUNCTION", "LOAD", code]).await;
@@ -129,4 +131,16 @@ async fn rare_forms_of_commands_work_as_in_redis() {
         listed.contains("[name f description nil flags [no-writes allow-oom allow-stale]]"),
         "{listed}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_sorted_set_and_the_databases_are_listed_in_order() {
+    let (_all, mut client) = start().await;
+    let commands = "ZADD z 3 a 2 c 2 b -1 d 10 e => 5
+        ZSCAN z 0 COUNT 1 => [0 [d -1 b 2 c 2 a 3 e 10]]
+        COPY z z DB 10 => 1
+        COPY z z DB 2 => 1";
+    client.script(commands).await;
+    let info = client.ask("INFO keyspace").await;
+    assert!(["db0:", "db2:", "db10:"].map(|name| info.find(name).unwrap()).is_sorted(), "{info}");
 }

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use larder_base::error::Rejection;
 use larder_state::state::{
     Cause, Command, Condition, CopyRun, DATABASES_LEVEL, Found, HashedReadSet, KeyspaceInfo,
-    LeaseKind, Machine, Operation, Outcome, PLACEHOLDER_CAP, Policy, Position, Query, ShardStep,
-    Ttl, Txn, TxnOperation, ValueType, WatchedRange, database_id, hash_of_key, partition,
+    LeaseKind, METERED_LEVEL, Machine, Operation, Outcome, PLACEHOLDER_CAP, Policy, Position,
+    Query, Relocation, ShardStep, Ttl, Txn, TxnOperation, ValueType, WatchedRange, database_id,
+    hash_of_key, partition,
 };
 use proptest::prelude::*;
 
@@ -167,6 +168,20 @@ fn without_eviction_the_group_refuses_writes_when_it_is_full() {
         assert!(matches!(outcome, Outcome::Rejected(Rejection::NoRoom { .. })), "{outcome:?}");
     }
     assert_eq!((machine.keys(), names(&machine).len()), (100, 2));
+}
+
+#[test]
+fn a_move_within_a_full_group_needs_no_memory_from_the_metered_level_on() {
+    let mut machine = machine(100, Policy::NoEviction);
+    fill(&mut machine, 0, 0..100, Ttl::Never);
+    let relocate = |how| Operation::Relocate { from: key(0), keyspace: id(1), to: key(0), how };
+    let is_full = |outcome| matches!(outcome, Outcome::Rejected(Rejection::NoRoom { .. }));
+    assert!(is_full(run(&mut machine, 0, relocate(Relocation::Move))));
+    done(&mut machine, Operation::RaiseLevel(METERED_LEVEL));
+    assert!(is_full(run(&mut machine, 0, relocate(Relocation::Copy))));
+    run(&mut machine, 0, relocate(Relocation::Move));
+    assert_eq!(["default", "1"].map(|name| info(&machine, name).keys), [99, 1]);
+    assert_survives_a_snapshot(&machine);
 }
 
 #[test]
@@ -420,9 +435,13 @@ proptest! {
     fn the_shared_cap_holds_and_a_restored_state_behaves_the_same(
         log in prop::collection::vec((command(), 0..40_i64, prop::bool::weighted(0.1)), 1..150),
         spreads in any::<bool>(),
+        is_metered in any::<bool>(),
     ) {
         let [mut steady, _] = upgraded_shards();
         done(&mut steady, Operation::SetBudget(40 * KEY_BYTES));
+        if is_metered {
+            done(&mut steady, Operation::RaiseLevel(METERED_LEVEL));
+        }
         if spreads {
             done(&mut steady, Operation::Step(DIVIDE));
         }
