@@ -1,5 +1,6 @@
 """What clients see of a node that restarts, has no quorum, or installs a snapshot."""
 
+import os
 import re
 import signal
 import subprocess
@@ -19,6 +20,7 @@ def connect(nodes: Nodes, ordinal: int) -> Connection:
 
 def status(nodes: Nodes, ordinal: int, field: str) -> int:
     command = [nodes.binary, "--endpoints", nodes.endpoint(ordinal), "status", "--output", "json"]
+    command += ["--timeout", "500ms"]  # for the stopped follower
     text = subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
     return int(re.findall(rf'"{field}": ?(\d+)', text)[0])
 
@@ -68,7 +70,10 @@ def info_reports_a_snapshot(nodes: Nodes) -> None:
     nodes.processes[behind].send_signal(signal.SIGSTOP)
     for first in range(0, KEYS, 5000):
         write("MSET", *(word for key in range(first, first + 5000) for word in (key, "v")))
-    unseen = status(nodes, leading, "last_log_index")
+    # More than the sockets to the follower can hold.
+    for _ in range(24):
+        write("SET", "large", os.urandom(1_000_000))
+    unseen = eventually("the status", lambda: status(nodes, leading, "last_log_index"))
 
     def is_purged() -> bool:
         write("SET", "large", "v" * 1_000_000)
@@ -83,3 +88,4 @@ def info_reports_a_snapshot(nodes: Nodes) -> None:
     while b"db0:keys=%d," % (KEYS + 2) not in (info := reader.ask("INFO")):
         assert re.search(rb"db0:|loading:1", info), "a node without its keys is not loading"
         assert time.monotonic() < end, "the follower does not catch up"
+    nodes.wait_ready()
