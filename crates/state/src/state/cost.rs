@@ -6,8 +6,8 @@
 use std::{cell::LazyCell, ops::Deref};
 
 use super::{
-    Command, DELETE_SLICE, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS, MAX_KEYSPACES, MAX_VALUE_BYTES,
-    Machine, Operation, Txn, TxnOperation, ValueType,
+    Command, DELETE_SLICE, LARGEST_VALUE_BYTES, MAX_EDIT_ELEMENTS, MAX_HASH_FIELDS, MAX_KEYSPACES,
+    MAX_VALUE_BYTES, Machine, Operation, Txn, TxnOperation, ValueType,
     apply::ELEMENT_BYTES,
     eviction::EVICTION_SLICE,
     keyspace::Keyspace,
@@ -126,7 +126,7 @@ impl Estimate<'_> {
             | Operation::Unlock { .. } => self.on_keys(operation, 0),
             Operation::EditHash { key, edit } => {
                 self.on_keys(operation, edit.fields());
-                self.cost.steps += COPY_COST - 1;
+                self.cost.steps += COPY_COST - 1 + edit.fields().saturating_sub(MAX_HASH_FIELDS);
                 if let retimed @ 1.. = edit.retimed().count() {
                     let hash = (self.stored)(key);
                     self.metered(retimed * (hash.counted / hash.elements.max(1)));

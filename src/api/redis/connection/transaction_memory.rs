@@ -11,7 +11,7 @@ use crate::{
         commands::{table, transactions::takes},
         protocol::{
             arguments::Arguments,
-            request::{bytes_of_copy, copied},
+            request::{OPERATION_BYTES, bytes_of_copy, copied},
         },
         session::queue::Transactions,
     },
@@ -79,6 +79,8 @@ impl Handler<'_> {
 
     fn bytes_to_write(&self) -> usize {
         let queue = self.client.transactions.queue.as_ref();
-        queue.filter(|queue| queue.writes).map_or(0, |queue| queue.bytes)
+        queue.filter(|queue| queue.writes).map_or(0, |queue| {
+            queue.bytes + if queue.is_large() { queue.steps * OPERATION_BYTES } else { 0 }
+        })
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const MAX_BYTES: usize =
 /// What an argument costs besides its bytes.
 pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();
 /// About what the operation and the outcome for an argument take.
-const OPERATION_BYTES: usize = 192;
+pub(crate) const OPERATION_BYTES: usize = 192;
 /// What follows an argument. Like Redis, the parser does not look at it.
 const LINE_BREAK_BYTES: usize = 2;
 /// The most arguments that a request may announce.
