@@ -4,7 +4,8 @@
 
 `sizes` gives the nodes the chart's 512Mi. Django stores a page, Celery returns a result, and RQ
 enqueues its jobs, and the leader is killed in the middle of each write. The clients use another
-node, so nothing may fail. Then BullMQ drains 50,000 jobs. `drain` drains 100,000 on nodes of 2Gi.
+node, so nothing may fail. The libraries of balanced.py follow. Then BullMQ drains 50,000 jobs.
+`drain` drains 100,000 on nodes of 2Gi.
 
 The command is that of libraries/node/bullmq-drain.js.
 """
@@ -12,6 +13,7 @@ The command is that of libraries/node/bullmq-drain.js.
 import os
 import random
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -31,8 +33,9 @@ from django.core.cache import cache  # noqa: E402
 from django.http import HttpResponse  # noqa: E402
 from redis import Redis  # noqa: E402
 
+import balanced  # noqa: E402
 from nodes import Nodes, converges, eventually, run_test  # noqa: E402
-from service import leader  # noqa: E402
+from service import Service, leader  # noqa: E402
 
 SIZE = 5_000_000  # bytes of the page and of the result
 JOBS = 20_000  # of RQ
@@ -151,6 +154,14 @@ def rq_jobs(nodes: Nodes) -> None:
     print(f"RQ enqueued {JOBS} jobs at once")
 
 
+def behind_one_address(nodes: Nodes) -> None:
+    address = f"redis://{nodes.address}:{Service(nodes).port}"
+    balanced.registered_script(address)
+    balanced.django_set_many(address)
+    if shutil.which("sidekiq"):  # Otherwise tests/redis/run reports it as skipped.
+        balanced.sidekiq_schedule(address)
+
+
 def main() -> None:
     name, *drain = sys.argv[1:]
     (memory, drained), begun = FORMS[name], time.monotonic()
@@ -166,6 +177,7 @@ def main() -> None:
                 django_page(nodes)
                 celery_result(nodes)
                 rq_jobs(nodes)
+                behind_one_address(nodes)
             subprocess.run([*drain, str(drained)], timeout=PATIENCE, check=True)
             within_memory(nodes)
         except BaseException:
