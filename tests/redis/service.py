@@ -23,16 +23,19 @@ class Service:
     def accept(self) -> None:
         while True:
             client, _ = self.listener.accept()
-            running = sorted(set(self.nodes.processes) - {self.without})
-            port = self.nodes.port(running[next(self.turn) % len(running)], 3)
             try:
-                node = socket.create_connection((self.nodes.address, port))
+                node = self.connect()
             except OSError:
                 client.close()  # the node has just died
                 continue
             for copy in (self.requests, self.replies):
                 ends = (copy, client, node)
                 threading.Thread(target=self.until_the_end, args=ends, daemon=True).start()
+
+    def connect(self) -> socket.socket:
+        running = sorted(set(self.nodes.processes) - {self.without})
+        port = self.nodes.port(running[next(self.turn) % len(running)], 3)
+        return socket.create_connection((self.nodes.address, port))
 
     def requests(self, client: socket.socket, node: socket.socket) -> None:
         while data := client.recv(65536):

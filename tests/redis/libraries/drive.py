@@ -6,6 +6,7 @@ With --followers, the address leads only to nodes that are not killed. Then no c
 If the name ends with -partition, the leader is cut off from its peers instead, and still takes
 connections of clients. If it ends with -spread, there are three shards, and the keyspace is spread
 before the leader of one is killed. After both, the program's writes must go straight to the owners.
+If it ends with -restart, the program uses database 1, and its own node restarts with data.
 
 The program finds the address in $REDIS_URL. A client of Redis Cluster finds all nodes in
 $REDIS_NODES, as host:port with commas between them. The program prints `ready` when it has written
@@ -24,6 +25,7 @@ sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
 
 from nodes import Nodes, eventually, exit_with  # noqa: E402
 from partition import Network, assert_is_down  # noqa: E402
+from restart import restart_under, start_with_data  # noqa: E402
 from service import Service, leader  # noqa: E402
 from sharded import Installation  # noqa: E402
 from timeouts import TimedOut  # noqa: E402
@@ -44,8 +46,13 @@ def announce(nodes: Nodes, led: int) -> bool:
 def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bool) -> str:
     """The last line of the program's output."""
     network = Network(nodes) if name.endswith("-partition") else None
-    nodes.start_all()
-    if "-cluster" in name:
+    if restarts := name.endswith("-restart"):
+        service = start_with_data(nodes)
+    else:
+        nodes.start_all()
+    if restarts:
+        where = {"REDIS_URL": f"redis://{nodes.address}:{service.port}/1"}
+    elif "-cluster" in name:
         ports = [nodes.port(ordinal, 4) for ordinal in nodes.processes]
         where = {"REDIS_NODES": ",".join(f"{nodes.address}:{port}" for port in ports)}
     else:
@@ -73,6 +80,8 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
         elif network:
             network.cut_off(led)
             assert_is_down(nodes, led)
+        elif restarts:
+            restart_under(program, service, LIMIT)
         else:
             nodes.kill(led)
         eventually("a new leader", lambda: announce(nodes, led))

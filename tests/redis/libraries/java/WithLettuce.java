@@ -3,6 +3,7 @@ import io.lettuce.core.KeyValue;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisException;
 import io.lettuce.core.RedisFuture;
+import io.lettuce.core.RedisURI;
 import io.lettuce.core.ScanIterator;
 import io.lettuce.core.ScriptOutputType;
 import io.lettuce.core.SetArgs;
@@ -24,7 +25,8 @@ public class WithLettuce {
       end""";
 
   public static void main(String[] arguments) throws Exception {
-    var client = RedisClient.create(System.getenv("REDIS_URL"));
+    var url = RedisURI.create(System.getenv("REDIS_URL"));
+    var client = RedisClient.create(url);
     try (var connection = client.connect()) {
       var commands = connection.sync();
 
@@ -87,11 +89,12 @@ public class WithLettuce {
                 heard.add(channel + " " + message);
               }
             });
-        listener.sync().subscribe("news", "__keyevent@0__:expired");
+        var expired = "__keyevent@" + url.getDatabase() + "__:expired";
+        listener.sync().subscribe("news", expired);
         commands.publish("news", "hello");
         commands.set("short", "x", SetArgs.Builder.px(1));
         expect(
-            Set.of("news hello", "__keyevent@0__:expired short"),
+            Set.of("news hello", expired + " short"),
             Set.of(heard.take(), heard.take()));
       }
 

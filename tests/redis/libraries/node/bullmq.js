@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { Queue, QueueEvents, Worker } from 'bullmq'
 import Redis from 'ioredis'
 
-const { hostname: host, port } = new URL(process.env.REDIS_URL)
-const connection = { host, port, maxRetriesPerRequest: null }
+const { hostname: host, port, pathname } = new URL(process.env.REDIS_URL)
+const connection = { host, port, db: Number(pathname.slice(1)), maxRetriesPerRequest: null }
 const quietly = (made) => made.on('error', () => {}) // it connects again
 const queue = quietly(new Queue('mail', { connection }))
 const events = quietly(new QueueEvents('mail', { connection }))

@@ -59,11 +59,12 @@ assert.equal(await client.release('lock', 'mine'), 1)
 const listener = client.duplicate()
 const heard = []
 listener.on('message', (channel, message) => heard.push(`${channel} ${message}`))
-await listener.subscribe('news', '__keyevent@0__:expired')
+const expired = `__keyevent@${client.options.db}__:expired`
+await listener.subscribe('news', expired)
 await client.publish('news', 'hello')
 await client.set('short', 'x', 'PX', 1)
 while (heard.length < 2) await once(listener, 'message')
-assert.deepEqual(new Set(heard), new Set(['news hello', '__keyevent@0__:expired short']))
+assert.deepEqual(new Set(heard), new Set(['news hello', `${expired} short`]))
 await listener.quit()
 
 const used = 'pipeline, SCAN, MULTI, lock, script, messages'

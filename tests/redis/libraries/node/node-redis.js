@@ -77,7 +77,8 @@ await listener.ping()
 await client.publish('news', 'hello')
 await client.set('short', 'x', { expiration: { type: 'PX', value: 1 } })
 await both
-assert.deepEqual(heard, new Set(['news hello', '__keyevent@0__:expired short']))
+const expired = `__keyevent@${client.options.database ?? 0}__:expired`
+assert.deepEqual(heard, new Set(['news hello', `${expired} short`]))
 await listener.close()
 
 const used = 'SCAN, MULTI, WATCH, bytes, lock, script, messages'

@@ -93,7 +93,8 @@ func main() {
 	}
 
 	// Each connection reaches another node.
-	listener := client.Subscribe(ctx, "news", "__keyevent@0__:expired")
+	expired := fmt.Sprintf("__keyevent@%d__:expired", options.DB)
+	listener := client.Subscribe(ctx, "news", expired)
 	defer listener.Close()
 	for range 2 {
 		_, err := listener.Receive(ctx)
@@ -107,7 +108,7 @@ func main() {
 		check(err)
 		heard[message.Channel] = message.Payload
 	}
-	expect(heard["news"] == "hello" && heard["__keyevent@0__:expired"] == "short", "heard %v", heard)
+	expect(heard["news"] == "hello" && heard[expired] == "short", "heard %v", heard)
 
 	fmt.Printf("kept %d writes, %d failed; pipeline, MULTI, WATCH, script, SCAN, lock, messages\n",
 		len(written), failed)
