@@ -1,0 +1,237 @@
+"""Transactions and scripts while keys expire, a library changes, or nodes are unreachable.
+
+    transactions.py [NAME...]
+
+Without names, all tests run.
+"""
+
+import os
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "foreign"))
+
+from redis import Redis  # noqa: E402
+
+from nodes import Nodes, eventually, exit_with, is_timeout, run_test  # noqa: E402
+from sharded import Installation  # noqa: E402
+from wire import Connection  # noqa: E402
+
+OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
+NO_TTL = -1
+LIMITER = """
+local count = redis.call('INCR', KEYS[1])
+if count == 1 then redis.call('PEXPIREAT', KEYS[1], ARGV[1]) end
+return count
+"""
+# The loop takes longer than the key lives.
+SLOW_INCREMENT = """
+local now = redis.call('TIME')
+redis.call('SET', KEYS[1], 41, 'PXAT', ARGV[1] or now[1] * 1000 + math.floor(now[2] / 1000) + 10)
+for _ = 1, 3e6 do end
+return {redis.call('INCR', KEYS[1]), redis.call('PTTL', KEYS[1])}
+"""
+CREDIT = "redis.call('INCRBY', keys[1], 10)"
+TRANSFER = ("DECRBY", "from", 10), ("FCALL", "credit", 1, "to")
+
+
+def connect(nodes: Nodes, ordinal: int, database: int = 0) -> Connection:
+    node = Connection(nodes.address, nodes.port(ordinal, 3))
+    assert node.ask("SELECT", database) == OK
+    return node
+
+
+def client_of(nodes: Nodes, ordinal: int, database: int = 0) -> Redis:
+    address = f"redis://{nodes.address}:{nodes.port(ordinal, 3)}/{database}"
+    return Redis.from_url(address, socket_timeout=30)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def load_function(client: Redis, name: str, result: str) -> None:
+    code = f"redis.register_function('{name}', function(keys) return {result} end)"
+    client.function_load(f"#!lua name={name}\n{code}", replace=True)
+
+
+def queue(node: Connection, *commands: tuple) -> None:
+    """Sends a transaction without its EXEC."""
+    node.send(("MULTI",), *commands)
+    assert node.reply() == OK
+    for command in commands:
+        assert (reply := node.reply()) == QUEUED, (command, reply)
+
+
+def select_of_the_same_database(nodes: Nodes) -> None:
+    """StackExchange.Redis sends SELECT after each script, also in a transaction."""
+    for ordinal in range(3):
+        for database in 0, 1:
+            node, client = connect(nodes, ordinal, database), client_of(nodes, ordinal, database)
+            for first in ("INCR", "n"), ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"):
+                queue(node, first, ("SELECT", database), ("INCR", "n"))
+                assert (reply := node.ask("EXEC")) == b"*3\r\n:1\r\n+OK\r\n:2\r\n", reply
+                assert client.getdel("n") == b"2"
+
+
+def library_replaced_during_a_wait(nodes: Nodes) -> None:
+    call, new = ("FCALL", "version", 0), b":2\r\n"
+    forms = [([call], new), ([("MULTI",), call, ("EXEC",)], b"*1\r\n" + new)]
+    for ordinal in range(3):
+        node, other = connect(nodes, ordinal), client_of(nodes, (ordinal + 1) % 3)
+        own = client_of(nodes, ordinal)
+        for commands, expected in forms:
+            load_function(other, "version", "1")
+            node.send(call, ("BLPOP", "wake", 0))
+            assert node.reply() == b":1\r\n"
+            eventually("a blocked client", lambda own=own: own.info("clients")["blocked_clients"])
+            load_function(other, "version", "2")
+            node.send(*commands)
+            other.rpush("wake", "up")
+            assert node.reply().endswith(b"up\r\n")
+            replies = [node.reply() for _ in commands]
+            assert replies[-1] == expected, f"the old function has run: {replies}"
+
+
+def limiter_keeps_its_ttls(nodes: Nodes) -> None:
+    """Many windows end between the run of a script and the apply of its writes."""
+
+    def count_requests(number: int) -> None:
+        client = client_of(nodes, number % 3)
+        for _ in range(200):
+            end = (now_ms() // 3 + 1) * 3
+            client.eval(LIMITER, 1, f"window:{end}", end)
+
+    with ThreadPoolExecutor(9) as threads:
+        list(threads.map(count_requests, range(9)))
+    client = client_of(nodes, 0)
+    lasting = [key for key in client.keys("window:*") if client.pttl(key) == NO_TTL]
+    assert not lasting, f"{len(lasting)} keys have no TTL, such as {lasting[0]}"
+
+
+def increment_slowly(nodes: Nodes, arguments: Callable[[], list[int]]) -> None:
+    for ordinal in [0, 1, 2] * 2:
+        client = client_of(nodes, ordinal)
+        client.delete("slow")
+        value, ttl = client.eval(SLOW_INCREMENT, 1, "slow", *arguments())
+        stored, stored_ttl = client.pipeline().get("slow").pttl("slow").execute()
+        seen = f"replied {value} with the TTL {ttl}, stored {stored} with the TTL {stored_ttl}"
+        if value == 1 and arguments():
+            # The script began after the expiry time. In Redis too, INCR then creates the key.
+            assert (ttl, stored, stored_ttl) == (NO_TTL, b"1", NO_TTL), seen
+        else:
+            assert value == 42 and stored in (b"42", None) and stored_ttl != NO_TTL, seen
+
+
+def script_outlasts_a_given_expiry(nodes: Nodes) -> None:
+    increment_slowly(nodes, lambda: [now_ms() + 10])
+
+
+def script_outlasts_its_own_expiry(nodes: Nodes) -> None:
+    """The key expires during each attempt, so no retry can avoid that."""
+    increment_slowly(nodes, list)
+
+
+def deletion_of_expiring_keys(nodes: Nodes) -> None:
+    """A key expires in each millisecond, for longer than the deadline of a request."""
+    node, client = connect(nodes, 0), client_of(nodes, 0)
+    keys = [f"expiring:{number}" for number in range(12_000)]
+    node.send(*(("SET", key, "v", "PX", 1 + number) for number, key in enumerate(keys)))
+    assert all(node.reply() == OK for _ in keys)
+    queue(node, *(("DEL", key) for key in keys))
+    assert (reply := node.ask("EXEC")).startswith(b"*12000\r\n"), reply
+    assert set(reply.split()[1:]) <= {b":0", b":1"}, reply[:200]
+    assert not client.keys("expiring:*")
+
+
+def assert_aborted(reply: bytes, client: Redis) -> None:
+    accounts = eventually("a read of the accounts", lambda: client.mget("from", "to"))
+    assert reply.startswith(b"-") and accounts == [None, None], (reply, accounts)
+    assert b"Function not found" not in reply, reply
+
+
+def function_without_a_quorum(nodes: Nodes) -> None:
+    """The quorum returns when the read of the libraries has failed, in time for a write."""
+    load_function(client_of(nodes, 1), "credit", CREDIT)
+    node, probe = connect(nodes, 0), connect(nodes, 0)
+    queue(node, *TRANSFER)
+    others = [nodes.processes[1], nodes.processes[2]]
+    try:
+        for process in others:
+            process.send_signal(signal.SIGSTOP)
+            os.waitpid(process.pid, os.WUNTRACED)
+        node.send(("EXEC",))
+        assert (refusal := probe.ask("GET", "from")).startswith(b"-"), refusal
+    finally:
+        for process in others:
+            process.send_signal(signal.SIGCONT)
+    # On a busy host, EXEC may begin so late that the quorum returns before its deadline.
+    if (reply := node.reply()) != b"*2\r\n:-10\r\n:10\r\n":
+        assert_aborted(reply, client_of(nodes, 0))
+    nodes.wait_ready()
+
+
+def function_without_shard_0(nodes: Installation) -> None:
+    """Shard 0 has the libraries, and shard 1 has the keys."""
+    nodes.larder("keyspace", "create", "20", "--shard", "1")
+    client = client_of(nodes, 3, 20)
+    load_function(client, "credit", CREDIT)
+    node = connect(nodes, 3, 20)
+    queue(node, *TRANSFER)
+    for ordinal in nodes.shards[0]:
+        nodes.kill(ordinal)
+    assert_aborted(node.ask("EXEC"), client)
+
+
+ON_ONE_SHARD = [
+    select_of_the_same_database,
+    library_replaced_during_a_wait,
+    limiter_keeps_its_ttls,
+    script_outlasts_a_given_expiry,
+    script_outlasts_its_own_expiry,
+    deletion_of_expiring_keys,
+    function_without_a_quorum,
+]
+ON_TWO_SHARDS = [function_without_shard_0]
+
+
+def failures_of(tests: list[Callable], nodes: Nodes) -> list[Exception]:
+    failures = []
+    nodes.start_all()
+    for test in tests:
+        begun = time.monotonic()
+        try:
+            test(nodes)
+            print(f"{test.__name__}: ok ({time.monotonic() - begun:.1f} s)")
+        except Exception as error:
+            error.add_note(f"FAILED: {test.__name__}")
+            failures.append(error)
+    if failures:
+        print(f"the nodes said:\n{nodes.logs()}", file=sys.stderr)
+    return failures
+
+
+def main() -> None:
+    known = {test.__name__ for test in ON_ONE_SHARD + ON_TWO_SHARDS}
+    names, failures = set(sys.argv[1:]) or known, []
+    assert names <= known, f"unknown tests {names - known}; choose from {sorted(known)}"
+    for tests, shards in (ON_ONE_SHARD, None), (ON_TWO_SHARDS, [3, 1]):
+        if chosen := [test for test in tests if test.__name__ in names]:
+            with tempfile.TemporaryDirectory(prefix="larder-transactions-") as home:
+                where = os.environ["LARDER_BIN"], Path(home)
+                with Installation(*where, shards) if shards else Nodes(*where) as nodes:
+                    failures += failures_of(chosen, nodes)
+    if failures:
+        lines = (line for error in failures for line in traceback.format_exception(error))
+        # A timeout is retried, so it must not hide a wrong result.
+        exit_with(min(failures, key=is_timeout), "".join(lines))
+
+
+if __name__ == "__main__":
+    run_test(main)
