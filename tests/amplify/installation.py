@@ -73,6 +73,7 @@ class Installation:
     `other` takes a detour: that node belongs to another shard, or it is a follower.
     """
 
+    memory_limit = MEMORY_LIMIT
     #: More flags of each node.
     flags: tuple[str, ...] = ()
     #: Whether `default` is spread over all shards. Then `owner` has only a part of it.
@@ -118,11 +119,15 @@ class Installation:
         if self.is_spread:
             self.command(first, *SPREAD)
 
+    def peer_address(self, node: Node) -> str:
+        """Where the other members reach a node."""
+        return node.endpoint("peer")
+
     def spawn(self, node: Node) -> None:
-        peers = [f"{n.ordinal}={n.endpoint('peer')}" for n in self.nodes if n.shard == node.shard]
+        peers = [f"{n.ordinal}={self.peer_address(n)}" for n in self.nodes if n.shard == node.shard]
         arguments = ["--name", str(node.ordinal), "--peers", ",".join(peers)]
-        arguments += ["--data-dir", str(self.home / node.name), "--memory-limit", MEMORY_LIMIT]
-        arguments += self.flags
+        arguments += ["--data-dir", str(self.home / node.name)]
+        arguments += ["--memory-limit", self.memory_limit, *self.flags]
         for port in PORTS:
             arguments += [f"--{port}-addr", node.endpoint(port)]
         if len(self.sizes) > 1:

@@ -67,6 +67,8 @@ class Call:
     key_repeat: Repeat | None = None
     #: Whether the call uses the stored keys without naming them, as KEYS does.
     uses_all_keys: bool = False
+    #: What discovery knows about the arguments of a Redis command.
+    shape: Shape | None = None
 
     @cached_property
     def text(self) -> str:
@@ -183,7 +185,8 @@ def calls_of(trials: Trials, shape: Shape, payload: bytes, is_main: bool) -> Ite
     for at in shape.keys:
         arguments = put(arguments, at, KEY_SLOTS.get(arguments[at], Slot.KEY))
     kind = STRING.name if trials.kind == KEYSPACE.name else trials.kind
-    call = Call(row.name, kind, row.words + arguments, is_main, row.writes, trials.port)
+    words = row.words + arguments
+    call = Call(row.name, kind, words, is_main, row.writes, trials.port, shape=shape)
     repeats = (one for one in shape.repeats if Slot.KEY in (arguments[at] for at in one.spans[0]))
     yield replace(
         call,
