@@ -153,6 +153,7 @@ impl Keyspace {
         Self {
             name: Arc::clone(name),
             effective_cap: *effective_cap,
+            shared_cap: self.shared_cap,
             whole: Trees { next, ..Trees::default() },
             divided: self.divided.as_ref().map(|_| Divided::default()),
             ..Self::new("", *cap, *policy, self.feature_level)
