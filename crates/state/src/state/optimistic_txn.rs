@@ -27,6 +27,7 @@ use super::{
     keyspace::{is_live, versioned},
     map::Record,
     operations::overwrite_part,
+    validate_key,
 };
 use crate::{
     error::{Rejection, Result},
@@ -182,9 +183,10 @@ impl OptimisticTxn {
     /// Runs a [plain](Operation::is_plain) operation. If it is rejected, it changes nothing.
     ///
     /// # Errors
-    /// The rejection that the state would return, `Invalid` if a value is too long, or
+    /// The rejection that the state would return, `Invalid` if a key or a value is too long, or
     /// `WriteTooLarge`.
     pub fn write(&mut self, mut operation: Operation) -> Result<Outcome> {
+        operation.keys().try_for_each(|key| validate_key(key))?;
         self.view.value_limit.check(operation.longest())?;
         if self.view.feature_level >= METERED_LEVEL {
             resolve_deadlines(&mut operation, self.clock());
@@ -407,9 +409,9 @@ impl OptimisticTxn {
         Some(Txn { compares, then: self.write_set, hashed_reads, ..Txn::default() })
     }
 
-    /// Records what a key has before its first use.
+    /// Records what a key has before its first use. An invalid key is always missing.
     fn add_to_read_set(&mut self, key: &Bytes) {
-        if !self.read_set.contains_key(key) {
+        if !self.read_set.contains_key(key) && validate_key(key).is_ok() {
             self.take_key(key);
             let found = self.view.keyspace.live(key, self.view.clock);
             self.read_set.insert(key.clone(), Some(Test::unchanged(found)));
