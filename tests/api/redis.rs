@@ -235,7 +235,8 @@ async fn a_command_that_fails_midway_changes_nothing() {
         "redis.pcall('XREADGROUP', unpack(ARGV)) return redis.call('XPENDING', 's0', 'g')[1]";
     let message = message(&[&["EVAL", script, "0"], &words[1..]].concat());
     let reply = client.reply(message.trim_end()).await;
-    assert_eq!(reply, ":0\r\n");
+    assert!(reply.starts_with("-ERR one transaction may write at most"), "{reply:.200}");
+    client.ask("XPENDING s0 g", "*4\n:0\n$-1\n$-1\n*-1").await;
     server.stop().await;
 }
 

@@ -189,10 +189,7 @@ pub enum Rejection {
         limit: u64,
     },
     /// A write exceeds the count or the bytes of one write.
-    #[error(
-        "one write or transaction may write at most {count} times and {bytes} bytes; nothing was \
-         applied; split it"
-    )]
+    #[error("one transaction may write at most {count} times and {bytes} bytes; split it")]
     WriteTooLarge {
         /// The most operations.
         count: u64,

@@ -168,7 +168,7 @@ impl SessionId {
 /// Checks that an operation names elements, and none that is too long for any cluster.
 pub(super) fn validate_elements(count: usize, longest: usize) -> Result<()> {
     match count {
-        0 => Err(Error::Invalid("the command names 0 elements or fields; name at least 1".into())),
+        0 => Err(Error::Invalid("the command names 0 fields or elements; name at least 1".into())),
         _ => ValueLimit::MOST.check(Longest::element(longest)),
     }
 }

@@ -596,7 +596,10 @@ fn a_draft_refuses_the_write_that_is_too_much() {
     for key in 0..MAX_TXN_OPERATIONS {
         draft.write(set(&key.to_string(), "")).unwrap();
     }
-    assert!(matches!(draft.write(set("more", "")), Err(Error::Invalid(_))));
+    assert!(matches!(
+        draft.write(set("more", "")),
+        Err(Error::Rejected(Rejection::WriteTooLarge { .. }))
+    ));
     let txn = draft.into_txn().unwrap();
     assert_eq!((txn.then.len(), txn.compares.len()), (MAX_TXN_OPERATIONS, 0));
 }
