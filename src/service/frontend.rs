@@ -136,6 +136,12 @@ impl Frontend {
         self.cache.run_on_leader(commands, ctx).await
     }
 
+    /// Whether all shards have finished the upgrade to a feature level.
+    pub fn all_have_level(&self, level: u32) -> bool {
+        let others = self.shards().and_then(|shards| shards.lowest_reported_level());
+        self.feature_level() >= level && others.is_none_or(|lowest| lowest >= level)
+    }
+
     /// Changes or drops a keyspace.
     ///
     /// # Errors

@@ -652,7 +652,7 @@ async fn scripts_need_rights() {
     }
     client.ask("MULTI", "+OK").await;
     client.ask("EVAL \"return 1\" 0", "+QUEUED").await;
-    client.ask("EXEC", &format!("*1\n{}", denied("other", "run scripts here"))).await;
+    client.ask("EXEC", &denied("other", "run scripts here")).await;
 
     client.ask("AUTH reader the-token-of-reader", "+OK").await;
     client.ask("EVAL \"return redis.call('get', 'open:1')\" 0", "$-1").await;

@@ -65,7 +65,12 @@ impl Shards {
         self.report_at_level(is_confirmed, FEATURE_LEVEL)
     }
 
-    /// The same for a node that can read this feature level.
+    /// The lowest feature level that another shard has reported.
+    pub(crate) fn lowest_reported_level(&self) -> Option<u32> {
+        self.heard.lock().values().map(|heard| heard.report.feature_level).min()
+    }
+
+    /// The report for a node that can read this feature level.
     pub(super) fn report_at_level(&self, is_confirmed: bool, level: u32) -> Result<Report> {
         let is_confirmed = is_confirmed && !self.is_replaced();
         let node = self.node()?;

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use larder_base::error::Rejection;
 use larder_state::state::{
-    Command, Edit, End, HashEdit, Operation, Outcome, ValueLimit, ValueType,
+    CollectionQuery, Command, Edit, End, HashEdit, Operation, Outcome, Score, ScoreRule, Span, Txn,
+    TxnOperation, ValueLimit, ValueType, Wanted,
 };
 
 use crate::support::{apply_one, copy, machine_at, multi, set};
@@ -29,6 +30,37 @@ fn a_job_stays_where_it_is_if_its_list_has_no_room() {
         let outcome = apply_one(&mut machine, multi([take, push])).outcome;
         assert_eq!(matches!(outcome, Outcome::Rejected(Rejection::NoRoom { .. })), stays);
         assert_eq!(copy(&machine).get(&"job".into()).is_some(), stays);
+    }
+}
+
+#[test]
+fn an_answer_that_is_too_large_takes_back_all_writes() {
+    let edit = |value_type, edit| {
+        TxnOperation::Write(Operation::Edit { key: "k".into(), value_type, edit })
+    };
+    let query = |key: &'static str, value_type, wanted| {
+        TxnOperation::Query(key.into(), CollectionQuery { value_type, wanted })
+    };
+    let member = Bytes::from(vec![0; 100_000]);
+    let repeated = Wanted::Random { count: 100, repeats: true, seed: 0 };
+    let all = Wanted::Elements { span: Span::ALL, backwards: false, skip: 0, most: u64::MAX };
+    let increment = Edit::Increment {
+        member: member.clone(),
+        by: Score::default(),
+        rule: ScoreRule::default(),
+    };
+    for mut then in [
+        vec![edit(ValueType::Set, Edit::Add(vec![member])), query("k", ValueType::Set, repeated)],
+        vec![edit(ValueType::SortedSet, increment); 50],
+        vec![query("queue", ValueType::List, all)],
+    ] {
+        let mut machine = machine_at(6);
+        apply_one(&mut machine, push(vec![Bytes::new(); 130_000]));
+        then.insert(0, TxnOperation::Write(set("job", "1")));
+        let txn = Operation::Txn(Txn { then, independent: true, ..Txn::default() });
+        let outcome = apply_one(&mut machine, txn).outcome;
+        assert!(matches!(outcome, Outcome::Rejected(Rejection::AnswerTooLarge { .. })));
+        assert_eq!(copy(&machine).get(&"job".into()), None);
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
         AtomicRead, Completed, Frontend, ITEM_BYTES, Overflow, ReadKeys, Request, RequestBatch,
         WorkBudget, offload, read_too_large, wrong_outcome,
     },
-    state::{MAX_BATCH_BYTES, Operation, Outcome, Txn, TxnOperation},
+    state::{MAX_BATCH_BYTES, METERED_LEVEL, Operation, Outcome, Txn, TxnOperation},
     threshold,
 };
 
@@ -179,11 +179,15 @@ impl Pipeline {
 
     /// Takes the first command if it must run on a copy. The log has applied nothing of it, and no
     /// later command on its keys.
-    pub(crate) fn next_handed_on(&mut self) -> Option<Box<RemoteCommand>> {
-        let is_limit = matches!(
-            self.outcomes.front()?.outcome,
-            Err(Error::Invalid(_) | Error::Rejected(Rejection::AnswerTooLarge { .. }))
-        );
+    pub(crate) fn next_handed_on(&mut self, frontend: &Frontend) -> Option<Box<RemoteCommand>> {
+        let is_limit = match self.outcomes.front()?.outcome {
+            Err(Error::Invalid(_)) => true,
+            // Release 0.5 does not always roll back after this error.
+            Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
+                frontend.all_have_level(METERED_LEVEL)
+            }
+            _ => false,
+        };
         let command = self.commands.front_mut().filter(|_| is_limit)?.again.take()?;
         self.commands.pop_front();
         self.outcomes.pop_front();
@@ -292,7 +296,7 @@ impl Pipeline {
                 while let Some(rest) = done.deferred.pop_back() {
                     self.deferred.push_front(rest);
                 }
-                if self.bytes > MAX_REPLY_BYTES {
+                if self.bytes > MAX_REPLY_BYTES && !is_write {
                     self.fail(&read_too_large(), done.results.len());
                 } else {
                     self.outcomes.extend(done.results);

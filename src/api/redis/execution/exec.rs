@@ -37,7 +37,7 @@ use crate::{
     service::{ValuePart, offload, read_too_large},
     state::{
         ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
-        TxnOperation,
+        METERED_LEVEL, TxnOperation,
     },
 };
 
@@ -70,6 +70,7 @@ pub(crate) fn plan(
         return Err(Reply::error("ERR EXEC without MULTI"));
     }
     let Transactions { watched, fields, queue } = std::mem::take(&mut client.transactions);
+    let count = queue.as_ref().map_or(0, Queue::len);
     let Queue { commands, packed, is_broken, payload, arguments, .. } = queue.unwrap_or_default();
     let capacity = MAX_BATCH_BYTES.saturating_sub(payload);
     let watched = fields.conditions(watched, capacity, || client.node.frontend.feature_level());
@@ -91,7 +92,9 @@ pub(crate) fn plan(
     });
     let (mut remote, mut steps): (Vec<_>, _) = (remote.collect(), steps);
     // Operations take their memory outside the budget, so they are no more than one command has.
-    let is_huge = packed.as_ref().is_some_and(|packed| arguments > packed.limit.elements());
+    let wants_copy = packed.as_ref().is_some_and(|packed| {
+        arguments > packed.limit.elements() || !client.node.frontend.all_have_level(METERED_LEVEL)
+    });
     if let Some(packed) = packed {
         let runs: Vec<(_, Arc<[Bytes]>)> =
             packed.runs.into_iter().map(|(place, run)| (place, run.into())).collect();
@@ -99,7 +102,10 @@ pub(crate) fn plan(
         steps = interleave(steps, &runs, Step::Packed);
     }
     let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
-    let joined = (!is_huge).then(|| Joined::of(&steps)).flatten();
+    // No copy has several slots.
+    let wants_copy = wants_copy
+        && !(count <= MAX_TXN_OPERATIONS && client.splits_multi() && remote.slot().is_err());
+    let joined = (!wants_copy).then(|| Joined::of(&steps)).flatten();
     let splits = client.check_transaction(&remote, joined.is_some())?;
     *origin = Origin::Remote(remote);
     // More reads need the budget of a copy.
@@ -288,7 +294,11 @@ fn as_operations(watched: Vec<Compare>, joined: Joined, splits: bool) -> Plan {
         // With writes, apply has decided whether the transaction aborts.
         let mut failure = None;
         let mut outcomes = outcomes.inspect(|one| {
-            let error = one.outcome.as_ref().err().filter(|error| !writes && error.aborts());
+            let error = one
+                .outcome
+                .as_ref()
+                .err()
+                .filter(|error| !writes && (error.aborts() || **error == read_too_large()));
             failure = failure.take().or_else(|| error.cloned());
         });
         let replies = answers.into_iter().map(|(count, answer)| {

@@ -102,16 +102,20 @@ impl Client {
     /// transaction of its own.
     pub(crate) fn check_transaction(&self, all: &RemoteCommand, is_plain: bool) -> Result<bool> {
         let Err(refusal) = all.slot() else { return Ok(false) };
-        let map = self.node.frontend.partition_map(&self.keyspace);
-        let splits = map.is_some_and(|map| map.has_slot_rule() && map.splits_multi());
         let refusal = match refusal {
             _ if !(is_plain && all.watched().is_empty()) => refusal,
-            _ if splits => return Ok(true),
+            _ if self.splits_multi() => return Ok(true),
             other => Rejection::CrossSlot(
                 format!("{other}; if this need not be atomic, spread with --split-multi").into(),
             ),
         };
         self.allow_cross_slot("exec", refusal).map(|()| false)
+    }
+
+    /// Whether a plain transaction may have several slots, and then runs slot by slot.
+    pub(super) fn splits_multi(&self) -> bool {
+        let map = self.node.frontend.partition_map(&self.keyspace);
+        map.is_some_and(|map| map.has_slot_rule() && map.splits_multi())
     }
 
     fn allow_cross_slot(&self, command: &str, refusal: Rejection) -> Result<()> {

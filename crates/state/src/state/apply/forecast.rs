@@ -8,7 +8,7 @@
 
 use std::collections::HashMap; // lookup only: what the transaction has made of a key
 
-use super::{Change, data::parse_number};
+use super::{Change, METERED_LEVEL, data::parse_number};
 use crate::state::{
     CollectionQuery, Elements, Summary, TxnOperation, ValueType, Wanted, keyspace::Keyspace,
     map::Record,
@@ -44,6 +44,9 @@ pub(in crate::state) enum Kept {
 /// What is known of the operations of a transaction before it runs.
 #[derive(Default)]
 pub(in crate::state) struct Forecast<'a> {
+    /// False below feature level 6. Release 0.5 misses some large answers, and then does not roll
+    /// back. All members must do the same.
+    pub(in crate::state) is_complete: bool,
     kept: HashMap<&'a [u8], Kept>, // lookup only: by the keys of operations
     /// The most counted bytes by which the keyspace grows.
     pub(in crate::state) growth: u64,
@@ -63,6 +66,10 @@ pub(in crate::state) struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
+    pub(super) fn at_level(feature_level: u32) -> Self {
+        Self { is_complete: feature_level >= METERED_LEVEL, ..Self::default() }
+    }
+
     /// Adds the next operation. `found` is what its first key has before the transaction.
     pub(super) fn add(&mut self, operation: &'a TxnOperation, found: Option<&Record>) {
         let size = found.map_or(0, |found| match found.summary() {
@@ -75,11 +82,34 @@ impl<'a> Forecast<'a> {
                 let is_packed = found.is_some_and(|found| found.summary().is_none());
                 let each = if is_packed { ANSWERED_BYTES / LEAST_FIELD_BYTES + 1 } else { 2 };
                 self.may_refuse = true;
-                let most = (each * size + query.payload_bytes() as u64 + ANSWERED_BYTES)
+                let most = ((each * size).max(self.all_elements(key, found, size))
+                    + query.payload_bytes() as u64
+                    + ANSWERED_BYTES)
                     .saturating_mul(repeats(query));
                 self.answer(key, most);
             }
             TxnOperation::Write(operation) => operation.forecast(self, found, size),
+        }
+    }
+
+    /// The most bytes of an answer with all elements that the key may have by now.
+    pub(in crate::state) fn all_elements(
+        &self,
+        key: &[u8],
+        found: Option<&Record>,
+        size: u64,
+    ) -> u64 {
+        let written = if self.kept.contains_key(key) { self.growth } else { 0 };
+        let stored =
+            found.and_then(Record::summary).map_or(size / LEAST_FIELD_BYTES, |all| all.count);
+        let count = stored + written / LEAST_FIELD_BYTES;
+        if self.is_complete { size + written + count * ANSWERED_BYTES } else { 0 }
+    }
+
+    /// Notes an answer with two numbers, and so many bytes of the request.
+    pub(in crate::state) fn answer_numbers(&mut self, bytes: usize) {
+        if self.is_complete {
+            self.answered = self.answered.saturating_add((2 * size_of::<i64>() + bytes) as u64);
         }
     }
 
@@ -178,7 +208,10 @@ impl<'a> Forecast<'a> {
             || *answered > change.answer_limit as u64
             || !independent && *may_refuse
             || !independent && !change.has_large_hashes()
-            || !change.has_room_to_grow(*growth, *largest)
+            || !change.has_room_to_grow(
+                *growth,
+                if independent && !self.is_complete { 0 } else { *largest },
+            )
     }
 }
 

@@ -45,7 +45,7 @@ impl Change<'_> {
         let succeeded = hashed_reads.is_none_or(|hashed_reads| self.is_untouched(hashed_reads))
             && txn.compares.iter().all(|compare| self.holds(compare));
         let branch = if succeeded { &txn.then } else { &txn.otherwise };
-        let mut forecast = Forecast::default();
+        let mut forecast = Forecast::at_level(self.feature_level);
         for operation in branch {
             let mut keys = operation.keys();
             let found = keys.next().and_then(|key| self.current(key));
@@ -65,6 +65,14 @@ impl Change<'_> {
         debug_assert!(
             forecast.is_open || created <= forecast.created(),
             "a transaction has created {created} bytes, more than its forecast"
+        );
+        debug_assert!(
+            forecast.is_open
+                || !forecast.is_complete
+                || hashed_reads.is_some()
+                || done.iter().flatten().map(Outcome::value_bytes).sum::<usize>() as u64
+                    <= forecast.answered,
+            "a transaction has a larger answer than its forecast"
         );
         let changed = self.shared == Shared::Taken;
         self.shared = Shared::No;

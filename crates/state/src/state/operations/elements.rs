@@ -94,6 +94,11 @@ impl<'a> OnKeys<'a> for row::Edit<'a> {
         // Packed elements may become a tree.
         forecast.growth += found.and_then(Record::summary).map_or(0, |summary| summary.saved());
         forecast.largest = forecast.largest.max(size);
+        forecast.answer_numbers(if let Edit::Increment { member, .. } = edit {
+            member.len()
+        } else {
+            0
+        });
         // A sum of scores may be no number.
         forecast.may_refuse |=
             matches!(edit, Edit::Increment { .. }) || !forecast.suits(key, found, *value_type);
@@ -201,9 +206,10 @@ impl<'a> OnKeys<'a> for row::Take<'a> {
         forecast.may_refuse |= !forecast.suits(self.key, found, *self.value_type);
         forecast.create_elements(found, 0, 0);
         forecast.create(MAX_RUN_BYTES);
-        let all = size + forecast.growth;
+        forecast.answer_numbers(0);
+        let all = (size + forecast.growth).max(forecast.all_elements(self.key, found, size));
         forecast.is_open |= all > *most_bytes;
-        forecast.answered += all;
+        forecast.answered = forecast.answered.saturating_add(all);
         forecast.keep(self.key, Kept::New(*self.value_type));
     }
 

@@ -182,6 +182,7 @@ impl<'a> OnKeys<'a> for row::EditHash<'a> {
                 if let HashEdit::Put(_) = edit {
                     // The places of the first deadline take about as much as a collection.
                     forecast.growth += 2 * Elements::LEAST_BYTES;
+                    forecast.create(2 * Elements::LEAST_BYTES as usize);
                 }
                 let suits = forecast.suits(key, found, ValueType::Hash);
                 forecast.keep(key, Kept::New(ValueType::Hash));

@@ -134,6 +134,7 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
         let (key, end) = (self.key(), self.longest().value);
         forecast.grow(key.len() + end);
         forecast.create(end);
+        forecast.answer_numbers(0);
         forecast.copy(1, size);
         forecast.may_refuse |= !forecast.suits(key, found, ValueType::String);
         forecast.keep(key, Kept::New(ValueType::String));
