@@ -188,9 +188,7 @@ impl OptimisticTxn {
     pub fn write(&mut self, mut operation: Operation) -> Result<Outcome> {
         operation.keys().try_for_each(|key| validate_key(key))?;
         self.view.value_limit.check(operation.longest())?;
-        if self.view.feature_level >= METERED_LEVEL {
-            resolve_deadlines(&mut operation, self.clock());
-        }
+        resolve_deadlines(&mut operation, self.clock());
         let length = match &operation {
             Operation::Overwrite { key, .. } => self.string_len(key),
             Operation::Touch { key, .. } if self.view.feature_level < METERED_LEVEL => {
