@@ -59,7 +59,7 @@ impl AsRef<[u8]> for Assembly {
 impl Machine {
     /// The memory that these commands need if they were admitted under a higher limit than `own`.
     pub fn memory_beyond(&self, own: ValueLimit, commands: &[Command]) -> u64 {
-        let (mut of_pieces, mut work) = (0, 0);
+        let (mut of_pieces, mut rebuilt) = (0, 0);
         for command in commands {
             match command.operation {
                 Operation::Piece { length, .. } | Operation::Assemble { length, .. }
@@ -68,14 +68,11 @@ impl Machine {
                 Operation::Assemble { length, .. } if self.assembles_string() => of_pieces = length,
                 // Elements may be packed before they are stored.
                 Operation::Assemble { length, .. } => of_pieces = 2 * length,
-                _ if self.value_limit > own => match Cost::of(command, || self).work {
-                    usize::MAX => {}
-                    bytes => work += bytes as u64,
-                },
+                _ if self.value_limit > own => rebuilt += Cost::of(command, || self).rebuilt as u64,
                 _ => {}
             }
         }
-        of_pieces + work.min(self.value_limit.allowance())
+        of_pieces + rebuilt.min(self.value_limit.allowance())
     }
 
     fn assembles_string(&self) -> bool {
