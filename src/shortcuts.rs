@@ -19,7 +19,7 @@ pub enum Shortcut {
     CachedCall,
     /// On a slow network, plain commands wait for a batch that may follow them.
     Held,
-    /// A plain EXEC that returns values joins a batch with the commands after it.
+    /// A plain EXEC that may return much joins a batch with the commands after it.
     PipelinedExec,
     /// After a conflict, batches run on the tail of the log.
     Turns,

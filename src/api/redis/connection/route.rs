@@ -8,7 +8,11 @@
 //!                     +----------------+  if it must read before it writes
 //! ```
 
-use crate::{api::redis::values::operations::Operations, shortcuts::Shortcut, state::TxnOperation};
+use crate::{
+    api::redis::values::operations::Operations,
+    shortcuts::Shortcut,
+    state::{MAX_TXN_ANSWER_BYTES, TxnOperation},
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
@@ -31,8 +35,8 @@ pub(super) enum Kind {
     Empty,
     /// Operations.
     Plain,
-    /// Operations in a transaction, which may return values.
-    Transaction { returns: bool },
+    /// Operations in a transaction, which may return all that a log entry has room for.
+    Transaction { returns_much: bool },
     /// A copy, because it reads before it writes.
     Change,
     /// The same, and its function's library first.
@@ -41,14 +45,12 @@ pub(super) enum Kind {
 
 impl Kind {
     pub(super) fn of(Operations { list, transaction, .. }: &Operations) -> Self {
-        let returns = |one: &TxnOperation| match one {
-            TxnOperation::Write(operation) => operation.returns_value(),
-            TxnOperation::Get(_) | TxnOperation::Query(..) => true,
-        };
+        let returned =
+            || list.iter().map(TxnOperation::answer_limit).fold(0, usize::saturating_add);
         match transaction {
             _ if list.is_empty() => Self::Empty,
             None => Self::Plain,
-            Some(_) => Self::Transaction { returns: list.iter().any(returns) },
+            Some(_) => Self::Transaction { returns_much: returned() >= MAX_TXN_ANSWER_BYTES },
         }
     }
 }
@@ -83,7 +85,7 @@ pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
         _ if may_batch && (follows_batch || needs_copy && writes) => Route::Batch,
         _ if needs_copy => Route::Solo,
         // In the log, it would not share an entry with the commands after it.
-        Kind::Transaction { returns: true }
+        Kind::Transaction { returns_much: true }
             if may_batch && writes && has_later && is_on(Shortcut::PipelinedExec) =>
         {
             Route::Batch
@@ -99,7 +101,8 @@ mod tests {
 
     #[test]
     fn any_write_can_be_forced_to_a_batch_or_solo_and_no_change_goes_to_the_log() {
-        let kinds = [Kind::Plain, Kind::Transaction { returns: true }, Kind::Change, Kind::Call];
+        let kinds =
+            [Kind::Plain, Kind::Transaction { returns_much: true }, Kind::Change, Kind::Call];
         for (kind, bits) in kinds.into_iter().flat_map(|kind| (0..32).map(move |bits| (kind, bits)))
         {
             let [fits_batch, has_earlier, follows_batch, has_later, may_hold] =

@@ -214,6 +214,15 @@ impl TxnOperation {
         }
     }
 
+    /// As [`Operation::answer_limit`].
+    pub fn answer_limit(&self) -> usize {
+        match self {
+            Self::Get(_) => MAX_VALUE_BYTES,
+            Self::Query(_, query) => query.answer_limit(),
+            Self::Write(operation) => operation.answer_limit(),
+        }
+    }
+
     /// As [`Operation::longest`].
     pub fn longest(&self) -> Longest {
         match self {
@@ -486,12 +495,8 @@ impl<'a> Alone<'a> for row::Stage<'a> {
 impl Txn {
     /// The most bytes of values that the transaction may return.
     pub(super) fn answer_limit(&self) -> usize {
-        let of_one = |operation: &TxnOperation| match operation {
-            TxnOperation::Get(_) => MAX_VALUE_BYTES,
-            TxnOperation::Query(_, query) => query.answer_limit(),
-            TxnOperation::Write(operation) => operation.answer_limit(),
-        };
-        let of_branch = |branch: &[TxnOperation]| branch.iter().map(of_one).sum::<usize>();
+        let of_branch =
+            |branch: &[TxnOperation]| branch.iter().map(TxnOperation::answer_limit).sum::<usize>();
         of_branch(&self.then).max(of_branch(&self.otherwise)).min(MAX_TXN_ANSWER_BYTES)
     }
 
