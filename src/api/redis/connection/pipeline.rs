@@ -66,7 +66,13 @@ struct UnansweredCommand {
     outcomes: usize,
     answer: Answer,
     /// The command itself, if it runs on a copy once it exceeds a limit of the log.
-    again: Option<Box<RemoteCommand>>,
+    again: Option<Box<Again>>,
+}
+
+struct Again {
+    command: RemoteCommand,
+    /// Whether the limits of list searches may refuse it. A copy would only take longer to fail.
+    searches: bool,
 }
 
 impl Pipeline {
@@ -171,24 +177,25 @@ impl Pipeline {
     }
 
     /// Lets the last command run on a copy if the log refuses it because of a limit.
-    pub(crate) fn allow_hand_on(&mut self, command: RemoteCommand) {
+    pub(crate) fn allow_hand_on(&mut self, command: RemoteCommand, searches: bool) {
         if let Some(last) = self.commands.back_mut().filter(|last| last.outcomes == 1) {
-            last.again = Some(Box::new(command));
+            last.again = Some(Box::new(Again { command, searches }));
         }
     }
 
     /// Takes the first command if it must run on a copy. The log has applied nothing of it, and no
     /// later command on its keys.
-    pub(crate) fn next_handed_on(&mut self, frontend: &Frontend) -> Option<Box<RemoteCommand>> {
+    pub(crate) fn next_handed_on(&mut self, frontend: &Frontend) -> Option<RemoteCommand> {
+        let searches = self.commands.front()?.again.as_ref()?.searches;
         let is_limit = match self.outcomes.front()?.outcome {
-            Err(Error::Invalid(_)) => true,
+            Err(Error::Invalid(_)) => !searches,
             // Release 0.5 does not always roll back after this error.
             Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
                 frontend.all_have_level(METERED_LEVEL)
             }
             _ => false,
         };
-        let command = self.commands.front_mut().filter(|_| is_limit)?.again.take()?;
+        let command = self.commands.front_mut().filter(|_| is_limit)?.again.take()?.command;
         self.commands.pop_front();
         self.outcomes.pop_front();
         Some(command)

@@ -30,7 +30,7 @@ impl Handler<'_> {
                 // Nobody may hold memory while waiting for more.
                 drop(work.take_permit());
                 self.node.metrics.redis.routed(RedisRoute::HandedOn, 1);
-                Box::pin(self.run_plain_solo(*command)).await?;
+                Box::pin(self.run_plain_solo(command)).await?;
                 continue;
             }
             let Some((reply, weight)) = self.pipeline.next_reply() else { break };

@@ -7,8 +7,8 @@ use crate::{
     error::{Error, Rejection},
     service::{CheckedTxn, Completed, ValuePart, wrong_outcome},
     state::{
-        Compare, Condition, Operation, Outcome, Ttl, TxnOperation, ValueType, Versioned,
-        validate_key,
+        Compare, Condition, MAX_TXN_OPERATIONS, Operation, Outcome, Ttl, TxnOperation, ValueType,
+        Versioned, validate_key,
     },
     time::UnixMillis,
 };
@@ -32,6 +32,12 @@ impl Operations {
             (None, [TxnOperation::Write(Operation::Take { take, .. })]) => take.count > 1,
             (None, _) => false,
         }
+    }
+
+    /// Whether it searches lists several times, in a transaction of the usual size.
+    pub(crate) fn has_limited_searches(&self) -> bool {
+        self.list.len() <= MAX_TXN_OPERATIONS
+            && self.list.iter().filter(|one| one.is_search()).nth(1).is_some()
     }
 
     /// Whether it is one operation, or none.
