@@ -52,6 +52,15 @@ def failures(nodes: Nodes, ordinal: int, write: Write) -> Counter[str]:
         return Counter(filter(None, pool.map(attempt, range(CLIENTS))))
 
 
+def name_the_most_keys(client: redis.Redis) -> None:
+    """Their operations alone would exceed the memory limit."""
+    for command in ("MGET", "DEL"):
+        try:
+            client.execute_command(command, *range(10**6, 10**6 + 419_000))
+        except redis.ResponseError as error:
+            assert "less free memory" in str(error), error
+
+
 def peak_mib(pid: int) -> int:
     return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) // 1024
 
@@ -68,6 +77,7 @@ def main() -> None:
         fill(nodes)
         follower = (leader(nodes) + 1) % 3
         failed = {name: failures(nodes, follower, write) for name, write in WRITES.items()}
+        name_the_most_keys(connect(nodes, follower))
         peaks = [peak_mib(process.pid) for process in nodes.processes.values()]
         print(f"the nodes have used {peaks} MiB")
         assert not any(failed.values()), failed

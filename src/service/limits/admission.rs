@@ -30,14 +30,15 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},
 };
 
 use super::{
     backlog::Backlog,
     overdraft::{Grant, Overdraft, OverdraftQueue},
-    request_budget::MEDIUM_BYTES,
+    request_budget::{MEDIUM_BYTES, REQUEST_PATIENCE},
+    work::no_memory,
 };
 use crate::{
     accounts,
@@ -45,6 +46,7 @@ use crate::{
     memory,
     net::{AddressPlace, Connection, Loan, PortGroup},
     observe::{Limit, Metrics, step},
+    raft::wait_for_memory,
     service::{
         Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner, transfer_time,
     },
@@ -145,6 +147,7 @@ pub struct Admission {
     clients: Counter,
     transactions: OverdraftQueue,
     operations: Arc<Semaphore>,
+    many_keys: Arc<tokio::sync::Mutex<()>>,
     scans: Counter,
     pipelines: Counter,
     events: Counter,
@@ -259,6 +262,7 @@ impl Admission {
             requests: Counter::new(limits.in_flight_requests),
             clients: Counter::new(limits.client_bytes),
             transactions: OverdraftQueue::new(),
+            many_keys: Arc::default(),
             operations: Arc::new(Semaphore::new(MAX_OPERATIONS)),
             scans: Counter::new(limits.scans),
             pipelines: Counter::new(limits.pipelines),
@@ -318,6 +322,30 @@ impl Admission {
     fn lends_to_write(&self, bytes: usize, loan: &Option<Loan>) -> bool {
         let more = bytes.saturating_sub(Loan::bytes_of(loan));
         more == 0 || self.ports.can_lend(self.clients.limit.saturating_mul(2).saturating_add(more))
+    }
+
+    /// Waits until a request that names so many keys may be planned. No budget counts the
+    /// operations of its keys, so such requests take turns, and need free memory.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if the turn or the memory does not come.
+    pub async fn turn_for_keys(
+        &self,
+        keys: usize,
+        patience: Duration,
+    ) -> Result<Option<OwnedMutexGuard<()>>> {
+        /// The reserve of the smallest node has room for so many.
+        const FEW_KEYS: usize = 128 * 1024;
+        /// The operation, the request and the outcome of a key.
+        const KEY_BYTES: usize = 600;
+        if keys <= FEW_KEYS {
+            return Ok(None);
+        }
+        let (_step, bytes) = (step("admission"), keys * KEY_BYTES);
+        let turn = timeout(REQUEST_PATIENCE, Arc::clone(&self.many_keys).lock_owned()).await;
+        let turn = turn.map_err(|_| self.request_bytes.refusal())?;
+        timeout(patience, wait_for_memory(bytes as u64)).await.map_err(|_| no_memory(bytes))?;
+        Ok(Some(turn))
     }
 
     /// How many pipelines are open.

@@ -500,7 +500,11 @@ impl Cache for ReplicatedCache {
         let deadline = Instant::now() + ctx.timeout;
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
         let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
-            true => Some(self.turn_to_send(cost.memory as u64, deadline).boxed().await?),
+            true => {
+                // Its operations are in memory already, and go once it is encoded.
+                let more = cost.memory.saturating_sub(count * size_of::<Operation>());
+                Some(self.turn_to_send(more as u64, deadline).boxed().await?)
+            }
             false => None,
         };
         let _guard = match self.has_level(METERED_LEVEL) {

@@ -139,6 +139,7 @@ fn count(
 ) -> error::Result<()> {
     let run = command.run_for(arguments);
     queue.arguments += arguments.len() - 1;
+    queue.keys += command.keys.count(arguments);
     queue.writes |= command.may_write();
     if let Run::Script(_) = run {
         queue.script_bytes +=

@@ -351,6 +351,10 @@ impl Handler<'_> {
     /// Runs a command with thousands of arguments, or a large one. The leader would not take it.
     async fn run_large(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
         self.settle().await?;
+        let _turn = match self.wait_for_keys(&arguments).await {
+            Ok(turn) => turn,
+            Err(error) => return self.skip(error.into()).await,
+        };
         let packed = self.queue_before(&arguments).filter(|queue| queue.is_large());
         let own = arguments.len() / 2;
         let own = if own > MAX_TXN_OPERATIONS && table::may_write(&arguments) { own } else { 0 };

@@ -1,19 +1,21 @@
-//! Makes a transaction wait for its memory.
+//! Makes a transaction, or a command with very many keys, wait for its memory.
 //!
 //! Between MULTI and EXEC, commands arrive and stay in the memory that the client keeps. EXEC then
 //! waits for the request budget with the size of the whole queue, like any other write.
 
 use bytes::Bytes;
+use tokio::sync::OwnedMutexGuard;
 
 use super::{Handler, ends::End, wire::FEW_BYTES};
 use crate::{
     api::redis::{
         commands::{table, transactions::takes},
+        planning::command::Keys,
         protocol::{
             arguments::Arguments,
             request::{OPERATION_BYTES, bytes_of_copy, copied},
         },
-        session::queue::Transactions,
+        session::{client::TIMEOUT, queue::Transactions},
     },
     error,
     service::RequestBudget,
@@ -70,6 +72,31 @@ impl Handler<'_> {
         self.wire.release();
         let _queue = self.wire.charge_receive_queue(bytes.max(FEW_BYTES));
         Ok(self.wire.send_during(self.client.reserve_next(bytes)).await?)
+    }
+
+    /// Waits for the memory of the keys of a large command or EXEC. A refused EXEC ends its
+    /// transaction.
+    pub(super) async fn wait_for_keys(
+        &mut self,
+        arguments: &Arguments,
+    ) -> error::Result<Option<OwnedMutexGuard<()>>> {
+        let command = table::find(&arguments[0]).filter(|one| one.check(arguments).is_ok());
+        let queue = self.client.transactions.queue.as_ref();
+        let keys = match queue.filter(|queue| is_exec(arguments) && !queue.is_broken) {
+            // With more, it runs on a copy, and plans one command at a time.
+            Some(queue) => queue.keys.min(self.node.frontend.value_limit().elements()),
+            None => command.map_or(0, |command| command.keys.count(arguments)),
+        };
+        // The keys of one write share a request, which later waits for the memory of its outcomes.
+        let is_one_write = (is_exec(arguments)
+            || command.is_some_and(|one| one.keys == Keys::WritePairs))
+            && self.node.frontend.partition_map(self.client.keyspace()).is_none();
+        let keys = if is_one_write { keys / 2 } else { keys };
+        let turn = self.node.admission.turn_for_keys(keys, TIMEOUT).await;
+        if turn.is_err() && is_exec(arguments) {
+            self.client.transactions = Transactions::default();
+        }
+        turn
     }
 
     /// Whether the client still has the overdraft of a transaction that has ended.

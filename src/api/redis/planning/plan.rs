@@ -183,7 +183,7 @@ impl Plan {
                 {
                     return error.into();
                 }
-                let outcome = |operation| match operation {
+                let mut outcome = |operation| match operation {
                     TxnOperation::Get(key) => txn.get(&key).map(Outcome::Got),
                     TxnOperation::Query(key, look) => {
                         txn.query(&key, &look).map(Outcome::Collection)
@@ -191,8 +191,15 @@ impl Plan {
                     TxnOperation::Write(operation) => txn.write(operation),
                 };
                 let ttl_clock = caller.now;
-                let completed = |outcome| Completed { outcome, ttl_clock };
-                let outcomes: Vec<_> = list.into_iter().map(outcome).map(completed).collect();
+                let mut outcomes = Vec::with_capacity(list.len());
+                for operation in list {
+                    match outcome(operation) {
+                        Err(error) if error.aborts() || budget::failure().is_some() => {
+                            return error.into();
+                        }
+                        outcome => outcomes.push(Completed { outcome, ttl_clock }),
+                    }
+                }
                 // An answer has no checkpoints. Its time grows with the elements that it gets.
                 let steps = outcomes.iter().map(Completed::items).sum();
                 budget::step(steps)

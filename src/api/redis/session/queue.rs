@@ -34,8 +34,9 @@ pub(crate) struct Queue {
     pub(crate) bytes: usize,
     /// The part of it that the arguments of scripts take.
     pub(crate) script_bytes: usize,
-    /// The number of their arguments.
+    /// The number of their arguments, and of the keys among those.
     pub(crate) arguments: usize,
+    pub(crate) keys: usize,
     /// The keys that their writes name, and the bytes of those keys and their values.
     pub(crate) steps: usize,
     pub(crate) payload: usize,
