@@ -601,7 +601,7 @@ pub(crate) fn too_long(limit: Duration) -> Error {
 }
 
 /// Free memory changes with the load, so another attempt may succeed.
-pub(super) fn no_memory(bytes: usize) -> Error {
+pub(crate) fn no_memory(bytes: usize) -> Error {
     Error::ResourceExhausted(format!(
         "the request needs {} MiB of memory or more, and the node has less free memory now; \
          nothing was applied; try again, ask for less at once, or raise the node's memory limit",
