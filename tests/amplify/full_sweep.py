@@ -9,9 +9,11 @@ import re
 import shutil
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import groupby
 from pathlib import Path
 
 import prompt_clients
@@ -40,6 +42,8 @@ ALWAYS = {
     ("hash", LARGEST): ("hget", CROWD_AND_WRITE),
 }
 SAMPLE = 120
+#: One node and its clients mostly wait for each other, so `NODES` share a run of `MANY` cases.
+NODES, MANY = 2, 1000
 NODE_ERRORS = (OSError, ReplyError, TimedOut)
 
 
@@ -60,15 +64,17 @@ class FullSweep:
         self.refusals: Counter[str] = Counter()
         self.examples: dict[str, str] = {}
 
-    def run(self, selected: list[SizedCase]) -> None:
+    def run(self, numbered: Iterator[tuple[int, SizedCase]], total: int) -> None:
         reported = time.monotonic()
-        for number, case in enumerate(selected, 1):
+        for number, case in numbered:
             is_fit = self.run_case(case)
-            if not is_fit or self.node.disk_bytes() > self.series_bytes or number == len(selected):
+            if not is_fit or self.node.disk_bytes() > self.series_bytes:
                 self.replay()
-            if time.monotonic() > reported + PROGRESS_SECONDS or number == len(selected):
+            if time.monotonic() > reported + PROGRESS_SECONDS or number == total:
                 reported = time.monotonic()
-                self.report.progress(f"{number} of {len(selected)} on a full node: {case.text}")
+                self.report.progress(f"{number} of {total} on a full node: {case.text}")
+        if self.series:
+            self.replay()
         for error, count in self.refusals.most_common():
             print(f"refused: {count:4} {error} (as in {self.examples[error]})")
 
@@ -193,5 +199,23 @@ def run(
         filter(is_wanted, every), key=lambda case: (SIZES.index(case.size), case.call.kind)
     )
     report.progress(f"discovered {len(every)} cases for a full node, and selected {len(selected)}")
-    with FullNode(binary, home) as node, memory_guard(node):
-        FullSweep(node, report).run(selected)
+    # The cases of a row stay together, because they reuse each other's keys.
+    rows = groupby(enumerate(selected, 1), key=lambda pair: pair[1].call.row)
+    waiting = deque([*row] for _, row in rows)
+
+    def take() -> Iterator[tuple[int, SizedCase]]:
+        with suppress(IndexError):
+            while True:
+                yield from waiting.popleft()
+
+    def sweep(node: FullNode) -> None:
+        with memory_guard(node):
+            FullSweep(node, report).run(take(), len(selected))
+
+    with ExitStack() as stack:
+        homes = (home / str(number) for number in range(NODES if len(selected) > MANY else 1))
+        stack.callback(shutil.rmtree, home, ignore_errors=True)
+        nodes = [stack.enter_context(FullNode(binary, one)) for one in homes]
+        pool = stack.enter_context(ThreadPoolExecutor(len(nodes)))
+        stack.callback(waiting.clear)
+        list(pool.map(sweep, nodes))

@@ -94,7 +94,7 @@ class Installation:
         ]
         self.owner, self.other = self.nodes[0], self.nodes[-1]
         self.detour = "another shard" if len(sizes) > 1 else "a follower"
-        self.env = {k: v for k, v in os.environ.items() if not k.startswith("LARDER_")}
+        self.env = {k: v for k, v in os.environ.items() if not k.startswith(("LARDER_", "MALLOC_"))}
 
     def start(self) -> None:
         """Starts all nodes without data, and creates the keyspaces."""

@@ -10,7 +10,7 @@ from google.protobuf import message_factory
 from grpc_shapes import inner_error
 from installation import Node
 from sized_cases import SizedCase
-from traffic import BUFFER, END, END_REPLY, channel, connect, start_call
+from traffic import END, END_REPLY, channel, connect, start_call
 from wire import request
 
 #: A request may wait 60 s for memory.
@@ -40,6 +40,7 @@ def send_redis(node: Node, case: SizedCase) -> Outcome:
     unsent = {connect(node.address(case.call.port)): memoryview(one) for one in data}
     # For each client that waits for replies, the last bytes that it has read.
     tails = dict.fromkeys(unsent, b"\n")
+    buffer = bytearray(1 << 20)
     while tails:
         readable, writable, _ = select.select(tails, unsent, [], SILENCE_SECONDS)
         if not readable and not writable:
@@ -53,15 +54,15 @@ def send_redis(node: Node, case: SizedCase) -> Outcome:
                 del unsent[client]
         for client in readable:
             try:
-                count = client.recv_into(BUFFER)
+                count = client.recv_into(buffer)
             except ConnectionError:
                 count = 0
             outcome.reply_bytes += count
             # Values have no hyphen, and this search is much faster than parsing them.
-            if BUFFER.find(b"-", 0, count) >= 0:
-                if error := ERROR_REPLY.search(tails[client][-1:] + BUFFER[:count]):
+            if buffer.find(b"-", 0, count) >= 0:
+                if error := ERROR_REPLY.search(tails[client][-1:] + buffer[:count]):
                     outcome.errors.append(error[1][:300].decode(errors="replace"))
-            tails[client] = (tails[client] + BUFFER[max(0, count - 32) : count])[-32:]
+            tails[client] = (tails[client] + buffer[max(0, count - 32) : count])[-32:]
             if not count or tails[client].endswith(END_REPLY):
                 outcome.closed += not count
                 del tails[client]

@@ -205,9 +205,9 @@ class SizedCase:
 
 
 def cases(call: Call) -> Iterator[SizedCase]:
-    """A main call has every form in every size. Another one runs alone, and in one more case."""
+    """A main call has every form in every size. Others run alone, and in one more medium case."""
     every = (SizedCase(call, size, form) for size in SIZES for form in FORMS)
     possible = [case for case in every if case.is_useful]
-    heavy = (case for case in possible if case.form != ALONE and case.size is not SMALL)
+    heavy = (case for case in possible if case.form != ALONE and case.size is MEDIUM)
     chosen = min(heavy, key=lambda case: case.rank, default=None)
     return (case for case in possible if call.is_main or case.form == ALONE or case is chosen)
