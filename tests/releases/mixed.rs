@@ -39,7 +39,7 @@ async fn leadership_moves_between_releases_under_read_leases() {
 
 /// The older member copies the values that this one shares.
 #[tokio::test(flavor = "multi_thread")]
-async fn both_releases_accept_and_refuse_the_same_writes_of_large_values() {
+async fn no_node_proposes_more_copies_of_large_values_than_the_last_release_accepts() {
     let args = vec!["--memory-limit=512Mi".into()];
     let mut cluster = Cluster::prepare(&Options { args, ..Options::default() });
     cluster.nodes[0].program = built(&last_release());
@@ -61,8 +61,17 @@ async fn both_releases_accept_and_refuse_the_same_writes_of_large_values() {
         for seconds in 1000..1300 {
             redis.ask(&["EXPIRE", "a", &seconds.to_string()]).await.unwrap();
         }
-        let refused = format!("{:?}", redis.ask(&["EXEC"]).await);
-        assert!(refused.contains("would copy"), "{refused}");
+        // This release hands the transaction on to a copy, which proposes only the last TTL.
+        let (reply, is_released) = (redis.ask(&["EXEC"]).await, node.ordinal == 0);
+        assert_eq!(format!("{reply:?}").contains("would copy"), is_released, "{reply:?}");
+        let ttl: u64 = redis.ask(&["TTL", "a"]).await.unwrap().parse().unwrap();
+        assert_eq!(ttl > 1200, !is_released, "{ttl}");
+        let change = Some(pb::touch_request::Change::ExtendMs(1));
+        let touch = pb::TouchRequest { key: "a".into(), change, ..Default::default() };
+        let operation = Some(pb::batch_operation::Operation::Touch(touch));
+        let then = vec![pb::BatchOperation { operation }; 300];
+        let refused = only(node).call(pb::TxnRequest { then, ..Default::default() }).await;
+        assert!(format!("{refused:?}").contains("would copy"), "{refused:?}");
         let refused = format!("{:?}", redis.ask(&["SETBIT", "a", "9000000", "1"]).await);
         assert!(refused.contains("at most 8388608 bits"), "{refused}");
     }
