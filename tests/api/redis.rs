@@ -636,6 +636,16 @@ async fn rights_are_checked_before_a_key_is_touched() {
     client.ask("APPEND secret x", "+QUEUED").await;
     client.ask("EVAL \"while true do end\" 0", "+QUEUED").await;
     client.ask("EXEC", &reading).await;
+    // So it does at a channel, even in `pcall`.
+    let publishing = "-NOPERM the role cart may not write the channel \"news\"; ask an \
+                      administrator for permission to write a key of this name in the keyspace \
+                      \"default\"";
+    client.ask("MULTI", "+OK").await;
+    client.ask("DEL cart:1", "+QUEUED").await;
+    client.ask("PUBLISH news x", "+QUEUED").await;
+    client.ask("EXEC", publishing).await;
+    let script = "redis.call('del', 'cart:1') redis.pcall('publish', 'news', 'x')";
+    client.ask(&format!("EVAL \"{script}\" 0"), publishing).await;
     client.ask("GET cart:1", "$1\nx").await;
     server.stop().await;
 }

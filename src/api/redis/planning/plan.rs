@@ -167,7 +167,7 @@ impl Plan {
             return error.into();
         }
         let reply = match self {
-            Self::Publish(published) => caller.publish(published),
+            Self::Publish(published) => caller.publish(published, txn),
             Self::Change(change) => {
                 let before = caller.messages.len();
                 // A command that fails midway changes nothing, and a script publishes nothing.

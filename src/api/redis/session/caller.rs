@@ -89,10 +89,15 @@ impl<'a> Caller<'a> {
     }
 
     /// Keeps a message. The reply counts those who would get it now.
-    pub(crate) fn publish(&mut self, published: Published) -> Result<Reply, Reply> {
+    pub(crate) fn publish(
+        &mut self,
+        published: Published,
+        txn: &mut CheckedTxn<'_>,
+    ) -> Result<Reply, Reply> {
         if self.channels.check(self.role, &published.channel, Right::Write).is_err() {
             // The client's node records the refusal.
-            self.client()?.check_channel(&published.channel, Right::Write)?;
+            let checked = self.client()?.check_channel(&published.channel, Right::Write);
+            checked.map_err(|error| txn.abort(error))?;
         }
         let receivers = self.channels.receivers(&published);
         self.messages.push(published);

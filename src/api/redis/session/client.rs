@@ -231,7 +231,7 @@ impl Client {
     }
 
     /// Checks the right to a channel, and counts a refusal.
-    pub(crate) fn check_channel(&self, channel: &[u8], right: Right) -> Result<(), Reply> {
+    pub(crate) fn check_channel(&self, channel: &[u8], right: Right) -> Result<()> {
         let checked = self.node.channels.check(self.role(), channel, right);
         checked.inspect_err(|_| self.refused(self.command, Denial::NoRight))
     }

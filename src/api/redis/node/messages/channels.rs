@@ -269,7 +269,7 @@ impl Channels {
     }
 
     /// Whether the role has a right to a key with the name of the channel.
-    pub(crate) fn check(&self, role: RoleId, channel: &[u8], right: Right) -> Result<(), Reply> {
+    pub(crate) fn check(&self, role: RoleId, channel: &[u8], right: Right) -> Result<(), Error> {
         let channel = channel.strip_prefix(SHARDED).unwrap_or(channel);
         if self.access.allows(role, DEFAULT_KEYSPACE_NAME, [Extent::key(channel)], right) {
             return Ok(());
@@ -279,8 +279,7 @@ impl Channels {
         Err(Error::PermissionDenied(format!(
             "the role {role} may not {right} the channel {channel:?}; ask an administrator for \
              permission to {right} a key of this name in the keyspace {DEFAULT_KEYSPACE_NAME:?}"
-        ))
-        .into())
+        )))
     }
 
     /// Tells whether a role may get the message. Most subscribers have the same role.
