@@ -62,6 +62,15 @@ def full_entries(nodes: Nodes) -> None:
     assert counts == list(range(1, 301))
 
 
+def value_beyond_the_limit(nodes: Nodes) -> None:
+    """On nodes of 256Mi. The transaction is refused, whichever command has the value."""
+    client = connect(nodes, 0)
+    client.set("job", 1)
+    for command in ("RPUSH", "queue"), ("XADD", "queue", "*", "job"), ("MSETNX", "queue"):
+        many = client.pipeline().delete("job").execute_command(*command, VALUE[: 4 * MIB + 9000])
+        assert "the limit is" in refusal(many.execute) and client.exists("job"), command
+
+
 def beside_another_keyspace(nodes: Nodes) -> None:
     """New TTLs of a large value displace the history, which a large read set needs."""
     client, other = connect(nodes, 0), connect(nodes, 1).client()
@@ -161,6 +170,7 @@ STEPS = [
     evictions_in_slices,
     lowered_limit,
     full_entries,
+    value_beyond_the_limit,
 ]
 
 

@@ -24,7 +24,10 @@ use crate::{
         values::operations::Operations,
     },
     error,
-    state::{Compare, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, ValueLimit, validate_key},
+    state::{
+        Compare, Longest, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, ValueLimit,
+        validate_key,
+    },
 };
 
 /// The commands of this file.
@@ -156,6 +159,15 @@ fn count(
         Some(Ok(Plan::Change(_))) => {
             queue.steps += 1;
             queue.payload += arguments[1..].iter().map(Bytes::len).sum::<usize>();
+            let bytes = arguments.iter().map(Bytes::len).max().unwrap_or(0);
+            let longest = match command.keys {
+                Keys::WritePairs => Longest::value(bytes),
+                _ => Longest::element(bytes),
+            };
+            // The payload of RESTORE may have many elements.
+            if longest.is_large() && command.name != "restore" {
+                limit().check(longest)?;
+            }
         }
         Some(Ok(Plan::Publish(_)) | Err(_)) | None => {}
     }

@@ -187,7 +187,7 @@ impl Sandbox {
         let outcome = lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: MultiValue| {
                 let (used_keys, most) = (txn.used_keys(), 2 * state.most_memory());
-                let reply = match copied(arguments, most)? {
+                let reply = match copied(arguments, most, txn)? {
                     Ok(arguments) => call(script, find_command, txn, caller, &arguments),
                     Err(refusal) => refusal,
                 };
@@ -309,7 +309,11 @@ impl Sandbox {
 
 /// The arguments of a command, or why it is refused. They follow their number, either one by one or
 /// as a list: `mlua` holds only a few thousand values at once.
-fn copied(mut values: MultiValue, most_bytes: usize) -> mlua::Result<Result<Vec<Bytes>, Reply>> {
+fn copied(
+    mut values: MultiValue,
+    most_bytes: usize,
+    txn: &mut CheckedTxn<'_>,
+) -> mlua::Result<Result<Vec<Bytes>, Reply>> {
     let count = values.pop_front().and_then(|count| count.as_usize()).unwrap_or(0);
     let list = values.front().filter(|_| values.len() < count).and_then(Value::as_table).cloned();
     let (mut all, mut bytes) = (Vec::with_capacity(count), 0);
@@ -326,10 +330,10 @@ fn copied(mut values: MultiValue, most_bytes: usize) -> mlua::Result<Result<Vec<
                 bytes += text.len();
                 // Lua has equal strings only once.
                 if bytes > most_bytes {
-                    return Ok(Err(Reply::Error(format!(
-                        "ERR the arguments of a command have more than {} MiB; split it",
-                        most_bytes >> 20
-                    ))));
+                    let most = most_bytes >> 20;
+                    let why =
+                        format!("the arguments of a command have more than {most} MiB; split it");
+                    return Ok(Err(txn.abort(crate::error::Error::Invalid(why)).into()));
                 }
                 budget::copy(&text).map_err(|_| Error::runtime(OVER))?
             }
