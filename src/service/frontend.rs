@@ -136,10 +136,10 @@ impl Frontend {
         self.cache.run_on_leader(commands, ctx).await
     }
 
-    /// Whether all shards have finished the upgrade to a feature level.
-    pub fn all_have_level(&self, level: u32) -> bool {
-        let others = self.shards().and_then(|shards| shards.lowest_reported_level());
-        self.feature_level() >= level && others.is_none_or(|lowest| lowest >= level)
+    /// Whether all shards that may run a write of the keyspace are known to have a feature level.
+    pub fn all_have_level(&self, keyspace: &KeyspaceName, level: u32) -> bool {
+        self.feature_level() >= level
+            && self.shards().is_none_or(|shards| shards.others_have_level(keyspace, level))
     }
 
     /// Changes or drops a keyspace.

@@ -14,7 +14,7 @@ use crate::{
     observe::ReadCount,
     proto::link::{self as pb, Report, call::Request},
     raft::Node,
-    service::{Cache, Ctx, Member, ReadCounts},
+    service::{Cache, Ctx, KeyspaceName, Member, ReadCounts},
     state::{
         FEATURE_LEVEL, LimitsInfo, SPREAD_LEVEL, ShardTable, ValueLimit,
         codec::{decode_table, encode_table},
@@ -65,9 +65,17 @@ impl Shards {
         self.report_at_level(is_confirmed, FEATURE_LEVEL)
     }
 
-    /// The lowest feature level that another shard has reported.
-    pub(crate) fn lowest_reported_level(&self) -> Option<u32> {
-        self.heard.lock().values().map(|heard| heard.report.feature_level).min()
+    /// Whether the other shards have reported this feature level. One that has not reported yet
+    /// counts only if it has a part of the keyspace, because a drained shard may be stopped.
+    pub(crate) fn others_have_level(&self, keyspace: &KeyspaceName, level: u32) -> bool {
+        let has_part = |shard| {
+            let id = self.id_of(keyspace);
+            id.is_none_or(|id| (0..=u8::MAX).any(|partition| self.owner_of(id, partition) == shard))
+        };
+        self.others().into_iter().all(|shard| {
+            let reported = self.heard.lock().get(&shard).map(|heard| heard.report.feature_level);
+            reported.map_or_else(|| !has_part(shard), |reported| reported >= level)
+        })
     }
 
     /// The report for a node that can read this feature level.
@@ -376,11 +384,7 @@ impl Shards {
 
     /// How far the date is ahead of the clock of a key's shard; `None` if that is this one, or has
     /// not answered yet.
-    pub fn date_ahead_ms(
-        &self,
-        keyspace: &crate::service::KeyspaceName,
-        key: &[u8],
-    ) -> Option<i64> {
+    pub fn date_ahead_ms(&self, keyspace: &KeyspaceName, key: &[u8]) -> Option<i64> {
         let shard = Some(self.shard_of_key(self.id_of(keyspace)?, key))
             .filter(|shard| *shard != self.number)?;
         let heard = self.heard.lock();

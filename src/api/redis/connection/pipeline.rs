@@ -185,13 +185,13 @@ impl Pipeline {
 
     /// Takes the first command if it must run on a copy. The log has applied nothing of it, and no
     /// later command on its keys.
-    pub(crate) fn next_handed_on(&mut self, frontend: &Frontend) -> Option<RemoteCommand> {
+    pub(crate) fn next_handed_on(&mut self, client: &Client) -> Option<RemoteCommand> {
         let searches = self.commands.front()?.again.as_ref()?.searches;
         let is_limit = match self.outcomes.front()?.outcome {
             Err(Error::Invalid(_)) => !searches,
             // Release 0.5 does not always roll back after this error.
             Err(Error::Rejected(Rejection::AnswerTooLarge { .. })) => {
-                frontend.all_have_level(METERED_LEVEL)
+                client.node.frontend.all_have_level(client.keyspace(), METERED_LEVEL)
             }
             _ => false,
         };

@@ -26,7 +26,7 @@ impl Handler<'_> {
         // Plain values share the memory of the state, and count once they are written.
         let copied = if work.covers(0) { work.bytes() } else { 0 };
         loop {
-            if let Some(command) = self.pipeline.next_handed_on(&self.node.frontend) {
+            if let Some(command) = self.pipeline.next_handed_on(&self.client) {
                 // Nobody may hold memory while waiting for more.
                 drop(work.take_permit());
                 self.node.metrics.redis.routed(RedisRoute::HandedOn, 1);

@@ -93,7 +93,8 @@ pub(crate) fn plan(
     let (mut remote, mut steps): (Vec<_>, _) = (remote.collect(), steps);
     // Operations take their memory outside the budget, so they are no more than one command has.
     let wants_copy = packed.as_ref().is_some_and(|packed| {
-        arguments > packed.limit.elements() || !client.node.frontend.all_have_level(METERED_LEVEL)
+        arguments > packed.limit.elements()
+            || !client.node.frontend.all_have_level(client.keyspace(), METERED_LEVEL)
     });
     if let Some(packed) = packed {
         let runs: Vec<(_, Arc<[Bytes]>)> =
