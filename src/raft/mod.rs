@@ -63,7 +63,7 @@ pub use reads::reader::{ReadIndex, ReadIndexRound};
 pub use replication::access_hints::AccessHints;
 pub use replication::leader_runs::{NumberedTxn, RunTxns, TxnResult};
 pub use replication::own_writes::{OwnWrite, WriteOutcome};
-pub use replication::pieces::{transfer_time, wait_for_memory};
+pub use replication::pieces::{transfer_time, wait_for_memory, wait_for_memory_in_turn};
 pub use replication::proposer::DispatchState;
 pub use replication::tail::Tail;
 pub use replication::turns::Turn;

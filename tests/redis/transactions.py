@@ -150,6 +150,26 @@ def deletion_of_expiring_keys(nodes: Nodes) -> None:
     assert not client.keys("expiring:*")
 
 
+def limits_abort_the_whole_transaction(nodes: Nodes) -> None:
+    """Also those that are checked before a command runs, and those of a script."""
+    node, client = connect(nodes, 0), client_of(nodes, 0)
+    push = "local v, t = ('x'):rep(1e6), {} for i = 1, 40 do t[i] = v end "
+    push += "redis.pcall('RPUSH', 'to', unpack(t)) return 1"
+    for script in push, "while true do end", "local t = {} for i = 1, 1e7 do t[i] = {} end":
+        queue(node, TRANSFER[0], ("EVAL", script, 0))
+        assert_aborted(node.ask("EXEC"), client)
+
+
+def blocked_client_with_very_many_keys(nodes: Nodes) -> None:
+    """Such commands take turns, and one that blocks must not keep its turn."""
+    keys, blocked, client = range(140_000), connect(nodes, 0, 2), client_of(nodes, 0, 2)
+    blocked.send(("BLPOP", *keys, 0))
+    eventually("a blocked client", lambda: client.info("clients")["blocked_clients"])
+    assert client.exists(*keys) == 0
+    client.rpush("7", "job")
+    assert blocked.reply().endswith(b"job\r\n")
+
+
 def assert_aborted(reply: bytes, client: Redis) -> None:
     accounts = eventually("a read of the accounts", lambda: client.mget("from", "to"))
     assert reply.startswith(b"-") and accounts == [None, None], (reply, accounts)
@@ -196,6 +216,8 @@ ON_ONE_SHARD = [
     script_outlasts_a_given_expiry,
     script_outlasts_its_own_expiry,
     deletion_of_expiring_keys,
+    limits_abort_the_whole_transaction,
+    blocked_client_with_very_many_keys,
     function_without_a_quorum,
 ]
 ON_TWO_SHARDS = [function_without_shard_0]

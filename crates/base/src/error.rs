@@ -417,6 +417,15 @@ pub enum Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
+    /// A request needs so many bytes. Free memory changes with the load, so a retry may succeed.
+    pub fn no_memory(bytes: usize) -> Self {
+        Self::ResourceExhausted(format!(
+            "the request needs {} MiB of memory or more, and the node has less free memory now; \
+             nothing was applied; try again, ask for less at once, or raise the node's memory limit",
+            bytes >> 20
+        ))
+    }
+
     /// Whether the error of a command aborts its transaction or script, of which nothing is then
     /// applied. Only an error that follows from the command's arguments and from what its keys have
     /// is its own: the other commands take effect, and `pcall` catches it.

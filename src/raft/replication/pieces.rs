@@ -35,6 +35,8 @@ const USUAL_WHOLE_BYTES: usize = MAX_BATCH_BYTES + 256 * 1024;
 const PIECES: usize = 4;
 /// A command with more bytes and more [steps](Cost::steps) takes much memory, so it is cut too.
 const MANY_OPERATIONS: (usize, usize) = (256 * 1024, 100_000);
+/// How long such a command waits for free memory.
+const MEMORY_PATIENCE: Duration = Duration::from_secs(5);
 /// How often a command looks whether its keys are still held for another one.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 
@@ -50,6 +52,17 @@ pub async fn wait_for_memory(bytes: u64) {
     while !memory::has_unpromised_room_for(bytes) {
         sleep(memory::POLL).await;
     }
+}
+
+/// The same for a command with this cost, behind which other large commands wait. The long timeout
+/// of one with very many operations is for running them, so that one waits only briefly.
+///
+/// # Errors
+/// `ResourceExhausted` if the memory does not come.
+pub async fn wait_for_memory_in_turn(bytes: usize, cost: &Cost, deadline: Instant) -> Result<()> {
+    let has_many = cost.steps > MANY_OPERATIONS.1;
+    let end = if has_many { deadline.min(Instant::now() + MEMORY_PATIENCE) } else { deadline };
+    timeout_at(end, wait_for_memory(bytes as u64)).await.map_err(|_| Error::no_memory(bytes))
 }
 
 /// How much memory the node must keep free after an entry with these commands; `None` if that does
@@ -97,7 +110,7 @@ impl Node {
         let late =
             |_| Error::DeadlineExceeded("the large write was still waiting for its turn".into());
         let _turn = timeout_at(deadline, turn).await.map_err(late)?;
-        timeout_at(deadline, wait_for_memory(cost.memory as u64)).await.map_err(late)?;
+        wait_for_memory_in_turn(cost.memory, cost, deadline).await?;
         let plan = self.plan_eviction(&command, cost).await;
         let (mut last, mut dependent) = (command, Vec::new());
         if self.needs_pieces(&last, cost) {

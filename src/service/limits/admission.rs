@@ -38,7 +38,6 @@ use super::{
     backlog::Backlog,
     overdraft::{Grant, Overdraft, OverdraftQueue},
     request_budget::{MEDIUM_BYTES, REQUEST_PATIENCE},
-    work::no_memory,
 };
 use crate::{
     accounts,
@@ -325,7 +324,7 @@ impl Admission {
     }
 
     /// Waits until a request that names so many keys may be planned. No budget counts the
-    /// operations of its keys, so such requests take turns, and need free memory.
+    /// operations of its keys, so such requests need free memory, and the largest take turns.
     ///
     /// # Errors
     /// `ResourceExhausted` if the turn or the memory does not come.
@@ -334,18 +333,21 @@ impl Admission {
         keys: usize,
         patience: Duration,
     ) -> Result<Option<OwnedMutexGuard<()>>> {
-        /// The reserve of the smallest node has room for so many.
-        const FEW_KEYS: usize = 128 * 1024;
+        /// The budget of requests lets only a few smaller ones run at a time.
+        const KEYS_OF_TURN: usize = 128 * 1024;
         /// The operation, the request and the outcome of a key.
         const KEY_BYTES: usize = 600;
-        if keys <= FEW_KEYS {
+        let bytes = keys * KEY_BYTES;
+        if bytes <= accounts::KEYS_OF_COMMAND.fixed() {
             return Ok(None);
         }
-        let (_step, bytes) = (step("admission"), keys * KEY_BYTES);
-        let turn = timeout(REQUEST_PATIENCE, Arc::clone(&self.many_keys).lock_owned()).await;
-        let turn = turn.map_err(|_| self.request_bytes.refusal())?;
-        timeout(patience, wait_for_memory(bytes as u64)).await.map_err(|_| no_memory(bytes))?;
-        Ok(Some(turn))
+        let (_step, mut turn) = (step("admission"), None);
+        if keys > KEYS_OF_TURN {
+            let locked = timeout(REQUEST_PATIENCE, Arc::clone(&self.many_keys).lock_owned()).await;
+            turn = Some(locked.map_err(|_| self.request_bytes.refusal())?);
+        }
+        let freed = timeout(patience, wait_for_memory(bytes as u64)).await;
+        freed.map(|()| turn).map_err(|_| Error::no_memory(bytes))
     }
 
     /// How many pipelines are open.

@@ -34,14 +34,12 @@ use crate::{
     observe::{Parents, step},
     raft::{
         Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
-        wait_for_memory,
+        wait_for_memory_in_turn,
     },
     service::{
         Cache, Consistency, Ctx, ITEM_BYTES,
         frontend::{wrong_answer, wrong_outcome},
-        is_expensive,
-        limits::work::no_memory,
-        offload,
+        is_expensive, offload,
         txn::large::stage,
     },
     state::{
@@ -55,8 +53,6 @@ use crate::{
 
 /// The pause before another attempt to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How long a write with very many operations waits for free memory.
-const MEMORY_PATIENCE: Duration = Duration::from_secs(5);
 /// Writes of this size are checked against the keyspace's cap before they enter the log. The state
 /// checks smaller ones when it applies them.
 const LARGE_BYTES: usize = 16 * 1024;
@@ -389,19 +385,18 @@ impl ReplicatedCache {
     }
 
     /// Waits until a large command may be sent, which takes about as much memory as applying it.
-    /// Other large writes wait behind it, so it waits for memory only for its `patience`.
     async fn turn_to_send(
         &self,
-        memory: usize,
-        patience: Duration,
+        count: usize,
+        cost: &Cost,
         deadline: Instant,
     ) -> Result<MutexGuard<'_, ()>> {
         let turn = timeout_at(deadline, self.turn_of_large.lock()).await.map_err(|_| {
             Error::DeadlineExceeded("the large write was still waiting for its turn".into())
         })?;
-        let freed =
-            timeout_at(deadline.min(Instant::now() + patience), wait_for_memory(memory as u64));
-        freed.await.map(|()| turn).map_err(|_| no_memory(memory))
+        // Its operations are in memory already, and go once it is encoded.
+        let more = cost.memory.saturating_sub(count * size_of::<Operation>());
+        wait_for_memory_in_turn(more, cost, deadline).await.map(|()| turn)
     }
 
     /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
@@ -507,15 +502,8 @@ impl Cache for ReplicatedCache {
         self.check(&command, &cost)?;
         let deadline = Instant::now() + ctx.timeout;
         let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
-        let is_many = count > 3 * MAX_TXN_OPERATIONS;
-        let _turn = match bytes > MAX_BATCH_BYTES || is_many {
-            true => {
-                // Its operations are in memory already, and go once it is encoded.
-                let more = cost.memory.saturating_sub(count * size_of::<Operation>());
-                // The time that many operations earn is for running them.
-                let patience = if is_many { MEMORY_PATIENCE } else { ctx.timeout };
-                Some(self.turn_to_send(more, patience, deadline).boxed().await?)
-            }
+        let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
+            true => Some(self.turn_to_send(count, &cost, deadline).boxed().await?),
             false => None,
         };
         let _guard = match self.has_level(METERED_LEVEL) {

@@ -10,7 +10,7 @@ use super::{Handler, ends::End, wire::FEW_BYTES};
 use crate::{
     api::redis::{
         commands::{table, transactions::takes},
-        planning::command::Keys,
+        planning::command::Run,
         protocol::{
             arguments::Arguments,
             request::{OPERATION_BYTES, bytes_of_copy, copied},
@@ -87,16 +87,13 @@ impl Handler<'_> {
             Some(queue) => queue.keys.min(self.node.frontend.value_limit().elements()),
             None => command.map_or(0, |command| command.keys.count(arguments)),
         };
-        // The keys of one write share a request, which later waits for the memory of its outcomes.
-        let is_one_write = (is_exec(arguments)
-            || command.is_some_and(|one| one.keys == Keys::WritePairs))
-            && self.node.frontend.partition_map(self.client.keyspace()).is_none();
-        let keys = if is_one_write { keys / 2 } else { keys };
         let turn = self.node.admission.turn_for_keys(keys, TIMEOUT).await;
         if turn.is_err() && is_exec(arguments) {
             self.client.transactions = Transactions::default();
         }
-        turn
+        // A command that may block for ever must not keep the turn. Its keys count for its client.
+        let may_block = command.is_some_and(|one| matches!(one.run, Run::Waiting(_)));
+        turn.map(|turn| turn.filter(|_| !may_block))
     }
 
     /// Whether the client still has the overdraft of a transaction that has ended.

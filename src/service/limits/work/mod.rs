@@ -247,7 +247,7 @@ impl WorkBudget {
     /// Ends long work at its deadline.
     fn fail_late(&mut self) -> Error {
         let error = match self.long.as_deref() {
-            Some(Long { lacked: Some(bytes), .. }) => no_memory(*bytes),
+            Some(Long { lacked: Some(bytes), .. }) => Error::no_memory(*bytes),
             Some(long) if long.is_to_blame() => too_long(long.deadline - long.begun),
             long => self.miss(long.map_or(Duration::ZERO, |long| long.attained)),
         };
@@ -358,7 +358,7 @@ impl WorkBudget {
     /// Ends an attempt for which the node has too little free memory now.
     fn lack_memory(&mut self, bytes: usize) -> Error {
         let Some(long) = self.long.as_mut().filter(|long| long.is_change) else {
-            return self.fail(no_memory(bytes));
+            return self.fail(Error::no_memory(bytes));
         };
         // More each time, so that a change that never fits begins again only a few times.
         long.lacked = Some(long.lacked.map_or(bytes, |before| bytes.max(before + before / 8)));
@@ -368,7 +368,11 @@ impl WorkBudget {
     /// Checks only that the node has so many more bytes free. They count towards no limit.
     fn expect(&mut self, more: usize) -> Result<()> {
         let bytes = self.bytes().saturating_add(more);
-        if self.finds_memory(bytes, more) { Ok(()) } else { Err(self.fail(no_memory(bytes))) }
+        if self.finds_memory(bytes, more) {
+            Ok(())
+        } else {
+            Err(self.fail(Error::no_memory(bytes)))
+        }
     }
 
     /// Whether the node has memory for what exceeds the largest permit. Sending a reply copies a
@@ -469,7 +473,7 @@ impl WorkBudget {
             // With the margin of `finds_memory`. Time that a script has earned is only for running.
             let freed = wait_for_memory((bytes + bytes / 4) as u64);
             let freed = Box::pin(timeout_at(end.min(Instant::now() + ctx.timeout), freed));
-            freed.await.map_err(|_| no_memory(bytes))?;
+            freed.await.map_err(|_| Error::no_memory(bytes))?;
         }
         if long.thread.is_none() && !pool.admit(estimate, end).await {
             return Err(self.miss(Duration::ZERO));
@@ -597,15 +601,6 @@ fn busy() -> Error {
 pub(crate) fn too_long(limit: Duration) -> Error {
     Error::Invalid(format!(
         "the request takes longer than {limit:?}, so nothing was applied; ask for less at once"
-    ))
-}
-
-/// Free memory changes with the load, so another attempt may succeed.
-pub(crate) fn no_memory(bytes: usize) -> Error {
-    Error::ResourceExhausted(format!(
-        "the request needs {} MiB of memory or more, and the node has less free memory now; \
-         nothing was applied; try again, ask for less at once, or raise the node's memory limit",
-        bytes >> 20
     ))
 }
 
