@@ -200,6 +200,7 @@ fn write_snapshot(
                 for section in writer.write_raw_block(block).map_err(internal)? {
                     decoder.push(section).map_err(malformed)?;
                     oversized::wait_for_room(decoder.pending_bytes(), || false)
+                        .inspect_err(|error| tracing::warn!(%error, "refused a snapshot"))
                         .map_err(|error| Status::resource_exhausted(error.to_string()))?;
                 }
             }

@@ -5,12 +5,12 @@
 //! whole command then takes effect at once. A leader sends one such command at a time, so the first
 //! piece of another one replaces whatever is left.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
-    Command, Cost, Machine, Operation, ValueLimit, ValueType,
+    Command, LARGEST_VALUE_BYTES, Machine, Operation, TxnOperation, ValueLimit, ValueType,
     codec::{decode_command, encode_command},
 };
 use crate::time::UnixMillis;
@@ -59,26 +59,59 @@ impl AsRef<[u8]> for Assembly {
 impl Machine {
     /// The memory that these commands need if they were admitted under a higher limit than `own`.
     pub fn memory_beyond(&self, own: ValueLimit, commands: &[Command]) -> u64 {
-        let (mut of_pieces, mut rebuilt) = (0, 0);
-        for command in commands {
+        // The history keeps one old value of each key that a command rebuilds.
+        let (mut of_pieces, mut rebuilt) = (0, BTreeMap::new());
+        for (index, command) in commands.iter().enumerate() {
             match command.operation {
                 Operation::Piece { length, .. } | Operation::Assemble { length, .. }
                     if length <= own.message_bytes() as u64 => {}
                 Operation::Piece { length, .. } => of_pieces = length,
-                Operation::Assemble { length, .. } if self.assembles_string() => of_pieces = length,
+                Operation::Assemble { length, .. } if self.assembles_strings() => {
+                    of_pieces = length
+                }
                 // Elements may be packed before they are stored.
                 Operation::Assemble { length, .. } => of_pieces = 2 * length,
-                _ if self.value_limit > own => rebuilt += Cost::of(command, || self).rebuilt as u64,
+                _ if self.value_limit > own => {
+                    for write in writes_of(&command.operation) {
+                        if let Operation::Overwrite { key, .. } | Operation::Patch { key, .. } =
+                            write
+                        {
+                            let bytes =
+                                self.value_len(command.keyspace, key).max(write.longest().value);
+                            let most = rebuilt.entry((index, key)).or_insert(0);
+                            *most = bytes.min(LARGEST_VALUE_BYTES).max(*most);
+                        }
+                    }
+                }
                 _ => {}
             }
         }
-        of_pieces + rebuilt.min(self.value_limit.allowance())
+        of_pieces + (rebuilt.values().sum::<usize>() as u64).min(self.value_limit.allowance())
     }
 
-    fn assembles_string(&self) -> bool {
+    /// Whether the pieces are a command that writes no elements.
+    fn assembles_strings(&self) -> bool {
         let whole = self.assembly.clone().map(|all| decode_command(Bytes::from_owner(all)));
-        let operation = whole.and_then(Result::ok).map(|command| command.operation);
-        matches!(operation, Some(Operation::Set { value_type: ValueType::String, .. }))
+        let is_plain = |write: &&Operation| match write {
+            Operation::Set { value_type, .. } => *value_type == ValueType::String,
+            other => matches!(other, Operation::Touch { .. } | Operation::Delete { .. }),
+        };
+        whole.and_then(Result::ok).is_some_and(|all| writes_of(&all.operation).iter().all(is_plain))
+    }
+}
+
+/// The writes in a batch or a transaction, or else the operation itself.
+fn writes_of(operation: &Operation) -> Vec<&Operation> {
+    match operation {
+        Operation::Batch(all) => all.iter().flat_map(writes_of).collect(),
+        Operation::Txn(txn) => {
+            let writes = txn.then.iter().chain(&txn.otherwise).filter_map(|part| match part {
+                TxnOperation::Write(write) => Some(write),
+                TxnOperation::Get(_) | TxnOperation::Query(..) => None,
+            });
+            writes.collect()
+        }
+        other => vec![other],
     }
 }
 

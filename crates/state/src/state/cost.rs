@@ -37,8 +37,6 @@ pub struct Cost {
     pub work: usize,
     /// The memory of the command itself during apply. The meter bounds its copies of stored values.
     pub memory: usize,
-    /// The bytes of the stored strings that it rebuilds.
-    pub rebuilt: usize,
     /// The counted bytes by which a keyspace may grow.
     pub growth: usize,
     /// The bytes of the whole values that it would return now.
@@ -64,7 +62,6 @@ impl Cost {
             steps: self.steps.max(other.steps),
             work: self.work.max(other.work),
             memory: self.memory.max(other.memory),
-            rebuilt: self.rebuilt.max(other.rebuilt),
             growth: self.growth.max(other.growth),
             returned_values: self.returned_values.max(other.returned_values),
             returned_elements: self.returned_elements.max(other.returned_elements),
@@ -156,7 +153,6 @@ impl Estimate<'_> {
                     ((self.stored)(key).value, operation.longest().value.min(LARGEST_VALUE_BYTES));
                 self.longest = self.longest.max(old).max(end);
                 self.cost.growth += end.saturating_sub(old);
-                self.cost.rebuilt += old.max(end);
                 self.metered(self.longest);
             }
             Operation::Batch(operations) => operations.iter().for_each(|part| self.add(part)),

@@ -12,8 +12,8 @@ use larder_state::state::{
 use proptest::prelude::*;
 
 use crate::support::{
-    apply, apply_commands, apply_one, in_session, open_machine, operation, restore, sections, set,
-    stamp,
+    apply, apply_commands, apply_one, in_session, multi, open_machine, operation, restore,
+    sections, set, stamp,
 };
 
 const MIB: usize = 1 << 20;
@@ -59,6 +59,26 @@ fn pop(room: usize) -> Operation {
     let take =
         Take { from: Some(End::First), count: 1, seed: 0, most_bytes: room as u64, to: None };
     Operation::Take { key: "list".into(), value_type: ValueType::List, take }
+}
+
+#[test]
+fn a_smaller_node_needs_memory_for_each_value_once_in_any_form_of_write() {
+    let beyond = |machine: &Machine, operation| {
+        machine.memory_beyond(ValueLimit::LEAST, &[Command::new(operation)]) as usize / MIB
+    };
+    let both = || vec![set("a", &text(7 * MIB)), set("b", &text(7 * MIB))];
+    for operation in [multi(both()), Operation::Batch(both())] {
+        let (mut machine, (pieces, last)) = (machine(), cut(operation, 1, MIB));
+        apply(&mut machine, 0, pieces);
+        assert_eq!(beyond(&machine, last.clone()), 14);
+        apply(&mut machine, 0, vec![last]);
+        let overwrite = |key: &str| Operation::Overwrite {
+            key: key.to_owned().into(),
+            at: 0,
+            part: "x".into(),
+        };
+        assert_eq!(beyond(&machine, multi(["a", "b", "a", "a"].map(overwrite))), 14);
+    }
 }
 
 proptest! {
