@@ -47,7 +47,7 @@ def run(nodes: Nodes) -> None:
 
 
 def large_replies(nodes: Nodes) -> None:
-    """The log has no replies of more than 16 KiB, so only the leader's answer brings them."""
+    """A large reply comes from the leader or from the log, whichever is faster."""
     text = "redis.call('incr', KEYS[1]) return {ARGV[1], string.rep('x', 20000)}"
     for ordinal in nodes.processes:
         client = redis.Redis(host=nodes.address, port=nodes.port(ordinal, 3), socket_timeout=10)

@@ -35,8 +35,8 @@ use crate::state::{Applied, Command, Outcome, WriteNumber};
 pub enum WriteOutcome {
     /// It was applied, with this result.
     Applied(Applied),
-    /// It was a part of a transaction that was applied. The answer to its client is empty if it was
-    /// too large for the log.
+    /// It was a part of a transaction that was applied. The answer to its client is empty if a
+    /// leader of release 0.5 has left it out.
     Answered(TxnResult),
     /// It has not taken effect, and never will.
     Never,

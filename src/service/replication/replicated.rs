@@ -59,8 +59,8 @@ const LARGE_BYTES: usize = 16 * 1024;
 /// The most elements of lists that a transaction compares. That takes some tenths of a second, in
 /// which all other requests wait.
 const MAX_COMPARED: usize = 20_000_000;
-/// The most bytes of the answer to a change that the leader runs. With more, the client's node runs
-/// it.
+/// The most bytes of the answer to a change that the leader runs, and logs. With more, the client's
+/// node runs it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
 /// After a lost answer, a leader that lives has so much time to apply the write.
 const LOST_ANSWER: Duration = Duration::from_millis(500);
@@ -256,7 +256,7 @@ impl ReplicatedCache {
             Some(outcome_in_log) = write.outcome_in_log() => (outcome_in_log, false),
         };
         match outcome_in_log {
-            // The log has no large answers, so the one of the leader must come.
+            // A leader of release 0.5 logs no answer above 16 KiB, so its own must come.
             WriteOutcome::Answered(ran) if ran.answer.is_empty() => {
                 let answer = if is_lost { None } else { answer.await.ok() };
                 answer.ok_or_else(|| {

@@ -54,7 +54,10 @@ use crate::{
     observe::Parents,
     planted::{self, Bug},
     raft::{Tail, Turn, is_disk_full},
-    service::{Consistency, Ctx, TxnResult, frontend::Frontend, request::KeyspaceName},
+    service::{
+        Consistency, Ctx, MAX_RUN_ANSWER_BYTES, TxnResult, frontend::Frontend,
+        request::KeyspaceName,
+    },
     shortcuts::Shortcut,
     state::{
         Command, Fields, LogPosition, LoggedAnswer, Operation, OptimisticTxn, Outcome, View,
@@ -71,8 +74,6 @@ const LONGEST_TURN: Duration = Duration::from_millis(5);
 const LEAST_SHARE: Duration = Duration::from_millis(2);
 /// The time slice of a batch. After it, other tasks of the thread run.
 const TIME_SLICE: Duration = Duration::from_micros(500);
-/// The most bytes of an answer in the log.
-const MAX_LOGGED: usize = 16 * 1024;
 threshold! {
     /// A batch ends once its answers in the log exceed so many bytes.
     const MAX_ALL_LOGGED = 1024 * 1024, at least 64;
@@ -190,14 +191,15 @@ impl Lanes {
             let time = LEAST_SHARE.max(left / (self.len() as u32 + 1));
             let share = Share { time, goes_first: has_turn };
             let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
-                Step::Done(answer) => Ok(answer),
-                Step::Fallback => Err(()),
+                // A reply that the log cannot hold would be lost with this leader.
+                Step::Done(answer) if answer.len() <= MAX_RUN_ANSWER_BYTES => Ok(answer),
+                Step::Done(_) | Step::Fallback => Err(()),
             });
             let ended = Instant::now();
             self.used[usize::from(next.txn.is_expensive)] += ended - started;
             match done {
                 Ok(answer) => {
-                    answered += answer.len().min(MAX_LOGGED);
+                    answered += answer.len();
                     ran.push_back((next, answer));
                 }
                 Err(()) => next.fall_back(),
@@ -474,8 +476,7 @@ impl Frontend {
         let Some(txn) = txn else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingTxn, Bytes)| {
             let WriteNumber { start, number, .. } = waiting.txn.number?;
-            let answer = if answer.len() > MAX_LOGGED { Bytes::new() } else { answer.clone() };
-            Some(LoggedAnswer { start, number, answer })
+            Some(LoggedAnswer { start, number, answer: answer.clone() })
         };
         let answers = ran.iter().filter_map(logged).collect();
         let batch = Command { keyspace: id, answers, ..Command::new(Operation::Txn(txn)) };
@@ -622,6 +623,19 @@ mod tests {
             txn(1, 1, Box::new(|optimistic, _| count(optimistic))),
         ];
         assert_eq!(answers(run(&node, txns).await), ["", "1"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transaction_whose_reply_exceeds_the_log_runs_on_the_node_of_its_client() {
+        let large = |optimistic: &mut OptimisticTxn, _| {
+            count(optimistic);
+            Step::Done(vec![b'x'; MAX_RUN_ANSWER_BYTES + 1].into())
+        };
+        let txns = vec![
+            txn(0, 1, Box::new(large)),
+            txn(1, 1, Box::new(|optimistic, _| count(optimistic))),
+        ];
+        assert_eq!(answers(run(&Node::open(), txns).await), ["", "1"]);
     }
 
     #[tokio::test(start_paused = true)]

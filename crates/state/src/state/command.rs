@@ -139,7 +139,7 @@ pub struct LoggedAnswer {
     pub start: u64,
     /// The number that this node gave to the part.
     pub number: u64,
-    /// The answer; empty if it is too large for the log.
+    /// The answer. Release 0.5 leaves it empty above 16 KiB.
     pub answer: Bytes,
 }
 

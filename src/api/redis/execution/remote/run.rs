@@ -39,8 +39,9 @@ use crate::{
 };
 
 threshold! {
-    /// A command runs solo if the replies of its batch would exceed so many bytes.
-    const MAX_REPLY_BYTES = MAX_RUN_ANSWER_BYTES, at least 64;
+    /// A command runs solo if the replies of its batch would exceed so many bytes. The rest of the
+    /// answer is for their framing.
+    const MAX_REPLY_BYTES = MAX_RUN_ANSWER_BYTES - 4096, at least 64;
 }
 
 /// Why a batch does not run a command.
