@@ -118,6 +118,23 @@ async fn removals_and_backups_work_without_any_free_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn locks_work_without_any_free_space() {
+    let cluster =
+        Cluster::start(&Options { nodes: 1, ..Options::with("--disk-limit", "32Mi") }).await;
+    let (client, name) = (cluster.client(0), || "job".into());
+    let lock =
+        |token| pb::LockRequest { name: name(), ttl_ms: 600_000, token, ..Default::default() };
+    let token = client.call(lock(0)).await.unwrap().token;
+    occupy(&cluster, 32);
+    refuses_writes(&cluster).await;
+
+    assert_eq!(client.call(lock(token)).await.unwrap().token, token);
+    client.call(pb::UnlockRequest { name: name(), token, ..Default::default() }).await.unwrap();
+    assert!(client.call(lock(0)).await.unwrap().token > token);
+    refuses_writes(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writes_resume_after_half_of_the_keys_are_deleted() {
     let cluster = Cluster::start(&Options::with("--disk-limit", "48Mi")).await;
     store(&cluster, 40).await;

@@ -34,6 +34,8 @@ impl Operation {
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
             | Self::SetShards { .. } => true,
+            // `claims_bytes` bounds all locks, and a holder that cannot renew its lock loses it.
+            Self::Lock { .. } | Self::KeepLock { .. } => true,
             Self::Step(step) => !matches!(step, ShardStep::Create { .. }),
             Self::Touch { change, .. } => matches!(change, TtlChange::Set(_) | TtlChange::At(_)),
             Self::Take { take, .. } => take.to.is_none(),
@@ -51,8 +53,6 @@ impl Operation {
             | Self::Patch { .. }
             | Self::Relocate { .. }
             | Self::ClaimFill { .. }
-            | Self::Lock { .. }
-            | Self::KeepLock { .. }
             | Self::CreateKeyspace { .. }
             | Self::RaiseRevision(_)
             | Self::Copy(_)
