@@ -271,6 +271,10 @@ pub struct AppendRequest {
     /// In heartbeats: whether a quorum of the voters is caught up. A member that lags is unready then.
     #[prost(bool, optional, tag = "12")]
     pub quorum_caught_up: ::core::option::Option<bool>,
+    /// For how long no quorum has replied to the leader, in milliseconds; the highest value if none
+    /// has replied in this term. Releases before 0.6 leave it 0.
+    #[prost(uint32, tag = "13")]
+    pub quorum_silence_ms: u32,
 }
 impl ::prost::Name for AppendRequest {
     const NAME: &'static str = "AppendRequest";

@@ -261,6 +261,7 @@ pub(crate) fn append_to_pb(
         acknowledged_index: 0,
         refuses_writes: false,
         quorum_caught_up: None,
+        quorum_silence_ms: 0,
         round_trip_us: None,
     }
 }

@@ -13,6 +13,8 @@ mod elections;
 mod events;
 mod increments;
 mod kills;
+mod lost_quorum;
+mod lost_replies;
 mod members;
 mod misuse;
 mod recover;

@@ -25,21 +25,20 @@ use std::{
 };
 
 use openraft::{
-    ServerState,
-    async_runtime::{Instant as _, WatchReceiver},
-    metrics::RaftServerMetrics,
+    ServerState, async_runtime::WatchReceiver, metrics::RaftServerMetrics,
     type_config::alias::WatchReceiverOf,
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
+use super::lost_quorum::LeaderQuorum;
 use crate::{
     error::{Error, NodeRef, Result},
     planted::{self, Bug},
     raft::{
         peers::Peers,
         reads::{
-            acks::Witness,
+            acks::{Witness, quorum_silence},
             freshness::{Freshness, LeaderReport, quorum_age},
             leases::{
                 grantor::Grantor,
@@ -51,7 +50,6 @@ use crate::{
         },
         types::{PeerNode, TypeConfig, leader_in},
     },
-    state::has_quorum,
     time::UnixMillis,
 };
 
@@ -61,6 +59,10 @@ const CLOCK_POLL: Duration = Duration::from_millis(5);
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
 /// A node is cut off after so many times [`LeaderView::patience`]: 4.2 s by default.
 const CUT_OFF_PATIENCES: u32 = 3;
+
+fn patience(election_timeout_max_ms: u64) -> Duration {
+    2 * Duration::from_millis(election_timeout_max_ms)
+}
 
 /// The leader and the members, as one node knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -123,6 +125,7 @@ pub struct LeaderView {
     caught_up: AtomicBool,
     /// When a leader last sent anything.
     last_contact: Mutex<Option<Instant>>,
+    leader_quorum: Mutex<LeaderQuorum>,
     /// Reports the end of each stream from a leader.
     stream_ended: watch::Sender<()>,
     last_transfer: Mutex<Option<LeaderTransfer>>,
@@ -160,6 +163,7 @@ impl LeaderView {
             freshness: Mutex::default(),
             local_clock: Mutex::default(),
             last_contact: Mutex::new(None),
+            leader_quorum: Mutex::new(LeaderQuorum::new(patience(election_timeout_max_ms))),
             stream_ended,
             last_transfer: Mutex::new(None),
             election_timeout_max_ms,
@@ -179,11 +183,10 @@ impl LeaderView {
 
     /// A node counts as silent after two of the longest election timeouts.
     pub fn patience(&self) -> Duration {
-        2 * Duration::from_millis(self.election_timeout_max_ms)
+        patience(self.election_timeout_max_ms)
     }
 
-    /// The leader, if it gave a sign of life lately. On the leader itself, a majority must have
-    /// answered in that time.
+    /// The leader, if it gave a sign of life lately, and a quorum has replied to it in that time.
     pub fn live_leader(&self) -> Option<NodeRef> {
         self.leader().filter(|_| self.was_led_within(self.patience()))
     }
@@ -196,17 +199,10 @@ impl LeaderView {
     fn was_led_within(&self, recently: Duration) -> bool {
         // A new leader counts as live before its first answers, because it heard from the previous
         // leader recently.
-        if self.silent_for().is_some_and(|silent| silent <= recently) {
-            return true;
-        }
-        let metrics = self.reads.metrics.borrow_watched();
-        let Some(acks) = metrics.heartbeat.as_ref() else { return false };
-        let me = self.peers.local_node().raft_id;
-        let answers = |id: &u64| {
-            *id == me || acks.get(id).cloned().flatten().is_some_and(|at| at.elapsed() <= recently)
-        };
-        let configs = metrics.membership_config.membership().get_joint_config();
-        has_quorum(configs, answers)
+        let confirmed_at = self.leader_quorum.lock().confirmed_at();
+        confirmed_at.is_some_and(|at| at.elapsed() <= recently)
+            || quorum_silence(&self.reads.metrics.borrow_watched())
+                .is_some_and(|silence| silence <= recently)
     }
 
     /// The leader and the members at this moment.
@@ -398,6 +394,18 @@ impl LeaderView {
     pub(crate) fn has_ended_leases_below(&self, term: u64) -> bool {
         let LeaderReads { acks, grantor, .. } = &self.reads;
         term.checked_sub(1).is_none_or(|last| acks.lease_has_ended(last) && grantor.has_ended(last))
+    }
+
+    /// Whether this node takes a leader's frame. See `lost_quorum`.
+    pub(crate) fn accepts(&self, report: &LeaderReport) -> bool {
+        // A deposed leader must get the reply that tells it so.
+        self.leads_and_term().1 > report.term
+            || self.leader_quorum.lock().accepts(Instant::now(), report)
+    }
+
+    /// Records a candidate's request for a pre-vote.
+    pub(crate) fn note_candidate(&self) {
+        self.leader_quorum.lock().note_candidate(Instant::now());
     }
 
     /// Records what a leader's frame reported just now.

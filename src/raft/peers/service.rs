@@ -162,6 +162,7 @@ impl peer_server::Peer for PeerService {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let (node, vote) = self.admit_candidate(request)?;
+        node.leader_view().note_candidate();
         let answer = node.raft().pre_vote(vote).await.map_err(internal)?;
         Ok(self.vote_response(&answer))
     }

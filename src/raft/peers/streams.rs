@@ -60,12 +60,19 @@ pub(crate) async fn append(
     };
     host.admit(first.header.take())?;
     let node = host.running()?.clone();
+    if !node.leader_view().accepts(&LeaderReport::from_frame(&first)) {
+        return Err(Status::unavailable("the leader has no quorum, and an election has begun"));
+    }
     let frames = futures::stream::iter([Ok(first)]).chain(frames);
     let log = node.log().clone();
     let leader_stream = LeaderStream(node.clone());
     let requests = frames.scan((), move |(), frame| {
         if let Ok(frame) = &frame {
-            leader_stream.0.leader_view().record_report(&LeaderReport::from_frame(frame));
+            let (view, report) = (leader_stream.0.leader_view(), LeaderReport::from_frame(frame));
+            if !view.accepts(&report) {
+                return std::future::ready(None);
+            }
+            view.record_report(&report);
             // The heartbeats of release 0.4 have only the round trip.
             if let Some(caught_up) = frame.quorum_caught_up.or(frame.round_trip_us.map(|_| false)) {
                 leader_stream.0.quorum_caught_up.store(caught_up, Ordering::Relaxed);

@@ -27,9 +27,11 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
-use openraft::{ServerState, metrics::RaftMetrics};
+use openraft::{ServerState, async_runtime::Instant as _, metrics::RaftMetrics};
+use openraft_rt_tokio::TokioInstant;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
@@ -175,14 +177,27 @@ impl Acks {
     }
 }
 
+/// For how long no quorum has replied to this leader. `None` on a follower, and before the first
+/// replies. It uses openraft's times, so it shows a sign of life, and proves no lease.
+pub(crate) fn quorum_silence(metrics: &RaftMetrics<TypeConfig>) -> Option<Duration> {
+    let (replies, now) = (metrics.heartbeat.as_ref()?, TokioInstant::now());
+    let replied = |id: &u64| match replies.get(id) {
+        _ if *id == metrics.id => Some(now),
+        reply => reply?.as_deref().copied(),
+    };
+    let configs = metrics.membership_config.membership().get_joint_config();
+    let at = configs.iter().map(|voters| reached_by_majority(voters, replied)).min()??;
+    Some(now.saturating_duration_since(at))
+}
+
 /// The latest time that a majority of the voters has reached.
-fn reached_by_majority(
+fn reached_by_majority<T: Ord + Copy>(
     voters: &BTreeSet<u64>,
-    sent: impl Fn(&u64) -> Option<Instant>,
-) -> Option<Instant> {
+    sent: impl Fn(&u64) -> Option<T>,
+) -> Option<T> {
     // Quadratic, but for at most nine voters and without allocating: every read under a lease runs
     // this.
-    let reached = |time: Instant| {
+    let reached = |time: T| {
         let count = voters.iter().filter(|id| sent(id).is_some_and(|other| other >= time)).count();
         is_majority(count, voters.len())
     };

@@ -37,7 +37,7 @@ const MAX_COMING: usize = 64;
 const SPACING: Duration = Duration::from_millis(10);
 
 /// What a leader's frame reports, beside the log entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LeaderReport {
     /// The leader's term.
     pub(crate) term: u64,
@@ -50,6 +50,8 @@ pub(crate) struct LeaderReport {
     pub(crate) quorum_age: Option<Duration>,
     /// The last entry that was acknowledged to a client by then.
     pub(crate) acknowledged: u64,
+    /// For how long no quorum has replied to the leader.
+    pub(crate) quorum_silence: Duration,
 }
 
 impl LeaderReport {
@@ -61,6 +63,7 @@ impl LeaderReport {
             date_ahead_ms: frame.date_ahead_ms,
             quorum_age: frame.quorum_age_ms.map(|ms| Duration::from_millis(ms.into())),
             acknowledged: frame.acknowledged_index,
+            quorum_silence: Duration::from_millis(frame.quorum_silence_ms.into()),
         }
     }
 
@@ -140,10 +143,9 @@ mod tests {
     fn report(acknowledged: u64, quorum_age_ms: Option<u64>) -> LeaderReport {
         LeaderReport {
             term: 1,
-            clock: None,
-            date_ahead_ms: 0,
             acknowledged,
             quorum_age: quorum_age_ms.map(Duration::from_millis),
+            ..LeaderReport::default()
         }
     }
 

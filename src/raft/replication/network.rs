@@ -59,7 +59,7 @@ use crate::{
             handshake::{MemberCapabilities, NodeIdentity},
         },
         reads::{
-            acks::{Acks, Unanswered},
+            acks::{Acks, Unanswered, quorum_silence},
             freshness::quorum_age,
             leases::grantor::Grantor,
         },
@@ -210,9 +210,11 @@ impl FrameBuilder {
         let NetworkContext { peers, metrics_cell, acks, state, majority_full, .. } = &*self.context;
         let clock_ms = peers.clock().announce().map_or(0, |clock| clock.0);
         let date_ahead_ms = peers.clock().date_ahead_ms();
-        let age =
-            metrics_cell.get().and_then(|metrics| quorum_age(&metrics.borrow_watched(), acks));
-        let quorum_age_ms = age.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX));
+        let (age, silence) = metrics_cell.get().map_or((None, None), |metrics| {
+            let metrics = metrics.borrow_watched();
+            (quorum_age(&metrics, acks), quorum_silence(&metrics))
+        });
+        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         acks.announce(request.leader_commit.as_ref().map_or(0, |last| last.index + 1));
         // Read after the age, so that it covers every write that was acknowledged by then. Members
         // acknowledge the writes of their clients, too, once they know that these are committed.
@@ -231,7 +233,8 @@ impl FrameBuilder {
         pb::AppendRequest {
             clock_ms,
             date_ahead_ms,
-            quorum_age_ms,
+            quorum_age_ms: age.map(millis),
+            quorum_silence_ms: silence.map_or(u32::MAX, millis),
             acknowledged_index,
             refuses_writes,
             round_trip_us,
