@@ -121,7 +121,7 @@ async fn removals_and_backups_work_without_any_free_space() {
 async fn locks_work_without_any_free_space() {
     let cluster =
         Cluster::start(&Options { nodes: 1, ..Options::with("--disk-limit", "32Mi") }).await;
-    let (client, name) = (cluster.client(0), || "job".into());
+    let (client, name) = (cluster.client(0), || "job".repeat(300).into());
     let lock =
         |token| pb::LockRequest { name: name(), ttl_ms: 600_000, token, ..Default::default() };
     let token = client.call(lock(0)).await.unwrap().token;
@@ -130,7 +130,15 @@ async fn locks_work_without_any_free_space() {
 
     assert_eq!(client.call(lock(token)).await.unwrap().token, token);
     client.call(pb::UnlockRequest { name: name(), token, ..Default::default() }).await.unwrap();
-    assert!(client.call(lock(0)).await.unwrap().token > token);
+    let next = client.call(lock(0)).await.unwrap().token;
+    assert!(next > token);
+
+    // These would use up the last space for removals.
+    for _ in 0..300 {
+        drop(client.call(lock(next)).await);
+    }
+    let mut redis = Redis::connect(&cluster.nodes[0].socket(3)).await.unwrap();
+    redis.ask(&["DEL", &"k".repeat(2000)]).await.unwrap();
     refuses_writes(&cluster).await;
 }
 

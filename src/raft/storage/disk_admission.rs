@@ -3,6 +3,7 @@
 //! Commands that remove data are accepted, but their log entries take space too. They may use most
 //! of the watermark. Beyond that, they share an allowance that fits into the log's spare segment.
 //! Its second half is for bulk removals, so that a flood of `DEL` cannot keep out `FLUSHDB`.
+//! Likewise, locks get only its first quarter.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -53,12 +54,17 @@ impl Node {
             _ if !self.log.has_spare() => return refuse(""),
             Ok(DiskUse::BulkRemoval) => ALLOWANCE_BYTES,
             Ok(DiskUse::Removal) => ALLOWANCE_BYTES / 2,
+            Ok(DiskUse::Lock) => ALLOWANCE_BYTES / 4,
             Ok(DiskUse::Growth) | Err(_) => return refuse("delete keys, or "),
         };
         let bytes = command.len() as u64 + ENTRY_BYTES;
         if self.log.space().allows_removals() || self.removal_allowance.take(bytes, limit) {
             return Ok(());
         }
-        refuse("delete whole keyspaces, or ")
+        refuse(if limit < ALLOWANCE_BYTES / 2 {
+            "delete keys, or "
+        } else {
+            "delete whole keyspaces, or "
+        })
     }
 }

@@ -14,6 +14,8 @@ pub enum DiskUse {
     BulkRemoval,
     /// The operation removes data now or later, or a removal may depend on it.
     Removal,
+    /// `claims_bytes` bounds all locks, and a holder that cannot renew its lock loses it.
+    Lock,
     /// The operation may add data, or can wait.
     Growth,
 }
@@ -34,8 +36,7 @@ impl Operation {
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
             | Self::SetShards { .. } => true,
-            // `claims_bytes` bounds all locks, and a holder that cannot renew its lock loses it.
-            Self::Lock { .. } | Self::KeepLock { .. } => true,
+            Self::Lock { .. } | Self::KeepLock { .. } => return DiskUse::Lock,
             Self::Step(step) => !matches!(step, ShardStep::Create { .. }),
             Self::Touch { change, .. } => matches!(change, TtlChange::Set(_) | TtlChange::At(_)),
             Self::Take { take, .. } => take.to.is_none(),
