@@ -48,10 +48,12 @@ impl LeaderQuorum {
     /// Records a frame, and returns whether the follower takes it.
     pub(crate) fn accepts(&mut self, now: Instant, report: &LeaderReport) -> bool {
         if report.term > self.term {
-            // A quorum has elected this leader.
-            (self.term, self.confirmed_at, self.refused_at) = (report.term, Some(now), None);
+            (self.term, self.refused_at) = (report.term, None);
+            // A quorum has elected this leader, even if none has replied to it yet.
+            self.confirmed_at = report.quorum_silence.is_none().then_some(now);
         }
-        self.confirmed_at = self.confirmed_at.max(now.checked_sub(report.quorum_silence));
+        let reported = report.quorum_silence.and_then(|silence| now.checked_sub(silence));
+        self.confirmed_at = self.confirmed_at.max(reported);
         let is_refusing = |since| now - since < REFUSAL_TIMEOUTS * self.timeout;
         !(self.is_lost(now) && self.refused_at.is_some_and(is_refusing))
     }
@@ -65,7 +67,7 @@ impl LeaderQuorum {
     }
 
     fn is_lost(&self, now: Instant) -> bool {
-        self.confirmed_at.is_some_and(|at| now - at > self.timeout)
+        self.confirmed_at.is_none_or(|at| now - at > self.timeout)
     }
 }
 
@@ -81,7 +83,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let frame = |term, silence| LeaderReport {
             term,
-            quorum_silence: Duration::from_secs(silence),
+            quorum_silence: Some(Duration::from_secs(silence)),
             ..LeaderReport::default()
         };
         assert!(quorum.accepts(at(0), &frame(1, 0)));
@@ -95,7 +97,12 @@ mod tests {
         assert!(!quorum.accepts(at(51), &frame(1, 51)));
         assert!(quorum.accepts(at(52), &frame(1, 1)), "the quorum is back");
         quorum.note_candidate(at(80));
-        assert!(quorum.accepts(at(81), &frame(2, u32::MAX.into())), "a new leader");
+        let elected = LeaderReport { term: 2, ..LeaderReport::default() };
+        assert!(quorum.accepts(at(81), &elected));
         assert_eq!(quorum.confirmed_at(), Some(at(81)));
+
+        let mut restarted = LeaderQuorum::new(TIMEOUT);
+        assert!(restarted.accepts(at(150), &frame(2, 60)));
+        assert_eq!(restarted.confirmed_at(), Some(at(90)));
     }
 }

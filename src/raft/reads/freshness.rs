@@ -50,8 +50,8 @@ pub(crate) struct LeaderReport {
     pub(crate) quorum_age: Option<Duration>,
     /// The last entry that was acknowledged to a client by then.
     pub(crate) acknowledged: u64,
-    /// For how long no quorum has replied to the leader.
-    pub(crate) quorum_silence: Duration,
+    /// For how long no quorum has replied to the leader; `None` if none has in its term.
+    pub(crate) quorum_silence: Option<Duration>,
 }
 
 impl LeaderReport {
@@ -63,7 +63,8 @@ impl LeaderReport {
             date_ahead_ms: frame.date_ahead_ms,
             quorum_age: frame.quorum_age_ms.map(|ms| Duration::from_millis(ms.into())),
             acknowledged: frame.acknowledged_index,
-            quorum_silence: Duration::from_millis(frame.quorum_silence_ms.into()),
+            quorum_silence: (frame.quorum_silence_ms != u32::MAX)
+                .then(|| Duration::from_millis(frame.quorum_silence_ms.into())),
         }
     }
 
