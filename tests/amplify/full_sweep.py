@@ -121,6 +121,8 @@ class FullSweep:
             faults.append(f"{outcome.unanswered} clients get no reply")
         if outcome.errors and case.must_succeed:
             faults.append("the case must succeed")
+        if any("a bug in Larder" in error for error in outcome.errors):
+            faults.append("the node reports a bug")
         if faults:
             report.fail(row, f"[full] {case.text}\n    {'; '.join(faults + outcome.errors[:1])}")
         for error in {re.sub(r"'.*'|\d+", "_", error)[:130] for error in outcome.errors}:

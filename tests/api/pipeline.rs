@@ -83,6 +83,33 @@ fn calls(server: &Server) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn an_edit_of_a_hash_has_its_result_alone_in_a_batch_and_in_a_transaction() {
+    let server = Server::start().await;
+    let edit = |name: &'static str| {
+        let elements = vec![pb::Element { name: name.into(), value: "v".into(), score: 0.0 }];
+        let edit = Some(pb::edit_request::Edit::Add(pb::ElementList { elements }));
+        let r#type = pb::ElementsType::Hash.into();
+        pb::EditRequest { key: "hash".into(), r#type, edit, ..Default::default() }
+    };
+    let part = |name| {
+        let operation = Some(pb::batch_operation::Operation::Edit(edit(name)));
+        vec![pb::BatchOperation { operation }]
+    };
+    let batch = Op::Batch(pb::BatchRequest { operations: part("b"), ..Default::default() });
+    let txn = Op::Txn(pb::TxnRequest { then: part("c"), ..Default::default() });
+    let answers = exchange(&server, numbered([Op::Edit(edit("a")), batch, txn])).await;
+    let [(_, Res::Elements(alone)), (_, Res::Batch(batch)), (_, Res::Txn(txn))] = &answers[..]
+    else {
+        panic!("{answers:?}")
+    };
+    assert_eq!(alone.number, Some(1));
+    let added = pb::ElementsResponse { number: Some(1), ..Default::default() };
+    let added = pb::BatchResult { result: Some(pb::batch_result::Result::Elements(added)) };
+    assert_eq!([&batch.results[..], &txn.results[..]].concat(), [added.clone(), added]);
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn ten_thousand_mixed_writes_of_one_key_are_applied_in_order() {
     let server = Server::start().await;
     let operation = |i: i64| match i % 10 {

@@ -229,7 +229,9 @@ pub(super) fn operation_result(
             Wire::Increment(increment_response(None, outcome, ttl_clock)?)
         }
         Outcome::Touched { .. } => Wire::Touch(touch_response(None, outcome, ttl_clock)?),
-        Outcome::Collection(_) => Wire::Elements(elements_response(None, outcome, ttl_clock)?),
+        Outcome::Collection(_) | Outcome::HashEdited { .. } => {
+            Wire::Elements(elements_response(None, outcome, ttl_clock)?)
+        }
         _ => return Err(wrong_outcome(None)),
     })
 }

@@ -178,7 +178,7 @@ fn result(
         Outcome::Touched { .. } => {
             Wire::Touch(convert::touch_response(header, outcome, ttl_clock)?)
         }
-        Outcome::Collection(_) => {
+        Outcome::Collection(_) | Outcome::HashEdited { .. } => {
             Wire::Elements(convert::elements_response(header, outcome, ttl_clock)?)
         }
         Outcome::Txn { .. } => Wire::Txn(convert::txn_response(header, outcome, ttl_clock)?),
