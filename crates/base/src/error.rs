@@ -421,7 +421,8 @@ impl Error {
     pub fn no_memory(bytes: usize) -> Self {
         Self::ResourceExhausted(format!(
             "the request needs {} MiB of memory or more, and the node has less free memory now; \
-             nothing was applied; try again, ask for less at once, or raise the node's memory limit",
+             nothing was applied; try again, ask for less at once, or raise the node's memory \
+             limit",
             bytes >> 20
         ))
     }
