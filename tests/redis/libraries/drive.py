@@ -7,6 +7,7 @@ If the name ends with -partition, the leader is cut off from its peers instead, 
 connections of clients. If it ends with -spread, there are three shards, and the keyspace is spread
 before the leader of one is killed. After both, the program's writes must go straight to the owners.
 If it ends with -restart, the program uses database 1, and its own node restarts with data.
+Then $REDIS_RESTARTS is set.
 
 The program finds the address in $REDIS_URL. A client of Redis Cluster finds all nodes in
 $REDIS_NODES, as host:port with commas between them. The program prints `ready` when it has written
@@ -51,7 +52,7 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
     else:
         nodes.start_all()
     if restarts:
-        where = {"REDIS_URL": f"redis://{nodes.address}:{service.port}/1"}
+        where = {"REDIS_URL": f"redis://{nodes.address}:{service.port}/1", "REDIS_RESTARTS": "1"}
     elif "-cluster" in name:
         ports = [nodes.port(ordinal, 4) for ordinal in nodes.processes]
         where = {"REDIS_NODES": ",".join(f"{nodes.address}:{port}" for port in ports)}

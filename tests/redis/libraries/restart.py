@@ -6,6 +6,7 @@ A library sends SELECT when it reconnects. Some ignore an error in reply, and go
 import socket
 import subprocess
 import threading
+from collections.abc import Callable
 from contextlib import closing
 
 from nodes import Nodes, eventually
@@ -61,11 +62,19 @@ def start_with_data(nodes: Nodes) -> StickyService:
     return service
 
 
-def restart_under(program: subprocess.Popen, service: StickyService, limit: float) -> None:
-    """Returns when the program has ended."""
+def restart_under(
+    program: subprocess.Popen,
+    service: StickyService,
+    limit: float,
+    end: Callable[[], None] = lambda: None,
+) -> None:
+    """Returns when the program has ended. `end` is for one that does not look for the key."""
+
+    def has_strays() -> bool:
+        return int(service.ask(0, "DBSIZE")[1:]) > 0
 
     def is_over() -> bool:
-        return program.poll() is not None or int(service.ask(0, "DBSIZE")[1:]) > 0
+        return program.poll() is not None or has_strays()
 
     nodes = service.nodes
     nodes.kill(service.own)
@@ -75,6 +84,8 @@ def restart_under(program: subprocess.Popen, service: StickyService, limit: floa
     enough = service.forwarded + REQUESTS
     eventually("more requests", lambda: service.forwarded >= enough or is_over(), limit)
     assert service.ask(1, "SET", "leader-killed", "yes") == OK
+    if not has_strays():
+        end()
     eventually("the end of the program", is_over, limit)
     strays = service.ask(0, "KEYS", "*")
     assert strays == b"*0\r\n", f"the program has written to database 0: {strays[:200]}"

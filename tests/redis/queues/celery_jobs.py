@@ -6,6 +6,7 @@ from itertools import count
 from pathlib import Path
 
 from celery import Celery
+from kombu.exceptions import OperationalError
 
 app = Celery("celery_jobs", broker=os.environ["REDIS_URL"])
 
@@ -21,6 +22,10 @@ if __name__ == "__main__":
     for job in count():
         if Path(os.environ["JOBS_END"]).exists():
             break
-        work.delay(job)
-        print(job, flush=True)  # it is acknowledged
+        try:
+            work.delay(job)
+            print(job, flush=True)  # it is acknowledged
+        except OperationalError:
+            if "REDIS_RESTARTS" not in os.environ:
+                raise
         time.sleep(0.005)

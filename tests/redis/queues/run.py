@@ -1,6 +1,6 @@
 """A job queue on three nodes, while leaders are killed and workers restart.
 
-    run.py celery|sidekiq [--own|--shards]
+    run.py celery|sidekiq [--own|--shards|--restart]
 
 No client is connected to a node that is killed. Each acknowledged job must run, and run only once.
 Celery itself sometimes runs a job twice, with Redis too: a worker that is told to stop puts a job
@@ -11,6 +11,8 @@ lost or ran twice.
 
 With --shards, no node is killed. A fourth one is shard 1, and the queue's database moves back and
 forth between the shards.
+
+With --restart, the queue is in database 1, and the node of its clients restarts with data.
 """
 
 import os
@@ -24,6 +26,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE.parents[1] / "foreign"), str(HERE.parent)]
 
+from libraries.restart import restart_under, start_with_data  # noqa: E402
 from nodes import Nodes, converges, eventually, exit_with  # noqa: E402
 from service import Service, leader  # noqa: E402
 from wire import Connection  # noqa: E402
@@ -35,6 +38,7 @@ PATIENCE = 120.0  # seconds
 PYTHON = sys.executable
 PROCESSES = 2  # of each worker of Celery
 CELERY = [PYTHON, "-m", "celery", "-A", "celery_jobs", "worker", "--concurrency", str(PROCESSES)]
+FETCHED = 4 * PROCESSES  # jobs that a worker holds or awaits at most, and may lose with its node
 SIDEKIQ = ["sidekiq", "-r", "./sidekiq_jobs.rb", "-c", "4"]
 # By name: the command of a worker, that of the program that sends jobs, and the key of the queue.
 QUEUES = {
@@ -158,6 +162,28 @@ def run_on_shards(queue: Queue, nodes: Nodes) -> str:
     return finish(queue, sender, workers, f"the database moved {2 * ROUNDS} times", may_lose=False)
 
 
+def run_with_restart(queue: Queue, nodes: Nodes) -> str:
+    os.environ["REDIS_RESTARTS"] = "1"
+    queue.service, queue.database = start_with_data(nodes), 1
+    worker, sender = queue.start_worker(0), queue.start_sender(0)
+    queue.more("before the restart")
+    results: list[str] = []
+
+    def end() -> None:
+        # With an unconfirmed job, Celery 5.7 may crash if it reconnects to LOADING, as with Redis.
+        enough = len(queue.runs()) + MORE
+        eventually("jobs or a crash", lambda: len(queue.runs()) > enough or worker.poll(), PATIENCE)
+        has_crashed = queue.key == "celery" and worker.poll()
+        workers = [queue.start_worker(0) if has_crashed else worker]
+        events = "their node restarted" + (" and the worker crashed" if has_crashed else "")
+        results.append(finish(queue, sender, workers, events, may_lose=True))
+
+    restart_under(sender, queue.service, PATIENCE, end)
+    lost = set(queue.sent.read_text().split()) - queue.runs().keys()
+    assert len(lost) <= FETCHED, results[0]
+    return results[0]
+
+
 def finish(
     queue: Queue,
     sender: subprocess.Popen,
@@ -193,6 +219,8 @@ def main(name: str, *options: str) -> None:
             try:
                 if options == ("--shards",):
                     result = run_on_shards(queue, nodes)
+                elif options == ("--restart",):
+                    result = run_with_restart(queue, nodes)
                 else:
                     nodes.start_all()
                     result = run(queue, nodes, options == ("--own",))

@@ -17,5 +17,7 @@ if $PROGRAM_NAME == __FILE__
     Work.perform_async(job)
     puts job # it is acknowledged
     sleep 0.005
+  rescue Redis::BaseError
+    raise unless ENV.key?("REDIS_RESTARTS")
   end
 end

@@ -4,7 +4,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { EntityId, EntityKeyName, Repository, Schema } from 'redis-om'
 import { createClient } from 'redis'
 
-const client = await createClient({ url: process.env.REDIS_URL }).connect()
+// A command may fail only if its own node restarts.
+const tolerate = (error) => assert.ok(process.env.REDIS_RESTARTS, error)
+const again = (action) => action().catch((error) => tolerate(error) ?? again(action))
+const client = await createClient({ url: process.env.REDIS_URL }).on('error', tolerate).connect()
 const schema = new Schema(
   'visitor',
   {
@@ -21,17 +24,18 @@ const visitors = new Repository(schema, client)
 
 // The test kills the leader after "ready", and sets this key when there is a new one.
 const saved = []
-while (!(await client.exists('leader-killed'))) {
+while (!(await again(() => client.exists('leader-killed')))) {
   const number = saved.length
-  const visitor = await visitors.save(`${number}`, {
+  const fields = {
     name: `visitor ${number}`,
     visits: number,
     isMember: number % 2 === 0,
     since: new Date(number * 1000),
     place: { longitude: number % 90, latitude: 52 },
     tags: ['a', `${number}`]
-  })
-  await client.hExpire(visitor[EntityKeyName], 'name', 3600)
+  }
+  const visitor = await again(() => visitors.save(`${number}`, fields))
+  await again(() => client.hExpire(visitor[EntityKeyName], 'name', 3600))
   if (saved.push(visitor) === 100) console.log('ready')
 }
 
@@ -51,5 +55,5 @@ assert.equal(await client.exists(third[EntityKeyName]), 0)
 await visitors.save('1', {})
 assert.equal(await client.exists(second[EntityKeyName]), 0)
 
-console.log(`${saved.length} entities are there, and their fields expire; no command failed`)
+console.log(`${saved.length} entities are there, and their fields expire`)
 await client.close()

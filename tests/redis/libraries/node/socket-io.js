@@ -12,15 +12,18 @@ import { io } from 'socket.io-client'
 const until = async (holds) => {
   while (!(await holds())) await sleep(10)
 }
-const redis = await createClient({ url: process.env.REDIS_URL }).connect()
+// A command may fail only if its own node restarts.
+const tolerate = (error) => assert.ok(process.env.REDIS_RESTARTS, error)
+const connect = () => createClient({ url: process.env.REDIS_URL }).on('error', tolerate).connect()
+const redis = await connect()
 
 // Two servers, each with a client in the room.
 const heard = [new Set(), new Set()]
 const servers = []
 const sockets = []
 for (const mine of heard) {
-  const publisher = await redis.duplicate().connect()
-  const subscriber = await redis.duplicate().connect()
+  const publisher = await connect()
+  const subscriber = await connect()
   const http = createServer().listen(0, '127.0.0.1')
   await once(http, 'listening')
   const server = new Server(http, { adapter: createShardedAdapter(publisher, subscriber) })
@@ -42,9 +45,15 @@ await until(async () => (await subscribers())[1] === 2)
 
 // The test kills the leader after "ready", and sets this key when there is a new one.
 let sent = 0
-while (!(await redis.exists('leader-killed'))) {
+while (!(await redis.exists('leader-killed').catch(tolerate))) {
   servers[sent % 2].to('room').emit('news', sent)
   if (++sent === 100) console.log('ready')
+}
+if (process.env.REDIS_RESTARTS) {
+  // Messages are lost until the servers have subscribed again.
+  await until(async () => (await subscribers())[1] === 2)
+  sent += 2
+  for (let number = 0; number < sent; number++) servers[number % 2].to('room').emit('news', number)
 }
 await until(() => heard.every((numbers) => numbers.size === sent))
 

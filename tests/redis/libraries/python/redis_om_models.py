@@ -3,6 +3,7 @@
 import os
 import time
 
+from redis import RedisError
 from redis_om import Field, HashModel, get_redis_connection
 
 from leader import was_killed
@@ -20,15 +21,25 @@ class Visitor(HashModel, index=True):
         global_key_prefix = "shop"
 
 
+def again(action, *arguments, **named):
+    """A command may fail only if its own node restarts."""
+    while True:
+        try:
+            return action(*arguments, **named)
+        except RedisError:
+            if "REDIS_RESTARTS" not in os.environ:
+                raise
+
+
 def main() -> None:
     saved: list[Visitor] = []
     while not was_killed():
         number = len(saved)
         visitor = Visitor(name=f"visitor {number}", visits=number, code=str(number))
-        saved.append(visitor.save())
+        saved.append(again(visitor.save))
         # The other fields change, and the code keeps its time to live.
-        visitor.expire_field("code", HOUR // 2)
-        visitor.update(visits=number + 1)
+        again(visitor.expire_field, "code", HOUR // 2)
+        again(visitor.update, visits=number + 1)
         if len(saved) == 50:
             print("ready", flush=True)
     for visitor in saved:
@@ -46,7 +57,7 @@ def main() -> None:
     assert Visitor.get(second.pk).code is None and Visitor.get(second.pk).visits == second.visits
     Visitor.delete(third.pk)
     assert third.pk not in Visitor.all_pks()
-    print(f"{len(saved)} objects are there with the times of their fields; no command failed")
+    print(f"{len(saved)} objects are there with the times of their fields")
 
 
 main()
