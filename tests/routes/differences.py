@@ -59,8 +59,8 @@ COMPARED: dict[str, Callable] = {
 #: Limits of one command besides the five sizes: the commands, their error, and the length of an
 #: argument or a stored value above which it may occur.
 OWN_LIMITS = (
-    ("h?incrbyfloat", "NaN or Infinity", 21),
-    ("lcs", "LCS", 5792),
+    ("h?incrbyfloat", "NaN or Infinity|not a (valid )?float", 21),
+    ("lcs", "their product is limited", 5792),
     ("keys|.?scan", "pattern", 4160),
 )
 #: The commands that search a whole list, and how many of them a transaction may have.

@@ -18,6 +18,7 @@ end
 return replies
 """
 LIBRARY = b"#!lua name=routes\nredis.register_function('%s', function(KEYS, ARGV) %s end)"
+SEND_BYTES = 64 * 1024
 CONFLICT = ReplyError("CONFLICT a watched key has changed")
 
 
@@ -73,7 +74,9 @@ def exchange(client: Client, commands: list[list]) -> list:
 
     def send() -> None:
         with suppress(OSError):  # The reader reports it.
-            client.socket.sendall(data)
+            # The socket's timeout is for a whole call.
+            for at in range(0, len(data), SEND_BYTES):
+                client.socket.sendall(data[at : at + SEND_BYTES])
 
     threading.Thread(target=send, daemon=True).start()
     return [client.read() for _ in commands]

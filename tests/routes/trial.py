@@ -88,7 +88,8 @@ class Trial:
             self.check_nothing_aborts(outcome)
         if passing:
             raise Inconclusive("no result", passing[0])
-        if self.loses_keys:
+        # Redis has no fillers.
+        if self.loses_keys or self.fillers and self.call.row in ("dbsize", "keys"):
             self.check_markers(outcome)
         elif outcome.abort:
             self.check_abort(outcome.abort, outcome.is_unqueued)
@@ -196,7 +197,11 @@ class Trial:
         if self.load.family == "member":
             return False
         longest = self.longest()
-        if longest + 1000 * (self.call.row in ("append", "setrange")) > VALUE_BYTES:
+        if self.call.row == "append":
+            longest = bytes_of([self.work.setup[:1], self.work.commands[:1]])
+        elif (self.call.row, self.load.family) == ("xadd", "bytes"):
+            longest = bytes_of(self.work.commands[:1])  # All fields of an entry are one value.
+        if longest + 1000 * (self.call.row == "setrange") > VALUE_BYTES:
             return True
         return any(
             longest > length and re.fullmatch(rows, self.call.row) and re.search(text, str(error))
