@@ -146,7 +146,7 @@ impl peer_server::Peer for PeerService {
             .before_voting(term, vote.leadership_transfer_from.is_some())
             .map_err(|error| self.host.refuse_for_now(&error.to_string()))?;
         let answer = node.raft().vote(vote).await.map_err(internal)?;
-        debug_assert!(
+        assert!(
             !(answer.vote_granted && node.withholds_votes()),
             "a node votes right after its restart"
         );

@@ -184,7 +184,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        debug_assert!(
+        assert!(
             self.log.vote().is_none_or(|saved| saved.term <= convert::vote_record(vote).term),
             "the vote goes back to {vote:?}"
         );
@@ -192,7 +192,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         self.log
             .save_vote(convert::vote_record(vote), Box::new(move |result| drop(tx.send(result))));
         synced(rx).await?;
-        debug_assert_eq!(
+        assert_eq!(
             self.log.vote(),
             Some(convert::vote_record(vote)),
             "a vote counts before it is on the disk"
@@ -201,7 +201,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        debug_assert!(
+        assert!(
             self.log.committed().map(|at| at.index) <= committed.as_ref().map(|id| id.index),
             "the commit index goes back to {committed:?}"
         );

@@ -697,7 +697,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         file: SnapshotFile,
     ) -> Result<(), io::Error> {
-        debug_assert!(
+        assert!(
             file.meta().last.map(|at| at.index)
                 >= self.shared.read().last_applied().map(|at| at.index),
             "a snapshot replaces a newer state"

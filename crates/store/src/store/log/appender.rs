@@ -85,7 +85,7 @@ impl Appender {
 
     /// Appends an entry, which must follow the last one if the log has any.
     pub(super) fn append(&mut self, record: &Record) -> io::Result<()> {
-        debug_assert!(
+        assert!(
             self.tail.as_ref().is_none_or(|tail| tail.end.index == record.index),
             "entry {} leaves a hole in the log",
             record.index

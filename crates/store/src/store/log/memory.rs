@@ -217,7 +217,7 @@ impl Memory {
             self.tail_from() <= self.written,
             "an entry is neither in memory nor in the file"
         );
-        debug_assert_eq!(
+        assert_eq!(
             self.tail_from() + self.tail.len() as u64,
             self.next(),
             "the entries in memory have a gap"

@@ -161,7 +161,7 @@ impl Writer {
         lower(&mut self.last);
         lower(&mut self.committed);
         let next = keep.map_or(first, |keep| (keep.index + 1).max(first));
-        debug_assert!(
+        assert!(
             self.shared.marker.record().synced.is_none_or(|synced| synced.index < next),
             "the mark covers entry {next}, which is truncated"
         );
@@ -172,7 +172,7 @@ impl Writer {
     /// Raises the mark before releasing the segments.
     fn purge(&mut self, upto: Position) -> io::Result<()> {
         self.shared.marker.strict(|mark| {
-            debug_assert!(
+            assert!(
                 mark.purged.is_none_or(|purged| purged.index <= upto.index),
                 "the purged position goes back to {upto:?}"
             );
