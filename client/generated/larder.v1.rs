@@ -2891,6 +2891,44 @@ impl ::prost::Name for RaiseRevisionResponse {
         "/larder.v1.RaiseRevisionResponse".into()
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DigestRequest {
+    /// A time of the replicated clock, about a second after that in a recent header. The node takes
+    /// its state after the first log entry that reaches this time, so all members take the same index.
+    /// If no such entry comes within 2 s, the node takes its current state.
+    #[prost(int64, tag = "1")]
+    pub clock_ms: i64,
+}
+impl ::prost::Name for DigestRequest {
+    const NAME: &'static str = "DigestRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.DigestRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.DigestRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DigestResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// The index of the last log entry that the state has applied.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(fixed64, tag = "3")]
+    pub digest: u64,
+}
+impl ::prost::Name for DigestResponse {
+    const NAME: &'static str = "DigestResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.DigestResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.DigestResponse".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnansweredMember {
     /// The member's name.
@@ -3388,6 +3426,28 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("larder.v1.Cluster", "RaiseRevision"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a digest of the called node's whole replicated state, and writes nothing. The members
+        /// of a shard have equal digests at equal indexes. The node reads all its data, so the call takes
+        /// about as long as a snapshot. UNAVAILABLE if the node has passed `clock_ms`, installs a
+        /// snapshot, or computes another digest. RESOURCE_EXHAUSTED if it runs out of memory.
+        pub async fn digest(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DigestRequest>,
+        ) -> std::result::Result<tonic::Response<super::DigestResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/larder.v1.Cluster/Digest");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("larder.v1.Cluster", "Digest"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -94,6 +94,10 @@ impl crate::proto::Unary for RaiseRevisionRequest {
     type Answer = RaiseRevisionResponse;
     const PATH: &'static str = "/larder.v1.Cluster/RaiseRevision";
 }
+impl crate::proto::Unary for DigestRequest {
+    type Answer = DigestResponse;
+    const PATH: &'static str = "/larder.v1.Cluster/Digest";
+}
 impl crate::proto::Unary for ListSessionsRequest {
     type Answer = ListSessionsResponse;
     const PATH: &'static str = "/larder.v1.Sessions/ListSessions";

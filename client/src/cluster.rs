@@ -121,6 +121,15 @@ pub struct RecoveryPlan {
     pub empty_partitions: Vec<(String, Vec<u8>)>,
 }
 
+/// A digest of a node's whole replicated state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Digest {
+    /// The index of the last log entry that the state has applied.
+    pub index: u64,
+    /// Equal on all members of a shard at this index.
+    pub value: u64,
+}
+
 /// The status of one endpoint, or why it is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointStatus {
@@ -143,6 +152,20 @@ impl Client {
     /// If the node cannot be reached or does not answer in time.
     pub async fn status(&self, endpoint: &Endpoint) -> Result<NodeStatus, ClientError> {
         Ok(self.ask_one(endpoint, Kind::Read, pb::StatusRequest {}).await?.into())
+    }
+
+    /// Gets a digest of one node's state, after the first log entry that reaches a time of the
+    /// replicated clock. Without such an entry for 2 s, the node takes its current state.
+    ///
+    /// To compare members, give them all one time, about a second after [`Header::clock_ms`]. The
+    /// node reads all its data, so use a long timeout.
+    ///
+    /// # Errors
+    /// If the node cannot be reached, has passed that time, or is busy with another digest.
+    /// Releases before 0.6 answer `Unimplemented`.
+    pub async fn digest(&self, endpoint: &Endpoint, clock_ms: i64) -> Result<Digest, ClientError> {
+        let answer = self.ask_one(endpoint, Kind::Read, pb::DigestRequest { clock_ms }).await?;
+        Ok(Digest { index: answer.index, value: answer.digest })
     }
 
     /// Asks the node at one endpoint what [`Client::recover`] would keep. Nothing changes.

@@ -94,7 +94,7 @@ use std::{sync::Arc, time::Duration};
 
 pub use any::{AnyEntry, AnyValue};
 pub use backup::{Backup, BackupScope};
-pub use cluster::{EndpointStatus, Members, NodeStatus, Recovered, RecoveryPlan, Usage};
+pub use cluster::{Digest, EndpointStatus, Members, NodeStatus, Recovered, RecoveryPlan, Usage};
 pub use elements::{Edit, Element, ElementsResult, ElementsType, Look, Part, TakeOptions};
 pub use endpoint::Endpoint;
 pub use error::{Applied, ClientError, LeaderHint, Refusal, never_taken};

@@ -301,6 +301,12 @@ pub struct AppendResponse {
     /// The answering node's memory limit in bytes, 0: none; only in the first frame.
     #[prost(uint64, tag = "7")]
     pub memory_limit_bytes: u64,
+    /// In answers to heartbeats, from release 0.6: the rolling hash of the applied state.
+    #[prost(message, optional, tag = "8")]
+    pub state_hash: ::core::option::Option<Fingerprint>,
+    /// With state_hash: the last digest that the node has computed since its start (Cluster.Digest).
+    #[prost(message, optional, tag = "9")]
+    pub digest: ::core::option::Option<Fingerprint>,
     #[prost(oneof = "append_response::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_response::Result>,
 }
@@ -327,6 +333,24 @@ impl ::prost::Name for AppendResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.raft.v1.AppendResponse".into()
+    }
+}
+/// A number that is equal on all members at equal indexes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fingerprint {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(fixed64, tag = "2")]
+    pub value: u64,
+}
+impl ::prost::Name for Fingerprint {
+    const NAME: &'static str = "Fingerprint";
+    const PACKAGE: &'static str = "larder.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.raft.v1.Fingerprint".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.raft.v1.Fingerprint".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

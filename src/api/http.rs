@@ -232,6 +232,7 @@ fn refresh(metrics: &Metrics, status: &Status) {
     metrics.clock_ahead_ms.set(status.clock_ahead_ms);
     metrics.state.cap_bytes.set(status.cap_bytes);
     metrics.state.over_cap_bytes.set(status.over_cap_bytes);
+    metrics.state.differing_members.set(status.differing_members);
     metrics.disk_bytes.set(status.disk_bytes);
     metrics.memory_resident_bytes.set(crate::observe::resident_bytes().unwrap_or(0));
     metrics.memory_limit_bytes.set(crate::memory::watermarks().map_or(0, |marks| marks.limit));

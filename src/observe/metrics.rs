@@ -254,6 +254,8 @@ pub struct StateGauges {
     pub cap_bytes: GaugeU64,
     /// `larder_state_over_cap_bytes`: counted bytes above caps that were lowered.
     pub over_cap_bytes: GaugeU64,
+    /// `larder_differing_members`: on the leader, the members whose states differ from its own.
+    pub differing_members: GaugeU64,
 }
 
 /// Metrics of the log's syncs. `commands / total` is the average number of commands in a sync.
@@ -669,6 +671,11 @@ fn state_gauges(registry: &mut Registry) -> StateGauges {
             "state_over_cap_bytes",
             "Counted bytes above a max memory that was lowered",
         ),
+        differing_members: gauge(
+            registry,
+            "differing_members",
+            "Members whose state differs from that of this node; 0 unless it leads",
+        ),
     }
 }
 
@@ -820,6 +827,7 @@ mod tests {
             "larder_clock_ahead_milliseconds",
             "larder_state_cap_bytes",
             "larder_state_over_cap_bytes",
+            "larder_differing_members",
             "larder_disk_bytes",
             "larder_forwarded_total",
             "larder_voters_lost",

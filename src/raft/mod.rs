@@ -12,6 +12,7 @@
 //! | `clock` | the replicated clock |
 //! | `leadership` | who leads, failover, and leadership transfer |
 //! | `members` | membership changes, and recovery from a lost quorum |
+//! | `divergence` | finding members whose states differ |
 //! | `peers` | connections to the other nodes, and both ends of their calls |
 //!
 //! # Invariants
@@ -26,6 +27,7 @@
 
 mod clock;
 mod convert;
+mod divergence;
 mod leadership;
 mod members;
 mod node;
@@ -42,6 +44,8 @@ mod types;
 pub use clock::date::TOLERANCE_MS as DATE_TOLERANCE_MS;
 pub use clock::record::keep_clock;
 pub use clock::{ClockSample, SlewedClock};
+pub use divergence::comparison::{DifferingMember, FingerprintKind};
+pub use divergence::digest::StateDigest;
 pub use larder_client::node::{Member, RaftStatus, Role};
 pub use leadership::view::{LeaderTransfer, LeaderView, Leadership, LeadershipChanges};
 pub use members::membership::{JoinError, MemberProgress, MembershipView, request_join};

@@ -64,7 +64,7 @@ pub fn role(name: &str, rights: &str) -> String {
 }
 
 /// The methods that need the token of an administrator.
-const ADMIN: [&str; 18] = [
+const ADMIN: [&str; 19] = [
     "Keyspaces/CreateKeyspace",
     "Keyspaces/SetKeyspace",
     "Keyspaces/DropKeyspace",
@@ -79,6 +79,7 @@ const ADMIN: [&str; 18] = [
     "Cluster/Events",
     "Cluster/Backup",
     "Cluster/RaiseRevision",
+    "Cluster/Digest",
     "Sessions/ListSessions",
     "Sessions/CloseSessions",
     "Shards/MoveKeyspace",

@@ -322,6 +322,7 @@ impl FakeCluster {
             cap_bytes: 1000,
             over_cap_bytes: 7,
             state_hash: 99,
+            differing_members: 0,
             checks: ["member", "caught-up", "leader", "disk", "running"]
                 .map(|name| ReadinessCheck { name, failing: None })
                 .into(),

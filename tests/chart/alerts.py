@@ -41,6 +41,7 @@ FAST_SYNCS = 'larder_log_sync_seconds_bucket{le="0.1",' + NODE
 SLOW_SYNCS = 'larder_log_sync_seconds_bucket{le="1.0",' + NODE
 SYNCS = 'larder_log_sync_seconds_bucket{le="+Inf",' + NODE
 DISK_HUNG = "larder_disk_hung_seconds{" + NODE
+DIFFERING = "larder_differing_members{" + NODE
 FREE = "kubelet_volume_stats_available_bytes{" + VOLUME
 SIZE = "kubelet_volume_stats_capacity_bytes{" + VOLUME
 
@@ -69,6 +70,7 @@ HEALTHY = {
     **each(SLOW_SYNCS, "0+600x60"),
     **each(SYNCS, "0+600x60"),
     **each(DISK_HUNG, "0x60"),
+    **each(DIFFERING, "0x60"),
     **each(FREE, "3000x60"),
     **each(SIZE, "4000x60"),
 }
@@ -117,6 +119,7 @@ CASES = {
     "a disk is slow": (each(FAST_SYNCS, "0+500x60", [1]), ["LarderSlowDisk"]),
     "a disk hangs": (each(DISK_HUNG, "0x20 10+60x40", [1]), ["LarderDiskHung"]),
     "a disk hangs for a moment": (each(DISK_HUNG, "0x20 10 0x40", [1]), []),
+    "a member differs": (each(DIFFERING, "0x20 1x40", [0]), ["LarderMembersDiffer"]),
     "the disks are full": (each(DISK_FULL, "0x20 0+60x40", [0]), ["LarderWritesRefused"]),
     "a keyspace is full for Redis": (
         each(CAP_REACHED, "0x20 0+60x40", [0]),

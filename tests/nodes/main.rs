@@ -10,6 +10,7 @@
 mod atomic_reads;
 mod client_limits;
 mod discovery;
+mod divergence;
 mod failover;
 mod forming;
 mod full_disk;

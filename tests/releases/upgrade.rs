@@ -113,9 +113,29 @@ impl Upgraded {
             let seen = self.load.judge(&self.cluster).await;
             self.patient.pause().await;
             self.cluster.converged().await;
+            self.assert_no_member_differs().await;
             self.load.resume(&seen.ops);
             self.patient = Patient::start(&self.cluster, self.effort.patient_clients);
         }
+    }
+
+    /// The contents are equal where they can be compared, and no leader has raised the alarm.
+    async fn assert_no_member_differs(&self) {
+        let run = |words: [&str; 2]| {
+            let endpoints = ["--timeout", "1m", "--endpoints", &self.cluster.nodes[0].endpoint()];
+            let output = larder().args(words).args(endpoints).output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            assert!(output.status.success(), "{text}{}", said(&output));
+            text
+        };
+        let compared = run(["check", "--deep"]);
+        for ordinal in 0..3 {
+            let is_old = self.cluster.status(ordinal).await.unwrap().feature_level_offered < 6;
+            let is_left_out = compared.contains(&format!("node {ordinal} cannot be compared"));
+            assert_eq!(is_left_out, is_old, "{compared}");
+        }
+        let events = run(["events", "--since=1h"]);
+        assert!(!events.contains("member_differs"), "{events}");
     }
 
     /// Stops a node, and starts it with another release.

@@ -79,6 +79,6 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::DeniedMove => plan.promises,
         Bug::SkippedKey => plan.witnesses,
         Bug::IgnoredLevel => judges(Judge::FreshReads) && has_copies,
-        Bug::NextLevel => return None,
+        Bug::AlteredInstall | Bug::NextLevel => return None,
     })
 }

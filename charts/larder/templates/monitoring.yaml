@@ -142,6 +142,15 @@ spec:
             runbook_url: {{ print $runbook "#larderdiskhung" | quote }}
             summary: '{{ `The disk of node {{ $labels.pod }} hangs` }}'
             description: Repair the volume, and restart no other node meanwhile. A majority needs working disks.
+        - alert: LarderMembersDiffer
+          expr: larder_differing_members{{ printf "{%s}" $pods }} > 0
+          for: {{ $short }}s
+          labels:
+            severity: critical{{ $label }}
+          annotations:
+            runbook_url: {{ print $runbook "#lardermembersdiffer" | quote }}
+            summary: '{{ `The data of a member differ from those of the leader {{ $labels.pod }}` }}'
+            description: Reads can return wrong values. `larder check --deep` shows which member to replace.
         - alert: LarderWritesRefused
           expr: sum(increase(larder_requests_total{code="RESOURCE_EXHAUSTED",{{ $pods }}}[{{ $window }}s])) > 0 or sum(increase(larder_limit_refusals_total{{ printf "{%s}" $pods }}[{{ $window }}s])) > 0
           for: {{ $window }}s

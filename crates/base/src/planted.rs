@@ -79,6 +79,8 @@ pub enum Bug {
     IgnoredLevel,
     /// A batch that only reads the leader's uncommitted writes is answered at once.
     DirtyRead,
+    /// The install of a snapshot alters a value, and keeps the rolling hash.
+    AlteredInstall,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

@@ -133,6 +133,16 @@ impl Api {
         })
     }
 
+    pub(super) async fn digest(
+        self: Arc<Self>,
+        request: pb::DigestRequest,
+        _: Ctx,
+    ) -> Result<pb::DigestResponse> {
+        let digest = self.cluster.digest(UnixMillis(request.clock_ms)).await?;
+        let header = self.current_header();
+        Ok(pb::DigestResponse { header, index: digest.index, digest: digest.value })
+    }
+
     pub(super) async fn recover(
         self: Arc<Self>,
         request: pb::RecoverRequest,

@@ -152,6 +152,7 @@ methods! {
         Recover: Admins, None, Other,
             audited(Api::recover, |request| format!("cluster {}", request.cluster_id));
         PlanRecovery: Admins, None, Other, unary(Api::plan_recovery);
+        Digest: Admins, Own, Other, unary(Api::digest);
     }
     Shards {
         ListShards: Clients, None, Other, unary(Api::list_shards);

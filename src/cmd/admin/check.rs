@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
+    check_deep,
     shards::{missing_keyspaces, problem},
     status::{has_several_shards, hung_disk, name_of},
     upgrade,
@@ -23,7 +24,7 @@ use crate::{
 /// Time limit for one request, so that a node that does not answer does not delay the other checks.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two rounds of checks.
-const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
 /// Check the whole cluster: every node, the leader, and a write that is read back everywhere.
 #[derive(Debug, Clone, Args)]
@@ -35,10 +36,15 @@ runs this command. With several shards, each shard must be reachable and have it
 A declared keyspace that does not exist fails the check, and so does a stalled drain.
 Read replicas are listed, but fail no check.
 
+--deep compares the contents of the members instead, read replicas included, and writes nothing.
+The exit code is 0 if all reachable members of each shard are equal. Members of a release before
+0.6 cannot be compared. It needs the admin permission, and takes about as long as a snapshot.
+
 Examples:
   larder check
   larder check --expect-voters 3 --timeout 60s
   larder check --expect-shards 2
+  larder check --deep
   larder check --endpoints larder.cache.svc:7400 --output json")]
 pub struct CheckArgs {
     /// The expected number of voters, in each shard [default: any].
@@ -47,11 +53,14 @@ pub struct CheckArgs {
     /// The expected number of shards [default: any].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub expect_shards: Option<u32>,
+    /// Compare a digest of all contents between the members, instead of the other checks.
+    #[arg(long, conflicts_with_all = ["expect_voters", "expect_shards"])]
+    pub deep: bool,
 }
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Finding {
+pub(super) struct Finding {
     name: &'static str,
     holds: bool,
     text: String,
@@ -59,7 +68,7 @@ struct Finding {
 
 impl Finding {
     /// Creates a result: `Ok` means that the check passed.
-    fn of(name: &'static str, found: Result<String, String>) -> Self {
+    pub(super) fn of(name: &'static str, found: Result<String, String>) -> Self {
         let holds = found.is_ok();
         let text = found.unwrap_or_else(|why| why);
         Self { name, holds, text }
@@ -82,6 +91,17 @@ pub(crate) async fn run(
         ..crate::cmd::options(global)?
     };
     let client = Client::new(global.endpoints.0.clone(), options.clone())?;
+    if args.deep {
+        let findings = check_deep::compare(&client, global.timeout).await;
+        report(printer, &findings)?;
+        return findings.iter().all(|finding| finding.holds).then_some(()).ok_or_else(|| {
+            Failure::Unhealthy(
+                "the members differ, or were not compared; see the lines above, and \
+                 LarderMembersDiffer in docs/runbook.md"
+                    .into(),
+            )
+        });
+    }
     let findings = loop {
         let findings = look(&client, &options, args).await;
         if findings.iter().all(|finding| finding.holds) || Instant::now() + PAUSE >= deadline {

@@ -1,6 +1,7 @@
 //! The commands that show and administer a cluster.
 
 pub(super) mod check;
+pub(super) mod check_deep;
 pub(super) mod events;
 pub(super) mod events_of_shards;
 pub(super) mod keyspace;

@@ -63,6 +63,7 @@ pub(crate) async fn append(
     if !node.leader_view().accepts(&LeaderReport::from_frame(&first)) {
         return Err(Status::unavailable("the leader has no quorum, and an election has begun"));
     }
+    let has_heartbeats = first.quorum_caught_up.is_some();
     let frames = futures::stream::iter([Ok(first)]).chain(frames);
     let log = node.log().clone();
     let leader_stream = LeaderStream(node.clone());
@@ -98,6 +99,9 @@ pub(crate) async fn append(
             answer.memory_limit_bytes = node.peers().local_node().memory_limit_bytes;
         }
         answer.access_hints = node.access_hints().take();
+        if has_heartbeats {
+            (answer.state_hash, answer.digest) = node.state().comparison().report();
+        }
         Ok(answer)
     }))
 }

@@ -388,6 +388,11 @@ impl PeerNetwork {
                 .iter()
                 .take(MAX_ACCESS_HINTS)
                 .for_each(|hint| context.access_hints.note(*hint));
+            if let Some(metrics) = answer.state_hash.and(context.metrics_cell.get()) {
+                let term = metrics.borrow_watched().current_term;
+                let report = (answer.state_hash, answer.digest);
+                context.state.comparison().compare(term, target, report);
+            }
             let result = convert::append_result_from_pb(answer).map_err(|e| protocol(&e))?;
             let sent = unanswered.answered(!matches!(result, Err(AppendError::HigherVote(_))));
             debug_assert!(sent.is_some(), "an answer belongs to no request that was counted");

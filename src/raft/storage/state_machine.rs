@@ -40,6 +40,7 @@ use crate::{
     planted::{self, Bug},
     raft::{
         convert,
+        divergence::{comparison::Comparison, digest::DigestRequest},
         peers::{GROUP, Peers},
         replication::{
             key_locks::{Dependent, KeyLocks},
@@ -77,6 +78,8 @@ pub struct SharedState {
     restore_peak_bytes: AtomicU64,
     /// Each [`SnapshotBuilder`] has a clone.
     builders: Arc<()>,
+    comparison: Comparison,
+    digest_request: DigestRequest,
 }
 
 impl SharedState {
@@ -97,6 +100,8 @@ impl SharedState {
             stamped_term: AtomicU64::new(0),
             restore_peak_bytes: AtomicU64::new(0),
             builders: Arc::default(),
+            comparison: Comparison::default(),
+            digest_request: DigestRequest::default(),
         })
     }
 
@@ -128,6 +133,16 @@ impl SharedState {
     /// The keys that the leader holds for changes.
     pub(crate) fn key_locks(&self) -> &Arc<KeyLocks> {
         &self.key_locks
+    }
+
+    /// The fingerprints of this state, and the members that have others.
+    pub(crate) fn comparison(&self) -> &Comparison {
+        &self.comparison
+    }
+
+    /// The request for a digest of this state.
+    pub(crate) fn digest_request(&self) -> &DigestRequest {
+        &self.digest_request
     }
 
     /// Locks the machine for reading. Never hold the lock across an await.
@@ -302,6 +317,7 @@ impl StateMachine {
     fn replace(&self, machine: Machine) {
         let (last, clock) = (machine.last_applied(), machine.clock());
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
+        self.shared.comparison.applied(&machine);
         let old = std::mem::replace(&mut *self.shared.write(), machine);
         debug_assert!(
             old.is_unloaded() || old.last_applied().is_none(),
@@ -338,7 +354,10 @@ impl StateMachine {
             if let Some(before) = before {
                 before.assert_kept_by(&machine);
             }
-            (outcomes, machine.clock(), machine.take_released(), machine.take_garbage())
+            let (released, garbage) = (machine.take_released(), machine.take_garbage());
+            self.shared.comparison.applied(&machine);
+            self.shared.digest_request.applied(&machine);
+            (outcomes, machine.clock(), released, garbage)
         };
         if let Some(late) = late {
             late.assert_refused(&outcomes);

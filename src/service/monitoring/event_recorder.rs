@@ -17,7 +17,7 @@ use std::{
 use crate::{
     history::{History, Kind, Lost, Won},
     observe::{Limit, Metrics},
-    raft::{LeaderTransfer, Leadership, Node, SnapshotEvent, SnapshotEventKind},
+    raft::{DifferingMember, LeaderTransfer, Leadership, Node, SnapshotEvent, SnapshotEventKind},
     state::KeyspaceInfo,
     time::Clock,
 };
@@ -175,6 +175,7 @@ async fn watch_numbers(node: &Node, history: &History, metrics: &Metrics) {
     let mut disk_full = false;
     let mut own_disk_hangs = false;
     let mut hung_disks = BTreeSet::new();
+    let mut differing = Vec::new();
     let mut evictions = Evictions::default();
     let mut wall = WallClock::new(&**clock);
     let mut silences = Silences::default();
@@ -223,6 +224,10 @@ async fn watch_numbers(node: &Node, history: &History, metrics: &Metrics) {
             }
         }
         hung_disks = hung_now;
+        let before = std::mem::replace(&mut differing, node.differing_members());
+        for new in differing.iter().filter(|member| !before.contains(member)) {
+            record_difference(history, new);
+        }
         let revision = node.state().read().revision();
         if evictions.revision != revision {
             evictions.revision = revision;
@@ -237,6 +242,17 @@ async fn watch_numbers(node: &Node, history: &History, metrics: &Metrics) {
         let ahead_ms = node.peers().clock().ahead_of_wall_ms();
         wall.compare(&**clock, ahead_ms).into_iter().for_each(|kind| history.record(kind));
     }
+}
+
+fn record_difference(history: &History, DifferingMember { node, kind, index }: &DifferingMember) {
+    let (member, index, evidence) = (node.name.clone(), *index, kind.as_str());
+    tracing::error!(
+        member,
+        index,
+        evidence,
+        "the state of a member differs from that of the leader; run `larder check --deep`"
+    );
+    history.record(Kind::MemberDiffers { member, index, evidence: evidence.into() });
 }
 
 /// Limits how often a frequent event is recorded: at once, and then once a minute.

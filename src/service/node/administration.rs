@@ -4,8 +4,9 @@ use async_trait::async_trait;
 
 use crate::{
     error::{Error, NodeRef, Result},
-    raft::Recovered,
+    raft::{Recovered, StateDigest},
     service::{Ctx, FrozenState},
+    time::UnixMillis,
 };
 
 /// The administration of a cluster. Each method works on any node, and returns when the change is
@@ -71,5 +72,13 @@ pub trait Administration: Send + Sync + 'static {
     /// it. `Unavailable` before bootstrap.
     async fn freeze_own(&self, _before_revision: Option<u64>) -> Result<FrozenState> {
         Err(Error::Unimplemented("this node has no data directory".into()))
+    }
+
+    /// Computes a digest of this node's state. See [`Node::digest`](crate::raft::Node::digest).
+    ///
+    /// # Errors
+    /// As there, and `Unavailable` before bootstrap.
+    async fn digest(&self, _time: UnixMillis) -> Result<StateDigest> {
+        Err(Error::Unimplemented("this node has no replicated state".into()))
     }
 }

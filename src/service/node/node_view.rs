@@ -21,7 +21,7 @@ use crate::{
     memory::{self, Level},
     observe::Figures,
     planted::{self, Bug},
-    raft::{MembershipRequest, Node, PeerHost, Peers, handshake, replay},
+    raft::{MembershipRequest, Node, PeerHost, Peers, StateDigest, handshake, replay},
     service::{
         Administration, AnswerRedis, ClusterView, Ctx, Deliver, FrozenState, Heartbeat, Member,
         Messaging, Published, ReadCounts, ReadinessCheck, Recovered, RunTxns, Scratch, Shards,
@@ -29,6 +29,7 @@ use crate::{
     },
     state::{KeyspaceInfo, highest_level},
     store::ClusterId,
+    time::UnixMillis,
 };
 
 /// How long [`Administration::leave`] waits until the directory is marked. That takes the answer
@@ -172,6 +173,7 @@ impl ClusterView for NodeView {
                 .map_or(0, |hung| hung.as_millis() as u64),
             staleness: node.and_then(|node| node.leader_view().staleness()),
             replication_lag: node.map(|node| node.replication_lag()).unwrap_or_default(),
+            differing_members: node.map_or(0, |node| node.differing_members().len() as u64),
             data_age: node.and_then(|node| node.data_age()),
             shard_cluster_id: self.peers.cluster().map(|id| id.to_string()).unwrap_or_default(),
             ..Status::default()
@@ -438,6 +440,10 @@ impl Administration for NodeView {
         };
         let freeze = move || Ok(FrozenState::of_node(replay(&dir, before_revision, step)?, true));
         tokio::task::spawn_blocking(freeze).await.unwrap_or(Err(Error::Shutdown))
+    }
+
+    async fn digest(&self, time: UnixMillis) -> Result<StateDigest> {
+        self.running()?.digest(time).await
     }
 }
 

@@ -26,6 +26,8 @@ pub struct Status {
     pub over_cap_bytes: u64,
     /// Rolling hash of the state after `raft.applied_index`.
     pub state_hash: u64,
+    /// On the leader, the number of members whose states differ from its own.
+    pub differing_members: u64,
     /// All readiness checks. The node is ready if none fails.
     pub checks: Vec<ReadinessCheck>,
     /// The cluster's feature level.

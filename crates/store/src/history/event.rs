@@ -111,6 +111,15 @@ pub enum Kind {
         /// How long it did not answer, in milliseconds.
         silent_ms: u64,
     },
+    /// The state of a member differs from that of the leader, which records it.
+    MemberDiffers {
+        /// The member's name.
+        member: String,
+        /// The log index at which the states were compared.
+        index: u64,
+        /// What differs: `state hash` or `digest`.
+        evidence: String,
+    },
     /// The node wrote a snapshot of its state.
     SnapshotWritten {
         /// The size of the file, in bytes.
@@ -314,6 +323,10 @@ impl Kind {
                 let seconds = *silent_ms as f64 / 1000.0;
                 format!("node {member} answers again, after {seconds:.1} s")
             }
+            Self::MemberDiffers { member, index, evidence } => format!(
+                "node {member} and the leader differ in their {evidence} at index {index}; \
+                 run `larder check --deep`"
+            ),
             Self::SnapshotWritten { bytes, duration_ms } => {
                 format!("wrote a snapshot of {} in {duration_ms} ms", size(*bytes))
             }
@@ -558,6 +571,7 @@ mod tests {
                 memory_limit_bytes: 256 << 20,
                 usable_bytes: 105 << 20,
             },
+            Kind::MemberDiffers { member: member(), index: 1026, evidence: "digest".into() },
         ]
     }
 

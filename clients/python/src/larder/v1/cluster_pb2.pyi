@@ -347,6 +347,22 @@ class RaiseRevisionResponse(_message.Message):
     header: _cache_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
+class DigestRequest(_message.Message):
+    __slots__ = ("clock_ms",)
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    clock_ms: int
+    def __init__(self, clock_ms: _Optional[int] = ...) -> None: ...
+
+class DigestResponse(_message.Message):
+    __slots__ = ("header", "index", "digest")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    header: _cache_pb2.ResponseHeader
+    index: int
+    digest: int
+    def __init__(self, header: _Optional[_Union[_cache_pb2.ResponseHeader, _Mapping]] = ..., index: _Optional[int] = ..., digest: _Optional[int] = ...) -> None: ...
+
 class UnansweredMember(_message.Message):
     __slots__ = ("node", "message")
     NODE_FIELD_NUMBER: _ClassVar[int]

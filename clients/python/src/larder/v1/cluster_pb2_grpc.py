@@ -94,6 +94,11 @@ class ClusterStub(object):
                 request_serializer=larder_dot_v1_dot_cluster__pb2.RaiseRevisionRequest.SerializeToString,
                 response_deserializer=larder_dot_v1_dot_cluster__pb2.RaiseRevisionResponse.FromString,
                 _registered_method=True)
+        self.Digest = channel.unary_unary(
+                '/larder.v1.Cluster/Digest',
+                request_serializer=larder_dot_v1_dot_cluster__pb2.DigestRequest.SerializeToString,
+                response_deserializer=larder_dot_v1_dot_cluster__pb2.DigestResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer(object):
@@ -171,6 +176,12 @@ class ClusterServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Digest(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -233,6 +244,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.RaiseRevision,
                     request_deserializer=larder_dot_v1_dot_cluster__pb2.RaiseRevisionRequest.FromString,
                     response_serializer=larder_dot_v1_dot_cluster__pb2.RaiseRevisionResponse.SerializeToString,
+            ),
+            'Digest': grpc.unary_unary_rpc_method_handler(
+                    servicer.Digest,
+                    request_deserializer=larder_dot_v1_dot_cluster__pb2.DigestRequest.FromString,
+                    response_serializer=larder_dot_v1_dot_cluster__pb2.DigestResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -559,6 +575,33 @@ class Cluster(object):
             '/larder.v1.Cluster/RaiseRevision',
             larder_dot_v1_dot_cluster__pb2.RaiseRevisionRequest.SerializeToString,
             larder_dot_v1_dot_cluster__pb2.RaiseRevisionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Digest(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/larder.v1.Cluster/Digest',
+            larder_dot_v1_dot_cluster__pb2.DigestRequest.SerializeToString,
+            larder_dot_v1_dot_cluster__pb2.DigestResponse.FromString,
             options,
             channel_credentials,
             insecure,

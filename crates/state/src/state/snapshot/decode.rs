@@ -11,6 +11,7 @@ use super::{
     section::{Section, announced_bytes, chain},
 };
 use crate::{
+    planted::{self, Bug},
     state::{
         Cause, DATABASES, DATABASES_LEVEL, DEFAULT_KEYSPACE_NAME, DecodeError, Fields, KeyChange,
         LARGE_VALUES_LEVEL, LARGEST_VALUE_BYTES, Lease, LogPosition, MAX_KEY_BYTES, MAX_KEYSPACES,
@@ -71,6 +72,8 @@ pub struct SnapshotDecoder {
     fragments: Vec<u8>,
     /// See [`Self::verifier`].
     skips_data: bool,
+    /// Whether [`Bug::AlteredInstall`] has struck.
+    has_altered: bool,
     /// The first error. Later sections are ignored.
     failed: Option<SnapshotError>,
 }
@@ -404,7 +407,15 @@ impl SnapshotDecoder {
             let expires = flags & HAS_DEADLINE != 0;
             let deadline = if expires { Some(reader.signed()?) } else { None };
             let order = reader.varint()?;
-            let value = reader.bytes()?;
+            let mut value = reader.bytes()?;
+            if planted::has(Bug::AlteredInstall)
+                && !self.has_altered
+                && flags & IS_PACKED == 0
+                && let [rest @ .., last] = &value[..]
+            {
+                value = [rest, &[last.wrapping_add(1)]].concat().into();
+                self.has_altered = true;
+            }
             let place = (flags & IN_PARTITION != 0).then(|| partition(&key));
             if (id, place, &key) <= (self.last_entry.0, self.last_entry.1, &self.last_entry.2)
                 || place.is_some() && keyspace.get(&key).is_some()

@@ -50,6 +50,7 @@ mod section;
 
 pub use decode::SnapshotDecoder;
 pub use encode::Sections;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::{DecodeError, LogPosition, MAX_KEY_BYTES, MAX_VALUE_BYTES, Machine, Membership};
 use crate::threshold;
@@ -231,5 +232,16 @@ impl Frozen {
     /// The same, but what is encoded is no longer retained.
     pub fn into_sections(self) -> Sections {
         Sections::new(self.machine)
+    }
+
+    /// A hash of the snapshot's bytes, and so of all replicated state. Nodes of different releases
+    /// compare it. `proceed` is asked before each section; `None` if it says no.
+    pub fn digest(self, proceed: &mut dyn FnMut() -> bool) -> Option<u64> {
+        let (mut hash, mut sections) = (Xxh3::new(), self.into_sections());
+        while proceed() {
+            let Some(section) = sections.next() else { return Some(hash.digest()) };
+            hash.update(&section);
+        }
+        None
     }
 }

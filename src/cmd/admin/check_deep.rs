@@ -1,0 +1,168 @@
+//! `check --deep`: compares the contents of the members of each shard.
+//!
+//! Each member computes a digest of its state, and all choose the same log index
+//! (`raft::divergence`). The members' leader sees the digests too, and raises the alarm.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use super::{
+    check::{Finding, PAUSE},
+    status::{has_several_shards, name_of},
+};
+use crate::{
+    client::{Client, ClientError, Digest, Endpoint, EndpointStatus, NodeStatus},
+    cmd::output::count,
+};
+
+/// The members get their requests within so many milliseconds of their status.
+const LEAD_MS: i64 = 1000;
+/// The least time limit for one digest, which reads all data with a quarter of a CPU.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// A write at the wrong moment spoils an attempt, however long the attempt took.
+const LEAST_ATTEMPTS: u32 = 3;
+
+/// The result of one attempt for a shard.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Equal(String),
+    Different(String),
+    /// Some member has no digest at the index of the others.
+    Open(String),
+}
+
+/// Compares the reachable members of each shard. Returns a finding for each shard, and one for the
+/// nodes that were left out.
+pub(super) async fn compare(client: &Client, timeout: Duration) -> Vec<Finding> {
+    let deadline = Instant::now() + timeout;
+    let mut all = client.status_all().await;
+    while all.iter().all(|one| member_status(one).is_err()) && Instant::now() + PAUSE < deadline {
+        sleep(PAUSE).await;
+        all = client.status_all().await;
+    }
+    let several = has_several_shards(&all);
+    let (mut shards, mut skipped) = (BTreeMap::<_, BTreeMap<_, _>>::new(), Vec::new());
+    for one in &all {
+        match member_status(one) {
+            Ok((status, endpoint)) => {
+                let (shard, node) = ((status.shard, &status.shard_cluster_id), &status.header.node);
+                shards.entry(shard).or_default().insert((node.name.as_str(), node.id), endpoint);
+            }
+            Err(why) => {
+                let name = name_of(one, several).map(|name| format!("node {name}"));
+                skipped.push(format!("{} {why}", name.as_ref().unwrap_or(&one.endpoint)));
+            }
+        }
+    }
+    if shards.is_empty() {
+        return vec![Finding::of("contents", Err(skipped.join("; ")))];
+    }
+    let compared = shards.iter().map(|((shard, _), members)| async move {
+        let members: Vec<_> = members.iter().map(|((name, _), at)| (*name, at)).collect();
+        let named = |text| if several { format!("shard {shard}: {text}") } else { text };
+        let found = compare_shard(client, &members, timeout, deadline).await;
+        Finding::of("contents", found.map(named).map_err(named))
+    });
+    let mut findings = join_all(compared).await;
+    if !skipped.is_empty() {
+        findings.push(Finding::of("skipped", Ok(skipped.join("; "))));
+    }
+    findings
+}
+
+/// The status and the endpoint of a reachable member, or why the node is left out.
+fn member_status(one: &EndpointStatus) -> Result<(&NodeStatus, Endpoint), String> {
+    let unreachable = |error: &ClientError| format!("is unreachable: {error}");
+    let status = one.result.as_ref().map_err(unreachable)?;
+    if status.shard_cluster_id.is_empty() {
+        return Err("belongs to no cluster yet".into());
+    }
+    Ok((status, one.endpoint.parse().map_err(|error| unreachable(&error))?))
+}
+
+async fn compare_shard(
+    client: &Client,
+    members: &[(&str, &Endpoint)],
+    timeout: Duration,
+    deadline: Instant,
+) -> Result<String, String> {
+    let (patient, mut attempts) = (&client.with_timeout(timeout.max(DIGEST_TIMEOUT)), 0);
+    loop {
+        let statuses = join_all(members.iter().map(|(_, endpoint)| client.status(endpoint))).await;
+        let clock_ms = statuses.iter().flatten().map(|status| status.header.clock_ms).max();
+        let clock_ms = clock_ms.unwrap_or(0).saturating_add(LEAD_MS);
+        let digests = members.iter().map(|(name, endpoint)| async move {
+            (*name, patient.digest(endpoint, clock_ms).await)
+        });
+        attempts += 1;
+        let digests = join_all(digests).await;
+        let mut errors = digests.iter().filter_map(|(_, digest)| digest.as_ref().err());
+        if let Some(error) = errors.find(|error| error.code() == Code::PermissionDenied) {
+            return Err(error.to_string());
+        }
+        match judge(&digests) {
+            Verdict::Equal(text) => return Ok(text),
+            Verdict::Different(text) => return Err(text),
+            Verdict::Open(text) if attempts >= LEAST_ATTEMPTS && Instant::now() >= deadline => {
+                return Err(text);
+            }
+            Verdict::Open(_) => sleep(PAUSE).await,
+        }
+    }
+}
+
+/// Judges the digests of a shard's members, by their names.
+fn judge(digests: &[(&str, Result<Digest, ClientError>)]) -> Verdict {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    let (mut notes, mut has_failed) = (Vec::new(), false);
+    for (name, digest) in digests {
+        match digest {
+            Ok(digest) => groups.entry((digest.index, digest.value)).or_default().push(*name),
+            Err(error) if error.code() == Code::Unimplemented => {
+                notes.push(format!("node {name} cannot be compared: its release has no digests"));
+            }
+            Err(error) => {
+                has_failed = true;
+                notes.push(format!("node {name} has no digest: {error}"));
+            }
+        }
+    }
+    let differ = groups.keys().zip(groups.keys().skip(1)).any(|(one, next)| one.0 == next.0);
+    let is_open = has_failed || groups.len() > 1;
+    let parts = groups.iter().map(|((index, value), names)| match &names[..] {
+        [name] => format!("node {name} has the digest {value:016x} at index {index}"),
+        _ if differ || is_open => {
+            format!("nodes {} have the digest {value:016x} at index {index}", names.join(", "))
+        }
+        _ => format!(
+            "{} have the digest {value:016x} at index {index}",
+            count(names.len() as u64, "member")
+        ),
+    });
+    let text = parts.chain(notes).collect::<Vec<_>>().join("; ");
+    match (differ, is_open) {
+        (true, _) => Verdict::Different(format!("the members differ: {text}")),
+        (false, true) => Verdict::Open(format!("the comparison is incomplete: {text}")),
+        (false, false) => Verdict::Equal(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_digests_of_one_index_are_equal_or_different() {
+        let at = |index, value| Ok(Digest { index, value });
+        let with = |third| judge(&[("0", at(7, 1)), ("1", at(7, 1)), ("2", third)]);
+        assert!(matches!(with(at(7, 1)), Verdict::Equal(_)));
+        assert!(matches!(with(at(7, 2)), Verdict::Different(_)));
+        assert!(matches!(with(at(8, 2)), Verdict::Open(_)));
+        assert!(matches!(with(Err(ClientError::Broken("why".into()))), Verdict::Open(_)));
+        let beside_a_laggard = judge(&[("0", at(7, 1)), ("1", at(7, 2)), ("2", at(6, 1))]);
+        assert!(matches!(beside_a_laggard, Verdict::Different(_)));
+    }
+}
