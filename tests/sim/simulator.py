@@ -139,6 +139,11 @@ class Simulator:
                 if show:
                     print(line, end="", flush=True)
         self.cpus.put(cpu)
+        if process.returncode < 0:
+            reason = f"simulator: killed by signal {-process.returncode}, with no verdict\n"
+            output += reason
+            if show:
+                print(reason, end="", flush=True)
         passed = process.returncode == 0 and "test result: ok. 1 passed" in output
         reached = slow_paths.read(reports)
         if passed:

@@ -13,7 +13,7 @@ enum { POLL_MS = 10, WATCHDOG_MS = 120000 };
 
 static volatile sig_atomic_t interrupted;
 
-static void interrupt(int signal) { interrupted = 1; }
+static void interrupt(int signal) { interrupted = signal; }
 
 static void create_world(void) {
     char path[4096];
@@ -68,6 +68,7 @@ int main(int count, char **arguments) {
     world->processes[first].pid = start(arguments[1], arguments + 2);
     dispatch();
     supervise(first);
+    if (interrupted) printf("simulator: interrupted by signal %d, with no verdict\n", interrupted);
     for (int process = first; process <= world->process_count; process++) {
         struct process *one = &world->processes[process];
         if (one->pid > 0 && !one->ended) kill(one->pid, SIGKILL);
