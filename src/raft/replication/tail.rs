@@ -164,3 +164,103 @@ impl Tail {
 fn discard(fork: Fork) {
     spawn_blocking(move || drop(fork));
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use openraft::EntryPayload;
+    use tempfile::TempDir;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::{
+        raft::{
+            replication::turns,
+            types::{Entry, Proposal},
+        },
+        state::{
+            Command, Condition, Operation, Stamp, Ttl, ValueType,
+            codec::{encode_command, encode_entry},
+        },
+        store::LogOptions,
+    };
+
+    fn entry(term: u64, index: u64, operation: Operation) -> Entry {
+        let commands = encode_entry(&Stamp::default(), &[encode_command(&Command::new(operation))]);
+        let payload = EntryPayload::Normal(Proposal(commands, Default::default()));
+        Entry { log_id: convert::log_id(term, index), payload }
+    }
+
+    fn set(term: u64, index: u64, value: &'static str) -> Entry {
+        set_key(term, index, "key", value)
+    }
+
+    fn set_key(term: u64, index: u64, key: &'static str, value: &'static str) -> Entry {
+        let operation = Operation::Set {
+            key: key.into(),
+            value: value.into(),
+            value_type: ValueType::String,
+            condition: Condition::None,
+            ttl: Ttl::Never,
+            return_previous: false,
+        };
+        entry(term, index, operation)
+    }
+
+    fn append(tail: &Tail, entry: Entry) {
+        tail.log.append(vec![convert::record(entry)], Box::new(Result::unwrap)).unwrap();
+    }
+
+    /// A tail whose entries 0 and 1 of term 1 are applied.
+    fn tail() -> (TempDir, Arc<Tail>) {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, _) = Log::open(LogOptions::new(dir.path(), Uuid::from_u128(7))).unwrap();
+        let tail = Tail::new(SharedState::new(), log, turns::channel().0);
+        for entry in [entry(1, 0, Operation::Open), set(1, 1, "applied")] {
+            append(&tail, entry.clone());
+            tail.shared.apply_alone(entry);
+        }
+        (dir, tail)
+    }
+
+    /// The value in the tail of this term, and the index of the tail.
+    fn read(tail: &Arc<Tail>, term: u64) -> Option<(Bytes, u64)> {
+        let (view, at) = tail.view(0, term)?;
+        Some((view.get(b"key").unwrap().value, at.index))
+    }
+
+    #[tokio::test]
+    async fn the_tail_has_the_entries_that_are_not_applied() {
+        let (_dir, tail) = tail();
+        assert_eq!(read(&tail, 1), Some(("applied".into(), 1)));
+        for (index, value) in [(2, "appended"), (3, "appended later")] {
+            append(&tail, set(1, index, value));
+            assert_eq!(read(&tail, 1), Some((value.into(), index)));
+        }
+        assert_eq!(tail.shared.read().last_applied(), Some(LogPosition { term: 1, index: 1 }));
+    }
+
+    #[tokio::test]
+    async fn a_later_term_inherits_nothing_from_a_fork() {
+        let (_dir, tail) = tail();
+        append(&tail, set(1, 2, "lost"));
+        assert_eq!(read(&tail, 1), Some(("lost".into(), 2)));
+        tail.log.truncate_after(Some(1), Box::new(Result::unwrap));
+        append(&tail, set(2, 2, "kept"));
+        assert_eq!(read(&tail, 1), None, "the log ends in another term");
+        assert_eq!(read(&tail, 2), None, "no entry of this term is applied");
+        tail.shared.apply_alone(set(2, 2, "kept"));
+        append(&tail, set_key(2, 3, "other", "value"));
+        assert_eq!(read(&tail, 2), Some(("kept".into(), 3)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tail_counts_only_once_its_own_entry_is_applied() {
+        for (term, counts) in [(1, true), (2, false)] {
+            let ((_dir, tail), at) = (tail(), LogPosition { term: 1, index: 2 });
+            assert!(!tail.is_applied(at, Instant::now() + LIFETIME).await);
+            tail.shared.apply_alone(set(term, 2, "value"));
+            assert_eq!(tail.is_applied(at, Instant::now() + LIFETIME).await, counts);
+        }
+    }
+}

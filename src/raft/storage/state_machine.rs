@@ -810,6 +810,16 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 }
 
 #[cfg(test)]
+impl SharedState {
+    /// Applies an entry, without a node around the state.
+    pub(crate) fn apply_alone(&self, entry: Entry) {
+        let count = entry.log_id.index + 1;
+        Change::decode(entry).unwrap().apply(&mut self.write());
+        self.applied.send_replace(count);
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::{raft::types::Proposal, state::FEATURE_LEVEL};
