@@ -14,6 +14,7 @@
 //! | `members` | membership changes, and recovery from a lost quorum |
 //! | `divergence` | finding members whose states differ |
 //! | `peers` | connections to the other nodes, and both ends of their calls |
+//! | `milestones` | the moments at which the simulation strikes |
 //!
 //! # Invariants
 //! - An acknowledged write is on disk at a majority. `store` reports an entry only after its sync,
@@ -30,6 +31,7 @@ mod convert;
 mod divergence;
 mod leadership;
 mod members;
+mod milestones;
 mod node;
 mod options;
 mod peers;

@@ -34,6 +34,7 @@ use super::{
     clock::bootstrap,
     leadership::{failover, view::LeaderView},
     members::request::PendingRequest,
+    milestones::Milestone,
     node::Node,
     options::Options,
     peers::{Peers, relay::Relay},
@@ -129,6 +130,8 @@ impl Node {
     ) -> Result<Arc<Self>> {
         let unreadable =
             |why: String| Error::Storage(format!("the log or the snapshot cannot be read: {why}"));
+        let term = log.vote().map_or(0, |vote| vote.term);
+        Milestone::Start { member: peers.local_node().raft_id, term }.report();
         let shared = SharedState::new();
         let snapshots = SnapshotDir { snapshots, peers: peers.clone() };
         let machine =

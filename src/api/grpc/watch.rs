@@ -82,7 +82,7 @@ async fn start_here(
     };
     let position = match &scan {
         Some((scan, _)) => Some(Position::after(scan.point().revision)),
-        None => after.map(Position::from),
+        None => after.filter(|_| !planted::has(Bug::IgnoredResume)).map(Position::from),
     };
     let is_resumed = after.is_some_and(|after| after.keyspaces != 0);
     let watch = Watch { ranges, after: position, is_resumed, report_ms };

@@ -18,7 +18,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::raft::reads::freshness::LeaderReport;
+use crate::{
+    planted::{self, Bug},
+    raft::reads::freshness::LeaderReport,
+};
 
 /// A refusal lasts for so many timeouts, and the pause after it for one.
 const REFUSAL_TIMEOUTS: u32 = 2;
@@ -54,6 +57,9 @@ impl LeaderQuorum {
         }
         let reported = report.quorum_silence.and_then(|silence| now.checked_sub(silence));
         self.confirmed_at = self.confirmed_at.max(reported);
+        if planted::has(Bug::BelievedLeader) {
+            self.confirmed_at = Some(now);
+        }
         let is_refusing = |since| now - since < REFUSAL_TIMEOUTS * self.timeout;
         !(self.is_lost(now) && self.refused_at.is_some_and(is_refusing))
     }

@@ -30,6 +30,7 @@ use crate::{
         convert,
         leadership::view::LeaderTransfer,
         members::request::{self, MembershipRequest},
+        milestones::Milestone,
         node::Node,
         reads::{
             acks::Witness,
@@ -154,6 +155,9 @@ impl peer_server::Peer for PeerService {
             !answer.vote_granted || node.leader_view().has_ended_leases_below(term),
             "a node votes before it has ended its own leases"
         );
+        if answer.vote_granted {
+            Milestone::Vote { member: node.peers().local_node().raft_id, term }.report();
+        }
         Ok(self.vote_response(&answer))
     }
 

@@ -16,7 +16,8 @@ use super::{key_locks::Dependent, proposal_queue::Priority};
 use crate::{
     error::{Error, Result},
     memory,
-    raft::Node,
+    planted::{self, Bug},
+    raft::{Node, milestones::Milestone},
     state::{
         Applied, Command, Cost, EvictionPlan, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, MAX_VALUE_BYTES,
         Operation, Outcome,
@@ -113,8 +114,16 @@ impl Node {
         wait_for_memory_in_turn(cost.memory, cost, deadline).await?;
         let plan = self.plan_eviction(&command, cost).await;
         let (mut last, mut dependent) = (command, Vec::new());
-        if self.needs_pieces(&last, cost) {
-            let whole = decoded(&last)?;
+        let is_cut = self.needs_pieces(&last, cost);
+        if is_cut {
+            let mut whole = decoded(&last)?;
+            if planted::has(Bug::WrongPiece)
+                && let Operation::Set { value, .. } = &mut whole.operation
+                && let [most @ .., end] = &value[..]
+            {
+                *value = [most, &[end ^ 1]].concat().into();
+                last = encode_command(&whole);
+            }
             dependent = Dependent::among(std::slice::from_ref(&whole));
             let piece_bytes = piece_bytes(last.len(), WHOLE_BYTES.get());
             let (pieces, assemble) =
@@ -135,7 +144,15 @@ impl Node {
                 };
             }
         }
-        let applied = self.propose_step(last, deadline).await?;
+        if is_cut {
+            Milestone::LastPiece.report();
+        }
+        let applied = match self.propose_step(last, deadline).await {
+            Err(Error::OutcomeUnknown(_)) if planted::has(Bug::DeniedLastStep) => {
+                return Err(interrupted(deadline));
+            }
+            applied => applied?,
+        };
         key_locks.applied(dependent, std::slice::from_ref(&applied));
         Ok(applied)
     }

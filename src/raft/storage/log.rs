@@ -21,8 +21,10 @@ use openraft::{
 use tokio::sync::oneshot;
 
 use crate::{
+    planted::{self, Bug},
     raft::{
         convert,
+        milestones::Milestone,
         replication::window::Window,
         types::{Entry, LogId, Proposal, TypeConfig, Vote},
     },
@@ -188,6 +190,11 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             self.log.vote().is_none_or(|saved| saved.term <= convert::vote_record(vote).term),
             "the vote goes back to {vote:?}"
         );
+        if vote.committed {
+            Milestone::Leader.report();
+        } else if planted::has(Bug::UnsavedVote) {
+            return Ok(());
+        }
         let (tx, rx) = oneshot::channel();
         self.log
             .save_vote(convert::vote_record(vote), Box::new(move |result| drop(tx.send(result))));

@@ -41,6 +41,7 @@ use crate::{
     raft::{
         convert,
         divergence::{comparison::Comparison, digest::DigestRequest},
+        milestones::Milestone,
         peers::{GROUP, Peers},
         replication::{
             key_locks::{Dependent, KeyLocks},
@@ -721,6 +722,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 >= self.shared.read().last_applied().map(|at| at.index),
             "a snapshot replaces a newer state"
         );
+        Milestone::Install.report();
         let (begun, bytes) = (Instant::now(), file.size());
         let shared = Arc::clone(&self.shared);
         self.replace(off_the_runtime(move || unload_and_decode(&shared, &file)).await?);

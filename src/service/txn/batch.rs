@@ -476,7 +476,9 @@ impl Frontend {
         let Some(txn) = txn else { return reply(ran, &Ok(0)) };
         let logged = |(waiting, answer): &(WaitingTxn, Bytes)| {
             let WriteNumber { start, number, .. } = waiting.txn.number?;
-            Some(LoggedAnswer { start, number, answer: answer.clone() })
+            let is_left_out = planted::has(Bug::UnloggedReplies) && answer.len() > 16 * 1024;
+            let answer = if is_left_out { Bytes::new() } else { answer.clone() };
+            Some(LoggedAnswer { start, number, answer })
         };
         let answers = ran.iter().filter_map(logged).collect();
         let batch = Command { keyspace: id, answers, ..Command::new(Operation::Txn(txn)) };
