@@ -43,16 +43,21 @@ pub fn note_hung_disks(hang: bool) {
     *until = if hang { Some(now + 1000 * LATE) } else { until.map(|until| until.min(now)) };
 }
 
+/// How long after its request something with this TTL must still exist.
+pub fn earliest_expiry(ttl: Duration) -> Duration {
+    (ttl - ttl / 100).saturating_sub(EARLY)
+}
+
 /// What a reply says about its write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Said {
+pub enum Said {
     Applied,
     NotApplied,
     Unknown,
 }
 
 impl Said {
-    fn of<T>(answer: &Result<T, Failure>) -> Self {
+    pub fn of<T>(answer: &Result<T, Failure>) -> Self {
         match answer {
             Ok(_) => Self::Applied,
             Err(failure) if failure.surely_not_applied => Self::NotApplied,
@@ -60,7 +65,7 @@ impl Said {
         }
     }
 
-    fn of_redis(reply: Option<&str>) -> Self {
+    pub fn of_redis(reply: Option<&str>) -> Self {
         match reply {
             None => Self::Unknown,
             Some(reply) if reply.starts_with("-OUTCOMEUNKNOWN") => Self::Unknown,
@@ -278,7 +283,7 @@ impl Client {
             let wrong = match exists {
                 true if misses > 0 => "has come back".to_owned(),
                 true if begun > due + LATE => format!("stays for {:?}", begun - acknowledged),
-                false if sent.elapsed() + EARLY < ttl - ttl / 100 => {
+                false if sent.elapsed() < earliest_expiry(ttl) => {
                     format!("is gone after {:?}", sent.elapsed())
                 }
                 _ => {

@@ -83,6 +83,13 @@ impl Redis {
         Some(replies)
     }
 
+    /// The reply to one command, whose words may have several lines.
+    #[allow(dead_code, reason = "tests/sim uses it")]
+    pub async fn try_words(&mut self, words: &[&str]) -> Option<Reply> {
+        self.0.write_all(encode(words).as_bytes()).await.ok()?;
+        self.read().await
+    }
+
     /// Sends each line as a command, all at once. Quotes work as in a shell.
     pub async fn send(&mut self, lines: &str) {
         let request: String = lines.lines().map(|l| encode(&shlex::split(l).unwrap())).collect();

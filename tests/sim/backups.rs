@@ -1,7 +1,7 @@
 //! The judge of backups. One that completes is intact, has every write that was acknowledged before
-//! it, and no half of a transaction.
+//! it, and no half of a transaction. A restore of the last one brings its values back.
 
-use std::collections::BTreeMap;
+use std::{cell::RefCell, collections::BTreeMap, fs};
 
 use larder::{
     backup::{BackupError, BackupSection, BackupValue, Decoder},
@@ -9,14 +9,14 @@ use larder::{
 };
 
 use super::{
-    BALLAST,
+    BALLAST, command_line,
     judges::{ATTEMPT, Step},
 };
 use crate::{
-    harness::{Rpc, within},
+    harness::{Installation, Rpc, said, within},
     shards::{
         resp::{Redis, Reply},
-        support::{A_WHILE, VALUE_BYTES, endure, ensure, text},
+        support::{A_WHILE, VALUE_BYTES, dump, endure, ensure, text},
     },
 };
 
@@ -85,16 +85,42 @@ fn check(found: Vec<StringKey>, acknowledged: u64) -> Result<(), String> {
     )
 }
 
-pub async fn judge(writing: &str, admin: &Rpc) -> Step {
+/// A complete backup replaces `last`.
+pub async fn judge(writing: &str, admin: &Rpc, last: &RefCell<Vec<u8>>) -> Step {
     // A backup costs more than the steps of other judges.
     endure(A_WHILE).await;
     let mut writer = Redis::try_at(writing, "1").await?;
     let acknowledged = count(&mut writer).await?;
     let (_, file) = tokio::join!(count(&mut writer), download(admin));
-    match strings(&file?) {
-        Ok(found) => Some(check(found, acknowledged)),
+    let file = file?;
+    match strings(&file) {
+        Ok(found) => {
+            last.replace(file);
+            Some(check(found, acknowledged))
+        }
         // A node that stops may end the stream without an error, and the file then says so.
         Err(BackupError::Truncated { .. }) => None,
         Err(error) => Some(Err(error.to_string())),
     }
+}
+
+/// Restores two keyspaces under new names, and compares the keys that have no TTL.
+pub async fn judge_restore(all: &Installation, file: &[u8]) -> Result<(), String> {
+    let path = all.shards[0].home().join("last.backup");
+    fs::write(&path, file).unwrap();
+    let renames = ["--keyspace=default=restored-default", "--keyspace=1=restored-1"];
+    let arguments = [&["restore", path.to_str().unwrap()][..], &renames].concat();
+    let output = command_line::run(all, &arguments).await;
+    ensure(output.status.success(), format!("the restore fails: {}", said(&output)))?;
+    let mut restored = BTreeMap::new();
+    for name in ["default", "1"] {
+        for entry in dump(&all.at(0), &format!("restored-{name}")).await {
+            restored.insert(format!("{name}/{}", text(&entry.key)), entry.value);
+        }
+    }
+    let lasts = |key: &str| key.starts_with("default/key-") || key.starts_with("1/{b}");
+    strings(file).unwrap().iter().filter(|(key, _)| lasts(key)).try_for_each(|(key, value)| {
+        let is_equal = restored.get(key).is_some_and(|found| found == value);
+        ensure(is_equal, format!("the restore has lost or changed {key}"))
+    })
 }

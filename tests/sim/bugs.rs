@@ -3,7 +3,9 @@
 use clap::ValueEnum;
 use larder::planted::Bug;
 
-use super::{faults::Fault, judges::Judge, operations::Operation, plan::Plan, report};
+use super::{
+    faults::Fault, judges::Judge, milestones::Milestone, operations::Operation, plan::Plan, report,
+};
 
 /// Prints the names of all bugs, and of those that the plan can show. `find.py` reads them.
 pub fn report_for(plan: &Plan) {
@@ -23,6 +25,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
     let judges = |judge: Judge| plan.judges.contains(&judge);
     let strikes = |faults: &[Fault]| faults.iter().any(|one| plan.faults.contains(one));
     let does = |operation: Operation| plan.operations.contains(&operation);
+    let traps = |milestone: Milestone| plan.traps.contains(&milestone);
     let has_shards = plan.shards.len() > 1;
     let has_followers = plan.shards.iter().any(|shard| shard.voters > 1);
     let has_copies = plan.shards.iter().any(|shard| shard.voters + shard.replicas > 1);
@@ -70,7 +73,7 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
             let lags = strikes(&[Fault::Isolate, Fault::Deafen]);
             judges(Judge::Backups) && !has_shards && has_followers && lags
         }
-        Bug::RepeatedChanges => judges(Judge::Watch),
+        Bug::RepeatedChanges | Bug::IgnoredResume => judges(Judge::Watch),
         Bug::DirtyRead => has_followers && plan.round_trip_ms > 0 && judges(Judge::Scripts),
         Bug::UncheckedBatch => judges(Judge::Roles),
         Bug::KeptKeyspace => judges(Judge::Drop) && !has_shards,
@@ -79,6 +82,14 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::DeniedMove => plan.promises,
         Bug::SkippedKey => plan.witnesses,
         Bug::IgnoredLevel => judges(Judge::FreshReads) && has_copies,
-        Bug::AlteredInstall | Bug::NextLevel => return None,
+        Bug::WrongPiece => judges(Judge::Values) && plan.threshold_seed == Some(0),
+        Bug::DeniedLastStep => has_followers && !has_shards && traps(Milestone::LastPiece),
+        Bug::UnsavedVote => traps(Milestone::Vote),
+        // A shrunk threshold keeps large replies out of the batch.
+        Bug::UnloggedReplies => plan.drills && !has_shards && plan.threshold_seed.is_none(),
+        Bug::UnaskedSurvivor => plan.drills && has_shards,
+        Bug::BelievedLeader => plan.drills && plan.shards[0].voters == 5,
+        Bug::AlteredInstall => has_snapshots && (wipes || has_copies && traps(Milestone::Install)),
+        Bug::NextLevel => return None,
     })
 }

@@ -10,13 +10,22 @@ use bytes::Bytes;
 use futures::future::select_all;
 use larder::proto::{Unary, v1 as pb};
 use rand::{RngExt, random, random_range, random_ratio};
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 
 use super::{
-    BALLAST, backups, list_searches, messages, pending, pick, pipelines, places,
+    BALLAST, adoption, backups,
+    eviction::{self, Bound},
+    list_searches, locks, messages, pending, pick, pipelines, places,
     plan::Plan,
     roles,
     scripts::{Endpoint, Scripts},
+    transactions,
+    values::Values,
+    watch::Watch,
+    workers,
 };
 use crate::{
     harness::{Failure, Installation, PATIENCE, Rpc, converges, only, within},
@@ -34,6 +43,8 @@ pub const ATTEMPT: Duration = Duration::from_secs(2);
 /// The size of a value in that keyspace.
 const NOISE_BYTES: usize = 60_000;
 const HURRIED_STEPS: u32 = 3;
+/// How late a short TTL may end without faults: a tick, and commits with the slowest syncs.
+const LATE: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judge {
@@ -45,15 +56,16 @@ pub enum Judge {
     AtomicReads,
     /// A `local` read finds a key that all members have had for long.
     LocalReads,
-    /// A watch gets each value of a counter once and in order.
+    /// A watch gets each value of a counter once and in order, also after it resumes.
     Watch,
-    /// A full keyspace takes writes. They also cause snapshots.
+    /// A full keyspace takes writes, within its max memory. They also cause snapshots.
     Eviction,
     /// No key outlasts the drop of its keyspace, and no later write is dropped with it.
     Drop,
     /// A role has its permissions, and no others.
     Roles,
-    /// Once one way of reading has missed a key that expires, no way finds it.
+    /// Once one way of reading has missed a key that expires, no way finds it. Without faults, it
+    /// expires on time.
     Expiry,
     /// Each database notifies its subscribers, and skips no event.
     Notifications,
@@ -71,6 +83,16 @@ pub enum Judge {
     Backups,
     /// Scripts and plain commands on a hot key are linearizable.
     Scripts,
+    /// A value of any size is stored unchanged, unless its write says otherwise.
+    Values,
+    /// A lock that expires passes to one waiter, and the old token is void.
+    Locks,
+    /// A worker gets its job whole and once, unless the outcome is unknown.
+    Workers,
+    /// `WATCH` aborts, all nodes know stored code, and a failed script writes nothing.
+    Transactions,
+    /// A keyspace that adopts a numbered database loses no write.
+    Adoption,
 }
 
 impl Judge {
@@ -108,6 +130,13 @@ pub struct Judges {
     /// By shard and applied index.
     hashes: RefCell<BTreeMap<(u32, u64), u64>>,
     scripts: Scripts,
+    pub values: Values,
+    watch: Watch,
+    bound: Bound,
+    unused_database: Cell<u32>,
+    last_backup: RefCell<Vec<u8>>,
+    /// The end of the last round, until the next one begins.
+    calm_since: Cell<Option<Instant>>,
     last_failure: RefCell<Option<Failure>>,
 }
 
@@ -128,6 +157,12 @@ impl Judges {
             leaders: RefCell::default(),
             hashes: RefCell::default(),
             scripts: Scripts::default(),
+            values: Values::new(plan.large_values.clone()),
+            watch: Watch::new(plan.recoveries || plan.moves_keyspaces()),
+            bound: Bound::of(plan),
+            unused_database: Cell::new(plan.databases),
+            last_backup: RefCell::default(),
+            calm_since: Cell::new(Some(Instant::now())),
             last_failure: RefCell::default(),
         }
     }
@@ -143,6 +178,11 @@ impl Judges {
             }
         };
         select_all(self.chosen.iter().map(|one| Box::pin(repeat(one)))).await.0
+    }
+
+    /// Tells the judges that a round begins, or that all nodes have recovered from it.
+    pub fn set_calm(&self, is_calm: bool) {
+        self.calm_since.set(is_calm.then(Instant::now));
     }
 
     /// Tells the judges that a fault has just begun.
@@ -178,25 +218,40 @@ impl Judges {
     }
 
     /// Judges the final state. The faults and the moves must have ended.
-    pub async fn finish(&self) {
-        let verdict = self.scripts.judge_final_state(self.endpoint()).await;
-        verdict.unwrap_or_else(|wrong| panic!("{:?}: at the end, {wrong}", Judge::Scripts));
+    pub async fn finish(&self, all: &Installation) {
+        let accept = |judge: Judge, verdict: Result<(), String>| {
+            verdict.unwrap_or_else(|wrong| panic!("{judge:?}: at the end, {wrong}"));
+        };
+        accept(Judge::Scripts, self.scripts.judge_final_state(self.endpoint()).await);
+        accept(Judge::Values, self.values.judge_final_state(self.client()).await);
+        let backup = self.last_backup.take();
+        // With several shards, a restore would begin to spread its keyspaces.
+        if !backup.is_empty() && self.shards == 1 {
+            accept(Judge::Backups, backups::judge_restore(all, &backup).await);
+        }
     }
 
     async fn step(&self, judge: Judge) -> Step {
         let socket = || self.redis_socket();
+        let three_clients = || [(); 3].map(|()| self.client());
         match judge {
             Judge::Replication => self.replication().await,
             Judge::FreshReads => self.fresh_reads().await,
             Judge::AtomicReads if random_ratio(1, 4) => timeout(ATTEMPT, self.pop()).await.ok()?,
             Judge::AtomicReads => timeout(ATTEMPT, self.atomic_reads()).await.ok()?,
             Judge::LocalReads => self.local_read().await,
-            Judge::Watch => timeout(5 * ATTEMPT, self.watch()).await.ok()?,
+            Judge::Watch => {
+                timeout(2 * ATTEMPT, self.watch.judge(self.client(), self.client())).await.ok()?
+            }
             Judge::Eviction => {
                 let start = random_range(0..self.noise.len() - NOISE_BYTES);
                 let value = self.noise.slice(start..start + NOISE_BYTES);
                 let request = pb::SetRequest { value, ..set(FULL, random::<u8>(), "") };
-                self.send(request).await.ok().map(|_| Ok(()))
+                self.send(request).await.ok()?;
+                match random_ratio(1, 4) {
+                    true => Some(eviction::judge(self.client(), self.bound).await),
+                    false => Some(Ok(())),
+                }
             }
             Judge::Drop => self.drop_and_create().await,
             Judge::Expiry => timeout(2 * ATTEMPT, self.expiry()).await.ok()?,
@@ -211,9 +266,22 @@ impl Judges {
             Judge::Messages => timeout(ATTEMPT, messages::judge(socket(), socket())).await.ok()?,
             Judge::Pipelines => timeout(ATTEMPT, pipelines::judge(self.client())).await.ok()?,
             Judge::Backups => {
-                timeout(4 * ATTEMPT, backups::judge(socket(), self.client())).await.ok()?
+                let step = backups::judge(socket(), self.client(), &self.last_backup);
+                timeout(4 * ATTEMPT, step).await.ok()?
             }
             Judge::Scripts => self.scripts.judge(&[(); 3].map(|()| self.endpoint())).await,
+            Judge::Values => {
+                let has_faults = self.calm_since.get().is_none();
+                self.values.judge(self.endpoint(), self.client(), has_faults).await
+            }
+            Judge::Locks => timeout(locks::STEP, locks::judge(three_clients())).await.ok()?,
+            Judge::Workers => {
+                timeout(3 * ATTEMPT, workers::judge(socket(), socket())).await.ok()?
+            }
+            Judge::Transactions => {
+                timeout(2 * ATTEMPT, transactions::judge(socket(), socket())).await.ok()?
+            }
+            Judge::Adoption => adoption::judge(&self.unused_database, three_clients()).await,
             Judge::Roles => match random_range(0..4) {
                 0 => roles::judge_protected_keys(self.client()).await,
                 1 => roles::judge_grpc(self.client()).await,
@@ -316,8 +384,10 @@ impl Judges {
     async fn expiry(&self) -> Step {
         let mut redis = Redis::try_at(self.redis_socket(), "1").await?;
         let (key, ttl_ms) = (format!("expiring-{}", random::<u32>()), random_range(20..200_u64));
+        let calm_since = self.calm_since.get();
         let written = redis.try_ask(&format!("SET {key} 1 PX {ttl_ms}")).await?;
         (written == "OK").then_some(())?;
+        let due = Instant::now() + Duration::from_millis(ttl_ms) + LATE;
         endure(Duration::from_millis(ttl_ms - 20)).await;
         let reads = [
             format!("GET {key}"),
@@ -329,8 +399,11 @@ impl Judges {
         let mut misses = Vec::new();
         while misses.len() < 3 {
             let read = &reads[random_range(0..reads.len())];
+            let is_calm = calm_since.is_some() && calm_since == self.calm_since.get();
+            let is_overdue = is_calm && Instant::now() > due;
             match redis.try_ask(read).await?.trim_matches(['[', ']']) {
                 "nil" | "0" => misses.push(read),
+                "1" if is_overdue => return Some(Err(format!("{read:?} finds an overdue key"))),
                 "1" if misses.is_empty() => endure(Duration::from_millis(10)).await,
                 "1" => return Some(Err(format!("{read:?} finds a key that {misses:?} missed"))),
                 _ => return None,
@@ -368,23 +441,6 @@ impl Judges {
         let found = self.ask_all(at_level(pb::Consistency::Local, get("", &key))).await;
         let worst = found.iter().min_by_key(|one| one.found)?;
         Some(ensure(worst.found, format!("{key} is missing: {:?}", worst.header)))
-    }
-
-    async fn watch(&self) -> Step {
-        let (keyspace, key) = ("1".into(), bytes("counter"));
-        let ranges = vec![pb::WatchRange { keyspace, key, ..Default::default() }];
-        let request = pb::WatchRequest { ranges, ..Default::default() };
-        let mut changes = self.client().cache().watch(request).await.ok()?.into_inner();
-        let mut values = Vec::<u64>::new();
-        while values.len() < 8 {
-            for change in changes.message().await.ok()??.changes {
-                values.push(text(&change.entry.unwrap().value).parse().unwrap());
-            }
-            if !values.is_sorted_by(|earlier, later| earlier + 1 == *later) {
-                return Some(Err(format!("the watch got {values:?}")));
-            }
-        }
-        Some(Ok(()))
     }
 
     /// Each step has its own name, because a request without a reply may still take effect.

@@ -10,29 +10,44 @@
     reason = "a test binary: it exports nothing, and a panic is its verdict"
 )]
 
+mod adoption;
 mod at_most_once;
 mod backups;
 #[cfg(debug_assertions)]
 mod bugs;
 mod burst;
+mod command_line;
+mod contents;
+mod eviction;
+mod failover;
 mod faults;
 mod judges;
 mod list_searches;
+mod locks;
 mod messages;
+mod milestones;
 mod operations;
+mod payload;
 mod pending;
 mod pipelines;
 mod places;
 mod plan;
+mod progress;
 mod recovery;
 mod rig;
 mod roles;
 mod scripts;
 mod shards;
 mod spread_drop;
+mod transactions;
+mod traps;
+mod values;
+mod watch;
+mod workers;
 
 use std::{fmt::Display, sync::LazyLock, time::Duration};
 
+use futures::future::OptionFuture;
 use larder_harness as harness;
 use rand::{random_range, random_ratio, seq::IndexedRandom};
 use tokio::time::Instant;
@@ -40,8 +55,10 @@ use tokio::time::Instant;
 use self::{
     faults::Fault,
     judges::Judges,
+    milestones::Milestone,
     operations::Operation,
     plan::{Length, Plan},
+    progress::Target,
     recovery::Recovery,
     rig::Rig,
     spread_drop::SpreadDrop,
@@ -65,14 +82,34 @@ fn report(event: impl Display) {
 fn known_events() -> String {
     let faults = Fault::ALL.iter().map(|fault| format!("{fault:?}"));
     let operations = Operation::OF_CLUSTERS.iter().chain(&Operation::OF_SHARDS);
-    let names: Vec<_> = faults.chain(operations.map(|one| format!("{one:?}"))).collect();
-    format!("{} ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults", names.join(" "))
+    let traps = Milestone::ALL.iter().map(|milestone| format!("At{milestone:?}"));
+    let names: Vec<_> =
+        faults.chain(operations.map(|one| format!("{one:?}"))).chain(traps).collect();
+    let others = "ChangeLimits ScaleVoters Recover DropSpread SlowReturn LongFaults";
+    format!("{} {others} Failover MinorityFaults SplitPair LostQuorum", names.join(" "))
 }
 
-async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
+async fn round(number: usize, rig: &mut Rig, plan: &Plan, judges: &Judges) {
+    judges.set_calm(false);
+    let is_drill = plan.drills && number % 2 == 1;
+    match if is_drill { Target::find(rig).await } else { None } {
+        Some(target) if number % 4 == 3 => progress::judge(rig, &target).await,
+        Some(target) => _ = failover::judge(rig, plan, &target).await,
+        None => random_events(rig, plan, judges).await,
+    }
+    report("the faults end");
+    rig.heal().await;
+    judges.set_calm(true);
+}
+
+async fn random_events(rig: &mut Rig, plan: &Plan, judges: &Judges) {
     let mut spread = if plan.spread_drops { SpreadDrop::prepare(&rig.all).await } else { None };
     if plan.recoveries && random_ratio(1, 2) {
         rig.recovery = Recovery::begin(rig).await;
+    }
+    if rig.recovery.is_none() && !plan.traps.is_empty() && random_ratio(2, 3) {
+        traps::spring(rig, pick(&plan.traps), &judges.values).await;
+        judges.alert();
     }
     let (most_events, pauses_ms): (_, &[_]) = match plan.length {
         Length::Brief => (2, &[30, 500]),
@@ -108,8 +145,6 @@ async fn round(rig: &mut Rig, plan: &Plan, judges: &Judges) {
         report(format!("LongFaults for {seconds} s"));
         endure_long(Duration::from_secs(seconds)).await;
     }
-    report("the faults end");
-    rig.heal().await;
 }
 
 #[tokio::test]
@@ -136,14 +171,18 @@ async fn a_random_run() {
     let judges = Judges::new(&rig.all, &plan);
     let rounds = async {
         clients.more("before the faults").await;
-        for _ in 0..plan.rounds() {
-            round(&mut rig, &plan, &judges).await;
-            clients.more("after the faults").await;
+        for number in 0..plan.rounds() {
+            let installs = milestones::count(&rig.all, Milestone::Install);
+            round(number, &mut rig, &plan, &judges).await;
+            // Later writes and faults could hide what an install has altered.
+            let has_installed = milestones::count(&rig.all, Milestone::Install) > installs;
+            tokio::join!(
+                clients.more("after the faults"),
+                judges.more(),
+                OptionFuture::from(witnesses.as_mut().map(|one| one.more("after the faults"))),
+                OptionFuture::from(has_installed.then(|| contents::assert_equal(&rig.all))),
+            );
             assert_eq!(clients.violations(), [""; 0]);
-            judges.more().await;
-            if let Some(witnesses) = &mut witnesses {
-                witnesses.more("after the faults").await;
-            }
         }
     };
     tokio::select! {
@@ -159,16 +198,17 @@ async fn a_random_run() {
         promises.stop();
     }
     rig.await_moves().await;
+    judges.finish(&rig.all).await;
     if let Some(promises) = promises {
         verdicts.push(promises.finish(&rig.all).await);
     }
     for verdict in verdicts {
         report(verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
     }
-    judges.finish().await;
     at_most_once::judge(&rig.all).await;
     let mut kept = dump(&rig.all.at(0), "").await;
     kept.retain(|entry| entry.key.starts_with(b"key-"));
     assert_same(&kept, &ballast);
     rig.all.converged().await;
+    contents::assert_equal(&rig.all).await;
 }

@@ -2,7 +2,7 @@
 
 use rand::{random, random_range, random_ratio, seq::IndexedRandom};
 
-use super::{faults::Fault, judges::Judge, operations::Operation, pick};
+use super::{faults::Fault, judges::Judge, milestones::Milestone, operations::Operation, pick};
 use crate::shards::clients::Kind::{self, Consumer, Counter, Lock, Producer, Registers};
 
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +54,12 @@ pub struct Plan {
     pub length: Length,
     /// The number of Redis databases.
     pub databases: u32,
+    /// Whether every second round has only faults that leave a majority connected.
+    pub drills: bool,
+    /// The milestones at which faults strike.
+    pub traps: Vec<Milestone>,
+    /// The sizes of the large values that [`Judge::Values`] writes, each once.
+    pub large_values: Vec<usize>,
 }
 
 /// With few kinds in a run, each strikes repeatedly, and in combination with each other one.
@@ -97,6 +103,9 @@ impl Plan {
             length: Length::Normal,
             // With several shards, each database costs calls between them.
             databases: if count == 1 { pick(&[3, 3, 100]) } else { 3 },
+            drills: false,
+            traps: Vec::new(),
+            large_values: Vec::new(),
         };
         plan.judges.extend(plan.roles.then_some(Judge::Roles));
         // A drop matters most when a shard serves its clients, but does not hear the others.
@@ -120,7 +129,32 @@ impl Plan {
         // Batches overlap only on a slow network, and runs with several shards cost the most.
         let odds = if plan.round_trip_ms > 0 && count == 1 { 2 } else { 8 };
         plan.judges.extend((random_range(1..=odds) == odds).then_some(Judge::Scripts));
+        plan.drills = random_ratio(2, 3) && plan.shards.iter().any(|shard| shard.voters > 1);
+        plan.traps =
+            Milestone::ALL.into_iter().filter(|one| random() && plan.reaches(*one)).collect();
+        plan.judges.extend(random_ratio(1, 2).then_some(Judge::Values));
+        // The last one comes in pieces under any thresholds.
+        let least = pick(&[100_000, 500_000, 500_000, 1_100_000, 4_500_000]);
+        plan.large_values =
+            vec![random_range(least..least + 400_000), random_range(65_000..200_000)];
+        let rare = [Judge::Locks, Judge::Workers, Judge::Transactions];
+        plan.judges.extend(rare.into_iter().filter(|_| random_ratio(1, 3)));
+        plan.judges.extend((random_ratio(1, 5) && plan.databases == 3).then_some(Judge::Adoption));
         plan
+    }
+
+    /// Whether a trap can provoke the milestone at little cost.
+    fn reaches(&self, milestone: Milestone) -> bool {
+        match milestone {
+            Milestone::Vote | Milestone::Leader => self.shards.iter().any(|one| one.voters > 1),
+            Milestone::LastPiece => self.threshold_seed == Some(0),
+            // Only the writes of this judge fill the log.
+            Milestone::Install => self.judges.contains(&Judge::Eviction),
+        }
+    }
+
+    pub fn moves_keyspaces(&self) -> bool {
+        self.operations.iter().any(|operation| Operation::OF_SHARDS.contains(operation))
     }
 
     pub fn rounds(&self) -> usize {

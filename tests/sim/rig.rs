@@ -1,6 +1,6 @@
 //! An installation with its networks and machines, and the judge of its liveness.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs, ops::Range, time::Duration};
 
 use futures::future::join_all;
 use larder::{
@@ -16,6 +16,7 @@ use tokio::{
 use super::{
     burst,
     judges::{FULL, PAGE},
+    milestones,
     operations::retire_voter,
     plan::Plan,
     recovery::Recovery,
@@ -31,6 +32,8 @@ use crate::{
     shards::{promises::note_hung_disks, support::*},
 };
 
+/// The max memory of the keyspace that evicts.
+pub const CAP_BYTES: Range<u64> = 1 << 20..2 << 20;
 pub const READ_REPLICA: &str = "--read-replica";
 /// What a leader with debug assertions logs if a member needs a second snapshot without a reason.
 const EARLY_PURGE: &str = "the entries after a snapshot were purged during its transfer";
@@ -82,6 +85,7 @@ impl Rig {
                 node.args.push(format!("--scale-file={}", scale_file.display()));
                 let drift = random_range(-plan.drift_ppm..=plan.drift_ppm);
                 node.wrapper.push(format!("SIM_DRIFT_PPM={drift}"));
+                node.wrapper.push(format!("SIM_MILESTONES={}", milestones::file(node).display()));
             }
         }
         if plan.roles {
@@ -245,6 +249,7 @@ impl Rig {
         self.degraded.clear();
         self.stepped.clear();
         self.assert_no_early_purge();
+        milestones::assert_durable_votes(&self.all);
     }
 
     /// Every node must become ready, get its role, and know the number of voters.
@@ -358,6 +363,6 @@ impl Rig {
 
 /// A max memory for the keyspace that evicts.
 pub fn random_cap() -> pb::SetKeyspaceRequest {
-    let (cap_bytes, policy) = (Some(random_range(1 << 20..2 << 20)), pb::Policy::AllKeys.into());
+    let (cap_bytes, policy) = (Some(random_range(CAP_BYTES)), pb::Policy::AllKeys.into());
     pb::SetKeyspaceRequest { name: FULL.into(), cap_bytes, policy, evict: true }
 }

@@ -31,7 +31,7 @@ pub fn enable(all: &mut Installation) {
     let [keys, file] = ["keys", "access.toml"].map(|name| all.shards[0].home().join(name));
     let made = larder().arg("init-keys").arg(&keys).output().unwrap();
     assert!(made.status.success(), "{}", said(&made));
-    set_default_token(fs::read_to_string(keys.join("admin-token")).unwrap().trim());
+    set_default_token(&admin_token(all).unwrap());
     let hash = digest(&SHA256, TOKEN.as_bytes());
     let hash: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let limited = format!("[roles.limited]\ntokens = ['sha256:{hash}']\n{PERMISSIONS}");
@@ -41,6 +41,12 @@ pub fn enable(all: &mut Installation) {
         node.args.push(format!("--access-file={}", file.display()));
         node.args.push("--plaintext=clients".into());
     }
+}
+
+/// `None` if the nodes have no credentials.
+pub fn admin_token(all: &Installation) -> Option<String> {
+    let token = fs::read_to_string(all.shards[0].home().join("keys/admin-token")).ok()?;
+    Some(token.trim().to_owned())
 }
 
 pub async fn write_protected_keys(admin: &Rpc) {
