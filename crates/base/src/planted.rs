@@ -79,6 +79,20 @@ pub enum Bug {
     IgnoredLevel,
     /// A batch that only reads the leader's uncommitted writes is answered at once.
     DirtyRead,
+    /// Each `Set` in pieces is stored with a wrong bit.
+    WrongPiece,
+    /// A watch ignores the position at which it should resume.
+    IgnoredResume,
+    /// An unknown outcome of the last step of a write in pieces is reported as "not applied".
+    DeniedLastStep,
+    /// A vote is not saved until its leader is elected.
+    UnsavedVote,
+    /// The leader's batch logs no reply above 16 KiB.
+    UnloggedReplies,
+    /// A node asks no survivor for the outcome of a write that it forwarded to another shard.
+    UnaskedSurvivor,
+    /// A follower keeps a leader that has no quorum.
+    BelievedLeader,
     /// The install of a snapshot alters a value, and keeps the rolling hash.
     AlteredInstall,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
