@@ -59,6 +59,8 @@ const CLOCK_POLL: Duration = Duration::from_millis(5);
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
 /// A node is cut off after so many times [`LeaderView::patience`]: 4.2 s by default.
 const CUT_OFF_PATIENCES: u32 = 3;
+/// For so long, a node that was not cut off does not check that again.
+const RECHECK: Duration = Duration::from_millis(10);
 
 fn patience(election_timeout_max_ms: u64) -> Duration {
     2 * Duration::from_millis(election_timeout_max_ms)
@@ -126,6 +128,8 @@ pub struct LeaderView {
     /// When a leader last sent anything.
     last_contact: Mutex<Option<Instant>>,
     leader_quorum: Mutex<LeaderQuorum>,
+    /// When [`Self::is_cut_off`] has last found a live leader.
+    found_led_at: Mutex<Option<Instant>>,
     /// Reports the end of each stream from a leader.
     stream_ended: watch::Sender<()>,
     last_transfer: Mutex<Option<LeaderTransfer>>,
@@ -163,6 +167,7 @@ impl LeaderView {
             freshness: Mutex::default(),
             local_clock: Mutex::default(),
             last_contact: Mutex::new(None),
+            found_led_at: Mutex::new(None),
             leader_quorum: Mutex::new(LeaderQuorum::new(patience(election_timeout_max_ms))),
             stream_ended,
             last_transfer: Mutex::new(None),
@@ -193,7 +198,14 @@ impl LeaderView {
 
     /// Whether this node has had no live leader for longer than elections take.
     pub fn is_cut_off(&self) -> bool {
-        !self.was_led_within(CUT_OFF_PATIENCES * self.patience())
+        // Every write asks, and the leader would count the replies of its members each time.
+        let now = Instant::now();
+        if self.found_led_at.lock().is_some_and(|at| now.saturating_duration_since(at) < RECHECK) {
+            return false;
+        }
+        let is_led = self.was_led_within(CUT_OFF_PATIENCES * self.patience());
+        *self.found_led_at.lock() = is_led.then_some(now);
+        !is_led
     }
 
     fn was_led_within(&self, recently: Duration) -> bool {

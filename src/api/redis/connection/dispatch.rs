@@ -67,12 +67,20 @@ impl Handler<'_> {
                 {
                     self.push(one, origin);
                 }
-                plan => Box::pin(self.schedule(origin, Some(command), plan, writes)).await?,
+                plan => Box::pin(self.schedule(origin, command, plan, writes)).await?,
             }
             self.time(Some(command), arguments);
             return Ok(());
         }
-        Box::pin(self.run_other(arguments, admitted)).await?;
+        match admitted {
+            Ok(command) => Box::pin(self.run_other(arguments, command)).await?,
+            // It is queued, or refused.
+            Err(reply) => {
+                self.client.note_reads(None, &arguments);
+                self.push_reply(reply);
+                self.time(None, arguments);
+            }
+        }
         // Its time does not depend on its arguments.
         if pacing::is_over(pacing::CLOCK_WEIGHT / 4) {
             self.throttle().await;
@@ -103,11 +111,10 @@ impl Handler<'_> {
     async fn run_other(
         &mut self,
         arguments: Vec<Bytes>,
-        admitted: Result<&'static Command, Reply>,
+        command: &'static Command,
     ) -> Result<(), End> {
-        let command = admitted.as_ref().ok().copied();
-        let Some(wait) = self.start(&arguments, admitted).await? else {
-            self.time(command, arguments);
+        let Some(wait) = self.start(&arguments, command).await? else {
+            self.time(Some(command), arguments);
             return Ok(());
         };
         // The arguments share memory with other requests, which must not stay too.
@@ -120,11 +127,11 @@ impl Handler<'_> {
                     self.timer.flush(&self.client);
                     self.timer.skip();
                 }
-                self.wait_for(wait.of_command(own)).await?;
+                Box::pin(self.wait_for(wait.of_command(own))).await?;
             }
             Err(error) => self.reply(error),
         }
-        self.time(command, shown);
+        self.time(Some(command), shown);
         Ok(())
     }
 
@@ -138,27 +145,24 @@ impl Handler<'_> {
     async fn start(
         &mut self,
         arguments: &Arguments,
-        admitted: Result<&'static Command, Reply>,
+        command: &'static Command,
     ) -> Result<Option<Waits>, End> {
-        if let Ok(command) = admitted {
-            self.wait_for_pause(command).await?;
-        }
-        let command = admitted.as_ref().ok().copied();
-        self.client.note_reads(command, arguments);
-        let mut writes = command.is_some_and(Command::may_write);
+        self.wait_for_pause(command).await?;
+        self.client.note_reads(Some(command), arguments);
+        let mut writes = command.may_write();
         let mut origin = Origin::Command(arguments);
         // The script that calls a function.
         let mut call = Ok(None);
-        let plan = match admitted.map(|command| command.run_for(arguments)) {
-            Ok(Run::Data(plan)) => plan(arguments),
-            Ok(Run::Waiting(begin)) => match begin(arguments) {
+        let plan = match command.run_for(arguments) {
+            Run::Data(plan) => plan(arguments),
+            Run::Waiting(begin) => match begin(arguments) {
                 Ok(wait) if writes && !wait.waits => Ok(wait.into_plan()),
                 _ => {
                     self.begin().await?;
                     return Ok(Some(begin));
                 }
             },
-            Ok(Run::Exec) => {
+            Run::Exec => {
                 let queue = self.client.transactions.queue.iter();
                 queue.for_each(|queue| count_queued(&self.node.command_stats, queue));
                 let prepared = Prepared::of(&mut self.client).await;
@@ -168,8 +172,8 @@ impl Handler<'_> {
                 }
                 exec::plan(&mut self.client, prepared, &mut origin)
             }
-            Ok(Run::Publish(topics)) => Ok(Plan::Publish(topics::message(topics, arguments))),
-            Ok(Run::Script(_)) => {
+            Run::Publish(topics) => Ok(Plan::Publish(topics::message(topics, arguments))),
+            Run::Script(_) => {
                 if self.run_cached_call(arguments).await? {
                     return Ok(None);
                 }
@@ -186,20 +190,20 @@ impl Handler<'_> {
                     }
                 }
             }
-            Ok(Run::Subscribe(topics)) => {
+            Run::Subscribe(topics) => {
                 self.begin().await?;
                 let replies = pubsub::subscribe(&mut self.client, topics, arguments).await;
                 self.confirm(replies.unwrap_or_else(|error| vec![error])).await?;
                 return Ok(None);
             }
-            Ok(Run::Unsubscribe(topics)) => {
+            Run::Unsubscribe(topics) => {
                 self.begin().await?;
                 let replies = pubsub::unsubscribe(&mut self.client, topics, arguments);
                 self.confirm(replies).await?;
                 return Ok(None);
             }
-            Ok(Run::Multi) => transactions::multi(&mut self.client),
-            Ok(Run::Client(run)) => {
+            Run::Multi => transactions::multi(&mut self.client),
+            Run::Client(run) => {
                 self.settle().await?;
                 // INFO shows the commands before it.
                 self.timer.flush(&self.client);
@@ -208,14 +212,14 @@ impl Handler<'_> {
                 self.answer(reply.unwrap_or_else(|error| error)).await?;
                 return Ok(None);
             }
-            Ok(Run::Cluster(run)) => {
+            Run::Cluster(run) => {
                 self.begin().await?;
                 let reply = run(&mut self.client, arguments);
                 let reply = client_command::everywhere(&self.client, arguments, reply).await;
                 self.answer(reply.unwrap_or_else(|error| error)).await?;
                 return Ok(None);
             }
-            Ok(Run::Node(run)) => {
+            Run::Node(run) => {
                 self.begin().await?;
                 let reply = self.client.run_steps(run, arguments).await;
                 if let Some(mut work) = self.client.work_of_reply.take() {
@@ -225,11 +229,7 @@ impl Handler<'_> {
                 return Ok(None);
             }
             // It has been resolved.
-            Ok(Run::Subcommand(_)) => Err(other_subcommand(
-                command.map_or(&[][..], |command| command.subcommands),
-                arguments,
-            )),
-            Err(refusal) => Err(refusal),
+            Run::Subcommand(_) => Err(other_subcommand(command.subcommands, arguments)),
         };
         let origin = call.as_ref().ok().and_then(Option::as_deref).map_or(origin, Origin::Command);
         self.schedule(origin, command, plan, writes).await?;
@@ -263,18 +263,14 @@ impl Handler<'_> {
     async fn schedule(
         &mut self,
         origin: Origin<'_>,
-        command: Option<&Command>,
+        command: &Command,
         plan: Result<Plan, Reply>,
         writes: bool,
     ) -> Result<(), End> {
         let plan = match plan {
             Ok(plan) => plan,
-            Err(error) if self.for_leader.is_empty() => {
-                self.pipeline.push_reply(error);
-                return Ok(());
-            }
             Err(error) => {
-                self.for_leader.push_reply(error);
+                self.push_reply(error);
                 return Ok(());
             }
         };
@@ -287,9 +283,7 @@ impl Handler<'_> {
         match self.route(kind, writes, fits_batch) {
             Route::Batch | Route::CachedCall => {
                 let remote = match origin {
-                    Origin::Command(words)
-                        if command.is_some_and(|one| matches!(one.run, Run::Script(_))) =>
-                    {
+                    Origin::Command(words) if matches!(command.run, Run::Script(_)) => {
                         RemoteCommand::One(RemoteStep::Words(short_script(
                             &self.node.scripts,
                             words,
@@ -315,6 +309,14 @@ impl Handler<'_> {
                 self.settle_leader().await?;
                 self.run_plan(plan, origin, writes).await
             }
+        }
+    }
+
+    /// Adds a reply behind the commands that wait.
+    fn push_reply(&mut self, reply: Reply) {
+        match self.for_leader.is_empty() {
+            true => self.pipeline.push_reply(reply),
+            false => self.for_leader.push_reply(reply),
         }
     }
 

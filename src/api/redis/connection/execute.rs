@@ -36,7 +36,8 @@ impl Handler<'_> {
             Plan::Operations(operations) => self.join(operations, origin).await,
             Plan::Change(change) => {
                 self.settle_pipeline().await?;
-                self.run_solo(&change, &origin, writes).await?;
+                // Boxed, or every MULTI and EXEC would copy its size.
+                Box::pin(self.run_solo(&change, &origin, writes)).await?;
             }
             Plan::Publish(published) => {
                 self.settle_pipeline().await?;

@@ -233,7 +233,11 @@ impl Handler<'_> {
     async fn run_traced(&mut self) -> Result<(), End> {
         let is_incomplete = self.parser.expects() > self.wire.input.len();
         let step = if is_incomplete { Step::default() } else { Step::request("redis", None) };
-        let count = step.parents().scope(self.run_commands()).await?;
+        // A scope would copy the large future twice.
+        let count = match step.parents() {
+            parents if parents.is_empty() => self.run_commands().await?,
+            parents => Box::pin(parents.scope(self.run_commands())).await?,
+        };
         step.set_text("db.system.name", "redis");
         step.set_number("db.operation.batch.size", count);
         match (count, self.client.command) {
