@@ -82,6 +82,8 @@ accounts! {
     SHARD_MESSAGES: Reserve, Beside(&REPLIES, |bytes| 2 * bytes);
     /// Calls that wait for one node of another shard.
     SHARD_OUTBOX: Reserve, Fixed(64 * MIB);
+    /// The outcomes of writes from other shards, besides one value of the largest size.
+    KEPT_OUTCOMES: Reserve, Fixed(8 * MIB);
     /// The operations for the keys of one Redis command. With more keys, it waits for free memory.
     KEYS_OF_COMMAND: Reserve, Fixed(8 * MIB);
     /// The texts of cached scripts.

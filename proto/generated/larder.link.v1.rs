@@ -20,9 +20,12 @@ pub struct Call {
     /// release 0.5 on, another node refuses the call.
     #[prost(uint64, optional, tag = "21")]
     pub node: ::core::option::Option<u64>,
+    /// Set for a write that must not be repeated, if the node has named a LogEnd.
+    #[prost(message, optional, tag = "22")]
+    pub number: ::core::option::Option<WriteNumber>,
     #[prost(
         oneof = "call::Request",
-        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20"
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 23"
     )]
     pub request: ::core::option::Option<call::Request>,
 }
@@ -77,6 +80,10 @@ pub mod call {
         /// check them, and does not know this call.
         #[prost(bytes, tag = "20")]
         RunChecked(::prost::bytes::Bytes),
+        /// What became of a numbered write. The answer is the outcome of a `write`, and a Ran for other
+        /// calls. It is empty if the write never takes effect. From feature level 6.
+        #[prost(message, tag = "23")]
+        Outcome(super::AskOutcome),
     }
 }
 impl ::prost::Name for Call {
@@ -89,6 +96,68 @@ impl ::prost::Name for Call {
         "/larder.link.v1.Call".into()
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteNumber {
+    /// A random number for this start of the caller.
+    #[prost(fixed64, tag = "1")]
+    pub start: u64,
+    /// Counts from 2^62.
+    #[prost(fixed64, tag = "2")]
+    pub number: u64,
+    /// The only term in which the write may take effect.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+}
+impl ::prost::Name for WriteNumber {
+    const NAME: &'static str = "WriteNumber";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.WriteNumber".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.WriteNumber".into()
+    }
+}
+/// How far a node's log is. The response header larder-log-end has the first one, as TERM/APPLIED.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEnd {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The number of applied entries.
+    #[prost(uint64, tag = "2")]
+    pub applied: u64,
+}
+impl ::prost::Name for LogEnd {
+    const NAME: &'static str = "LogEnd";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.LogEnd".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.LogEnd".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskOutcome {
+    #[prost(message, optional, tag = "1")]
+    pub write: ::core::option::Option<WriteNumber>,
+    /// The write is in no entry below this index.
+    #[prost(uint64, tag = "2")]
+    pub from_index: u64,
+    /// The id of the cluster that got it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cluster: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for AskOutcome {
+    const NAME: &'static str = "AskOutcome";
+    const PACKAGE: &'static str = "larder.link.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.link.v1.AskOutcome".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.link.v1.AskOutcome".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reply {
     /// That of the call. 0: the node stops, so later calls must go to another one.
@@ -98,6 +167,9 @@ pub struct Reply {
     pub answer: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]
     pub failure: ::core::option::Option<Failure>,
+    /// From feature level 6.
+    #[prost(message, optional, tag = "4")]
+    pub log_end: ::core::option::Option<LogEnd>,
 }
 impl ::prost::Name for Reply {
     const NAME: &'static str = "Reply";
@@ -887,6 +959,13 @@ pub struct RedisAnswer {
     /// The commands that scripts have called, as MONITOR shows them.
     #[prost(bytes = "bytes", repeated, tag = "6")]
     pub script_calls: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// If the caller has recovered a lost answer: the replies in the log. Then only `revision` is set.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub logged: ::prost::bytes::Bytes,
+    /// For a numbered call, which may run again: channels and messages in turns. The caller publishes
+    /// them.
+    #[prost(bytes = "bytes", repeated, tag = "8")]
+    pub messages: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 impl ::prost::Name for RedisAnswer {
     const NAME: &'static str = "RedisAnswer";

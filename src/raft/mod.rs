@@ -67,6 +67,9 @@ pub use peers::{Directory, GROUP, LocalNode, Peers};
 pub use reads::acks::Witness;
 pub use reads::reader::{ReadIndex, ReadIndexRound};
 pub use replication::access_hints::AccessHints;
+pub use replication::kept_outcomes::{
+    FIRST_FORWARDED, KeptOutcome, KeptOutcomes, Verdict, number_forwarded,
+};
 pub use replication::leader_runs::{NumberedTxn, RunTxns, TxnResult};
 pub use replication::own_writes::{OwnWrite, WriteOutcome};
 pub use replication::pieces::{transfer_time, wait_for_memory, wait_for_memory_in_turn};

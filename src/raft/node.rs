@@ -286,6 +286,18 @@ impl Node {
         self.shared.own_writes().begin(term)
     }
 
+    /// The same for a transaction that a node of another shard has numbered. `None` if its term is
+    /// over.
+    pub fn begin_write_as(&self, number: crate::state::WriteNumber) -> Option<OwnWrite> {
+        let term = self.metrics.borrow_watched().current_term;
+        self.shared.own_writes().begin_as(term, number)
+    }
+
+    /// The term of a write that begins now.
+    pub fn write_term(&self) -> u64 {
+        self.shared.own_writes().term_from(self.metrics.borrow_watched().current_term)
+    }
+
     /// Whether the leader of this term still leads, and has just given a sign of life.
     pub fn is_led_in(&self, term: u64) -> bool {
         let is_present = self.metrics.borrow_watched().current_term == term;

@@ -23,7 +23,7 @@ use crate::{
     observe::{Limit, Metrics},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Found, Operation, Outcome, Query,
-        SessionId, ValueLimit, Versioned, database_id, is_database,
+        SessionId, ValueLimit, Versioned, WriteNumber, database_id, is_database,
     },
     time::UnixMillis,
 };
@@ -118,12 +118,13 @@ impl Frontend {
     pub async fn run_on_leader(
         &self,
         (keyspace, partition): (&KeyspaceName, u8),
-        commands: Bytes,
+        (commands, caller): (Bytes, Option<WriteNumber>),
         is_checked: bool,
         ctx: Ctx,
     ) -> Result<TxnResult> {
         let is_checked = is_checked || !self.cache.allows_all(ctx);
-        if let Some(shards) = self.shards() {
+        // The node that has numbered a write looks for its outcome on this shard.
+        if let Some(shards) = self.shards().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
             let elsewhere = shards.run_elsewhere((id, partition), &commands, is_checked, ctx);
             if let Some(ran) = Box::pin(elsewhere).await? {
@@ -133,7 +134,7 @@ impl Frontend {
         if is_checked && self.feature_level() < CHECKED_LEVEL {
             return Err(Error::Unimplemented("the cluster is being upgraded".into()));
         }
-        self.cache.run_on_leader(commands, ctx).await
+        self.cache.run_on_leader(commands, caller, ctx).await
     }
 
     /// Whether all shards that may run a write of the keyspace are known to have a feature level.
@@ -206,35 +207,39 @@ impl Frontend {
     }
 
     /// The same for a caller that has applied the slot rule.
-    pub(crate) async fn write_in_any_slots(
+    pub(crate) fn write_in_any_slots(
         &self,
         write: Write,
         ctx: Ctx,
-    ) -> Result<(u32, Applied)> {
-        Self::write_to(&*self.cache, write, ctx).await
+    ) -> impl Future<Output = Result<(u32, Applied)>> {
+        Self::write_to(&*self.cache, write, ctx)
     }
 
     /// The same for a task that outlives its request, and has only the cache.
-    pub(crate) async fn write_to(
+    pub(crate) fn write_to(
         cache: &dyn Cache,
-        write: Write,
+        Write { keyspace, session, operation }: Write,
+        ctx: Ctx,
+    ) -> impl Future<Output = Result<(u32, Applied)>> {
+        Self::write_command(cache, keyspace, Command { session, ..Command::new(operation) }, ctx)
+    }
+
+    /// The same for a command that lacks only the number of its keyspace.
+    pub(crate) async fn write_command(
+        cache: &dyn Cache,
+        name: KeyspaceName,
+        mut command: Command,
         ctx: Ctx,
     ) -> Result<(u32, Applied)> {
-        let begun = Instant::now();
-        let Write { keyspace: name, session, operation } = write;
-        let Some(name) = name.other() else {
-            return Ok((
-                0,
-                cache.write(Command { session, ..Command::new(operation) }, ctx).await?,
-            ));
-        };
+        let Some(name) = name.other() else { return Ok((0, cache.write(command, ctx).await?)) };
+        let (begun, session) = (Instant::now(), command.session);
         let keyspace = match cache.keyspace(name, ctx).await {
             // An earlier attempt may have been applied before the keyspace was dropped. The
             // session in the state knows.
             Err(error) if session.is_some() && is_no_keyspace(&error) => NO_KEYSPACE,
             found => found?,
         };
-        let command = Command { keyspace, session, ..Command::new(operation) };
+        command.keyspace = keyspace;
         let again = (session.is_none() || is_database(keyspace)).then(|| command.clone());
         let written = cache.write(command, ctx.remaining(begun)).await;
         let gone = match &written {

@@ -39,7 +39,9 @@ pub use node::maintenance;
 
 use crate::{
     error::{Error, Result},
-    state::{Answer, Applied, Command, Extent, FEATURE_LEVEL, Query, Right, ValueLimit},
+    state::{
+        Answer, Applied, Command, Extent, FEATURE_LEVEL, Query, Right, ValueLimit, WriteNumber,
+    },
     time::UnixMillis,
 };
 
@@ -107,6 +109,7 @@ pub use txn::batch::{CHECKED_LEVEL, EXPENSIVE, QueuedTxn, RunTxn, Share, Step, i
 pub use txn::checked::CheckedTxn;
 pub use txn::large::stage;
 pub use txn::reach::Reach;
+pub use txn::solo::ForwardedTxn;
 
 /// What a request carries besides its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,11 +172,17 @@ pub trait Cache: Send + Sync + 'static {
     async fn write(&self, command: Command, ctx: Ctx) -> Result<Applied>;
 
     /// Has the leader run a change of a client, because it must read before it writes. The protocol
-    /// of the client has encoded it, and [sets](Messaging::on_run) how it runs.
+    /// of the client has encoded it, and [sets](Messaging::on_run) how it runs. `caller` is the
+    /// number that a node of another shard has given to it.
     ///
     /// # Errors
     /// As [`Self::write`]. `Unimplemented` if this node must run the change itself.
-    async fn run_on_leader(&self, _commands: Bytes, _: Ctx) -> Result<TxnResult> {
+    async fn run_on_leader(
+        &self,
+        _commands: Bytes,
+        _caller: Option<WriteNumber>,
+        _: Ctx,
+    ) -> Result<TxnResult> {
         Err(Error::Unimplemented("this cache has no leader".into()))
     }
 

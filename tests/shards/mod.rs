@@ -22,6 +22,7 @@ mod interrupted;
 mod large_bursts;
 mod large_replies;
 mod losses;
+mod lost_replies;
 mod misuse;
 mod moves;
 mod names;

@@ -140,10 +140,10 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
     }));
     if let Some(shards) = node.cluster.installation() {
         let running = Arc::downgrade(&node);
-        shards.on_redis(Box::new(move |command, connection, work, ctx| {
+        shards.on_redis(Box::new(move |command, caller, connection, work, ctx| {
             let node = running.upgrade().ok_or(Error::Shutdown);
-            async move { remote::proxy_session::run(node?, command, connection, work, ctx).await }
-                .boxed()
+            let run = remote::proxy_session::run;
+            async move { run(node?, command, caller, connection, work, ctx).await }.boxed()
         }));
     }
     let shutdown = shutdown.shared();

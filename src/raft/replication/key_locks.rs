@@ -19,6 +19,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use super::kept_outcomes::is_batch;
 use crate::{
     shortcuts::Shortcut,
     state::{
@@ -188,7 +189,7 @@ impl Dependent {
 /// The leader's batches count as another node. Otherwise they would starve its long scripts.
 fn node_of_draft(command: &Command) -> Option<u64> {
     let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
-    let is_batch = !command.answers.is_empty();
+    let is_batch = is_batch(command);
     command.number.filter(|_| is_draft).map(|number| number.start ^ (u64::from(is_batch) << 63))
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod access_hints;
 pub(super) mod commit_news;
+pub(super) mod kept_outcomes;
 pub(super) mod key_locks;
 pub(super) mod lag;
 pub(super) mod leader_runs;

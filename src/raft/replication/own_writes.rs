@@ -15,20 +15,18 @@
 //! # Not here
 //! Sending a write again (`service`).
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
-use super::leader_runs::TxnResult;
-use crate::state::{Applied, Command, Outcome, WriteNumber};
+use super::{kept_outcomes::is_forwarded_part, leader_runs::TxnResult};
+use crate::state::{Applied, Command, LoggedAnswer, Outcome, WriteNumber};
 
 /// What became of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,12 +40,15 @@ pub enum WriteOutcome {
     Never,
 }
 
+/// The start of the node that has numbered a write, and the number.
+type WriteId = (u64, u64);
+
 /// A write of this node in an entry.
 #[derive(Debug)]
 pub(crate) struct Logged {
     /// The place of its command.
     place: usize,
-    number: u64,
+    id: WriteId,
     /// The answer, if the write is a part of that command.
     answer: Option<Bytes>,
 }
@@ -65,7 +66,7 @@ pub(crate) struct OwnWrites {
 #[derive(Debug, Default)]
 struct UnderWay {
     last: u64,
-    by_number: HashMap<u64, (u64, oneshot::Sender<WriteOutcome>)>,
+    by_number: FxHashMap<WriteId, (u64, oneshot::Sender<WriteOutcome>)>,
 }
 
 /// A write under way. It ends with this value.
@@ -92,7 +93,7 @@ impl OwnWrite {
 
 impl Drop for OwnWrite {
     fn drop(&mut self) {
-        self.writes.lock().by_number.remove(&self.number.number);
+        self.writes.lock().by_number.remove(&(self.number.start, self.number.number));
     }
 }
 
@@ -106,28 +107,48 @@ impl OwnWrites {
         self.under_way.lock()
     }
 
-    /// Begins a write for the leader of a term, or of a later one that this node has seen.
+    /// The term of a write that begins now: this one, or a later one that this node has seen.
+    pub(crate) fn term_from(&self, term: u64) -> u64 {
+        term.max(self.term.load(Ordering::Relaxed))
+    }
+
+    /// Begins a write for the leader of [such a term](Self::term_from).
     pub(crate) fn begin(self: &Arc<Self>, term: u64) -> OwnWrite {
-        let (sender, outcome_in_log) = oneshot::channel();
         let mut under_way = self.lock();
         // Under the lock, so that the end of this term cannot be missed.
-        let term = term.max(self.term.load(Ordering::Relaxed));
+        let term = self.term_from(term);
         under_way.last += 1;
         let number = WriteNumber { start: self.start, number: under_way.last, term };
-        under_way.by_number.insert(number.number, (term, sender));
+        self.watch(&mut under_way, number)
+    }
+
+    /// The same for a part of a transaction that a node of another shard has numbered. `None` if
+    /// its term is not that one.
+    pub(crate) fn begin_as(self: &Arc<Self>, term: u64, number: WriteNumber) -> Option<OwnWrite> {
+        let mut under_way = self.lock();
+        (self.term_from(term) == number.term).then(|| self.watch(&mut under_way, number))
+    }
+
+    fn watch(self: &Arc<Self>, under_way: &mut UnderWay, number: WriteNumber) -> OwnWrite {
+        let (sender, outcome_in_log) = oneshot::channel();
+        under_way.by_number.insert((number.start, number.number), (number.term, sender));
         OwnWrite { number, outcome_in_log: Some(outcome_in_log), writes: Arc::clone(self) }
     }
 
-    /// The writes of this node among the commands of an entry.
+    /// The writes among the commands of an entry for which this node may wait.
     pub(crate) fn among(&self, commands: &[Command]) -> Vec<Logged> {
         let mut own = Vec::new();
+        let is_own = |one: &&LoggedAnswer| one.start == self.start || is_forwarded_part(one);
         for (place, command) in commands.iter().enumerate() {
             let number = command.number.filter(|number| number.start == self.start);
-            own.extend(number.map(|one| Logged { place, number: one.number, answer: None }));
-            let answers = command.answers.iter().filter(|one| one.start == self.start);
-            own.extend(answers.map(|one| Logged {
+            own.extend(number.map(|one| Logged {
                 place,
-                number: one.number,
+                id: (one.start, one.number),
+                answer: None,
+            }));
+            own.extend(command.answers.iter().filter(is_own).map(|one| Logged {
+                place,
+                id: (one.start, one.number),
                 answer: Some(one.answer.clone()),
             }));
         }
@@ -142,7 +163,7 @@ impl OwnWrites {
             return;
         }
         let mut under_way = self.lock();
-        for Logged { place, number, answer } in own {
+        for Logged { place, id, answer } in own {
             let applied = outcomes.get(place).filter(|applied| !applied.outcome.is_postponed());
             let Some(applied) = applied else { continue };
             let outcome_in_log = match answer {
@@ -154,7 +175,7 @@ impl OwnWrites {
                 Some(_) => continue,
             };
             // A write of another term was refused, and the end of its term says so.
-            if let Some((of, sender)) = under_way.by_number.remove(&number) {
+            if let Some((of, sender)) = under_way.by_number.remove(&id) {
                 debug_assert!(of >= self.term.load(Ordering::Relaxed), "a write outlives its term");
                 // The leader's answer may have been faster.
                 drop(sender.send(if of == term { outcome_in_log } else { WriteOutcome::Never }));
@@ -180,10 +201,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::{
-        state::{LoggedAnswer, Operation},
-        time::UnixMillis,
-    };
+    use crate::{state::Operation, time::UnixMillis};
 
     /// Applies an entry with some writes. Each gets its place as the revision.
     fn apply(writes: &OwnWrites, term: u64, entry: &[WriteNumber]) {

@@ -44,6 +44,7 @@ use crate::{
         milestones::Milestone,
         peers::{GROUP, Peers},
         replication::{
+            kept_outcomes::{Forwarded, KeptOutcomes},
             key_locks::{Dependent, KeyLocks},
             own_writes::OwnWrites,
             pieces::memory_to_keep,
@@ -70,6 +71,7 @@ pub struct SharedState {
     /// See [`Self::released`].
     released: watch::Sender<u64>,
     own_writes: Arc<OwnWrites>,
+    kept_outcomes: KeptOutcomes,
     key_locks: Arc<KeyLocks>,
     freeing: Freeing,
     /// The size of the entries that were applied since this node started.
@@ -95,6 +97,7 @@ impl SharedState {
             applied,
             released,
             own_writes,
+            kept_outcomes: KeptOutcomes::default(),
             key_locks,
             freeing,
             applied_bytes,
@@ -129,6 +132,11 @@ impl SharedState {
     /// The writes of this node.
     pub(crate) fn own_writes(&self) -> &Arc<OwnWrites> {
         &self.own_writes
+    }
+
+    /// The writes that other shards have forwarded.
+    pub fn kept_outcomes(&self) -> &KeptOutcomes {
+        &self.kept_outcomes
     }
 
     /// The keys that the leader holds for changes.
@@ -318,6 +326,7 @@ impl StateMachine {
     fn replace(&self, machine: Machine) {
         let (last, clock) = (machine.last_applied(), machine.clock());
         self.shared.own_writes.replaced(last.map_or(0, |at| at.term));
+        self.shared.kept_outcomes.replaced(last);
         self.shared.comparison.applied(&machine);
         let old = std::mem::replace(&mut *self.shared.write(), machine);
         debug_assert!(
@@ -345,6 +354,7 @@ impl StateMachine {
         let stamped_in = change.is_stamped().then_some(term);
         let commands = change.commands();
         let own_writes = self.shared.own_writes.among(commands);
+        let forwarded = Forwarded::among(commands);
         let to_keep = memory_to_keep(commands);
         let dependent = if leads { Dependent::among(commands) } else { Vec::new() };
         let late = cfg!(debug_assertions).then(|| LateWrites::among(commands, term));
@@ -375,6 +385,9 @@ impl StateMachine {
         // Afterwards, because reads under a lease rely on the published index to have every write
         // that was acknowledged.
         self.shared.own_writes.applied(term, own_writes, &outcomes);
+        let at = state::LogPosition { term, index: log_id.index };
+        let value_limit = || self.shared.read().value_limit();
+        self.shared.kept_outcomes.applied(at, forwarded, &outcomes, value_limit);
         self.shared.key_locks.applied(dependent, &outcomes);
         Outcomes(outcomes)
     }

@@ -34,7 +34,7 @@ use crate::{
     },
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
-        ValueLimit,
+        ValueLimit, WriteNumber,
     },
     time::UnixMillis,
 };
@@ -175,12 +175,17 @@ impl Cache for Guard {
         written
     }
 
-    async fn run_on_leader(&self, commands: Bytes, ctx: Ctx) -> Result<TxnResult> {
+    async fn run_on_leader(
+        &self,
+        commands: Bytes,
+        caller: Option<WriteNumber>,
+        ctx: Ctx,
+    ) -> Result<TxnResult> {
         if !self.allows_all(ctx) && self.feature_level() < CHECKED_LEVEL {
             let why = "the leader may run a release that checks no permissions";
             return Err(Error::Unimplemented(why.into()));
         }
-        self.cache.run_on_leader(commands, ctx).await
+        self.cache.run_on_leader(commands, caller, ctx).await
     }
 
     async fn commit_batch(&self, round: Command, term: u64, ctx: Ctx) -> Result<Applied> {

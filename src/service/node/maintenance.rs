@@ -39,13 +39,14 @@ pub async fn compact_log(node: Arc<Node>) {
     }
 }
 
-/// Frees log entries that were applied some time ago. A leader keeps those that a member lacks, so
-/// that replication does not depend on its disk. Runs until the task is aborted.
+/// Frees log entries that were applied some time ago, and their outcomes. A leader keeps entries
+/// that a member lacks, so that replication does not depend on its disk. Runs until it is aborted.
 pub async fn evict_old_entries(node: Arc<Node>) {
     let mut evicted = 0;
     loop {
         let applied = node.state().read().last_applied().map_or(0, |position| position.index);
         tokio::time::sleep(TAIL_ROUND).await;
+        node.state().kept_outcomes().drop_old();
         let followers = node.members().into_iter().filter(|one| node.is_leader() && !one.leader);
         let below = followers.map(|one| one.matched_index.unwrap_or(0)).fold(applied, u64::min);
         let log = node.log();

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::{
     error::{Error, Result},
     service::{Cache, Consistency, Ctx, Tail, TxnResult},
-    state::{Answer, Applied, Command, Query, ValueLimit},
+    state::{Answer, Applied, Command, Query, ValueLimit, WriteNumber},
     time::UnixMillis,
 };
 
@@ -60,9 +60,10 @@ impl Cache for DeferredCache {
     fn run_on_leader<'a: 'f, 'f>(
         &'a self,
         commands: Bytes,
+        caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<TxnResult>> {
-        self.pass_on(|cache| cache.run_on_leader(commands, ctx))
+        self.pass_on(|cache| cache.run_on_leader(commands, caller, ctx))
     }
 
     fn commit_batch<'a: 'f, 'f>(

@@ -63,7 +63,7 @@ const MAX_COMPARED: usize = 20_000_000;
 /// node runs it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
 /// After a lost answer, a leader that lives has so much time to apply the write.
-const LOST_ANSWER: Duration = Duration::from_millis(500);
+pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
 
 /// The cache that a member of a cluster serves.
 pub struct ReplicatedCache {
@@ -462,6 +462,11 @@ impl ReplicatedCache {
     }
 }
 
+/// The error of a write from another shard that needs a new number.
+pub(crate) fn term_is_over() -> Error {
+    Error::Unavailable("the leader has changed; nothing was applied; try again".into())
+}
+
 /// Whether the state has refused a read because it waits for a snapshot to replace it.
 fn is_unloaded(answer: &Answer) -> bool {
     matches!(answer.found, Found::Refused(Rejection::NotOpen))
@@ -519,9 +524,14 @@ impl Cache for ReplicatedCache {
         };
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
         let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
+        // Only a write from another shard has a number already.
+        let only_term = command.number.map(|caller| caller.term);
         loop {
             let mut own = self.has_level(WriteNumber::LEVEL).then(|| self.node.begin_write());
             command.number = own.as_ref().map(OwnWrite::number);
+            if only_term.is_some() && only_term != command.number.map(|own| own.term) {
+                return Err(term_is_over());
+            }
             let encoded = {
                 let (bytes, is_in_order) = (encode_command(&command), ctx.in_order.is_some());
                 Encoded { bytes, cost, answer_bytes, is_draft, is_in_order }
@@ -545,13 +555,21 @@ impl Cache for ReplicatedCache {
         }
     }
 
-    async fn run_on_leader(&self, commands: Bytes, ctx: Ctx) -> Result<TxnResult> {
+    async fn run_on_leader(
+        &self,
+        commands: Bytes,
+        caller: Option<WriteNumber>,
+        ctx: Ctx,
+    ) -> Result<TxnResult> {
         if !self.has_level(LoggedAnswer::LEVEL) {
             return Err(Error::Unimplemented("the cluster is being upgraded".into()));
         }
         let deadline = Instant::now() + ctx.timeout;
         loop {
-            let mut own = self.node.begin_write();
+            let mut own = match caller {
+                Some(number) => self.node.begin_write_as(number).ok_or_else(term_is_over)?,
+                None => self.node.begin_write(),
+            };
             let change = NumberedTxn {
                 number: own.number(),
                 commands: commands.clone(),

@@ -13,7 +13,7 @@ use super::{
     changes::changes_answer,
     frames::Outbox,
     inbound::{CALL_BYTES, Inbound, InboundCall},
-    link::{CLUSTER_HEADER, LEVEL_HEADER},
+    link::{CLUSTER_HEADER, LEVEL_HEADER, LOG_END_HEADER},
     reads::{group_of, read_answer},
     unreadable,
     wire::{encode, misdirected_reply, reply},
@@ -23,12 +23,13 @@ use crate::{
     net::Connection,
     observe::{Metrics, Parents},
     proto::link::{self as pb, Call, Reply, call::Request},
+    raft::number_forwarded,
     service::{
         Admission, BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, ITEM_BYTES,
         Overflow, Published, ResponsePermit, TxnResult, WorkBudget, offload,
     },
     state::{
-        KeyChange, Operation, Outcome, SPREAD_LEVEL,
+        KeyChange, Operation, Outcome, SPREAD_LEVEL, WriteNumber,
         codec::{decode_command, encode_applied},
     },
     store::ClusterId,
@@ -97,6 +98,11 @@ impl Answering {
         if let Ok(cluster) = cluster.parse() {
             replies.headers_mut().insert(CLUSTER_HEADER, cluster);
         }
+        if let Some(pb::LogEnd { term, applied }) = self.shards.log_end()
+            && let Ok(end) = format!("{term}/{applied}").parse()
+        {
+            replies.headers_mut().insert(LOG_END_HEADER, end);
+        }
         let receive = {
             let (this, asker) = (Arc::clone(self), Arc::clone(&asker));
             let mut arrivals =
@@ -138,18 +144,20 @@ impl Answering {
         };
         let (bytes, permits) =
             (answer.as_ref().map_or(0, Bytes::len), more.into_iter().chain([permit]));
-        offload(bytes, || asker.outbox.push(&reply(id, answer), permits));
+        let reply = Reply { log_end: self.shards.log_end(), ..reply(id, answer) };
+        offload(bytes, move || asker.outbox.push(&reply, permits));
     }
 
     async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
         debug_assert!(self.frontend.shards().is_none(), "a node may pass on a call");
         let call = call?;
         let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
+        let caller = call.number.map(|number| self.shards.check_number(number)).transpose()?;
         match call.request {
             // The other futures are several times as large.
-            Some(Request::Write(command)) => self.write(command, asker, ctx).await,
+            Some(Request::Write(command)) => self.write(command, caller, asker, ctx).await,
             Some(Request::Read(read)) => Box::pin(self.read(read, asker, ctx)).await,
-            Some(other) => Box::pin(self.answer(other, asker, ctx)).await,
+            Some(other) => Box::pin(self.answer(other, caller, asker, ctx)).await,
             None => Err(Error::Unimplemented("this release does not know the call".into())),
         }
     }
@@ -196,8 +204,18 @@ impl Answering {
         Box::pin(self.admission.responses.reserve_any(bytes, Some(&asker.connection))).await
     }
 
-    async fn write(&self, command: Bytes, asker: &Asker, ctx: Ctx) -> Result<Answered> {
-        let command = decode_command(command).map_err(|error| Error::Invalid(error.to_string()))?;
+    async fn write(
+        &self,
+        command: Bytes,
+        caller: Option<WriteNumber>,
+        asker: &Asker,
+        ctx: Ctx,
+    ) -> Result<Answered> {
+        let mut command =
+            decode_command(command).map_err(|error| Error::Invalid(error.to_string()))?;
+        if let Some(caller) = caller {
+            number_forwarded(&mut command, caller, Bytes::new());
+        }
         if let Operation::Copy(batch) = &command.operation {
             self.shards.check_own_disks(batch.bytes() as u64)?;
         }
@@ -260,7 +278,13 @@ impl Answering {
         }
     }
 
-    async fn answer(&self, request: Request, asker: &Asker, ctx: Ctx) -> Result<Answered> {
+    async fn answer(
+        &self,
+        request: Request,
+        caller: Option<WriteNumber>,
+        asker: &Asker,
+        ctx: Ctx,
+    ) -> Result<Answered> {
         let Self { shards, frontend, .. } = self;
         let answer = match request {
             Request::Write(_) | Request::Read(_) => return Err(unreadable("it has two kinds")),
@@ -277,13 +301,17 @@ impl Answering {
             },
             Request::Report(asked) if asked.only_clock => encode(&shards.clock_report(ctx).await?),
             Request::Report(asked) => self.report(asked.with_reads, asker, ctx).await?,
+            Request::Outcome(asked) => {
+                let outcome = self.stopping.run_until_cancelled(shards.answer_outcome(asked, ctx));
+                outcome.await.ok_or(Error::Shutdown)??
+            }
             Request::Sessions(asked) => shards.answer_sessions(asked.used, ctx).await?,
             Request::RunChecked(_) if frontend.feature_level() < CHECKED_LEVEL => {
                 return Err(Error::Unimplemented("the shard is being upgraded".into()));
             }
             Request::RunOnLeader(commands) | Request::RunChecked(commands) => {
                 let TxnResult { revision, answer } =
-                    frontend.cache.run_on_leader(commands, ctx).await?;
+                    frontend.cache.run_on_leader(commands, caller, ctx).await?;
                 encode(&pb::Ran { revision, answer })
             }
             Request::Redis(command) => {
@@ -291,7 +319,8 @@ impl Answering {
                     Error::Unavailable("the node serves no Redis clients; give it a port".into())
                 })?;
                 let mut work = WorkBudget::for_caller(&self.admission.work, command.offered_bytes);
-                let answer = run(command, Arc::clone(&asker.connection), &mut work, ctx).await;
+                let connection = Arc::clone(&asker.connection);
+                let answer = run(command, caller, connection, &mut work, ctx).await;
                 debug_assert!(
                     work.caller_needs().is_none()
                         || !answer.as_ref().is_ok_and(|answer| answer.revision > 0),

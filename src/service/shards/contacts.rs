@@ -170,6 +170,7 @@ impl Shards {
 pub(super) fn acknowledges_write(request: Option<&Request>) -> fn(&Bytes) -> bool {
     match request {
         Some(Request::Write(_)) => |_| true,
+        Some(Request::Outcome(_)) => |answer| !answer.is_empty(),
         Some(Request::RunOnLeader(_) | Request::RunChecked(_)) => {
             |answer| decode::<pb::Ran>(answer.clone()).is_ok_and(|ran| ran.revision > 0)
         }

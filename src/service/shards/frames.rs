@@ -234,7 +234,7 @@ mod tests {
 
     #[tokio::test]
     async fn messages_arrive_in_order_however_the_frames_are_cut() {
-        let reply = |(id, bytes)| Reply { id, answer: vec![7; bytes].into(), failure: None };
+        let reply = |(id, bytes)| Reply { id, answer: vec![7; bytes].into(), ..Reply::default() };
         let sent = [(0, 0), (1, 10), (2, 300_000), (3, 1), (4, 70_000)].map(reply);
         let outbox = Arc::<Outbox>::default();
         sent.iter().for_each(|one| outbox.push(one, None));

@@ -33,7 +33,7 @@ use super::{
 use crate::{
     error::Error,
     net::Connector,
-    proto::link::{Call, Reply},
+    proto::link::{AskOutcome, Call, LogEnd, Reply, WriteNumber},
     state::FEATURE_LEVEL,
 };
 
@@ -43,6 +43,8 @@ pub const LINK_PATH: &str = "/larder.link.v1/Link";
 pub(super) const LEVEL_HEADER: &str = "larder-level";
 /// The response header with the node's cluster id, which may be empty. Release 0.4 has none.
 pub(super) const CLUSTER_HEADER: &str = "larder-cluster";
+/// The response header with the node's first [`LogEnd`], from feature level 6.
+pub(super) const LOG_END_HEADER: &str = "larder-log-end";
 
 /// After so much silence the node gets a ping, and has so long to answer it.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
@@ -76,7 +78,16 @@ pub(super) enum Failed {
     Lost(String),
     /// The node belongs to another shard, cluster or installation.
     Misdirected(String),
+    /// A numbered write may have been applied. The members of the shard can be asked.
+    Undecided(Error, Box<AskOutcome>),
+    /// A numbered write was not applied, and its term is over. The node would take the next one.
+    Outdated(Error),
     Refused(Error),
+}
+
+/// The error of a write whose reply is lost.
+pub(super) fn lost_write(shard: u32, why: &str) -> Error {
+    Error::OutcomeUnknown(format!("it was forwarded to shard {shard}, and {why}"))
 }
 
 /// The way to a node.
@@ -112,6 +123,8 @@ struct Calls {
     last_id: u64,
     /// Whether new calls need another stream.
     is_over: bool,
+    /// The latest that the node has named.
+    log_end: Option<LogEnd>,
 }
 
 /// Forgets a call whose caller has gone.
@@ -135,7 +148,12 @@ impl OpenLink {
             if reply.id == 0 {
                 self.end();
             }
-            let caller = self.calls.lock().waiting.remove(&reply.id);
+            let caller = {
+                let mut calls = self.calls.lock();
+                let order = |end: &LogEnd| (end.term, end.applied);
+                calls.log_end = calls.log_end.into_iter().chain(reply.log_end).max_by_key(order);
+                calls.waiting.remove(&reply.id)
+            };
             if let Some(caller) = caller {
                 // It may give up just now.
                 drop(caller.send(reply));
@@ -195,6 +213,7 @@ impl Link {
     }
 
     /// Makes a call, and returns its answer. The node gets it only if `from` accepts its cluster.
+    /// The call's number gets the node's term, or is dropped if the node has named none.
     pub(super) async fn call(
         &self,
         from: &Shards,
@@ -220,6 +239,11 @@ impl Link {
         }
         let left = deadline.saturating_duration_since(Instant::now());
         call.timeout_ms = (left - (left / 10).min(ANSWER_MARGIN)).as_millis() as u64;
+        let numbered = call.number.take().and_then(|number| {
+            let (end, cluster) = (open.calls.lock().log_end?, *open.cluster.get()?);
+            Some((WriteNumber { term: end.term, ..number }, end.applied, cluster))
+        });
+        call.number = numbered.map(|(number, ..)| number);
         // The node would end the stream, with the calls of all other clients.
         if call.encoded_len() + ID_BYTES > MAX_CALL_BYTES {
             let why = "the request is too large to forward to another shard; split it";
@@ -248,7 +272,21 @@ impl Link {
             Ok(Ok(reply)) => wire::result_of(reply).map_err(Failed::Refused),
             Ok(Err(_)) => Err(Failed::Lost(format!("the connection to {} broke", self.address))),
             Err(_) => Err(Failed::Lost(late())),
-        }?;
+        };
+        let answer = answer.map_err(|failed| {
+            let Some((number, from_index, cluster)) = numbered else { return failed };
+            let is_outdated = open.calls.lock().log_end.is_some_and(|end| end.term > number.term);
+            let unknown = match failed {
+                Failed::Lost(why) => lost_write(shard, &why),
+                Failed::Refused(unknown @ Error::OutcomeUnknown(_)) => unknown,
+                Failed::Refused(error @ Error::Unavailable(_)) if is_outdated => {
+                    return Failed::Outdated(error);
+                }
+                failed => return failed,
+            };
+            let (write, cluster) = (Some(number), Bytes::copy_from_slice(&cluster));
+            Failed::Undecided(unknown, Box::new(AskOutcome { write, from_index, cluster }))
+        })?;
         if let Some(&cluster) = open.cluster.get().filter(|_| acknowledges(&answer)) {
             from.note_write((shard, cluster), sent_at, deadline).await.map_err(Failed::Refused)?;
         }
@@ -300,6 +338,10 @@ impl Link {
             };
             open.cluster.get_or_init(|| id.to_be_bytes());
         }
+        open.calls.lock().log_end = response.headers().get(LOG_END_HEADER).and_then(|header| {
+            let (term, applied) = header.to_str().ok()?.split_once('/')?;
+            Some(LogEnd { term: term.parse().ok()?, applied: applied.parse().ok()? })
+        });
         let inbox = Inbox::new(response.into_body());
         tokio::spawn(Arc::clone(&open).receive(inbox));
         Ok(open)

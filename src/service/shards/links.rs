@@ -12,7 +12,8 @@ use tonic::transport::Channel;
 
 use super::{
     Shards,
-    link::{Failed, Link, Repeat},
+    link::{Failed, Link, Repeat, lost_write},
+    lost_replies::{Recovered, WriteNumbers},
     nearest::is_local_read,
     outages::needs_quorum,
     wire::decode,
@@ -41,6 +42,7 @@ pub(super) struct Links {
     tls: Option<DialTls>,
     /// Counts the large answers that are in use.
     replies: ResponseBudget,
+    numbers: WriteNumbers,
 }
 
 impl Links {
@@ -49,7 +51,13 @@ impl Links {
         tls: Option<DialTls>,
         replies: ResponseBudget,
     ) -> Self {
-        Self { by_shard: RwLock::default(), resolver, tls, replies }
+        Self {
+            by_shard: RwLock::default(),
+            resolver,
+            tls,
+            replies,
+            numbers: WriteNumbers::default(),
+        }
     }
 
     /// Sets the nodes of a shard. Links to those that stay are kept.
@@ -157,7 +165,7 @@ impl Shards {
     ///
     /// # Errors
     /// Those of the node. `Unavailable` if none serves in time, and `OutcomeUnknown` if the answer
-    /// to a call that may not be repeated is lost.
+    /// to a call that may not be repeated is lost, and no member has its outcome.
     pub(super) async fn call(
         &self,
         shard: u32,
@@ -222,7 +230,8 @@ impl Shards {
         step.set_number("larder.shard", shard);
         loop {
             let traceparent = step.parents().traceparent();
-            let call = Call { traceparent, ..self.addressed(shard, request.clone()) };
+            let number = (repeat == Repeat::Never).then(|| self.links.numbers.next());
+            let call = Call { traceparent, number, ..self.addressed(shard, request.clone()) };
             let why = match link.call(self, call, deadline).await {
                 Ok(answer) => {
                     *link.failed_at.lock() = None;
@@ -230,9 +239,18 @@ impl Shards {
                 }
                 Err(Failed::Lost(why)) if repeat == Repeat::Never => {
                     link.fail();
-                    let why = format!("it was forwarded to shard {shard}, and {why}");
-                    return Err(Error::OutcomeUnknown(why));
+                    return Err(lost_write(shard, &why));
                 }
+                Err(Failed::Undecided(unknown, question)) => {
+                    link.fail();
+                    match Box::pin(self.recover((shard, request), *question, deadline)).await {
+                        Recovered::Answer(answer) => return Ok((answer, link)),
+                        Recovered::Never => "its leader has changed".into(),
+                        Recovered::Unknown => return Err(unknown),
+                    }
+                }
+                Err(Failed::Outdated(_)) if Instant::now() + 2 * RETRY_PAUSE < deadline => continue,
+                Err(Failed::Outdated(error)) => return Err(error),
                 Err(Failed::NotSent(why) | Failed::Lost(why)) => why,
                 Err(Failed::Refused(Error::Unavailable(why))) => format!("{}: {why}", link.address),
                 Err(Failed::Misdirected(why)) => {

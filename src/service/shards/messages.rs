@@ -12,12 +12,15 @@ use crate::{
     net::Connection,
     proto::link::{Call, RedisAnswer, RedisCommand, Words, call::Request},
     service::{Ctx, Published, WorkBudget},
+    state::WriteNumber,
 };
 
-/// Runs a command of a client of another shard, which has come over this connection.
+/// Runs a command of a client of another shard, which has come with this number, over this
+/// connection.
 pub type RunRedis = Box<
     dyn Fn(
             RedisCommand,
+            Option<WriteNumber>,
             Arc<Connection>,
             &mut WorkBudget,
             Ctx,
@@ -52,7 +55,7 @@ impl Shards {
             Failed::NotSent(why) | Failed::Lost(why) | Failed::Misdirected(why) => {
                 Error::Unavailable(why)
             }
-            Failed::Refused(error) => error,
+            Failed::Refused(error) | Failed::Undecided(error, _) | Failed::Outdated(error) => error,
         })
     }
 

@@ -10,6 +10,7 @@
 //! | `reads`, `changes` | reads and watches of keyspaces that are elsewhere |
 //! | `split`, `slot_rule` | requests with keys of several shards; those that are refused |
 //! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
+//! | `lost_replies` | what became of a write whose reply is lost |
 //! | `nearest` | which of them gets `local` reads |
 //! | `frames`, `wire` | the bytes of calls |
 //! | `inbound`, `answers` | which calls a node has room for; what it does with one |
@@ -54,6 +55,7 @@ mod link;
 mod links;
 mod listings;
 mod losses;
+mod lost_replies;
 mod messages;
 mod missing;
 mod mover;

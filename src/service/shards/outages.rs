@@ -44,6 +44,7 @@ pub(super) fn needs_quorum(request: &Request) -> bool {
         Request::Claim(_)
         | Request::Changes(_)
         | Request::LastChanges(_)
+        | Request::Outcome(_)
         | Request::Report(_)
         | Request::Words(_)
         | Request::Publish(_) => false,

@@ -16,7 +16,7 @@ use crate::{
     proto::link::call::Request,
     service::{Cache, Consistency, Ctx, Tail, TxnResult},
     state::{
-        Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit,
+        Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit, WriteNumber,
         codec::{decode_applied, encode_command},
         is_database,
     },
@@ -90,7 +90,9 @@ impl Routed {
 
     async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
         let (shards, begun) = (&self.shards, Instant::now());
-        route!(self.write_here(command, ctx.remaining(begun)).await, shard if self.forwards => {
+        // The node that has numbered a write looks for its outcome on this shard.
+        let forwards = self.forwards && command.number.is_none();
+        route!(self.write_here(command, ctx.remaining(begun)).await, shard if forwards => {
             command.validate_write(ValueLimit::MOST)?;
             let request = Request::Write(encode_command(command));
             let answer = shards.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
@@ -277,9 +279,10 @@ impl Cache for Routed {
     fn run_on_leader<'a: 'f, 'f>(
         &'a self,
         commands: Bytes,
+        caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<TxnResult>> {
-        self.shards.local.run_on_leader(commands, ctx)
+        self.shards.local.run_on_leader(commands, caller, ctx)
     }
 
     fn commit_batch<'a: 'f, 'f>(

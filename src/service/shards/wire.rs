@@ -39,7 +39,7 @@ pub(super) fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
 /// The reply to a call.
 pub(super) fn reply(id: u64, result: Result<Bytes>) -> Reply {
     let error = match result {
-        Ok(answer) => return Reply { id, answer, failure: None },
+        Ok(answer) => return Reply { id, answer, ..Reply::default() },
         Err(error) => error,
     };
     let mut failure = Failure {
@@ -70,7 +70,7 @@ pub(super) fn reply(id: u64, result: Result<Bytes>) -> Reply {
             failure.text = error.to_string();
         }
     }
-    Reply { id, answer: Bytes::new(), failure: Some(failure) }
+    Reply { id, failure: Some(failure), ..Reply::default() }
 }
 
 /// The refusal of a misdirected call. `owner` names this node's shard or installation.

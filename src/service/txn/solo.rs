@@ -5,27 +5,36 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
     error::{Error, Result},
     planted::{self, Bug},
-    raft::transfer_time,
+    raft::{number_forwarded, transfer_time},
     service::{
         Consistency, Ctx, ITEM_BYTES, WorkBudget,
         frontend::{Frontend, wrong_answer, wrong_outcome},
         limits::work::too_long,
         offload,
-        request::{KeyspaceName, Write},
+        request::KeyspaceName,
     },
     shortcuts::Shortcut,
     state::{
-        Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, MAX_BATCH_BYTES, Operation, OptimisticTxn,
-        Outcome, PartitionSet, Query, ResultDigest, View, partition,
+        Command, Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, MAX_BATCH_BYTES, Operation,
+        OptimisticTxn, Outcome, PartitionSet, Query, ResultDigest, View, WriteNumber, partition,
     },
     time::UnixMillis,
 };
+
+/// A transaction that a node of another shard has numbered, so that its answer enters the log.
+pub struct ForwardedTxn<'a, T> {
+    /// The number.
+    pub caller: WriteNumber,
+    /// The answer for a result. It is not empty.
+    pub answer: &'a (dyn Fn(&T) -> Bytes + Sync),
+}
 
 /// The result of one run of a transaction.
 enum CommitResult<T> {
@@ -61,13 +70,16 @@ impl Frontend {
         &self,
         (keyspace, reach): (&KeyspaceName, &Reach),
         change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        forwarded: Option<ForwardedTxn<'_, T>>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<(u64, T)> {
         let begun = Instant::now();
         self.admit_solo(keyspace, ctx).await?;
         let key = (keyspace.clone(), ctx.role);
-        let read_set = match self.run_once((&key, reach, false), &change, work, ctx).await? {
+        let forwarded = forwarded.as_ref();
+        let first = self.run_once((&key, reach, false), &change, forwarded, work, ctx);
+        let read_set = match first.await? {
             CommitResult::Committed(revision, done) => return Ok((revision, done)),
             CommitResult::Conflict(read_set) => read_set,
         };
@@ -85,7 +97,8 @@ impl Frontend {
         let head = timeout(ctx.remaining(begun).timeout, queue.head.lock());
         let _head = head.await.map_err(|_| contended())?;
         while !ctx.remaining(begun).timeout.is_zero() {
-            let retried = self.run_once((&key, reach, true), &change, work, ctx.remaining(begun));
+            let ctx = ctx.remaining(begun);
+            let retried = self.run_once((&key, reach, true), &change, forwarded, work, ctx);
             if let CommitResult::Committed(revision, done) = retried.await? {
                 return Ok((revision, done));
             }
@@ -134,6 +147,7 @@ impl Frontend {
         &self,
         (group, reach, is_head): (&QueueKey, &Reach, bool),
         change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        forwarded: Option<&ForwardedTxn<'_, T>>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<CommitResult<T>> {
@@ -185,8 +199,12 @@ impl Frontend {
         let waits = !work.is_for_caller() && operation.payload_bytes() > MAX_BATCH_BYTES;
         let more = if waits { transfer_time(operation.payload_bytes()) } else { Duration::ZERO };
         let ctx = Ctx { timeout: ctx.timeout + more, ..ctx };
-        let write = Write { keyspace: keyspace.clone(), session: None, operation };
-        let (_, applied) = self.write_in_any_slots(write, ctx.remaining(begun)).await?;
+        let mut command = Command::new(operation);
+        if let Some(ForwardedTxn { caller, answer }) = forwarded {
+            number_forwarded(&mut command, *caller, answer(&done));
+        }
+        let (cache, left) = (&*self.cache, ctx.remaining(begun));
+        let (_, applied) = Self::write_command(cache, keyspace.clone(), command, left).await?;
         match applied.outcome {
             Outcome::Txn { succeeded: true, results } => {
                 assert_repeated(digest, &results);
@@ -282,7 +300,6 @@ pub(crate) mod tests {
     };
 
     use async_trait::async_trait;
-    use bytes::Bytes;
     use futures::future::join_all;
     use parking_lot::Mutex;
     use tokio::task::yield_now;
@@ -293,8 +310,8 @@ pub(crate) mod tests {
         observe::Metrics,
         service::Cache,
         state::{
-            Answer, Applied, Command, Condition, LogPosition, MAX_BATCH_BYTES, Machine, Right,
-            Stamp, Test, TouchCondition, Ttl, TtlChange, ValueType,
+            Answer, Applied, Condition, LogPosition, MAX_BATCH_BYTES, Machine, Right, Stamp, Test,
+            TouchCondition, Ttl, TtlChange, ValueType,
         },
     };
 
@@ -381,7 +398,13 @@ pub(crate) mod tests {
         let exists = |optimistic: &mut CheckedTxn<'_>, _| optimistic.get(&"visits".into()).unwrap();
         assert!(
             frontend
-                .run_solo((&keyspace, &Reach::NoKeys), exists, &mut WorkBudget::default(), ctx)
+                .run_solo(
+                    (&keyspace, &Reach::NoKeys),
+                    exists,
+                    None,
+                    &mut WorkBudget::default(),
+                    ctx
+                )
                 .await
                 .unwrap()
                 .1
@@ -390,7 +413,7 @@ pub(crate) mod tests {
         let keys = |optimistic: &mut CheckedTxn<'_>, _| optimistic.keys().unwrap();
         assert_eq!(
             frontend
-                .run_solo((&keyspace, &Reach::NoKeys), keys, &mut WorkBudget::default(), ctx)
+                .run_solo((&keyspace, &Reach::NoKeys), keys, None, &mut WorkBudget::default(), ctx)
                 .await
                 .unwrap()
                 .1,
@@ -398,7 +421,7 @@ pub(crate) mod tests {
         );
         let count = |optimistic: &mut CheckedTxn<'_>, _| optimistic.write(visit()).unwrap();
         let (revision, outcome) = frontend
-            .run_solo((&keyspace, &Reach::NoKeys), count, &mut WorkBudget::default(), ctx)
+            .run_solo((&keyspace, &Reach::NoKeys), count, None, &mut WorkBudget::default(), ctx)
             .await
             .unwrap();
         assert!(matches!(outcome, Outcome::Incremented { value: 2, .. }), "{outcome:?}");
@@ -428,7 +451,7 @@ pub(crate) mod tests {
                 .unwrap()
         };
         let (_, outcome) = frontend
-            .run_solo((&keyspace, &Reach::NoKeys), renew, &mut WorkBudget::default(), ctx)
+            .run_solo((&keyspace, &Reach::NoKeys), renew, None, &mut WorkBudget::default(), ctx)
             .await
             .unwrap();
         let deadline = Some(UnixMillis(8000));
@@ -451,7 +474,7 @@ pub(crate) mod tests {
             };
             async move {
                 let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
-                frontend.run_solo((keyspace, &Reach::NoKeys), change, &mut work, ctx).await
+                frontend.run_solo((keyspace, &Reach::NoKeys), change, None, &mut work, ctx).await
             }
         }));
         done.await.into_iter().map(|done| Ok(done?.1)).collect()
@@ -526,7 +549,7 @@ pub(crate) mod tests {
         };
         let done = join_all((0..20).map(async |_| {
             let (mut work, ctx) = (WorkBudget::default(), Ctx::default());
-            frontend.run_solo((&keyspace, &Reach::NoKeys), change, &mut work, ctx).await
+            frontend.run_solo((&keyspace, &Reach::NoKeys), change, None, &mut work, ctx).await
         }))
         .await;
         assert_eq!(done.into_iter().filter(|done| done.as_ref().unwrap().1).count(), 1);

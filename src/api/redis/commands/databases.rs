@@ -232,7 +232,8 @@ impl CrossDatabaseStep {
         Some(Self { action, key: key.clone(), value: Copied::of_words(value)? })
     }
 
-    /// The step as a change of the client's database.
+    /// The step as a change of the client's database. Its reply has the words of the value that it
+    /// has read, or one word if it has changed the key.
     pub(crate) fn into_change(self) -> ReadModifyWrite {
         Box::new(move |txn, caller| {
             let words = self.run(txn, caller.date_ahead_ms)?;
@@ -246,16 +247,6 @@ impl CrossDatabaseStep {
 
     pub(crate) fn class(role: RoleId) -> CostClass {
         CostClass::named(role, b"move")
-    }
-
-    /// The result of that change: the words of the value that it has read, or one word if it has
-    /// changed the key.
-    pub(crate) fn words_of(reply: Reply) -> Result<Vec<Bytes>, Reply> {
-        let word = |part| if let Reply::Bulk(word) = part { Some(word) } else { None };
-        match reply {
-            Reply::Array(parts) => Ok(parts.into_iter().filter_map(word).collect()),
-            error => Err(error),
-        }
     }
 
     fn run(&self, txn: &mut CheckedTxn<'_>, date_ahead_ms: i64) -> Result<Vec<Bytes>, Reply> {
@@ -326,7 +317,7 @@ impl<'a> Steps<'a> {
         run_with_restarts!(
             work,
             route!(
-                client.change(&change, (&reach, class), work).await.map(CrossDatabaseStep::words_of),
+                client.change(&change, (&reach, class), work).await.map(Reply::into_words),
                 shard => {
                     let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
                     let answer = client.forward(shard, wanted, step.action != Action::Read, work);

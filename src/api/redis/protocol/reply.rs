@@ -112,6 +112,15 @@ impl Reply {
         self.bytes_with(size_of::<Self>())
     }
 
+    /// The strings of an array. Any other reply is the error.
+    pub(crate) fn into_words(self) -> Result<Vec<Bytes>, Self> {
+        let word = |part| if let Self::Bulk(word) = part { Some(word) } else { None };
+        match self {
+            Self::Array(parts) => Ok(parts.into_iter().filter_map(word).collect()),
+            error => Err(error),
+        }
+    }
+
     /// About its size in the protocol.
     pub(crate) fn encoded_bytes(&self) -> usize {
         self.bytes_with(FRAMING_BYTES)

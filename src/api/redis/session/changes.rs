@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use super::{
     caller::{Caller, ReadModifyWrite, ScriptCalls},
     client::{Client, ReadIndex},
+    logged::RemoteCaller,
     monitoring::show_script_calls,
+    remote_replies::RemoteReplies,
 };
 use crate::{
     api::redis::{
@@ -21,7 +23,8 @@ use crate::{
     },
     error::Result,
     service::{
-        CheckedTxn, Consistency, Presence, Reach, WorkBudget, run_with_restarts, wrong_answer,
+        CheckedTxn, Consistency, ForwardedTxn, Presence, Reach, WorkBudget, run_with_restarts,
+        wrong_answer,
     },
     state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
 };
@@ -65,9 +68,19 @@ impl Client {
             }
             None => None,
         };
+        let answer = |done: &Result<(Reply, _, Vec<Bytes>), Reply>| {
+            let calls = script_calls.lock().as_ref().map(|calls: &ScriptCalls| calls.shown.clone());
+            let logged = self.remote_caller.as_ref().zip(done.as_ref().ok());
+            let logged = logged.and_then(|(caller, done)| {
+                caller.logged(done, self.version, calls.unwrap_or_default())
+            });
+            logged.unwrap_or_else(RemoteReplies::left_out)
+        };
+        let forwarded = |one: &RemoteCaller| ForwardedTxn { caller: one.number, answer: &answer };
+        let forwarded = self.remote_caller.as_deref().map(forwarded);
         let (revision, done) = match read {
             Some(done) => (0, done),
-            None => node.frontend.run_solo(keys, &change, work, ctx).await?,
+            None => node.frontend.run_solo(keys, &change, forwarded, work, ctx).await?,
         };
         let has_read = only_reads.is_some() && revision == 0;
         self.read_index = if has_read { ReadIndex::Confirmed } else { ReadIndex::Own };

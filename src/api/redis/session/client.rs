@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::logged::RemoteCaller;
 use super::queue::Transactions;
 use crate::{
     api::redis::{
@@ -79,6 +80,8 @@ pub(crate) struct Client {
     pub(crate) written_keys: Option<Vec<Bytes>>,
     /// The same for the commands that its scripts have called.
     pub(crate) script_calls: Option<Vec<Bytes>>,
+    /// Set if it stands in for a client whose node has numbered the command.
+    pub(crate) remote_caller: Option<Box<RemoteCaller>>,
     /// How long a command may take.
     timeout: std::time::Duration,
     is_leaving: bool,
@@ -152,6 +155,7 @@ impl Client {
             has_written: false,
             written_keys: None,
             script_calls: None,
+            remote_caller: None,
             timeout: TIMEOUT,
             is_leaving: false,
             reservation: Reservation::default(),
@@ -450,6 +454,7 @@ impl Client {
             has_written: _,
             written_keys: _,
             script_calls: _,
+            remote_caller: _,
             timeout: _,
             is_leaving: _,
             reservation: _,

@@ -1,13 +1,17 @@
 //! Forwards a client's command to a proxy session on another shard.
 
+use bytes::Bytes;
 use prost::Message;
 
-use super::client::{Client, ReadIndex};
+use super::{
+    client::{Client, ReadIndex},
+    logged::ReplyForm,
+};
 use crate::{
     api::redis::{node::Node, protocol::reply::Version},
     error::Result,
     proto::link::{RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted},
-    service::{Repeat, WorkBudget, freshness, wrong_answer},
+    service::{Published, Repeat, WorkBudget, freshness, wrong_answer},
     state::PartitionSet,
 };
 
@@ -37,6 +41,7 @@ impl Client {
             Wanted::Wait(_) => !writes,
             _ => self.read_index != ReadIndex::Own,
         };
+        let form = ReplyForm::of(&wanted);
         let mut request = Request::Redis(RedisCommand {
             database: self.database,
             role: access.name(self.role()),
@@ -63,11 +68,14 @@ impl Client {
             let answer = RedisAnswer::decode(answer).map_err(|_| wrong_answer())?;
             if answer.needed_bytes == 0 {
                 work.received(bytes);
-                break answer;
+                break form.complete(answer, self.version)?;
             }
             work.expect_reply(answer.needed_bytes, offered)?;
         };
         self.committed(answer.revision, &answer.script_calls, &answer.written);
+        let message =
+            |pair: &[Bytes]| Published { channel: pair[0].clone(), message: pair[1].clone() };
+        self.publish_all(answer.messages.chunks_exact(2).map(message).collect()).await;
         Ok(Some(answer))
     }
 }

@@ -28,6 +28,9 @@ impl Client {
 
     /// Sends the messages of a transaction that has taken effect.
     pub(crate) async fn publish_all(&self, messages: Vec<Published>) {
+        if let Some(caller) = &self.remote_caller {
+            return caller.messages.lock().extend(messages);
+        }
         let mut pauses = BurstPauses::default();
         for published in messages {
             if self.check_channel(&published.channel, Right::Write).is_ok() {

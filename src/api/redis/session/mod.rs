@@ -3,14 +3,16 @@
 //! - `client` has the state, `queue` the commands since MULTI, and `watched_fields` what the client
 //!   has read of its watched keys.
 //! - `changes` runs a read-modify-write on this node, which sees the client as a `caller`.
-//!   `forward` sends a command to another shard.
+//!   `forward` sends a command to another shard, where its `remote_replies` are `logged`.
 //! - `messaging` publishes and subscribes, and `monitoring` feeds MONITOR.
 
 pub(super) mod caller;
 mod changes;
 pub(super) mod client;
 mod forward;
+pub(super) mod logged;
 mod messaging;
 pub(super) mod monitoring;
 pub(super) mod queue;
+pub(super) mod remote_replies;
 pub(super) mod watched_fields;

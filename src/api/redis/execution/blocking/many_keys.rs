@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::taken::{Taken, Writer};
 use crate::{
     api::redis::{
-        commands::databases::CrossDatabaseStep,
         node::{costs::CostClass, wait_queues::Ticket},
         planning::wait::Wait,
         protocol::{arguments::number, reply::Reply},
@@ -114,7 +113,7 @@ impl ManyKeys {
             client.change(&change, (&reach, class), work).await,
             client.wait_for_turn(work, None).await
         )?;
-        CrossDatabaseStep::words_of(reply).map_err(|_| wrong_outcome(None))
+        reply.into_words().map_err(|_| wrong_outcome(None))
     }
 
     /// Pops on the shard that has the keys. `client` is [detached](Client::detached), so the

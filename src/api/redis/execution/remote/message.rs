@@ -1,20 +1,20 @@
-//! The message with a client's commands, and the message with their replies.
-//!
-//! Both are lists of named fields. A node ignores fields that it does not know. The replies also
-//! enter the log, so every later release must read them.
+//! The message with a client's commands: a list of named fields. A node ignores fields that it does
+//! not know.
 
 use bytes::Bytes;
 
+pub(crate) use crate::api::redis::session::remote_replies::{RemoteReplies, encode_reply};
 use crate::{
     api::redis::{
         node::script_cache::Script,
         protocol::{
-            reply::{Output, Reply, Version},
+            reply::{Reply, Version},
             words::{pack_words, unpack_words},
         },
+        session::remote_replies::{REPLY, unpack},
     },
     error::Error,
-    service::{EXPENSIVE, KeyspaceName, Published},
+    service::{EXPENSIVE, KeyspaceName},
     state::{
         Command, Compare, Fields, Operation, Test, Txn, bytes_of_fields,
         codec::{decode_command, encode_command},
@@ -27,7 +27,6 @@ const IS_THREE: &[u8] = b"3";
 const NAMES_WRITTEN: &[u8] = b"n";
 const IS_MONITORED: &[u8] = b"v";
 const LIBRARIES: &[u8] = b"f";
-const SCRIPT_CALL: &[u8] = b"l";
 const COMMAND: &[u8] = b"c";
 const TRANSACTION: &[u8] = b"t";
 const STEP: &[u8] = b"e";
@@ -35,12 +34,6 @@ const WORDS: &[u8] = b"";
 const SCRIPT: &[u8] = b"s";
 const READ_ONLY_SCRIPT: &[u8] = b"S";
 const WATCHED: &[u8] = b"w";
-const REPLY: &[u8] = b"r";
-const CHANNEL: &[u8] = b"p";
-const MESSAGE: &[u8] = b"m";
-const WRITTEN: &[u8] = b"w";
-const WAS_EXPENSIVE: &[u8] = b"x";
-const NEEDS_TEXT: &[u8] = b"s";
 
 /// A command or a transaction of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,13 +196,6 @@ pub(super) fn decode_watched(encoded: Bytes) -> Option<Vec<Compare>> {
     }
 }
 
-/// A reply as its client gets it.
-pub(crate) fn encode_reply(reply: Reply, version: Version) -> Bytes {
-    let mut output = Output::default();
-    output.write(version, reply);
-    output.into_bytes()
-}
-
 /// The error for a message that only a later release understands.
 pub(crate) fn unknown() -> Error {
     Error::Unimplemented(
@@ -239,28 +225,7 @@ pub(crate) struct RemoteCommands {
     pub(crate) commands: Vec<RemoteCommand>,
 }
 
-/// The replies to the first of these commands. The others have not run.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RemoteReplies {
-    /// As the client gets them.
-    pub(crate) replies: Vec<Bytes>,
-    /// The indexes of the commands that have taken long.
-    pub(crate) expensive: Vec<u8>,
-    /// What the commands have published.
-    pub(crate) messages: Vec<Published>,
-    /// The keys that were written, if they are wanted.
-    pub(crate) written: Vec<Bytes>,
-    /// The commands that scripts have called, as MONITOR shows them, if they are wanted.
-    pub(crate) script_calls: Vec<Bytes>,
-    /// Whether the next command needs the text of its script.
-    pub(crate) needs_text: bool,
-}
-
 /// The fields of a message, without copies.
-fn unpack(message: &Bytes) -> impl Iterator<Item = (&[u8], Bytes)> {
-    Fields::new(message).map(|field| (field.name, message.slice_ref(field.value)))
-}
-
 impl RemoteCommands {
     pub(crate) fn encode(&self) -> Bytes {
         let library = |(key, version): &(Bytes, u64)| {
@@ -310,45 +275,10 @@ impl RemoteCommands {
     }
 }
 
-impl RemoteReplies {
-    pub(crate) fn encode(&self) -> Bytes {
-        let Self { replies, expensive, messages, written, script_calls, needs_text } = self;
-        let expensive = (!expensive.is_empty()).then_some((WAS_EXPENSIVE, &expensive[..]));
-        let replies = replies.iter().map(|reply| (REPLY, &reply[..]));
-        let messages = messages.iter().flat_map(|Published { channel, message }| {
-            [(CHANNEL, &channel[..]), (MESSAGE, &message[..])]
-        });
-        let written = written.iter().map(|key| (WRITTEN, &key[..]));
-        let written = written.chain(script_calls.iter().map(|call| (SCRIPT_CALL, &call[..])));
-        let needs_text = needs_text.then_some((NEEDS_TEXT, &b""[..]));
-        Fields::pack_exactly::<'_>(
-            replies.chain(messages).chain(written).chain(needs_text).chain(expensive),
-        )
-    }
-
-    pub(crate) fn decode(message: &Bytes) -> Self {
-        let (mut found, mut published) = (Self::default(), Bytes::new());
-        for (name, value) in unpack(message) {
-            match name {
-                REPLY => found.replies.push(value),
-                CHANNEL => published = value,
-                MESSAGE => {
-                    found.messages.push(Published { channel: published.clone(), message: value });
-                }
-                WRITTEN => found.written.push(value),
-                SCRIPT_CALL => found.script_calls.push(value),
-                WAS_EXPENSIVE => found.expensive = value.into(),
-                NEEDS_TEXT => found.needs_text = true,
-                _ => {}
-            }
-        }
-        found
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::Published;
 
     #[test]
     fn messages_are_read_as_they_were_written() {

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{
     message::{RemoteCommand, RemoteCommands, RemoteStep, encode_reply, unknown},
     release_0_3,
@@ -20,6 +22,7 @@ use crate::{
         session::{
             caller::ReadModifyWrite,
             client::{Client, ReadIndex},
+            logged::{RemoteCaller, in_turns},
         },
     },
     error::{Error, Rejection, Result},
@@ -29,13 +32,14 @@ use crate::{
         Ctx, ITEM_BYTES, Reach, WorkBudget, consistency_of, is_large, offload, run_with_restarts,
     },
     shortcuts::Shortcut,
-    state::PartitionSet,
+    state::{PartitionSet, WriteNumber},
 };
 
 /// Runs a command for a client of another shard.
 pub(crate) async fn run(
     node: Arc<Node>,
     command: RedisCommand,
+    caller: Option<WriteNumber>,
     connection: Arc<Connection>,
     work: &mut WorkBudget,
     ctx: Ctx,
@@ -62,6 +66,7 @@ pub(crate) async fn run(
     client.written_keys = names_written.then(Vec::new);
     client.script_calls = is_monitored.then(Vec::new);
     let (role, wanted) = (client.role(), wanted.ok_or_else(unknown)?);
+    client.remote_caller = caller.map(|number| Box::new(RemoteCaller::new(number, &wanted)));
     let (reply, words) = match wanted {
         Wanted::Commands(message) => {
             let command = RemoteCommands::decode(&message).and_then(|mut all| all.commands.pop());
@@ -88,17 +93,20 @@ pub(crate) async fn run(
             let reply = client
                 .change_in_turn(&change, (&reach, CrossDatabaseStep::class(role)), work)
                 .await?;
-            match CrossDatabaseStep::words_of(reply) {
+            match reply.into_words() {
                 Ok(words) => (None, words),
                 Err(error) => (Some(error), Vec::new()),
             }
         }
     };
+    let caller = client.remote_caller.take();
     let encode =
         |reply: Reply| offload(reply.value_bytes(), || encode_reply(reply, client.version));
     Ok(RedisAnswer {
         reply: reply.map(encode).unwrap_or_default(),
         needed_bytes: 0,
+        logged: Bytes::new(),
+        messages: in_turns(caller.map(|one| one.messages.into_inner()).unwrap_or_default()),
         revision: client.written(),
         written: client.written_keys.take().unwrap_or_default(),
         script_calls: client.script_calls.take().unwrap_or_default(),

@@ -142,15 +142,18 @@ impl Client {
     async fn send(&self, partition: u8, message: RemoteCommands) -> Result<TxnResult> {
         let (frontend, ctx) = (&self.node.frontend, self.ctx());
         frontend.check_keyspace(&self.keyspace, ctx).await?;
+        let caller = self.remote_caller.as_ref().map(|caller| caller.number);
         if !message.commands.iter().any(RemoteCommand::publishes) {
             let is_checked = !message.commands.iter().all(release_0_3::leader_understands);
-            match frontend
-                .run_on_leader((&self.keyspace, partition), message.encode(), is_checked, ctx)
-                .await
-            {
+            let (place, commands) = ((&self.keyspace, partition), (message.encode(), caller));
+            match frontend.run_on_leader(place, commands, is_checked, ctx).await {
                 Err(Error::Unimplemented(_)) => {}
                 result => return result,
             }
+        }
+        if caller.is_some() {
+            // This node's batch would log no number.
+            return Ok(TxnResult::FALLBACK);
         }
         Box::pin(run_here(&self.node, message, ctx)).await
     }

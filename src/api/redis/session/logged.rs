@@ -1,0 +1,112 @@
+//! The reply of a proxy session as the log has it, for the case that the proxy's node dies.
+//!
+//! A batch logs [`RemoteReplies`], and so does a solo transaction of a proxy session. The client's
+//! node makes the proxy's answer from them.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::remote_replies::{RemoteReplies, encode_reply};
+use crate::{
+    api::redis::protocol::reply::{Reply, Version},
+    error::{Error, Result},
+    proto::link::{RedisAnswer, redis_command::Work as Wanted},
+    service::{MAX_RUN_ANSWER_BYTES, Published},
+    state::WriteNumber,
+};
+
+/// Where a [`RedisAnswer`] has the result of some work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplyForm {
+    /// In `reply`.
+    Reply,
+    /// The same, but a reply without stream entries is left out.
+    Entries,
+    /// In `words`.
+    Words,
+}
+
+impl ReplyForm {
+    pub(crate) fn of(wanted: &Wanted) -> Self {
+        // No other read of streams writes.
+        let reads_group = |words: &[Bytes]| {
+            words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
+        };
+        match wanted {
+            Wanted::Commands(_) | Wanted::One(_) | Wanted::Transaction(_) => Self::Reply,
+            Wanted::Wait(asked) if reads_group(&asked.command) => Self::Entries,
+            Wanted::Wait(_) | Wanted::Between(_) => Self::Words,
+        }
+    }
+
+    /// Completes an answer that was recovered from the log.
+    ///
+    /// # Errors
+    /// `OutcomeUnknown` if the log lacks the reply.
+    pub(crate) fn complete(self, answer: RedisAnswer, version: Version) -> Result<RedisAnswer> {
+        if answer.logged.is_empty() {
+            return Ok(answer);
+        }
+        let RemoteReplies { replies, messages, written, script_calls, .. } =
+            RemoteReplies::decode(&answer.logged);
+        let Some(reply) = replies.first().cloned() else {
+            return Err(Error::OutcomeUnknown(format!(
+                "it was applied, but the node of its shard failed before it replied, and the log \
+                 has no replies above {} KiB",
+                MAX_RUN_ANSWER_BYTES >> 10
+            )));
+        };
+        let answer = RedisAnswer { messages: in_turns(messages), written, script_calls, ..answer };
+        Ok(match self {
+            Self::Entries if reply == encode_reply(Reply::NullArray, version) => answer,
+            Self::Reply | Self::Entries => RedisAnswer { reply, ..answer },
+            Self::Words => RedisAnswer { words: replies, ..answer },
+        })
+    }
+}
+
+/// The node for which a proxy session runs a numbered command.
+pub(crate) struct RemoteCaller {
+    pub(crate) number: WriteNumber,
+    form: ReplyForm,
+    /// What the command has published. A command without writes may run again, so only the caller
+    /// can publish these at most once.
+    pub(crate) messages: Mutex<Vec<Published>>,
+}
+
+/// Messages as a [`RedisAnswer`] has them.
+pub(crate) fn in_turns(messages: Vec<Published>) -> Vec<Bytes> {
+    messages.into_iter().flat_map(|Published { channel, message }| [channel, message]).collect()
+}
+
+impl RemoteCaller {
+    pub(crate) fn new(number: WriteNumber, wanted: &Wanted) -> Self {
+        Self { number, form: ReplyForm::of(wanted), messages: Mutex::default() }
+    }
+
+    /// What the log gets of a solo transaction. `None` if that is too large.
+    pub(crate) fn logged(
+        &self,
+        (reply, messages, written): &(Reply, Vec<Published>, Vec<Bytes>),
+        version: Version,
+        script_calls: Vec<Bytes>,
+    ) -> Option<Bytes> {
+        let fits = |parts: &[Bytes]| {
+            parts.iter().map(|part| part.len().max(1)).sum::<usize>() <= MAX_RUN_ANSWER_BYTES
+        };
+        let reply = (reply.encoded_bytes() <= 2 * MAX_RUN_ANSWER_BYTES).then(|| reply.clone())?;
+        let replies = match self.form {
+            ReplyForm::Reply | ReplyForm::Entries => vec![encode_reply(reply, version)],
+            ReplyForm::Words => reply.into_words().ok()?,
+        };
+        // Without these, messages are lost, caches are invalidated later, and MONITOR shows less.
+        let messages =
+            if fits(&in_turns(messages.clone())) { messages.clone() } else { Vec::new() };
+        let written = if fits(written) { written.clone() } else { Vec::new() };
+        let script_calls = if fits(&script_calls) { script_calls } else { Vec::new() };
+        (!replies.is_empty() && fits(&replies)).then(|| {
+            RemoteReplies { replies, messages, written, script_calls, ..Default::default() }
+                .encode()
+        })
+    }
+}
