@@ -9,7 +9,7 @@ from functools import cached_property
 import grpc_shapes
 from exceptions import REFUSED
 from sized_calls import FAR_FUTURE, Call, Slot
-from sized_values import MEDIUM, NUMEROUS, SIZES, SMALL, VALUE_BYTES, Size, numbered
+from sized_values import LARGEST, MEDIUM, NUMEROUS, SIZES, SMALL, VALUE_BYTES, Size, numbered
 
 TIMES, CLIENTS = 1000, 64
 #: The write beside a call. It has more bytes than a full node has free, so it evicts.
@@ -124,9 +124,10 @@ class SizedCase:
                 return False
         if form == ALONE:
             return True
-        # The repair of all keys is slow, and the other sizes have this form.
-        if form == ALL_KEYS and self.size is MEDIUM and call.writes:
-            return False
+        # The repair of large keys is slow. The same form beside another write shows as much.
+        if call.writes and not call.has_value and self.size in (MEDIUM, LARGEST):
+            if form in (ONE_KEY, ALL_KEYS):
+                return False
         if call.has_value:
             # The small size equals the call without a value. Two large values fill a transaction.
             if self.size is SMALL or form in (ONE_KEY, ALL_KEYS, CROWD_AND_WRITE):
