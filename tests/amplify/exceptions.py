@@ -36,6 +36,7 @@ REFUSED = {
     "object.freq": "always replies with an error",
     "object.idletime": "always replies with an error",
     "grpc.closesession": "needs the ID of an open session",
+    "grpc.digest": "needs a time ahead of the replicated clock",
     "grpc.keepalive": "needs the fencing token of a held lock",
     "grpc.unlock": "needs the fencing token of a held lock",
     "lua.table.setn": "always raises an error",
