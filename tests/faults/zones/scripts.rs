@@ -101,7 +101,10 @@ async fn functions(cluster: &Cluster, leader: usize) {
             assert_eq!(client.ask(&["FCALL", "f", "1", "called", what]).await.unwrap(), version);
         }
         for _ in 0..SAMPLES {
-            let (reply, took) = timed(&mut clients[0], &["FCALL", "f", "1", "k", "writes"]).await;
+            // On a slow machine, lone calls take so long that the function counts as expensive.
+            let call = ["FCALL", "f", "1", "k", "writes"];
+            assert!(clients[0].pipeline(&vec![call.to_vec(); 10]).await.iter().all(Result::is_ok));
+            let (reply, took) = timed(&mut clients[0], &call).await;
             assert_eq!(reply, version);
             times.push(took);
         }
