@@ -7,8 +7,8 @@
 //! reconnects when it breaks. Each time it asks the directory and resolves the name again
 //! ([`Connector`]). Failures are not cached.
 //!
-//! Pings find a dead node within seconds, but not where they wait behind entries or a snapshot. A
-//! voter's connections for these have a second connection for the pings (`lifeline`).
+//! Pings find a dead node within seconds, but not where they wait behind entries, a snapshot or
+//! forwarded writes. The connections for these have a second one for the pings (`lifeline`).
 //!
 //! tonic keeps a living connection, even if its address now belongs to another node. `hello` checks
 //! for that regularly and disconnects ([`Peers::disconnect`]), and so does every refused call
@@ -145,7 +145,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A node that does not answer a ping in this time is considered gone.
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// The same for entries and snapshots. On a slow link, a ping waits behind up to a window of data.
+/// The same for bulk data. On a slow link, a ping waits behind up to a window of data.
 const BULK_KEEPALIVE: Duration = Duration::from_secs(90);
 /// The HTTP/2 flow control window, in bytes.
 const WINDOW: u32 = 8 * 1024 * 1024;
@@ -358,12 +358,12 @@ impl Peers {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|e| format!("the address {address} of node {name} is not host:port: {e}"))?;
         let (timeout, has_lifelines) = match class {
-            TrafficClass::Append | TrafficClass::Snapshot => (BULK_KEEPALIVE, true),
+            TrafficClass::Append | TrafficClass::Snapshot | TrafficClass::Forward => {
+                (BULK_KEEPALIVE, true)
+            }
             // No commit waits for a read replica, so its transfer may outlast a short outage.
             TrafficClass::Replica => (BULK_KEEPALIVE, false),
-            TrafficClass::Control | TrafficClass::Forward | TrafficClass::Publish => {
-                (KEEPALIVE, false)
-            }
+            TrafficClass::Control | TrafficClass::Publish => (KEEPALIVE, false),
         };
         let connector = Connector::new(self.resolver.clone(), whereto)
             .or_where_seen(seen)

@@ -1,10 +1,12 @@
-//! The leader dies after it has committed a pop, and before its reply arrives.
+//! A client at a follower gets its reply, although the leader dies or is slow to answer.
 
 use futures::future::join_all;
+use larder::proto::v1 as pb;
 
 use crate::harness::{
-    Cluster, Options, PATIENCE, Redis, eventually,
+    Cluster, Options, PATIENCE, Redis, content, eventually,
     network::{Network, Way},
+    only, within,
 };
 
 const POP: &str = "return redis.call('lpop', KEYS[1])";
@@ -47,4 +49,19 @@ async fn a_worker_at_a_follower_gets_the_job_that_a_dead_leader_has_popped() {
             assert!(reply.unwrap().contains(&job), "a job of {bytes} bytes is lost");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_write_waits_for_a_leader_behind_a_slow_link() {
+    let mut cluster = Cluster::prepare(&Options::default());
+    let network = Network::between(&mut cluster, 1);
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let leader = cluster.leader().await;
+    let own = (leader + 1) % 3;
+    network.wire(own, leader).set(Way::Slow);
+    // The link takes 4 s for it, and a ping waits behind it.
+    let value = content(0, 500_000).into();
+    let set = pb::SetRequest { key: "key".into(), value, ..Default::default() };
+    only(&cluster.nodes[own]).send(within(PATIENCE, set)).await.unwrap();
 }

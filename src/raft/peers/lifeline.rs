@@ -1,10 +1,10 @@
 //! Ends the connections that carry bulk data when their node falls silent.
 //!
 //! # Purpose
-//! On a slow link, a ping waits behind the data of its connection. So a connection for entries or
-//! snapshots cannot tell a slow node from a dead one. Each has a second connection, its *lifeline*,
-//! that carries only pings. When that breaks, the bulk connection fails with its calls, and tonic
-//! connects again.
+//! On a slow link, a ping waits behind the data of its connection. So a connection for entries,
+//! snapshots or forwarded writes cannot tell a slow node from a dead one. Each has a second
+//! connection, its *lifeline*, that carries only pings. When that breaks, the bulk connection fails
+//! with its calls, and tonic connects again.
 //!
 //! The control connection cannot serve as the lifeline. It gives up after a second, and a transfer
 //! can fill a router's queue for longer.

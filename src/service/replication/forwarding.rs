@@ -33,6 +33,11 @@ threshold! {
 /// refusal of a part that has waited too long still arrives in time.
 const DEADLINE_SPREAD: Duration = Duration::from_millis(200);
 
+/// How often a message in flight looks for a new leader.
+const LEADER_POLL: Duration = Duration::from_millis(50);
+/// A leader that has handed over still replies. The log may lack those replies.
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// On a slow network, parts in order gather while more arrive within this time, for a few times.
 const LINGER: Duration = Duration::from_millis(1);
 const MAX_LINGERS: usize = 8;
@@ -173,8 +178,7 @@ async fn forward_all<T: Forward>(
         let bytes = batch.iter().map(|one| one.part.bytes() + one.answer_bytes).sum();
         let (node, slot) = (node.clone(), in_flight.enter(bytes));
         let sent: BoxFuture<'static, ()> = Box::pin(async move {
-            let results = send(&node, &batch).await;
-            drop(slot);
+            let results = send(&node, &batch, slot).await;
             for (forwarded, result) in batch.into_iter().zip(results) {
                 drop(forwarded.reply.send(result));
             }
@@ -195,14 +199,35 @@ async fn linger<T>(queue: &mpsc::Receiver<T>) {
 }
 
 /// Sends parts to the current leader, which may have changed while they were queued.
-async fn send<T: Forward>(node: &Node, batch: &[Forwarded<T>]) -> Vec<Result<T::Answer>> {
+///
+/// The message waits as long as that node leads, however slow it or its link is. After an election
+/// it frees its `slot` among those in flight, so that a silent node delays no message to the next.
+async fn send<T: Forward>(
+    node: &Node,
+    batch: &[Forwarded<T>],
+    slot: impl Send,
+) -> Vec<Result<T::Answer>> {
     let leader = node.leader().filter(|leader| leader.id != node.peers().local_node().raft_id);
     let Some(leader) = leader else {
         return batch.iter().map(|_| Err(Error::NotLeader { leader: None })).collect();
     };
     let deadline = batch.iter().map(|f| f.deadline).max().unwrap_or_else(Instant::now);
     let parts = batch.iter().map(|f| f.part.clone()).collect();
-    T::send(node, &leader, parts, deadline).await
+    let replaced = async {
+        while node.leader().is_none_or(|known| known.id == leader.id) {
+            sleep(LEADER_POLL).await;
+        }
+        drop(slot);
+        sleep(FORMER_LEADER_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        results = T::send(node, &leader, parts, deadline) => results,
+        () = replaced => {
+            let why = format!("{leader} leads no more, and has not replied");
+            batch.iter().map(|_| Err(Error::OutcomeUnknown(why.clone()))).collect()
+        }
+    }
 }
 
 /// Takes queued parts for one message, within the limits on its size and on the answers. Also
