@@ -99,6 +99,8 @@ fn run(
     async move {
         if let Some(first) = first_byte(&stream, &*protocol, &connection).await {
             tokio::select! {
+                // A connection that is refused and cut off at once still sends its refusal.
+                biased;
                 () = serve_connection(stream, first, &*protocol, &connection, &options) => {}
                 () = connection.cut() => {}
             }

@@ -1,9 +1,13 @@
 //! The limits on connections and watches, and who gets through at them.
 
 use larder::proto::v1::{self as pb, cache_client::CacheClient};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+};
 use tonic::Code;
 
-use crate::harness::{Cluster, Options, PATIENCE, Redis, eventually, only, within};
+use crate::harness::{Cluster, Options, PATIENCE, Redis, eventually, only, signal, within};
 
 const CONNECTIONS: usize = 128;
 
@@ -61,6 +65,29 @@ async fn a_redis_client_that_loses_its_place_before_its_first_command_is_told_so
         }
     }
     assert_eq!(served, CONNECTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_redis_client_of_a_flood_gets_its_reply_or_the_refusal() {
+    let cluster = start().await;
+    let (node, address) = (&cluster.nodes[0], cluster.nodes[0].socket(3));
+    for _ in 0..8 {
+        // The node finds all connections and their requests at once.
+        signal("STOP", node.pid());
+        let mut clients = Vec::new();
+        for _ in 0..4 * CONNECTIONS {
+            let mut client = TcpStream::connect(&address).await.unwrap();
+            client.write_all(b"SET key value\r\n").await.unwrap();
+            clients.push(BufReader::new(client));
+        }
+        signal("CONT", node.pid());
+        for client in &mut clients {
+            let mut reply = String::new();
+            let read = client.read_line(&mut reply).await;
+            let expected = ["+OK\r\n", "-ERR max number of clients reached\r\n"];
+            assert!(expected.contains(&reply.as_str()), "{read:?}: {reply}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,14 +6,14 @@
 //! # Invariants
 //! - An address that holds fewer connections than another one loses none to a newcomer.
 //! - A client that is in use loses its connection to no newcomer of its own address.
-//! - A client that loses its place before its first request counts as refused.
+//! - A connection is refused or has a first request, never both. One atomic step decides that.
 //! - Surplus and closing connections exceed the limit by an eighth at most.
 
 use std::{
     cmp::Reverse,
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -34,12 +34,19 @@ const SILENT: &str = "the port is at its limit of connections, and this one has 
 /// What decides whether a connection keeps its place.
 #[derive(Default)]
 pub(super) struct Place {
-    has_spoken: AtomicBool,
+    /// Unset while the client is silent.
+    beginning: OnceLock<Beginning>,
     /// The interval of the coarse clock in which its last request began or ended.
     last_used: AtomicU64,
     is_listening: AtomicBool,
     is_surplus: AtomicBool,
-    is_refused: AtomicBool,
+}
+
+/// What happens first to a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Beginning {
+    Request,
+    Refusal,
 }
 
 /// What a client loses with its connection, from least to most.
@@ -98,7 +105,7 @@ impl Chosen {
 
 impl Open {
     /// Asks the least active connection to end if it `may_go`, because the port is at this limit.
-    fn end_one(&mut self, limit: usize, may_go: impl FnOnce(&Connection) -> bool) -> bool {
+    fn end_one(&mut self, limit: usize, may_go: impl Fn(&Connection) -> bool) -> bool {
         let all = || {
             let open = self.connections.values().filter(|one| one.has_place());
             let (new, others): (Vec<_>, Vec<_>) = open.partition(|one| one.is_new());
@@ -107,15 +114,13 @@ impl Open {
             if may_stay { others } else { new }
         };
         let next = self.next_to_end.next(1 + limit / 64, Connection::has_place, all);
-        next.filter(|one| may_go(one)).map(|one| one.lose_place()).is_some()
+        next.is_some_and(|one| one.lose_place_if(&may_go))
     }
 
     /// The connections that end if the data need their memory, in that order. Those that are in use
     /// are the last resort.
     fn expendable(&self, level: Level) -> Vec<Arc<Connection>> {
-        let may_go = |one: &&Arc<Connection>| {
-            one.has_place() && (level >= Level::Exhausted || one.loss() == Loss::Nothing)
-        };
+        let may_go = |one: &&Arc<Connection>| one.has_place() && one.is_expendable(level);
         let mut all: Vec<_> = self.connections.values().filter(may_go).cloned().collect();
         all.sort_by_cached_key(|one| {
             (
@@ -134,7 +139,9 @@ impl Open {
             let rank = |one: &&Arc<Connection>| {
                 (Reverse(one.of_its_address()), one.loss() == Loss::Replies, one.last_activity())
             };
-            self.surplus.iter().min_by_key(rank).into_iter().for_each(|one| one.lose_place());
+            if let Some(one) = self.surplus.iter().min_by_key(rank) {
+                one.lose_place_if(|_| true);
+            }
         }
         connection.place.is_surplus.store(true, Relaxed);
         self.surplus.push(Arc::clone(connection));
@@ -188,7 +195,7 @@ impl Connections {
         if self.is_crowded(0) {
             let all = self.lock().expendable(level);
             let needed = all.iter().take(self.limit / 16).take_while(|_| self.is_crowded(0));
-            needed.for_each(|one| one.lose_place());
+            needed.for_each(|one| _ = one.lose_place_if(|one| one.is_expendable(level)));
         }
     }
 }
@@ -215,15 +222,30 @@ impl Connection {
         self.end("it is new, and the port is at its limit of connections that are in use");
     }
 
-    fn lose_place(&self) {
-        let is_silent = !self.place.has_spoken.load(Relaxed);
-        self.place.is_refused.store(is_silent, Relaxed);
-        self.end(if is_silent { SILENT } else { AT_LIMIT });
+    /// Asks the connection to end if it `may_go`, and returns whether it has done so.
+    fn lose_place_if(&self, may_go: impl Fn(&Self) -> bool) -> bool {
+        if may_go(self) && self.place.beginning.set(Beginning::Refusal).is_ok() {
+            self.end(SILENT);
+        } else if may_go(self) {
+            // It is judged again, because its first request may have come just now.
+            self.end(AT_LIMIT);
+        } else {
+            return false;
+        }
+        true
     }
 
-    /// Whether it has lost its place before its first request.
+    /// Whether it has lost its place before its first request. Then none of its requests may run.
     pub fn is_refused(&self) -> bool {
-        self.place.is_refused.load(Relaxed)
+        self.place.beginning.get() == Some(&Beginning::Refusal)
+    }
+
+    fn has_spoken(&self) -> bool {
+        self.place.beginning.get() == Some(&Beginning::Request)
+    }
+
+    fn is_expendable(&self, level: Level) -> bool {
+        level >= Level::Exhausted || self.loss() == Loss::Nothing
     }
 
     /// Notes whether the client waits for messages, or has begun a transaction.
@@ -233,8 +255,8 @@ impl Connection {
 
     /// Notes that a request begins or ends.
     pub(super) fn record_use(&self) {
-        self.place.has_spoken.store(true, Relaxed);
         self.place.last_used.store(self.port.group.intervals.load(Relaxed), Relaxed);
+        self.place.beginning.get_or_init(|| Beginning::Request);
     }
 
     /// A link carries the calls of many clients, so it may exceed the limit.
@@ -252,7 +274,7 @@ impl Connection {
 
     /// Whether it may still be about to send its first request.
     fn is_new(&self) -> bool {
-        !self.place.has_spoken.load(Relaxed) && self.opened.elapsed() < NEW
+        !self.has_spoken() && self.opened.elapsed() < NEW
     }
 
     fn of_its_address(&self) -> usize {
@@ -260,13 +282,13 @@ impl Connection {
     }
 
     fn loss(&self) -> Loss {
-        let Place { has_spoken, last_used, is_listening, .. } = &self.place;
+        let Place { last_used, is_listening, .. } = &self.place;
         let intervals =
             self.port.group.intervals.load(Relaxed).saturating_sub(last_used.load(Relaxed));
         let idle = INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);
         if self.requests.load(Relaxed) > 0 || is_listening.load(Relaxed) {
             Loss::Replies
-        } else if has_spoken.load(Relaxed)
+        } else if self.has_spoken()
             && self.port.footprint.is_some_and(|footprint| idle < footprint.replaceable_after)
         {
             Loss::NextRequest
@@ -318,6 +340,19 @@ mod tests {
         tokio::time::advance(PAUSE).await;
         assert!(refused[2].is_admitted(), "it replaces an idle one");
         assert_eq!(ending(&all), [0, 2, 9]);
+    }
+
+    #[test]
+    fn a_client_keeps_its_place_if_its_first_request_comes_while_it_is_judged() {
+        let (port, all) = full_port(10 * INTERVAL);
+        all[0].closed();
+        let new = open(&port, 1);
+        let may_go = |one: &Connection| {
+            let loss = one.loss();
+            drop(new.request());
+            loss == Loss::Nothing
+        };
+        assert!(!new.lose_place_if(may_go) && !new.is_refused() && !new.is_ending());
     }
 
     #[test]

@@ -87,11 +87,11 @@ pub(crate) async fn serve(
         is_large: false,
         permit: None,
     };
-    if !handler.connection.is_admitted() || handler.connection.is_refused() {
+    if !handler.connection.is_admitted() {
         handler.refuse();
     }
     let Err(end) = handler.serve().await;
-    if matches!(end, End::Dismissed) && handler.commands == 0 && handler.connection.is_refused() {
+    if matches!(end, End::Dismissed) && handler.connection.is_refused() {
         handler.refuse();
     }
     let finished = Box::pin(handler.wire.finish()).await;
@@ -251,6 +251,9 @@ impl Handler<'_> {
     /// Runs all commands that have arrived as a whole, and returns their number.
     async fn run_commands(&mut self) -> Result<u64, End> {
         let _busy = self.connection.request();
+        if self.connection.is_refused() {
+            return Err(End::Dismissed);
+        }
         let before = self.commands;
         self.pipeline.take_spare();
         // The lines of MONITOR were no replies.
