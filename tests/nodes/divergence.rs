@@ -22,8 +22,8 @@ async fn the_members_of_busy_shards_are_equal() {
     let leader = cluster.leader().await;
     assert_eq!(differing(&cluster.nodes[leader]).await, Ok(0));
     cluster.nodes[(leader + 1) % 3].kill();
-    let (code, text) = check_deep(&cluster.nodes[leader]).await;
-    assert_eq!(code, Some(0), "{text}");
+    let (code, text) = check_within("5s", &cluster.nodes[leader]).await;
+    assert_eq!(code, Some(1), "{text}");
     assert!(text.contains("2 members have the digest") && text.contains("unreachable"), "{text}");
 }
 
@@ -93,8 +93,12 @@ async fn the_leader_notices_another_state_hash_by_itself() {
 
 /// The exit code and the output of `larder check --deep`.
 async fn check_deep(node: &Node) -> (Option<i32>, String) {
+    check_within("30s", node).await
+}
+
+async fn check_within(timeout: &str, node: &Node) -> (Option<i32>, String) {
     let mut command = larder();
-    command.args(["check", "--deep", "--timeout", "30s", "--endpoints", &node.endpoint()]);
+    command.args(["check", "--deep", "--timeout", timeout, "--endpoints", &node.endpoint()]);
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
     (output.status.code(), format!("{}{}", String::from_utf8_lossy(&output.stdout), said(&output)))
 }

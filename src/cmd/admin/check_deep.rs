@@ -39,7 +39,7 @@ enum Verdict {
 pub(super) async fn compare(client: &Client, timeout: Duration) -> Vec<Finding> {
     let deadline = Instant::now() + timeout;
     let mut all = client.status_all().await;
-    while all.iter().all(|one| member_status(one).is_err()) && Instant::now() + PAUSE < deadline {
+    while !is_complete(&all) && Instant::now() + PAUSE < deadline {
         sleep(PAUSE).await;
         all = client.status_all().await;
     }
@@ -68,9 +68,15 @@ pub(super) async fn compare(client: &Client, timeout: Duration) -> Vec<Finding> 
     });
     let mut findings = join_all(compared).await;
     if !skipped.is_empty() {
-        findings.push(Finding::of("skipped", Ok(skipped.join("; "))));
+        let text = skipped.join("; ");
+        findings.push(Finding::of("skipped", if is_complete(&all) { Ok(text) } else { Err(text) }));
     }
     findings
+}
+
+/// Whether all nodes are reachable, and some of them are members.
+fn is_complete(all: &[EndpointStatus]) -> bool {
+    all.iter().all(|one| one.result.is_ok()) && all.iter().any(|one| member_status(one).is_ok())
 }
 
 /// The status and the endpoint of a reachable member, or why the node is left out.
