@@ -152,7 +152,7 @@ fn outcome_of(answer: Bytes, applied: &Applied) -> Option<(KeptOutcome, usize)> 
         Outcome::Rejected(_) => None,
         _ if answer.is_empty() => Some(match applied.outcome.value_bytes() {
             bytes if bytes > MAX_VALUE_BYTES => {
-                (KeptOutcome::Large(Box::new(applied.clone())), bytes)
+                (KeptOutcome::Large(Box::new(applied.clone())), applied.outcome.heap_bytes())
             }
             _ => {
                 // The encoder's buffer may be many times as large.
@@ -310,6 +310,15 @@ mod tests {
             assert_eq!(kept.verdict(write(0), 10), Verdict::Unknown, "{cause}");
             assert_eq!(kept.verdict(write(1 << 30), 11), Verdict::Never, "{cause}");
         }
+    }
+
+    #[test]
+    fn a_large_outcome_counts_the_list_of_its_elements() {
+        let elements = vec![(vec![1; 20].into(), Score::default()); 100_000];
+        let least = size_of_val(&elements[..]);
+        let done = Outcome::Collection(CollectionResult { numbers: Vec::new(), elements });
+        let (_, bytes) = outcome_of(Bytes::new(), &applied(done)).unwrap();
+        assert!(bytes > least, "{bytes}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! How many bytes the values of outcomes have.
 
-use super::{Fields, Outcome, ValueType, Versioned, value_limit::one_large};
+use super::{CollectionResult, Fields, Outcome, ValueType, Versioned, value_limit::one_large};
 use crate::error::Rejection;
 
 /// What a field of a hash takes in an answer besides its bytes.
@@ -14,12 +14,17 @@ impl Outcome {
 
     /// Bytes of the values in the outcome.
     pub fn value_bytes(&self) -> usize {
-        self.sum(|found| found.value.len())
+        self.sum(|found| found.value.len(), CollectionResult::value_bytes)
     }
 
     /// The most memory that these values take in an answer.
     pub fn memory_bytes(&self) -> usize {
-        self.sum(Versioned::memory_bytes)
+        self.sum(Versioned::memory_bytes, CollectionResult::value_bytes)
+    }
+
+    /// The memory that the outcome itself takes, with its lists of elements.
+    pub fn heap_bytes(&self) -> usize {
+        self.sum(|found| found.value.len(), CollectionResult::memory_bytes)
     }
 
     /// The bytes of its largest value or element, if that is a large one.
@@ -30,15 +35,19 @@ impl Outcome {
         }
     }
 
-    fn sum(&self, bytes: fn(&Versioned) -> usize) -> usize {
+    fn sum(
+        &self,
+        bytes: fn(&Versioned) -> usize,
+        of_elements: fn(&CollectionResult) -> usize,
+    ) -> usize {
         match self {
             Self::Set { previous: found, .. }
             | Self::Deleted { previous: found, .. }
             | Self::Touched { value: found, .. }
             | Self::Got(found) => found.as_ref().map_or(0, bytes),
-            Self::Collection(picked) => picked.value_bytes(),
+            Self::Collection(picked) => of_elements(picked),
             Self::Batch(outcomes) | Self::Txn { results: outcomes, .. } => {
-                outcomes.iter().map(|outcome| outcome.sum(bytes)).sum()
+                outcomes.iter().map(|outcome| outcome.sum(bytes, of_elements)).sum()
             }
             Self::Incremented { .. }
             | Self::HashEdited { .. }
