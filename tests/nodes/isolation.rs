@@ -7,6 +7,8 @@ use larder::{
     proto::v1 as pb,
 };
 use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use crate::harness::{
     Cluster, Options, PATIENCE, Redis, Rpc, eventually,
@@ -53,6 +55,25 @@ async fn only_admins_and_local_readers_stay_on_an_isolated_node() {
     }
     assert_eq!(local.ask(&["GET", "key"]).await.unwrap(), "1");
     admin.ask(&["CLIENT", "ID"]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_node_sends_away_a_client_that_only_watches_its_health() {
+    let mut cluster = Cluster::prepare(&Options { nodes: 3, ..Options::default() });
+    let network = Network::between(&mut cluster, 1);
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let node = &cluster.nodes[0];
+    let address = Channel::from_shared(format!("http://{}", node.socket(0))).unwrap();
+    let mut health = HealthClient::new(address.connect().await.unwrap());
+    let _watch = health.watch(HealthCheckRequest::default()).await.unwrap();
+
+    network.around(0, Way::Cut);
+    eventually("the end of the connection", PATIENCE, async || {
+        let log = std::fs::read_to_string(&node.log).unwrap();
+        log.contains("its client should try another").then_some(()).ok_or("it is open".into())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -121,6 +121,11 @@ impl Dispatch {
         // The standard services need no role: probes and tools use them.
         let route = route(Login::STRANGER);
         if path.starts_with("/grpc.health.v1.Health/") {
+            // A client that watches the health sends nothing to an unready node, so none of its
+            // calls would fail.
+            if path.ends_with("/Watch") {
+                connection.needs_quorum(Instant::now);
+            }
             route.standard(request, |request| self.health.clone().call(request))
         } else if path.starts_with("/grpc.reflection.v1.ServerReflection/") {
             route.standard(request, |request| (self.reflection)(request))
