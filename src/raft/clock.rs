@@ -51,6 +51,7 @@ use tokio::sync::watch;
 
 use self::date::Date;
 use crate::{
+    planted::{self, Bug},
     store::ClockRecord,
     time::{Clock, UnixMillis},
 };
@@ -203,6 +204,7 @@ impl SlewedClock {
             let (now, wall) = (self.clock.monotonic(), nanos(self.clock.wall()));
             if let Some(anchor) = held.as_mut().filter(|anchor| counts(anchor)) {
                 let clock = wall.clamp(anchor.own.lowest(now), anchor.own.highest(now));
+                let clock = if planted::has(Bug::SteppedClock) { clock.max(wall) } else { clock };
                 debug_assert!(clock >= anchor.own.clock, "a leader's stamps go back");
                 anchor.own = Reading { clock, at: now };
                 time = Some(millis(clock));

@@ -90,6 +90,19 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::UnaskedSurvivor => plan.drills && has_shards,
         Bug::BelievedLeader => plan.drills && plan.shards[0].voters == 5,
         Bug::AlteredInstall => has_snapshots && (wipes || has_copies && traps(Milestone::Install)),
+        Bug::LaterPage
+        | Bug::UnguardedPop
+        | Bug::EarlyNever
+        | Bug::SkippedChange
+        | Bug::RevivedLock
+        | Bug::SteppedClock
+        | Bug::LostElement
+        | Bug::UnmovedDeadline
+        | Bug::OverfullDatabases => true,
+        Bug::OverfullKeyspace => judges(Judge::Eviction) && !plan.moves_keyspaces(),
+        Bug::EmptyAdoption => judges(Judge::Adoption),
+        Bug::IgnoredWatch => judges(Judge::Transactions),
+        Bug::LateExpiry => judges(Judge::Expiry),
         Bug::NextLevel => return None,
     })
 }

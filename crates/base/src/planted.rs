@@ -95,6 +95,32 @@ pub enum Bug {
     BelievedLeader,
     /// The install of a snapshot alters a value, and keeps the rolling hash.
     AlteredInstall,
+    /// A scan whose view is not on the node continues at a later revision.
+    LaterPage,
+    /// A blocking pop does not check that the keys which it found missing are still missing.
+    UnguardedPop,
+    /// The first entry of a term also ends the writes of that term, which are then sent again.
+    EarlyNever,
+    /// A watch skips the change that did not fit into a full answer.
+    SkippedChange,
+    /// The renewal of a lock brings back a claim that has ended.
+    RevivedLock,
+    /// The leader's timestamps follow a wall clock that jumps ahead.
+    SteppedClock,
+    /// `RESTORE`, and `MOVE` and `COPY` across shards, lose an element after each full part.
+    LostElement,
+    /// The later rounds of a move skip a key of which only the deadline has changed.
+    UnmovedDeadline,
+    /// A write to a full keyspace evicts nothing.
+    OverfullKeyspace,
+    /// The numbered databases do not shrink to the max memory that they share.
+    OverfullDatabases,
+    /// A keyspace that adopts a numbered database begins empty.
+    EmptyAdoption,
+    /// `WATCH` watches nothing.
+    IgnoredWatch,
+    /// Each TTL lasts half a second longer.
+    LateExpiry,
     /// No bug, but a later release: the node knows one more feature level. The only feature of that
     /// level is the key `next-level`.
     NextLevel,

@@ -26,7 +26,10 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use super::{kept_outcomes::is_forwarded_part, leader_runs::TxnResult};
-use crate::state::{Applied, Command, LoggedAnswer, Outcome, WriteNumber};
+use crate::{
+    planted::{self, Bug},
+    state::{Applied, Command, LoggedAnswer, Outcome, WriteNumber},
+};
 
 /// What became of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -183,7 +186,8 @@ impl OwnWrites {
         }
         if is_later {
             self.term.store(term, Ordering::Relaxed);
-            let ended = under_way.by_number.extract_if(|_, (of, _)| *of < term);
+            let first_open = term + u64::from(planted::has(Bug::EarlyNever));
+            let ended = under_way.by_number.extract_if(|_, (of, _)| *of < first_open);
             ended.for_each(|(_, (_, sender))| drop(sender.send(WriteOutcome::Never)));
         }
     }

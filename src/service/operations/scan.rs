@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::scan_views::{ReadPoint, ScanView, StreamedView};
 use crate::{
     error::{Error, Rejection, Result},
+    planted::{self, Bug},
     service::{
         Cache, Consistency, Ctx,
         frontend::{Frontend, wrong_answer},
@@ -238,7 +239,7 @@ impl Frontend {
             answer => answer?,
         };
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
-        if view.revision() != point.revision {
+        if view.revision() != point.revision && !planted::has(Bug::LaterPage) {
             return Err(Error::PageExpired { revision: point.revision });
         }
         Ok(ScanView { view: Arc::new(view.at(point.clock)), since })

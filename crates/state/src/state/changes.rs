@@ -15,7 +15,11 @@ use super::{
     keyspace::Place,
     shards::partitions_at,
 };
-use crate::{threshold, time::UnixMillis};
+use crate::{
+    planted::{self, Bug},
+    threshold,
+    time::UnixMillis,
+};
 
 threshold! {
     /// How many changes a query passes over at most, while it holds the lock.
@@ -81,6 +85,7 @@ fn page(
         if MAX_LOOKED.reached_if(looked == most_looked(ranges))
             || MAX_CHANGES.reached_if(bytes >= CHANGES_BYTES)
         {
+            let position = if planted::has(Bug::SkippedChange) { at } else { position };
             return Some(Found::Changes { changes, hashes, position, more: true });
         }
         position = at;

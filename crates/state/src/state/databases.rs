@@ -19,7 +19,10 @@ use super::{
     Cause, Machine, Outcome, PLACEHOLDER_CAP, Policy, group::GroupChange, hash::EntryHash,
     keyspace::Keyspace,
 };
-use crate::error::Rejection;
+use crate::{
+    error::Rejection,
+    planted::{self, Bug},
+};
 
 /// The feature level from which databases need no creation.
 pub const DATABASES_LEVEL: u32 = 5;
@@ -146,6 +149,9 @@ impl Machine {
         }
         self.try_to_share(is_placeholder, cap, |machine| {
             if let Some(mut adopted) = machine.keyspaces.remove(&database) {
+                if planted::has(Bug::EmptyAdoption) {
+                    adopted = Keyspace::new(&adopted.name, cap, policy, machine.feature_level);
+                }
                 (adopted.cap, adopted.policy) = (cap, policy);
                 machine.keyspaces.insert(id, adopted);
             }

@@ -139,6 +139,7 @@ impl Change<'_> {
         };
         // A write that does not fit must not evict anything.
         let enough = growth == 0
+            || planted::has(Bug::OverfullKeyspace)
             || self.keyspace.can_shrink(bound, spared) && self.shrink(bound, is_spared, 1);
         if enough { Ok(()) } else { Err(Rejection::NoRoom { needed, cap }) }
     }

@@ -24,6 +24,7 @@ use super::{
     keyspace::{Keyspace, MARK_MAX, Standing},
     map::Record,
 };
+use crate::planted::{self, Bug};
 
 /// The hands pass at most this many marked keys for one victim. Then the next key is evicted,
 /// whatever its mark.
@@ -197,6 +198,9 @@ impl Machine {
         else {
             return;
         };
+        if planted::has(Bug::OverfullDatabases) {
+            return;
+        }
         let demand =
             Demand { bytes: self.group_bytes().saturating_sub(bound), removals: usize::MAX };
         self.shrink_group(demand, |record| record.version() > before.revision, hash);

@@ -19,6 +19,7 @@ use crate::{
             rdb::{self, Value},
         },
     },
+    planted::{self, Bug},
     service::{CheckedTxn, budget},
     state::{
         Edit, End, Field, Fields, HashEdit, MAX_TTL_MS, Operation, Score, ScoreRule,
@@ -155,7 +156,7 @@ fn parts<T>(all: &[T], bytes: impl Fn(&T) -> usize) -> Vec<&[T]> {
         sum += bytes(one);
         if sum > PART_BYTES || at - from == MOST {
             parts.push(&all[from..at]);
-            (from, sum) = (at, bytes(one));
+            (from, sum) = (at + usize::from(planted::has(Bug::LostElement)), bytes(one));
         }
     }
     parts.push(&all[from..]);

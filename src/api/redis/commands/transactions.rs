@@ -24,6 +24,7 @@ use crate::{
         values::operations::Operations,
     },
     error,
+    planted::{self, Bug},
     state::{
         Compare, Longest, MAX_BATCH_BYTES, MAX_TXN_OPERATIONS, TxnOperation, ValueLimit,
         validate_key,
@@ -216,7 +217,7 @@ fn watch<'a>(
         let known: HashSet<Bytes> = watched.iter().map(|one| one.key.clone()).collect();
         for Compare { key, test } in found {
             // The first WATCH of a key counts.
-            if !known.contains(&key) {
+            if !known.contains(&key) && !planted::has(Bug::IgnoredWatch) {
                 watched.push(Compare { key: Bytes::copy_from_slice(&key), test });
             }
         }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::{Change, METERED_LEVEL, Pass, Shared};
 use crate::{
     error::Rejection,
+    planted::{self, Bug},
     state::{
         Cause, Elements, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record,
         optimistic_txn::repeatable::PASSED,
@@ -37,6 +38,7 @@ impl Change<'_> {
     }
 
     pub(in crate::state) fn after(&self, ms: u64) -> UnixMillis {
+        let ms = if planted::has(Bug::LateExpiry) { ms.saturating_add(500) } else { ms };
         UnixMillis(self.ttl_clock.0.saturating_add_unsigned(ms))
     }
 

@@ -224,6 +224,8 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         for (old, new) in self.now.keyspace.changes_since(before) {
             match (old, new) {
                 _ if old.or(new).zip(last).is_some_and(|(one, last)| one.key() > last) => break,
+                (Some(old), Some(new))
+                    if planted::has(Bug::UnmovedDeadline) && old.version() == new.version() => {}
                 (old, Some(new)) => self.add_key(old.and_then(|old| before.elements(old)), new)?,
                 (Some(old), None) => self.add(Piece::Gone(key_of(old)))?,
                 (None, None) => {}

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     error::Rejection,
+    planted::{self, Bug},
     state::{
         CollectionQuery, Compare, Operation, Outcome, Relation, Span, Test, Txn, TxnOperation,
         ValueType, Versioned, Wanted,
@@ -28,6 +29,7 @@ impl Guards {
     /// only has to keep its type: a busy one would fail every test of its version.
     pub(super) fn skip(&mut self, key: &Bytes, read: Option<&Versioned>, wanted: ValueType) {
         let test = match read {
+            None if planted::has(Bug::UnguardedPop) => return,
             None => Test::Exists(false),
             Some(read) if read.value_type == wanted => {
                 Test::Version(Relation::Less, read.version.saturating_add(1))
