@@ -130,7 +130,7 @@ impl ::prost::Name for GetRequest {
 /// If the key is missing, one caller gets a `fill_token`. It loads the value, and writes it with the
 /// token as condition. Meanwhile other callers wait for the value. The token ends with `lease_ms`,
 /// and with any other write or deletion of the key, which may mean that the loaded value is outdated
-/// already. Then the next caller gets one.
+/// already. Then the next caller gets one. KeepFill renews the lease, or ends it early.
 ///
 /// A node serves 512 calls at a time on each connection. At most 480 of them may wait or be streams,
 /// so the Set that they wait for can always be sent.
@@ -155,6 +155,60 @@ impl ::prost::Name for Fill {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/larder.v1.Fill".into()
+    }
+}
+/// It may be sent again: a second attempt changes no other lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepFillRequest {
+    /// 1 to 4,096 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// "" is "default".
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The token from a Get with `fill`.
+    #[prost(uint64, tag = "3")]
+    pub fill_token: u64,
+    /// One of these must be set.
+    #[prost(oneof = "keep_fill_request::Action", tags = "4, 5")]
+    pub action: ::core::option::Option<keep_fill_request::Action>,
+}
+/// Nested message and enum types in `KeepFillRequest`.
+pub mod keep_fill_request {
+    /// One of these must be set.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// Keep the lease this long from now: 1 ms to 1 hour.
+        #[prost(int64, tag = "4")]
+        LeaseMs(i64),
+        /// End it, so that the next caller gets a token at once. The key stays as it is. Must be true.
+        #[prost(bool, tag = "5")]
+        End(bool),
+    }
+}
+impl ::prost::Name for KeepFillRequest {
+    const NAME: &'static str = "KeepFillRequest";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.KeepFillRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.KeepFillRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepFillResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+}
+impl ::prost::Name for KeepFillResponse {
+    const NAME: &'static str = "KeepFillResponse";
+    const PACKAGE: &'static str = "larder.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "larder.v1.KeepFillResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/larder.v1.KeepFillResponse".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1996,6 +2050,29 @@ pub mod cache_client {
             let path = http::uri::PathAndQuery::from_static("/larder.v1.Cache/Move");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("larder.v1.Cache", "Move"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Renews or ends the lease of a `fill_token`. NOT_HELD if it has ended already, also by a write
+        /// or a deletion of the key. UNIMPLEMENTED until the upgrade to release 0.6 is finished.
+        pub async fn keep_fill(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepFillRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepFillResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/larder.v1.Cache/KeepFill");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("larder.v1.Cache", "KeepFill"));
             self.inner.unary(req, path, codec).await
         }
         /// Executes independent operations in order, in one round trip. Each has its own outcome. A batch

@@ -34,6 +34,10 @@ impl crate::proto::Unary for MoveRequest {
     type Answer = ElementsResponse;
     const PATH: &'static str = "/larder.v1.Cache/Move";
 }
+impl crate::proto::Unary for KeepFillRequest {
+    type Answer = KeepFillResponse;
+    const PATH: &'static str = "/larder.v1.Cache/KeepFill";
+}
 impl crate::proto::Unary for BatchRequest {
     type Answer = BatchResponse;
     const PATH: &'static str = "/larder.v1.Cache/Batch";

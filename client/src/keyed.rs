@@ -36,6 +36,7 @@ keyed!(
     TakeRequest.key,
     LookRequest.key,
     MoveRequest.from,
+    KeepFillRequest.key,
     LockRequest.name,
     UnlockRequest.name,
     KeepAliveRequest.name

@@ -38,6 +38,7 @@ REFUSED = {
     "grpc.closesession": "needs the ID of an open session",
     "grpc.digest": "needs a time ahead of the replicated clock",
     "grpc.keepalive": "needs the fencing token of a held lock",
+    "grpc.keepfill": "needs the token of a fill",
     "grpc.unlock": "needs the fencing token of a held lock",
     "lua.table.setn": "always raises an error",
     "lua.error": "always raises an error",

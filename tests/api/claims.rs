@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use larder::{
-    proto::v1::{self as pb, condition::Condition as Rule, locks_client::LocksClient},
+    proto::v1::{
+        self as pb, condition::Condition as Rule, keep_fill_request::Action,
+        locks_client::LocksClient,
+    },
     state::{Command, Operation, Policy},
 };
 use tokio::{task::JoinHandle, time::timeout};
@@ -93,6 +96,37 @@ async fn a_caller_that_is_too_slow_loses_its_token_to_the_next() {
     server.cache_client().delete(delete).await.unwrap();
     assert_eq!(refused(set(&server, "k", next.fill_token, None).await), "NOT_HELD");
     assert!(!get(&server, pb::GetRequest { fill: None, ..fill("k", 0) }).await.found);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_lease_is_renewed_and_ended_only_by_its_token() {
+    let server = Server::start().await;
+    let keep = async |fill_token, action| {
+        let request =
+            pb::KeepFillRequest { key: "k".into(), fill_token, action, ..Default::default() };
+        let kept = server.cache_client().keep_fill(request).await;
+        kept.map(drop).map_err(|status| verdict(&status))
+    };
+    let (renew, end) = (Some(Action::LeaseMs(1000)), Some(Action::End(true)));
+    let first = get(&server, fill("k", 0)).await.fill_token;
+    for _ in 0..3 {
+        server.cache.pass(900);
+        keep(first, renew).await.unwrap();
+    }
+    for invalid in [None, Some(Action::End(false)), Some(Action::LeaseMs(0))] {
+        assert_eq!(keep(first, invalid).await.unwrap_err().0, Code::InvalidArgument);
+    }
+    let next = waiting(&server, "k");
+    keep(first, end).await.unwrap();
+    let next = next.await.unwrap().fill_token;
+    for action in [renew, end] {
+        assert_eq!(refused(keep(first, action).await), "NOT_HELD");
+    }
+    keep(next, renew).await.unwrap();
+    let delete = pb::DeleteRequest { key: "k".into(), ..Default::default() };
+    server.cache_client().delete(delete).await.unwrap();
+    assert_eq!(refused(keep(next, renew).await), "NOT_HELD", "an invalidated lease");
     server.stop().await;
 }
 

@@ -610,6 +610,156 @@ func (x *Fill) GetRefreshMs() int64 {
 	return 0
 }
 
+type KeepFillRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Key       []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Keyspace  string                 `protobuf:"bytes,2,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	FillToken uint64                 `protobuf:"varint,3,opt,name=fill_token,json=fillToken,proto3" json:"fill_token,omitempty"`
+	// Types that are valid to be assigned to Action:
+	//
+	//	*KeepFillRequest_LeaseMs
+	//	*KeepFillRequest_End
+	Action        isKeepFillRequest_Action `protobuf_oneof:"action"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepFillRequest) Reset() {
+	*x = KeepFillRequest{}
+	mi := &file_larder_v1_cache_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepFillRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepFillRequest) ProtoMessage() {}
+
+func (x *KeepFillRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_larder_v1_cache_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepFillRequest.ProtoReflect.Descriptor instead.
+func (*KeepFillRequest) Descriptor() ([]byte, []int) {
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KeepFillRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeepFillRequest) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *KeepFillRequest) GetFillToken() uint64 {
+	if x != nil {
+		return x.FillToken
+	}
+	return 0
+}
+
+func (x *KeepFillRequest) GetAction() isKeepFillRequest_Action {
+	if x != nil {
+		return x.Action
+	}
+	return nil
+}
+
+func (x *KeepFillRequest) GetLeaseMs() int64 {
+	if x != nil {
+		if x, ok := x.Action.(*KeepFillRequest_LeaseMs); ok {
+			return x.LeaseMs
+		}
+	}
+	return 0
+}
+
+func (x *KeepFillRequest) GetEnd() bool {
+	if x != nil {
+		if x, ok := x.Action.(*KeepFillRequest_End); ok {
+			return x.End
+		}
+	}
+	return false
+}
+
+type isKeepFillRequest_Action interface {
+	isKeepFillRequest_Action()
+}
+
+type KeepFillRequest_LeaseMs struct {
+	LeaseMs int64 `protobuf:"varint,4,opt,name=lease_ms,json=leaseMs,proto3,oneof"`
+}
+
+type KeepFillRequest_End struct {
+	End bool `protobuf:"varint,5,opt,name=end,proto3,oneof"`
+}
+
+func (*KeepFillRequest_LeaseMs) isKeepFillRequest_Action() {}
+
+func (*KeepFillRequest_End) isKeepFillRequest_Action() {}
+
+type KeepFillResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepFillResponse) Reset() {
+	*x = KeepFillResponse{}
+	mi := &file_larder_v1_cache_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepFillResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepFillResponse) ProtoMessage() {}
+
+func (x *KeepFillResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_larder_v1_cache_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepFillResponse.ProtoReflect.Descriptor instead.
+func (*KeepFillResponse) Descriptor() ([]byte, []int) {
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KeepFillResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 type GetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -625,7 +775,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[6]
+	mi := &file_larder_v1_cache_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -637,7 +787,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[6]
+	mi := &file_larder_v1_cache_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -650,7 +800,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{6}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetResponse) GetHeader() *ResponseHeader {
@@ -711,7 +861,7 @@ type Hash struct {
 
 func (x *Hash) Reset() {
 	*x = Hash{}
-	mi := &file_larder_v1_cache_proto_msgTypes[7]
+	mi := &file_larder_v1_cache_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -723,7 +873,7 @@ func (x *Hash) String() string {
 func (*Hash) ProtoMessage() {}
 
 func (x *Hash) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[7]
+	mi := &file_larder_v1_cache_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -736,7 +886,7 @@ func (x *Hash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hash.ProtoReflect.Descriptor instead.
 func (*Hash) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{7}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Hash) GetFields() []*HashField {
@@ -756,7 +906,7 @@ type HashField struct {
 
 func (x *HashField) Reset() {
 	*x = HashField{}
-	mi := &file_larder_v1_cache_proto_msgTypes[8]
+	mi := &file_larder_v1_cache_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -768,7 +918,7 @@ func (x *HashField) String() string {
 func (*HashField) ProtoMessage() {}
 
 func (x *HashField) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[8]
+	mi := &file_larder_v1_cache_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -781,7 +931,7 @@ func (x *HashField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashField.ProtoReflect.Descriptor instead.
 func (*HashField) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{8}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HashField) GetName() []byte {
@@ -813,7 +963,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_larder_v1_cache_proto_msgTypes[9]
+	mi := &file_larder_v1_cache_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +975,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[9]
+	mi := &file_larder_v1_cache_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +988,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{9}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Condition) GetCondition() isCondition_Condition {
@@ -923,7 +1073,7 @@ type Element struct {
 
 func (x *Element) Reset() {
 	*x = Element{}
-	mi := &file_larder_v1_cache_proto_msgTypes[10]
+	mi := &file_larder_v1_cache_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -935,7 +1085,7 @@ func (x *Element) String() string {
 func (*Element) ProtoMessage() {}
 
 func (x *Element) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[10]
+	mi := &file_larder_v1_cache_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -948,7 +1098,7 @@ func (x *Element) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Element.ProtoReflect.Descriptor instead.
 func (*Element) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{10}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Element) GetValue() []byte {
@@ -982,7 +1132,7 @@ type Elements struct {
 
 func (x *Elements) Reset() {
 	*x = Elements{}
-	mi := &file_larder_v1_cache_proto_msgTypes[11]
+	mi := &file_larder_v1_cache_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -994,7 +1144,7 @@ func (x *Elements) String() string {
 func (*Elements) ProtoMessage() {}
 
 func (x *Elements) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[11]
+	mi := &file_larder_v1_cache_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1007,7 +1157,7 @@ func (x *Elements) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Elements.ProtoReflect.Descriptor instead.
 func (*Elements) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{11}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Elements) GetType() ElementsType {
@@ -1037,7 +1187,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_larder_v1_cache_proto_msgTypes[12]
+	mi := &file_larder_v1_cache_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1199,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[12]
+	mi := &file_larder_v1_cache_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1212,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{12}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Part) GetPart() isPart_Part {
@@ -1116,7 +1266,7 @@ type Places struct {
 
 func (x *Places) Reset() {
 	*x = Places{}
-	mi := &file_larder_v1_cache_proto_msgTypes[13]
+	mi := &file_larder_v1_cache_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1278,7 @@ func (x *Places) String() string {
 func (*Places) ProtoMessage() {}
 
 func (x *Places) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[13]
+	mi := &file_larder_v1_cache_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1291,7 @@ func (x *Places) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Places.ProtoReflect.Descriptor instead.
 func (*Places) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{13}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Places) GetFirst() int64 {
@@ -1168,7 +1318,7 @@ type Scores struct {
 
 func (x *Scores) Reset() {
 	*x = Scores{}
-	mi := &file_larder_v1_cache_proto_msgTypes[14]
+	mi := &file_larder_v1_cache_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1330,7 @@ func (x *Scores) String() string {
 func (*Scores) ProtoMessage() {}
 
 func (x *Scores) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[14]
+	mi := &file_larder_v1_cache_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1343,7 @@ func (x *Scores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scores.ProtoReflect.Descriptor instead.
 func (*Scores) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{14}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Scores) GetLowest() float64 {
@@ -1221,7 +1371,7 @@ type ElementsResponse struct {
 
 func (x *ElementsResponse) Reset() {
 	*x = ElementsResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[15]
+	mi := &file_larder_v1_cache_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1233,7 +1383,7 @@ func (x *ElementsResponse) String() string {
 func (*ElementsResponse) ProtoMessage() {}
 
 func (x *ElementsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[15]
+	mi := &file_larder_v1_cache_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1246,7 +1396,7 @@ func (x *ElementsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElementsResponse.ProtoReflect.Descriptor instead.
 func (*ElementsResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{15}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ElementsResponse) GetHeader() *ResponseHeader {
@@ -1291,7 +1441,7 @@ type EditRequest struct {
 
 func (x *EditRequest) Reset() {
 	*x = EditRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[16]
+	mi := &file_larder_v1_cache_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1453,7 @@ func (x *EditRequest) String() string {
 func (*EditRequest) ProtoMessage() {}
 
 func (x *EditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[16]
+	mi := &file_larder_v1_cache_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1466,7 @@ func (x *EditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EditRequest.ProtoReflect.Descriptor instead.
 func (*EditRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{16}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *EditRequest) GetKey() []byte {
@@ -1457,7 +1607,7 @@ type ElementList struct {
 
 func (x *ElementList) Reset() {
 	*x = ElementList{}
-	mi := &file_larder_v1_cache_proto_msgTypes[17]
+	mi := &file_larder_v1_cache_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1469,7 +1619,7 @@ func (x *ElementList) String() string {
 func (*ElementList) ProtoMessage() {}
 
 func (x *ElementList) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[17]
+	mi := &file_larder_v1_cache_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1482,7 +1632,7 @@ func (x *ElementList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElementList.ProtoReflect.Descriptor instead.
 func (*ElementList) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{17}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ElementList) GetElements() []*Element {
@@ -1507,7 +1657,7 @@ type TakeRequest struct {
 
 func (x *TakeRequest) Reset() {
 	*x = TakeRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[18]
+	mi := &file_larder_v1_cache_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1669,7 @@ func (x *TakeRequest) String() string {
 func (*TakeRequest) ProtoMessage() {}
 
 func (x *TakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[18]
+	mi := &file_larder_v1_cache_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1682,7 @@ func (x *TakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeRequest.ProtoReflect.Descriptor instead.
 func (*TakeRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{18}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TakeRequest) GetKey() []byte {
@@ -1605,7 +1755,7 @@ type LookRequest struct {
 
 func (x *LookRequest) Reset() {
 	*x = LookRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[19]
+	mi := &file_larder_v1_cache_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1617,7 +1767,7 @@ func (x *LookRequest) String() string {
 func (*LookRequest) ProtoMessage() {}
 
 func (x *LookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[19]
+	mi := &file_larder_v1_cache_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1630,7 +1780,7 @@ func (x *LookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookRequest.ProtoReflect.Descriptor instead.
 func (*LookRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{19}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LookRequest) GetKey() []byte {
@@ -1751,7 +1901,7 @@ type MoveRequest struct {
 
 func (x *MoveRequest) Reset() {
 	*x = MoveRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[20]
+	mi := &file_larder_v1_cache_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1763,7 +1913,7 @@ func (x *MoveRequest) String() string {
 func (*MoveRequest) ProtoMessage() {}
 
 func (x *MoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[20]
+	mi := &file_larder_v1_cache_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1776,7 +1926,7 @@ func (x *MoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRequest.ProtoReflect.Descriptor instead.
 func (*MoveRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{20}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MoveRequest) GetFrom() []byte {
@@ -1832,7 +1982,7 @@ type SetRequest struct {
 
 func (x *SetRequest) Reset() {
 	*x = SetRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[21]
+	mi := &file_larder_v1_cache_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +1994,7 @@ func (x *SetRequest) String() string {
 func (*SetRequest) ProtoMessage() {}
 
 func (x *SetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[21]
+	mi := &file_larder_v1_cache_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +2007,7 @@ func (x *SetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRequest.ProtoReflect.Descriptor instead.
 func (*SetRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{21}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetRequest) GetKey() []byte {
@@ -1940,7 +2090,7 @@ type Previous struct {
 
 func (x *Previous) Reset() {
 	*x = Previous{}
-	mi := &file_larder_v1_cache_proto_msgTypes[22]
+	mi := &file_larder_v1_cache_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2102,7 @@ func (x *Previous) String() string {
 func (*Previous) ProtoMessage() {}
 
 func (x *Previous) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[22]
+	mi := &file_larder_v1_cache_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2115,7 @@ func (x *Previous) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Previous.ProtoReflect.Descriptor instead.
 func (*Previous) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{22}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Previous) GetValue() []byte {
@@ -1993,7 +2143,7 @@ type SetResponse struct {
 
 func (x *SetResponse) Reset() {
 	*x = SetResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[23]
+	mi := &file_larder_v1_cache_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2155,7 @@ func (x *SetResponse) String() string {
 func (*SetResponse) ProtoMessage() {}
 
 func (x *SetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[23]
+	mi := &file_larder_v1_cache_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2168,7 @@ func (x *SetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetResponse.ProtoReflect.Descriptor instead.
 func (*SetResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{23}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetResponse) GetHeader() *ResponseHeader {
@@ -2055,7 +2205,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[24]
+	mi := &file_larder_v1_cache_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2217,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[24]
+	mi := &file_larder_v1_cache_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2230,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{24}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeleteRequest) GetKey() []byte {
@@ -2129,7 +2279,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[25]
+	mi := &file_larder_v1_cache_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2141,7 +2291,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[25]
+	mi := &file_larder_v1_cache_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2154,7 +2304,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{25}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DeleteResponse) GetHeader() *ResponseHeader {
@@ -2192,7 +2342,7 @@ type IncrementRequest struct {
 
 func (x *IncrementRequest) Reset() {
 	*x = IncrementRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[26]
+	mi := &file_larder_v1_cache_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2354,7 @@ func (x *IncrementRequest) String() string {
 func (*IncrementRequest) ProtoMessage() {}
 
 func (x *IncrementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[26]
+	mi := &file_larder_v1_cache_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2367,7 @@ func (x *IncrementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncrementRequest.ProtoReflect.Descriptor instead.
 func (*IncrementRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{26}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *IncrementRequest) GetKey() []byte {
@@ -2273,7 +2423,7 @@ type IncrementResponse struct {
 
 func (x *IncrementResponse) Reset() {
 	*x = IncrementResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[27]
+	mi := &file_larder_v1_cache_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2435,7 @@ func (x *IncrementResponse) String() string {
 func (*IncrementResponse) ProtoMessage() {}
 
 func (x *IncrementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[27]
+	mi := &file_larder_v1_cache_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2448,7 @@ func (x *IncrementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncrementResponse.ProtoReflect.Descriptor instead.
 func (*IncrementResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{27}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *IncrementResponse) GetHeader() *ResponseHeader {
@@ -2340,7 +2490,7 @@ type TouchRequest struct {
 
 func (x *TouchRequest) Reset() {
 	*x = TouchRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[28]
+	mi := &file_larder_v1_cache_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2352,7 +2502,7 @@ func (x *TouchRequest) String() string {
 func (*TouchRequest) ProtoMessage() {}
 
 func (x *TouchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[28]
+	mi := &file_larder_v1_cache_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2365,7 +2515,7 @@ func (x *TouchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchRequest.ProtoReflect.Descriptor instead.
 func (*TouchRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{28}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TouchRequest) GetKey() []byte {
@@ -2465,7 +2615,7 @@ type TouchResponse struct {
 
 func (x *TouchResponse) Reset() {
 	*x = TouchResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[29]
+	mi := &file_larder_v1_cache_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2627,7 @@ func (x *TouchResponse) String() string {
 func (*TouchResponse) ProtoMessage() {}
 
 func (x *TouchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[29]
+	mi := &file_larder_v1_cache_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2640,7 @@ func (x *TouchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResponse.ProtoReflect.Descriptor instead.
 func (*TouchResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{29}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TouchResponse) GetHeader() *ResponseHeader {
@@ -2539,7 +2689,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[30]
+	mi := &file_larder_v1_cache_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2701,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[30]
+	mi := &file_larder_v1_cache_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2714,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{30}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BatchRequest) GetOperations() []*BatchOperation {
@@ -2608,7 +2758,7 @@ type BatchOperation struct {
 
 func (x *BatchOperation) Reset() {
 	*x = BatchOperation{}
-	mi := &file_larder_v1_cache_proto_msgTypes[31]
+	mi := &file_larder_v1_cache_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2770,7 @@ func (x *BatchOperation) String() string {
 func (*BatchOperation) ProtoMessage() {}
 
 func (x *BatchOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[31]
+	mi := &file_larder_v1_cache_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2783,7 @@ func (x *BatchOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchOperation.ProtoReflect.Descriptor instead.
 func (*BatchOperation) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{31}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BatchOperation) GetOperation() isBatchOperation_Operation {
@@ -2792,7 +2942,7 @@ type BatchResponse struct {
 
 func (x *BatchResponse) Reset() {
 	*x = BatchResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[32]
+	mi := &file_larder_v1_cache_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +2954,7 @@ func (x *BatchResponse) String() string {
 func (*BatchResponse) ProtoMessage() {}
 
 func (x *BatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[32]
+	mi := &file_larder_v1_cache_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +2967,7 @@ func (x *BatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
 func (*BatchResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{32}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BatchResponse) GetHeader() *ResponseHeader {
@@ -2852,7 +3002,7 @@ type BatchResult struct {
 
 func (x *BatchResult) Reset() {
 	*x = BatchResult{}
-	mi := &file_larder_v1_cache_proto_msgTypes[33]
+	mi := &file_larder_v1_cache_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2864,7 +3014,7 @@ func (x *BatchResult) String() string {
 func (*BatchResult) ProtoMessage() {}
 
 func (x *BatchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[33]
+	mi := &file_larder_v1_cache_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2877,7 +3027,7 @@ func (x *BatchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResult.ProtoReflect.Descriptor instead.
 func (*BatchResult) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{33}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BatchResult) GetResult() isBatchResult_Result {
@@ -3007,7 +3157,7 @@ type BatchError struct {
 
 func (x *BatchError) Reset() {
 	*x = BatchError{}
-	mi := &file_larder_v1_cache_proto_msgTypes[34]
+	mi := &file_larder_v1_cache_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3019,7 +3169,7 @@ func (x *BatchError) String() string {
 func (*BatchError) ProtoMessage() {}
 
 func (x *BatchError) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[34]
+	mi := &file_larder_v1_cache_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3032,7 +3182,7 @@ func (x *BatchError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchError.ProtoReflect.Descriptor instead.
 func (*BatchError) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{34}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BatchError) GetCode() int32 {
@@ -3073,7 +3223,7 @@ type Compare struct {
 
 func (x *Compare) Reset() {
 	*x = Compare{}
-	mi := &file_larder_v1_cache_proto_msgTypes[35]
+	mi := &file_larder_v1_cache_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3235,7 @@ func (x *Compare) String() string {
 func (*Compare) ProtoMessage() {}
 
 func (x *Compare) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[35]
+	mi := &file_larder_v1_cache_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3248,7 @@ func (x *Compare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Compare.ProtoReflect.Descriptor instead.
 func (*Compare) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{35}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Compare) GetKey() []byte {
@@ -3199,7 +3349,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[36]
+	mi := &file_larder_v1_cache_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3361,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[36]
+	mi := &file_larder_v1_cache_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3374,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{36}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TxnRequest) GetKeyspace() string {
@@ -3273,7 +3423,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[37]
+	mi := &file_larder_v1_cache_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3435,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[37]
+	mi := &file_larder_v1_cache_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3448,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{37}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TxnResponse) GetHeader() *ResponseHeader {
@@ -3332,7 +3482,7 @@ type DeletePrefixRequest struct {
 
 func (x *DeletePrefixRequest) Reset() {
 	*x = DeletePrefixRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[38]
+	mi := &file_larder_v1_cache_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3344,7 +3494,7 @@ func (x *DeletePrefixRequest) String() string {
 func (*DeletePrefixRequest) ProtoMessage() {}
 
 func (x *DeletePrefixRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[38]
+	mi := &file_larder_v1_cache_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3357,7 +3507,7 @@ func (x *DeletePrefixRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePrefixRequest.ProtoReflect.Descriptor instead.
 func (*DeletePrefixRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{38}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeletePrefixRequest) GetPrefix() []byte {
@@ -3384,7 +3534,7 @@ type DeletePrefixResponse struct {
 
 func (x *DeletePrefixResponse) Reset() {
 	*x = DeletePrefixResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[39]
+	mi := &file_larder_v1_cache_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3396,7 +3546,7 @@ func (x *DeletePrefixResponse) String() string {
 func (*DeletePrefixResponse) ProtoMessage() {}
 
 func (x *DeletePrefixResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[39]
+	mi := &file_larder_v1_cache_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3409,7 +3559,7 @@ func (x *DeletePrefixResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePrefixResponse.ProtoReflect.Descriptor instead.
 func (*DeletePrefixResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{39}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeletePrefixResponse) GetHeader() *ResponseHeader {
@@ -3435,7 +3585,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[40]
+	mi := &file_larder_v1_cache_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3597,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[40]
+	mi := &file_larder_v1_cache_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3610,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{40}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *OpenSessionRequest) GetIdleMs() int64 {
@@ -3480,7 +3630,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[41]
+	mi := &file_larder_v1_cache_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3492,7 +3642,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[41]
+	mi := &file_larder_v1_cache_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3505,7 +3655,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{41}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *OpenSessionResponse) GetHeader() *ResponseHeader {
@@ -3531,7 +3681,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[42]
+	mi := &file_larder_v1_cache_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3693,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[42]
+	mi := &file_larder_v1_cache_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3706,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{42}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CloseSessionRequest) GetSession() uint64 {
@@ -3575,7 +3725,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[43]
+	mi := &file_larder_v1_cache_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3737,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[43]
+	mi := &file_larder_v1_cache_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3750,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{43}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CloseSessionResponse) GetHeader() *ResponseHeader {
@@ -3633,7 +3783,7 @@ type PipelineRequest struct {
 
 func (x *PipelineRequest) Reset() {
 	*x = PipelineRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[44]
+	mi := &file_larder_v1_cache_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3795,7 @@ func (x *PipelineRequest) String() string {
 func (*PipelineRequest) ProtoMessage() {}
 
 func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[44]
+	mi := &file_larder_v1_cache_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3808,7 @@ func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineRequest.ProtoReflect.Descriptor instead.
 func (*PipelineRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{44}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PipelineRequest) GetId() uint64 {
@@ -3865,7 +4015,7 @@ type PipelineResponse struct {
 
 func (x *PipelineResponse) Reset() {
 	*x = PipelineResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[45]
+	mi := &file_larder_v1_cache_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +4027,7 @@ func (x *PipelineResponse) String() string {
 func (*PipelineResponse) ProtoMessage() {}
 
 func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[45]
+	mi := &file_larder_v1_cache_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +4040,7 @@ func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineResponse.ProtoReflect.Descriptor instead.
 func (*PipelineResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{45}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PipelineResponse) GetId() uint64 {
@@ -4058,7 +4208,7 @@ type PipelineError struct {
 
 func (x *PipelineError) Reset() {
 	*x = PipelineError{}
-	mi := &file_larder_v1_cache_proto_msgTypes[46]
+	mi := &file_larder_v1_cache_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4220,7 @@ func (x *PipelineError) String() string {
 func (*PipelineError) ProtoMessage() {}
 
 func (x *PipelineError) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[46]
+	mi := &file_larder_v1_cache_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4233,7 @@ func (x *PipelineError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineError.ProtoReflect.Descriptor instead.
 func (*PipelineError) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{46}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PipelineError) GetCode() int32 {
@@ -4134,7 +4284,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[47]
+	mi := &file_larder_v1_cache_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4146,7 +4296,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[47]
+	mi := &file_larder_v1_cache_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4159,7 +4309,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{47}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ScanRequest) GetKeyspace() string {
@@ -4258,7 +4408,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[48]
+	mi := &file_larder_v1_cache_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4420,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[48]
+	mi := &file_larder_v1_cache_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4433,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{48}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ScanResponse) GetHeader() *ResponseHeader {
@@ -4329,7 +4479,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_larder_v1_cache_proto_msgTypes[49]
+	mi := &file_larder_v1_cache_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4491,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[49]
+	mi := &file_larder_v1_cache_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4504,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{49}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Entry) GetKey() []byte {
@@ -4421,7 +4571,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_larder_v1_cache_proto_msgTypes[50]
+	mi := &file_larder_v1_cache_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4433,7 +4583,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[50]
+	mi := &file_larder_v1_cache_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4446,7 +4596,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{50}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WatchRequest) GetRanges() []*WatchRange {
@@ -4511,7 +4661,7 @@ type WatchRange struct {
 
 func (x *WatchRange) Reset() {
 	*x = WatchRange{}
-	mi := &file_larder_v1_cache_proto_msgTypes[51]
+	mi := &file_larder_v1_cache_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4523,7 +4673,7 @@ func (x *WatchRange) String() string {
 func (*WatchRange) ProtoMessage() {}
 
 func (x *WatchRange) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[51]
+	mi := &file_larder_v1_cache_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4536,7 +4686,7 @@ func (x *WatchRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRange.ProtoReflect.Descriptor instead.
 func (*WatchRange) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{51}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WatchRange) GetKeyspace() string {
@@ -4586,7 +4736,7 @@ type WatchPosition struct {
 
 func (x *WatchPosition) Reset() {
 	*x = WatchPosition{}
-	mi := &file_larder_v1_cache_proto_msgTypes[52]
+	mi := &file_larder_v1_cache_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4598,7 +4748,7 @@ func (x *WatchPosition) String() string {
 func (*WatchPosition) ProtoMessage() {}
 
 func (x *WatchPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[52]
+	mi := &file_larder_v1_cache_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4611,7 +4761,7 @@ func (x *WatchPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPosition.ProtoReflect.Descriptor instead.
 func (*WatchPosition) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{52}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WatchPosition) GetRevision() uint64 {
@@ -4653,7 +4803,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_larder_v1_cache_proto_msgTypes[53]
+	mi := &file_larder_v1_cache_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4815,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[53]
+	mi := &file_larder_v1_cache_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4828,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{53}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WatchResponse) GetHeader() *ResponseHeader {
@@ -4717,7 +4867,7 @@ type WatchedChange struct {
 
 func (x *WatchedChange) Reset() {
 	*x = WatchedChange{}
-	mi := &file_larder_v1_cache_proto_msgTypes[54]
+	mi := &file_larder_v1_cache_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4729,7 +4879,7 @@ func (x *WatchedChange) String() string {
 func (*WatchedChange) ProtoMessage() {}
 
 func (x *WatchedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_larder_v1_cache_proto_msgTypes[54]
+	mi := &file_larder_v1_cache_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4742,7 +4892,7 @@ func (x *WatchedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedChange.ProtoReflect.Descriptor instead.
 func (*WatchedChange) Descriptor() ([]byte, []int) {
-	return file_larder_v1_cache_proto_rawDescGZIP(), []int{54}
+	return file_larder_v1_cache_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WatchedChange) GetReason() ChangeReason {
@@ -4825,7 +4975,17 @@ const file_larder_v1_cache_proto_rawDesc = "" +
 	"\x04Fill\x12\x19\n" +
 	"\blease_ms\x18\x01 \x01(\x03R\aleaseMs\x12\x1d\n" +
 	"\n" +
-	"refresh_ms\x18\x02 \x01(\x03R\trefreshMs\"\xf1\x01\n" +
+	"refresh_ms\x18\x02 \x01(\x03R\trefreshMs\"\x99\x01\n" +
+	"\x0fKeepFillRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x1d\n" +
+	"\n" +
+	"fill_token\x18\x03 \x01(\x04R\tfillToken\x12\x1b\n" +
+	"\blease_ms\x18\x04 \x01(\x03H\x00R\aleaseMs\x12\x12\n" +
+	"\x03end\x18\x05 \x01(\bH\x00R\x03endB\b\n" +
+	"\x06action\"E\n" +
+	"\x10KeepFillResponse\x121\n" +
+	"\x06header\x18\x01 \x01(\v2\x19.larder.v1.ResponseHeaderR\x06header\"\xf1\x01\n" +
 	"\vGetResponse\x121\n" +
 	"\x06header\x18\x01 \x01(\v2\x19.larder.v1.ResponseHeaderR\x06header\x12\x14\n" +
 	"\x05found\x18\x02 \x01(\bR\x05found\x12\x14\n" +
@@ -5169,7 +5329,7 @@ const file_larder_v1_cache_proto_rawDesc = "" +
 	"\x15CHANGE_REASON_DELETED\x10\x04\x12\x19\n" +
 	"\x15CHANGE_REASON_EXPIRED\x10\x05\x12\x19\n" +
 	"\x15CHANGE_REASON_EVICTED\x10\x06\x12\x1a\n" +
-	"\x16CHANGE_REASON_ELEMENTS\x10\a2\xce\b\n" +
+	"\x16CHANGE_REASON_ELEMENTS\x10\a2\x93\t\n" +
 	"\x05Cache\x124\n" +
 	"\x03Get\x12\x15.larder.v1.GetRequest\x1a\x16.larder.v1.GetResponse\x124\n" +
 	"\x03Set\x12\x15.larder.v1.SetRequest\x1a\x16.larder.v1.SetResponse\x12=\n" +
@@ -5179,7 +5339,8 @@ const file_larder_v1_cache_proto_rawDesc = "" +
 	"\x04Edit\x12\x16.larder.v1.EditRequest\x1a\x1b.larder.v1.ElementsResponse\x12;\n" +
 	"\x04Take\x12\x16.larder.v1.TakeRequest\x1a\x1b.larder.v1.ElementsResponse\x12;\n" +
 	"\x04Look\x12\x16.larder.v1.LookRequest\x1a\x1b.larder.v1.ElementsResponse\x12;\n" +
-	"\x04Move\x12\x16.larder.v1.MoveRequest\x1a\x1b.larder.v1.ElementsResponse\x12:\n" +
+	"\x04Move\x12\x16.larder.v1.MoveRequest\x1a\x1b.larder.v1.ElementsResponse\x12C\n" +
+	"\bKeepFill\x12\x1a.larder.v1.KeepFillRequest\x1a\x1b.larder.v1.KeepFillResponse\x12:\n" +
 	"\x05Batch\x12\x17.larder.v1.BatchRequest\x1a\x18.larder.v1.BatchResponse\x124\n" +
 	"\x03Txn\x12\x15.larder.v1.TxnRequest\x1a\x16.larder.v1.TxnResponse\x129\n" +
 	"\x04Scan\x12\x16.larder.v1.ScanRequest\x1a\x17.larder.v1.ScanResponse0\x01\x12O\n" +
@@ -5202,7 +5363,7 @@ func file_larder_v1_cache_proto_rawDescGZIP() []byte {
 }
 
 var file_larder_v1_cache_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_larder_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_larder_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_larder_v1_cache_proto_goTypes = []any{
 	(Consistency)(0),             // 0: larder.v1.Consistency
 	(ElementsType)(0),            // 1: larder.v1.ElementsType
@@ -5214,203 +5375,208 @@ var file_larder_v1_cache_proto_goTypes = []any{
 	(*ReadOptions)(nil),          // 7: larder.v1.ReadOptions
 	(*GetRequest)(nil),           // 8: larder.v1.GetRequest
 	(*Fill)(nil),                 // 9: larder.v1.Fill
-	(*GetResponse)(nil),          // 10: larder.v1.GetResponse
-	(*Hash)(nil),                 // 11: larder.v1.Hash
-	(*HashField)(nil),            // 12: larder.v1.HashField
-	(*Condition)(nil),            // 13: larder.v1.Condition
-	(*Element)(nil),              // 14: larder.v1.Element
-	(*Elements)(nil),             // 15: larder.v1.Elements
-	(*Part)(nil),                 // 16: larder.v1.Part
-	(*Places)(nil),               // 17: larder.v1.Places
-	(*Scores)(nil),               // 18: larder.v1.Scores
-	(*ElementsResponse)(nil),     // 19: larder.v1.ElementsResponse
-	(*EditRequest)(nil),          // 20: larder.v1.EditRequest
-	(*ElementList)(nil),          // 21: larder.v1.ElementList
-	(*TakeRequest)(nil),          // 22: larder.v1.TakeRequest
-	(*LookRequest)(nil),          // 23: larder.v1.LookRequest
-	(*MoveRequest)(nil),          // 24: larder.v1.MoveRequest
-	(*SetRequest)(nil),           // 25: larder.v1.SetRequest
-	(*Previous)(nil),             // 26: larder.v1.Previous
-	(*SetResponse)(nil),          // 27: larder.v1.SetResponse
-	(*DeleteRequest)(nil),        // 28: larder.v1.DeleteRequest
-	(*DeleteResponse)(nil),       // 29: larder.v1.DeleteResponse
-	(*IncrementRequest)(nil),     // 30: larder.v1.IncrementRequest
-	(*IncrementResponse)(nil),    // 31: larder.v1.IncrementResponse
-	(*TouchRequest)(nil),         // 32: larder.v1.TouchRequest
-	(*TouchResponse)(nil),        // 33: larder.v1.TouchResponse
-	(*BatchRequest)(nil),         // 34: larder.v1.BatchRequest
-	(*BatchOperation)(nil),       // 35: larder.v1.BatchOperation
-	(*BatchResponse)(nil),        // 36: larder.v1.BatchResponse
-	(*BatchResult)(nil),          // 37: larder.v1.BatchResult
-	(*BatchError)(nil),           // 38: larder.v1.BatchError
-	(*Compare)(nil),              // 39: larder.v1.Compare
-	(*TxnRequest)(nil),           // 40: larder.v1.TxnRequest
-	(*TxnResponse)(nil),          // 41: larder.v1.TxnResponse
-	(*DeletePrefixRequest)(nil),  // 42: larder.v1.DeletePrefixRequest
-	(*DeletePrefixResponse)(nil), // 43: larder.v1.DeletePrefixResponse
-	(*OpenSessionRequest)(nil),   // 44: larder.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),  // 45: larder.v1.OpenSessionResponse
-	(*CloseSessionRequest)(nil),  // 46: larder.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil), // 47: larder.v1.CloseSessionResponse
-	(*PipelineRequest)(nil),      // 48: larder.v1.PipelineRequest
-	(*PipelineResponse)(nil),     // 49: larder.v1.PipelineResponse
-	(*PipelineError)(nil),        // 50: larder.v1.PipelineError
-	(*ScanRequest)(nil),          // 51: larder.v1.ScanRequest
-	(*ScanResponse)(nil),         // 52: larder.v1.ScanResponse
-	(*Entry)(nil),                // 53: larder.v1.Entry
-	(*WatchRequest)(nil),         // 54: larder.v1.WatchRequest
-	(*WatchRange)(nil),           // 55: larder.v1.WatchRange
-	(*WatchPosition)(nil),        // 56: larder.v1.WatchPosition
-	(*WatchResponse)(nil),        // 57: larder.v1.WatchResponse
-	(*WatchedChange)(nil),        // 58: larder.v1.WatchedChange
+	(*KeepFillRequest)(nil),      // 10: larder.v1.KeepFillRequest
+	(*KeepFillResponse)(nil),     // 11: larder.v1.KeepFillResponse
+	(*GetResponse)(nil),          // 12: larder.v1.GetResponse
+	(*Hash)(nil),                 // 13: larder.v1.Hash
+	(*HashField)(nil),            // 14: larder.v1.HashField
+	(*Condition)(nil),            // 15: larder.v1.Condition
+	(*Element)(nil),              // 16: larder.v1.Element
+	(*Elements)(nil),             // 17: larder.v1.Elements
+	(*Part)(nil),                 // 18: larder.v1.Part
+	(*Places)(nil),               // 19: larder.v1.Places
+	(*Scores)(nil),               // 20: larder.v1.Scores
+	(*ElementsResponse)(nil),     // 21: larder.v1.ElementsResponse
+	(*EditRequest)(nil),          // 22: larder.v1.EditRequest
+	(*ElementList)(nil),          // 23: larder.v1.ElementList
+	(*TakeRequest)(nil),          // 24: larder.v1.TakeRequest
+	(*LookRequest)(nil),          // 25: larder.v1.LookRequest
+	(*MoveRequest)(nil),          // 26: larder.v1.MoveRequest
+	(*SetRequest)(nil),           // 27: larder.v1.SetRequest
+	(*Previous)(nil),             // 28: larder.v1.Previous
+	(*SetResponse)(nil),          // 29: larder.v1.SetResponse
+	(*DeleteRequest)(nil),        // 30: larder.v1.DeleteRequest
+	(*DeleteResponse)(nil),       // 31: larder.v1.DeleteResponse
+	(*IncrementRequest)(nil),     // 32: larder.v1.IncrementRequest
+	(*IncrementResponse)(nil),    // 33: larder.v1.IncrementResponse
+	(*TouchRequest)(nil),         // 34: larder.v1.TouchRequest
+	(*TouchResponse)(nil),        // 35: larder.v1.TouchResponse
+	(*BatchRequest)(nil),         // 36: larder.v1.BatchRequest
+	(*BatchOperation)(nil),       // 37: larder.v1.BatchOperation
+	(*BatchResponse)(nil),        // 38: larder.v1.BatchResponse
+	(*BatchResult)(nil),          // 39: larder.v1.BatchResult
+	(*BatchError)(nil),           // 40: larder.v1.BatchError
+	(*Compare)(nil),              // 41: larder.v1.Compare
+	(*TxnRequest)(nil),           // 42: larder.v1.TxnRequest
+	(*TxnResponse)(nil),          // 43: larder.v1.TxnResponse
+	(*DeletePrefixRequest)(nil),  // 44: larder.v1.DeletePrefixRequest
+	(*DeletePrefixResponse)(nil), // 45: larder.v1.DeletePrefixResponse
+	(*OpenSessionRequest)(nil),   // 46: larder.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),  // 47: larder.v1.OpenSessionResponse
+	(*CloseSessionRequest)(nil),  // 48: larder.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil), // 49: larder.v1.CloseSessionResponse
+	(*PipelineRequest)(nil),      // 50: larder.v1.PipelineRequest
+	(*PipelineResponse)(nil),     // 51: larder.v1.PipelineResponse
+	(*PipelineError)(nil),        // 52: larder.v1.PipelineError
+	(*ScanRequest)(nil),          // 53: larder.v1.ScanRequest
+	(*ScanResponse)(nil),         // 54: larder.v1.ScanResponse
+	(*Entry)(nil),                // 55: larder.v1.Entry
+	(*WatchRequest)(nil),         // 56: larder.v1.WatchRequest
+	(*WatchRange)(nil),           // 57: larder.v1.WatchRange
+	(*WatchPosition)(nil),        // 58: larder.v1.WatchPosition
+	(*WatchResponse)(nil),        // 59: larder.v1.WatchResponse
+	(*WatchedChange)(nil),        // 60: larder.v1.WatchedChange
 }
 var file_larder_v1_cache_proto_depIdxs = []int32{
 	5,   // 0: larder.v1.ResponseHeader.node:type_name -> larder.v1.Node
 	0,   // 1: larder.v1.ReadOptions.consistency:type_name -> larder.v1.Consistency
 	7,   // 2: larder.v1.GetRequest.read:type_name -> larder.v1.ReadOptions
 	9,   // 3: larder.v1.GetRequest.fill:type_name -> larder.v1.Fill
-	4,   // 4: larder.v1.GetResponse.header:type_name -> larder.v1.ResponseHeader
-	11,  // 5: larder.v1.GetResponse.hash:type_name -> larder.v1.Hash
-	12,  // 6: larder.v1.Hash.fields:type_name -> larder.v1.HashField
-	1,   // 7: larder.v1.Elements.type:type_name -> larder.v1.ElementsType
-	14,  // 8: larder.v1.Elements.elements:type_name -> larder.v1.Element
-	17,  // 9: larder.v1.Part.places:type_name -> larder.v1.Places
-	18,  // 10: larder.v1.Part.scores:type_name -> larder.v1.Scores
-	4,   // 11: larder.v1.ElementsResponse.header:type_name -> larder.v1.ResponseHeader
-	14,  // 12: larder.v1.ElementsResponse.elements:type_name -> larder.v1.Element
-	1,   // 13: larder.v1.EditRequest.type:type_name -> larder.v1.ElementsType
-	21,  // 14: larder.v1.EditRequest.add:type_name -> larder.v1.ElementList
-	21,  // 15: larder.v1.EditRequest.add_first:type_name -> larder.v1.ElementList
-	21,  // 16: larder.v1.EditRequest.remove:type_name -> larder.v1.ElementList
-	14,  // 17: larder.v1.EditRequest.add_score:type_name -> larder.v1.Element
-	16,  // 18: larder.v1.EditRequest.remove_part:type_name -> larder.v1.Part
-	17,  // 19: larder.v1.EditRequest.keep:type_name -> larder.v1.Places
-	6,   // 20: larder.v1.EditRequest.session:type_name -> larder.v1.Session
-	14,  // 21: larder.v1.ElementList.elements:type_name -> larder.v1.Element
-	1,   // 22: larder.v1.TakeRequest.type:type_name -> larder.v1.ElementsType
-	6,   // 23: larder.v1.TakeRequest.session:type_name -> larder.v1.Session
-	7,   // 24: larder.v1.LookRequest.read:type_name -> larder.v1.ReadOptions
-	1,   // 25: larder.v1.LookRequest.type:type_name -> larder.v1.ElementsType
-	16,  // 26: larder.v1.LookRequest.part:type_name -> larder.v1.Part
-	21,  // 27: larder.v1.LookRequest.members:type_name -> larder.v1.ElementList
-	6,   // 28: larder.v1.MoveRequest.session:type_name -> larder.v1.Session
-	13,  // 29: larder.v1.SetRequest.condition:type_name -> larder.v1.Condition
-	6,   // 30: larder.v1.SetRequest.session:type_name -> larder.v1.Session
-	11,  // 31: larder.v1.SetRequest.hash:type_name -> larder.v1.Hash
-	15,  // 32: larder.v1.SetRequest.elements:type_name -> larder.v1.Elements
-	4,   // 33: larder.v1.SetResponse.header:type_name -> larder.v1.ResponseHeader
-	26,  // 34: larder.v1.SetResponse.previous:type_name -> larder.v1.Previous
-	6,   // 35: larder.v1.DeleteRequest.session:type_name -> larder.v1.Session
-	4,   // 36: larder.v1.DeleteResponse.header:type_name -> larder.v1.ResponseHeader
-	26,  // 37: larder.v1.DeleteResponse.previous:type_name -> larder.v1.Previous
-	6,   // 38: larder.v1.IncrementRequest.session:type_name -> larder.v1.Session
-	4,   // 39: larder.v1.IncrementResponse.header:type_name -> larder.v1.ResponseHeader
-	6,   // 40: larder.v1.TouchRequest.session:type_name -> larder.v1.Session
-	4,   // 41: larder.v1.TouchResponse.header:type_name -> larder.v1.ResponseHeader
-	35,  // 42: larder.v1.BatchRequest.operations:type_name -> larder.v1.BatchOperation
-	7,   // 43: larder.v1.BatchRequest.read:type_name -> larder.v1.ReadOptions
-	6,   // 44: larder.v1.BatchRequest.session:type_name -> larder.v1.Session
-	8,   // 45: larder.v1.BatchOperation.get:type_name -> larder.v1.GetRequest
-	25,  // 46: larder.v1.BatchOperation.set:type_name -> larder.v1.SetRequest
-	28,  // 47: larder.v1.BatchOperation.delete:type_name -> larder.v1.DeleteRequest
-	30,  // 48: larder.v1.BatchOperation.increment:type_name -> larder.v1.IncrementRequest
-	32,  // 49: larder.v1.BatchOperation.touch:type_name -> larder.v1.TouchRequest
-	20,  // 50: larder.v1.BatchOperation.edit:type_name -> larder.v1.EditRequest
-	22,  // 51: larder.v1.BatchOperation.take:type_name -> larder.v1.TakeRequest
-	23,  // 52: larder.v1.BatchOperation.look:type_name -> larder.v1.LookRequest
-	24,  // 53: larder.v1.BatchOperation.move:type_name -> larder.v1.MoveRequest
-	4,   // 54: larder.v1.BatchResponse.header:type_name -> larder.v1.ResponseHeader
-	37,  // 55: larder.v1.BatchResponse.results:type_name -> larder.v1.BatchResult
-	10,  // 56: larder.v1.BatchResult.get:type_name -> larder.v1.GetResponse
-	27,  // 57: larder.v1.BatchResult.set:type_name -> larder.v1.SetResponse
-	29,  // 58: larder.v1.BatchResult.delete:type_name -> larder.v1.DeleteResponse
-	31,  // 59: larder.v1.BatchResult.increment:type_name -> larder.v1.IncrementResponse
-	38,  // 60: larder.v1.BatchResult.error:type_name -> larder.v1.BatchError
-	33,  // 61: larder.v1.BatchResult.touch:type_name -> larder.v1.TouchResponse
-	19,  // 62: larder.v1.BatchResult.elements:type_name -> larder.v1.ElementsResponse
-	2,   // 63: larder.v1.Compare.relation:type_name -> larder.v1.Relation
-	39,  // 64: larder.v1.TxnRequest.compares:type_name -> larder.v1.Compare
-	35,  // 65: larder.v1.TxnRequest.then:type_name -> larder.v1.BatchOperation
-	35,  // 66: larder.v1.TxnRequest.otherwise:type_name -> larder.v1.BatchOperation
-	6,   // 67: larder.v1.TxnRequest.session:type_name -> larder.v1.Session
-	4,   // 68: larder.v1.TxnResponse.header:type_name -> larder.v1.ResponseHeader
-	37,  // 69: larder.v1.TxnResponse.results:type_name -> larder.v1.BatchResult
-	4,   // 70: larder.v1.DeletePrefixResponse.header:type_name -> larder.v1.ResponseHeader
-	4,   // 71: larder.v1.OpenSessionResponse.header:type_name -> larder.v1.ResponseHeader
-	4,   // 72: larder.v1.CloseSessionResponse.header:type_name -> larder.v1.ResponseHeader
-	8,   // 73: larder.v1.PipelineRequest.get:type_name -> larder.v1.GetRequest
-	25,  // 74: larder.v1.PipelineRequest.set:type_name -> larder.v1.SetRequest
-	28,  // 75: larder.v1.PipelineRequest.delete:type_name -> larder.v1.DeleteRequest
-	30,  // 76: larder.v1.PipelineRequest.increment:type_name -> larder.v1.IncrementRequest
-	32,  // 77: larder.v1.PipelineRequest.touch:type_name -> larder.v1.TouchRequest
-	40,  // 78: larder.v1.PipelineRequest.txn:type_name -> larder.v1.TxnRequest
-	34,  // 79: larder.v1.PipelineRequest.batch:type_name -> larder.v1.BatchRequest
-	20,  // 80: larder.v1.PipelineRequest.edit:type_name -> larder.v1.EditRequest
-	22,  // 81: larder.v1.PipelineRequest.take:type_name -> larder.v1.TakeRequest
-	23,  // 82: larder.v1.PipelineRequest.look:type_name -> larder.v1.LookRequest
-	24,  // 83: larder.v1.PipelineRequest.move:type_name -> larder.v1.MoveRequest
-	10,  // 84: larder.v1.PipelineResponse.get:type_name -> larder.v1.GetResponse
-	27,  // 85: larder.v1.PipelineResponse.set:type_name -> larder.v1.SetResponse
-	29,  // 86: larder.v1.PipelineResponse.delete:type_name -> larder.v1.DeleteResponse
-	31,  // 87: larder.v1.PipelineResponse.increment:type_name -> larder.v1.IncrementResponse
-	33,  // 88: larder.v1.PipelineResponse.touch:type_name -> larder.v1.TouchResponse
-	41,  // 89: larder.v1.PipelineResponse.txn:type_name -> larder.v1.TxnResponse
-	36,  // 90: larder.v1.PipelineResponse.batch:type_name -> larder.v1.BatchResponse
-	50,  // 91: larder.v1.PipelineResponse.error:type_name -> larder.v1.PipelineError
-	19,  // 92: larder.v1.PipelineResponse.elements:type_name -> larder.v1.ElementsResponse
-	7,   // 93: larder.v1.ScanRequest.read:type_name -> larder.v1.ReadOptions
-	4,   // 94: larder.v1.ScanResponse.header:type_name -> larder.v1.ResponseHeader
-	53,  // 95: larder.v1.ScanResponse.entries:type_name -> larder.v1.Entry
-	11,  // 96: larder.v1.Entry.hash:type_name -> larder.v1.Hash
-	15,  // 97: larder.v1.Entry.elements:type_name -> larder.v1.Elements
-	55,  // 98: larder.v1.WatchRequest.ranges:type_name -> larder.v1.WatchRange
-	56,  // 99: larder.v1.WatchRequest.after:type_name -> larder.v1.WatchPosition
-	4,   // 100: larder.v1.WatchResponse.header:type_name -> larder.v1.ResponseHeader
-	58,  // 101: larder.v1.WatchResponse.changes:type_name -> larder.v1.WatchedChange
-	56,  // 102: larder.v1.WatchResponse.position:type_name -> larder.v1.WatchPosition
-	3,   // 103: larder.v1.WatchedChange.reason:type_name -> larder.v1.ChangeReason
-	53,  // 104: larder.v1.WatchedChange.entry:type_name -> larder.v1.Entry
-	53,  // 105: larder.v1.WatchedChange.previous:type_name -> larder.v1.Entry
-	56,  // 106: larder.v1.WatchedChange.position:type_name -> larder.v1.WatchPosition
-	8,   // 107: larder.v1.Cache.Get:input_type -> larder.v1.GetRequest
-	25,  // 108: larder.v1.Cache.Set:input_type -> larder.v1.SetRequest
-	28,  // 109: larder.v1.Cache.Delete:input_type -> larder.v1.DeleteRequest
-	30,  // 110: larder.v1.Cache.Increment:input_type -> larder.v1.IncrementRequest
-	32,  // 111: larder.v1.Cache.Touch:input_type -> larder.v1.TouchRequest
-	20,  // 112: larder.v1.Cache.Edit:input_type -> larder.v1.EditRequest
-	22,  // 113: larder.v1.Cache.Take:input_type -> larder.v1.TakeRequest
-	23,  // 114: larder.v1.Cache.Look:input_type -> larder.v1.LookRequest
-	24,  // 115: larder.v1.Cache.Move:input_type -> larder.v1.MoveRequest
-	34,  // 116: larder.v1.Cache.Batch:input_type -> larder.v1.BatchRequest
-	40,  // 117: larder.v1.Cache.Txn:input_type -> larder.v1.TxnRequest
-	51,  // 118: larder.v1.Cache.Scan:input_type -> larder.v1.ScanRequest
-	42,  // 119: larder.v1.Cache.DeletePrefix:input_type -> larder.v1.DeletePrefixRequest
-	44,  // 120: larder.v1.Cache.OpenSession:input_type -> larder.v1.OpenSessionRequest
-	46,  // 121: larder.v1.Cache.CloseSession:input_type -> larder.v1.CloseSessionRequest
-	54,  // 122: larder.v1.Cache.Watch:input_type -> larder.v1.WatchRequest
-	48,  // 123: larder.v1.Cache.Pipeline:input_type -> larder.v1.PipelineRequest
-	10,  // 124: larder.v1.Cache.Get:output_type -> larder.v1.GetResponse
-	27,  // 125: larder.v1.Cache.Set:output_type -> larder.v1.SetResponse
-	29,  // 126: larder.v1.Cache.Delete:output_type -> larder.v1.DeleteResponse
-	31,  // 127: larder.v1.Cache.Increment:output_type -> larder.v1.IncrementResponse
-	33,  // 128: larder.v1.Cache.Touch:output_type -> larder.v1.TouchResponse
-	19,  // 129: larder.v1.Cache.Edit:output_type -> larder.v1.ElementsResponse
-	19,  // 130: larder.v1.Cache.Take:output_type -> larder.v1.ElementsResponse
-	19,  // 131: larder.v1.Cache.Look:output_type -> larder.v1.ElementsResponse
-	19,  // 132: larder.v1.Cache.Move:output_type -> larder.v1.ElementsResponse
-	36,  // 133: larder.v1.Cache.Batch:output_type -> larder.v1.BatchResponse
-	41,  // 134: larder.v1.Cache.Txn:output_type -> larder.v1.TxnResponse
-	52,  // 135: larder.v1.Cache.Scan:output_type -> larder.v1.ScanResponse
-	43,  // 136: larder.v1.Cache.DeletePrefix:output_type -> larder.v1.DeletePrefixResponse
-	45,  // 137: larder.v1.Cache.OpenSession:output_type -> larder.v1.OpenSessionResponse
-	47,  // 138: larder.v1.Cache.CloseSession:output_type -> larder.v1.CloseSessionResponse
-	57,  // 139: larder.v1.Cache.Watch:output_type -> larder.v1.WatchResponse
-	49,  // 140: larder.v1.Cache.Pipeline:output_type -> larder.v1.PipelineResponse
-	124, // [124:141] is the sub-list for method output_type
-	107, // [107:124] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	4,   // 4: larder.v1.KeepFillResponse.header:type_name -> larder.v1.ResponseHeader
+	4,   // 5: larder.v1.GetResponse.header:type_name -> larder.v1.ResponseHeader
+	13,  // 6: larder.v1.GetResponse.hash:type_name -> larder.v1.Hash
+	14,  // 7: larder.v1.Hash.fields:type_name -> larder.v1.HashField
+	1,   // 8: larder.v1.Elements.type:type_name -> larder.v1.ElementsType
+	16,  // 9: larder.v1.Elements.elements:type_name -> larder.v1.Element
+	19,  // 10: larder.v1.Part.places:type_name -> larder.v1.Places
+	20,  // 11: larder.v1.Part.scores:type_name -> larder.v1.Scores
+	4,   // 12: larder.v1.ElementsResponse.header:type_name -> larder.v1.ResponseHeader
+	16,  // 13: larder.v1.ElementsResponse.elements:type_name -> larder.v1.Element
+	1,   // 14: larder.v1.EditRequest.type:type_name -> larder.v1.ElementsType
+	23,  // 15: larder.v1.EditRequest.add:type_name -> larder.v1.ElementList
+	23,  // 16: larder.v1.EditRequest.add_first:type_name -> larder.v1.ElementList
+	23,  // 17: larder.v1.EditRequest.remove:type_name -> larder.v1.ElementList
+	16,  // 18: larder.v1.EditRequest.add_score:type_name -> larder.v1.Element
+	18,  // 19: larder.v1.EditRequest.remove_part:type_name -> larder.v1.Part
+	19,  // 20: larder.v1.EditRequest.keep:type_name -> larder.v1.Places
+	6,   // 21: larder.v1.EditRequest.session:type_name -> larder.v1.Session
+	16,  // 22: larder.v1.ElementList.elements:type_name -> larder.v1.Element
+	1,   // 23: larder.v1.TakeRequest.type:type_name -> larder.v1.ElementsType
+	6,   // 24: larder.v1.TakeRequest.session:type_name -> larder.v1.Session
+	7,   // 25: larder.v1.LookRequest.read:type_name -> larder.v1.ReadOptions
+	1,   // 26: larder.v1.LookRequest.type:type_name -> larder.v1.ElementsType
+	18,  // 27: larder.v1.LookRequest.part:type_name -> larder.v1.Part
+	23,  // 28: larder.v1.LookRequest.members:type_name -> larder.v1.ElementList
+	6,   // 29: larder.v1.MoveRequest.session:type_name -> larder.v1.Session
+	15,  // 30: larder.v1.SetRequest.condition:type_name -> larder.v1.Condition
+	6,   // 31: larder.v1.SetRequest.session:type_name -> larder.v1.Session
+	13,  // 32: larder.v1.SetRequest.hash:type_name -> larder.v1.Hash
+	17,  // 33: larder.v1.SetRequest.elements:type_name -> larder.v1.Elements
+	4,   // 34: larder.v1.SetResponse.header:type_name -> larder.v1.ResponseHeader
+	28,  // 35: larder.v1.SetResponse.previous:type_name -> larder.v1.Previous
+	6,   // 36: larder.v1.DeleteRequest.session:type_name -> larder.v1.Session
+	4,   // 37: larder.v1.DeleteResponse.header:type_name -> larder.v1.ResponseHeader
+	28,  // 38: larder.v1.DeleteResponse.previous:type_name -> larder.v1.Previous
+	6,   // 39: larder.v1.IncrementRequest.session:type_name -> larder.v1.Session
+	4,   // 40: larder.v1.IncrementResponse.header:type_name -> larder.v1.ResponseHeader
+	6,   // 41: larder.v1.TouchRequest.session:type_name -> larder.v1.Session
+	4,   // 42: larder.v1.TouchResponse.header:type_name -> larder.v1.ResponseHeader
+	37,  // 43: larder.v1.BatchRequest.operations:type_name -> larder.v1.BatchOperation
+	7,   // 44: larder.v1.BatchRequest.read:type_name -> larder.v1.ReadOptions
+	6,   // 45: larder.v1.BatchRequest.session:type_name -> larder.v1.Session
+	8,   // 46: larder.v1.BatchOperation.get:type_name -> larder.v1.GetRequest
+	27,  // 47: larder.v1.BatchOperation.set:type_name -> larder.v1.SetRequest
+	30,  // 48: larder.v1.BatchOperation.delete:type_name -> larder.v1.DeleteRequest
+	32,  // 49: larder.v1.BatchOperation.increment:type_name -> larder.v1.IncrementRequest
+	34,  // 50: larder.v1.BatchOperation.touch:type_name -> larder.v1.TouchRequest
+	22,  // 51: larder.v1.BatchOperation.edit:type_name -> larder.v1.EditRequest
+	24,  // 52: larder.v1.BatchOperation.take:type_name -> larder.v1.TakeRequest
+	25,  // 53: larder.v1.BatchOperation.look:type_name -> larder.v1.LookRequest
+	26,  // 54: larder.v1.BatchOperation.move:type_name -> larder.v1.MoveRequest
+	4,   // 55: larder.v1.BatchResponse.header:type_name -> larder.v1.ResponseHeader
+	39,  // 56: larder.v1.BatchResponse.results:type_name -> larder.v1.BatchResult
+	12,  // 57: larder.v1.BatchResult.get:type_name -> larder.v1.GetResponse
+	29,  // 58: larder.v1.BatchResult.set:type_name -> larder.v1.SetResponse
+	31,  // 59: larder.v1.BatchResult.delete:type_name -> larder.v1.DeleteResponse
+	33,  // 60: larder.v1.BatchResult.increment:type_name -> larder.v1.IncrementResponse
+	40,  // 61: larder.v1.BatchResult.error:type_name -> larder.v1.BatchError
+	35,  // 62: larder.v1.BatchResult.touch:type_name -> larder.v1.TouchResponse
+	21,  // 63: larder.v1.BatchResult.elements:type_name -> larder.v1.ElementsResponse
+	2,   // 64: larder.v1.Compare.relation:type_name -> larder.v1.Relation
+	41,  // 65: larder.v1.TxnRequest.compares:type_name -> larder.v1.Compare
+	37,  // 66: larder.v1.TxnRequest.then:type_name -> larder.v1.BatchOperation
+	37,  // 67: larder.v1.TxnRequest.otherwise:type_name -> larder.v1.BatchOperation
+	6,   // 68: larder.v1.TxnRequest.session:type_name -> larder.v1.Session
+	4,   // 69: larder.v1.TxnResponse.header:type_name -> larder.v1.ResponseHeader
+	39,  // 70: larder.v1.TxnResponse.results:type_name -> larder.v1.BatchResult
+	4,   // 71: larder.v1.DeletePrefixResponse.header:type_name -> larder.v1.ResponseHeader
+	4,   // 72: larder.v1.OpenSessionResponse.header:type_name -> larder.v1.ResponseHeader
+	4,   // 73: larder.v1.CloseSessionResponse.header:type_name -> larder.v1.ResponseHeader
+	8,   // 74: larder.v1.PipelineRequest.get:type_name -> larder.v1.GetRequest
+	27,  // 75: larder.v1.PipelineRequest.set:type_name -> larder.v1.SetRequest
+	30,  // 76: larder.v1.PipelineRequest.delete:type_name -> larder.v1.DeleteRequest
+	32,  // 77: larder.v1.PipelineRequest.increment:type_name -> larder.v1.IncrementRequest
+	34,  // 78: larder.v1.PipelineRequest.touch:type_name -> larder.v1.TouchRequest
+	42,  // 79: larder.v1.PipelineRequest.txn:type_name -> larder.v1.TxnRequest
+	36,  // 80: larder.v1.PipelineRequest.batch:type_name -> larder.v1.BatchRequest
+	22,  // 81: larder.v1.PipelineRequest.edit:type_name -> larder.v1.EditRequest
+	24,  // 82: larder.v1.PipelineRequest.take:type_name -> larder.v1.TakeRequest
+	25,  // 83: larder.v1.PipelineRequest.look:type_name -> larder.v1.LookRequest
+	26,  // 84: larder.v1.PipelineRequest.move:type_name -> larder.v1.MoveRequest
+	12,  // 85: larder.v1.PipelineResponse.get:type_name -> larder.v1.GetResponse
+	29,  // 86: larder.v1.PipelineResponse.set:type_name -> larder.v1.SetResponse
+	31,  // 87: larder.v1.PipelineResponse.delete:type_name -> larder.v1.DeleteResponse
+	33,  // 88: larder.v1.PipelineResponse.increment:type_name -> larder.v1.IncrementResponse
+	35,  // 89: larder.v1.PipelineResponse.touch:type_name -> larder.v1.TouchResponse
+	43,  // 90: larder.v1.PipelineResponse.txn:type_name -> larder.v1.TxnResponse
+	38,  // 91: larder.v1.PipelineResponse.batch:type_name -> larder.v1.BatchResponse
+	52,  // 92: larder.v1.PipelineResponse.error:type_name -> larder.v1.PipelineError
+	21,  // 93: larder.v1.PipelineResponse.elements:type_name -> larder.v1.ElementsResponse
+	7,   // 94: larder.v1.ScanRequest.read:type_name -> larder.v1.ReadOptions
+	4,   // 95: larder.v1.ScanResponse.header:type_name -> larder.v1.ResponseHeader
+	55,  // 96: larder.v1.ScanResponse.entries:type_name -> larder.v1.Entry
+	13,  // 97: larder.v1.Entry.hash:type_name -> larder.v1.Hash
+	17,  // 98: larder.v1.Entry.elements:type_name -> larder.v1.Elements
+	57,  // 99: larder.v1.WatchRequest.ranges:type_name -> larder.v1.WatchRange
+	58,  // 100: larder.v1.WatchRequest.after:type_name -> larder.v1.WatchPosition
+	4,   // 101: larder.v1.WatchResponse.header:type_name -> larder.v1.ResponseHeader
+	60,  // 102: larder.v1.WatchResponse.changes:type_name -> larder.v1.WatchedChange
+	58,  // 103: larder.v1.WatchResponse.position:type_name -> larder.v1.WatchPosition
+	3,   // 104: larder.v1.WatchedChange.reason:type_name -> larder.v1.ChangeReason
+	55,  // 105: larder.v1.WatchedChange.entry:type_name -> larder.v1.Entry
+	55,  // 106: larder.v1.WatchedChange.previous:type_name -> larder.v1.Entry
+	58,  // 107: larder.v1.WatchedChange.position:type_name -> larder.v1.WatchPosition
+	8,   // 108: larder.v1.Cache.Get:input_type -> larder.v1.GetRequest
+	27,  // 109: larder.v1.Cache.Set:input_type -> larder.v1.SetRequest
+	30,  // 110: larder.v1.Cache.Delete:input_type -> larder.v1.DeleteRequest
+	32,  // 111: larder.v1.Cache.Increment:input_type -> larder.v1.IncrementRequest
+	34,  // 112: larder.v1.Cache.Touch:input_type -> larder.v1.TouchRequest
+	22,  // 113: larder.v1.Cache.Edit:input_type -> larder.v1.EditRequest
+	24,  // 114: larder.v1.Cache.Take:input_type -> larder.v1.TakeRequest
+	25,  // 115: larder.v1.Cache.Look:input_type -> larder.v1.LookRequest
+	26,  // 116: larder.v1.Cache.Move:input_type -> larder.v1.MoveRequest
+	10,  // 117: larder.v1.Cache.KeepFill:input_type -> larder.v1.KeepFillRequest
+	36,  // 118: larder.v1.Cache.Batch:input_type -> larder.v1.BatchRequest
+	42,  // 119: larder.v1.Cache.Txn:input_type -> larder.v1.TxnRequest
+	53,  // 120: larder.v1.Cache.Scan:input_type -> larder.v1.ScanRequest
+	44,  // 121: larder.v1.Cache.DeletePrefix:input_type -> larder.v1.DeletePrefixRequest
+	46,  // 122: larder.v1.Cache.OpenSession:input_type -> larder.v1.OpenSessionRequest
+	48,  // 123: larder.v1.Cache.CloseSession:input_type -> larder.v1.CloseSessionRequest
+	56,  // 124: larder.v1.Cache.Watch:input_type -> larder.v1.WatchRequest
+	50,  // 125: larder.v1.Cache.Pipeline:input_type -> larder.v1.PipelineRequest
+	12,  // 126: larder.v1.Cache.Get:output_type -> larder.v1.GetResponse
+	29,  // 127: larder.v1.Cache.Set:output_type -> larder.v1.SetResponse
+	31,  // 128: larder.v1.Cache.Delete:output_type -> larder.v1.DeleteResponse
+	33,  // 129: larder.v1.Cache.Increment:output_type -> larder.v1.IncrementResponse
+	35,  // 130: larder.v1.Cache.Touch:output_type -> larder.v1.TouchResponse
+	21,  // 131: larder.v1.Cache.Edit:output_type -> larder.v1.ElementsResponse
+	21,  // 132: larder.v1.Cache.Take:output_type -> larder.v1.ElementsResponse
+	21,  // 133: larder.v1.Cache.Look:output_type -> larder.v1.ElementsResponse
+	21,  // 134: larder.v1.Cache.Move:output_type -> larder.v1.ElementsResponse
+	11,  // 135: larder.v1.Cache.KeepFill:output_type -> larder.v1.KeepFillResponse
+	38,  // 136: larder.v1.Cache.Batch:output_type -> larder.v1.BatchResponse
+	43,  // 137: larder.v1.Cache.Txn:output_type -> larder.v1.TxnResponse
+	54,  // 138: larder.v1.Cache.Scan:output_type -> larder.v1.ScanResponse
+	45,  // 139: larder.v1.Cache.DeletePrefix:output_type -> larder.v1.DeletePrefixResponse
+	47,  // 140: larder.v1.Cache.OpenSession:output_type -> larder.v1.OpenSessionResponse
+	49,  // 141: larder.v1.Cache.CloseSession:output_type -> larder.v1.CloseSessionResponse
+	59,  // 142: larder.v1.Cache.Watch:output_type -> larder.v1.WatchResponse
+	51,  // 143: larder.v1.Cache.Pipeline:output_type -> larder.v1.PipelineResponse
+	126, // [126:144] is the sub-list for method output_type
+	108, // [108:126] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_larder_v1_cache_proto_init() }
@@ -5418,19 +5584,23 @@ func file_larder_v1_cache_proto_init() {
 	if File_larder_v1_cache_proto != nil {
 		return
 	}
-	file_larder_v1_cache_proto_msgTypes[6].OneofWrappers = []any{}
-	file_larder_v1_cache_proto_msgTypes[9].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[6].OneofWrappers = []any{
+		(*KeepFillRequest_LeaseMs)(nil),
+		(*KeepFillRequest_End)(nil),
+	}
+	file_larder_v1_cache_proto_msgTypes[8].OneofWrappers = []any{}
+	file_larder_v1_cache_proto_msgTypes[11].OneofWrappers = []any{
 		(*Condition_IfAbsent)(nil),
 		(*Condition_IfPresent)(nil),
 		(*Condition_IfVersion)(nil),
 		(*Condition_FillToken)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[12].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[14].OneofWrappers = []any{
 		(*Part_Places)(nil),
 		(*Part_Scores)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[15].OneofWrappers = []any{}
-	file_larder_v1_cache_proto_msgTypes[16].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[17].OneofWrappers = []any{}
+	file_larder_v1_cache_proto_msgTypes[18].OneofWrappers = []any{
 		(*EditRequest_Add)(nil),
 		(*EditRequest_AddFirst)(nil),
 		(*EditRequest_Remove)(nil),
@@ -5438,20 +5608,20 @@ func file_larder_v1_cache_proto_init() {
 		(*EditRequest_RemovePart)(nil),
 		(*EditRequest_Keep)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[19].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[21].OneofWrappers = []any{
 		(*LookRequest_Part)(nil),
 		(*LookRequest_Members)(nil),
 		(*LookRequest_Rank)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[21].OneofWrappers = []any{}
-	file_larder_v1_cache_proto_msgTypes[26].OneofWrappers = []any{}
-	file_larder_v1_cache_proto_msgTypes[28].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[23].OneofWrappers = []any{}
+	file_larder_v1_cache_proto_msgTypes[28].OneofWrappers = []any{}
+	file_larder_v1_cache_proto_msgTypes[30].OneofWrappers = []any{
 		(*TouchRequest_SetTtlMs)(nil),
 		(*TouchRequest_ExtendMs)(nil),
 		(*TouchRequest_Remove)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[29].OneofWrappers = []any{}
-	file_larder_v1_cache_proto_msgTypes[31].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[31].OneofWrappers = []any{}
+	file_larder_v1_cache_proto_msgTypes[33].OneofWrappers = []any{
 		(*BatchOperation_Get)(nil),
 		(*BatchOperation_Set)(nil),
 		(*BatchOperation_Delete)(nil),
@@ -5462,7 +5632,7 @@ func file_larder_v1_cache_proto_init() {
 		(*BatchOperation_Look)(nil),
 		(*BatchOperation_Move)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[33].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[35].OneofWrappers = []any{
 		(*BatchResult_Get)(nil),
 		(*BatchResult_Set)(nil),
 		(*BatchResult_Delete)(nil),
@@ -5471,13 +5641,13 @@ func file_larder_v1_cache_proto_init() {
 		(*BatchResult_Touch)(nil),
 		(*BatchResult_Elements)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[35].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[37].OneofWrappers = []any{
 		(*Compare_Exists)(nil),
 		(*Compare_Version)(nil),
 		(*Compare_Value)(nil),
 		(*Compare_LockToken)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[44].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[46].OneofWrappers = []any{
 		(*PipelineRequest_Get)(nil),
 		(*PipelineRequest_Set)(nil),
 		(*PipelineRequest_Delete)(nil),
@@ -5490,7 +5660,7 @@ func file_larder_v1_cache_proto_init() {
 		(*PipelineRequest_Look)(nil),
 		(*PipelineRequest_Move)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[45].OneofWrappers = []any{
+	file_larder_v1_cache_proto_msgTypes[47].OneofWrappers = []any{
 		(*PipelineResponse_Get)(nil),
 		(*PipelineResponse_Set)(nil),
 		(*PipelineResponse_Delete)(nil),
@@ -5501,14 +5671,14 @@ func file_larder_v1_cache_proto_init() {
 		(*PipelineResponse_Error)(nil),
 		(*PipelineResponse_Elements)(nil),
 	}
-	file_larder_v1_cache_proto_msgTypes[49].OneofWrappers = []any{}
+	file_larder_v1_cache_proto_msgTypes[51].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_larder_v1_cache_proto_rawDesc), len(file_larder_v1_cache_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   55,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

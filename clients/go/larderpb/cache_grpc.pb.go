@@ -28,6 +28,7 @@ const (
 	Cache_Take_FullMethodName         = "/larder.v1.Cache/Take"
 	Cache_Look_FullMethodName         = "/larder.v1.Cache/Look"
 	Cache_Move_FullMethodName         = "/larder.v1.Cache/Move"
+	Cache_KeepFill_FullMethodName     = "/larder.v1.Cache/KeepFill"
 	Cache_Batch_FullMethodName        = "/larder.v1.Cache/Batch"
 	Cache_Txn_FullMethodName          = "/larder.v1.Cache/Txn"
 	Cache_Scan_FullMethodName         = "/larder.v1.Cache/Scan"
@@ -51,6 +52,7 @@ type CacheClient interface {
 	Take(ctx context.Context, in *TakeRequest, opts ...grpc.CallOption) (*ElementsResponse, error)
 	Look(ctx context.Context, in *LookRequest, opts ...grpc.CallOption) (*ElementsResponse, error)
 	Move(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*ElementsResponse, error)
+	KeepFill(ctx context.Context, in *KeepFillRequest, opts ...grpc.CallOption) (*KeepFillResponse, error)
 	Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*TxnResponse, error)
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanResponse], error)
@@ -153,6 +155,16 @@ func (c *cacheClient) Move(ctx context.Context, in *MoveRequest, opts ...grpc.Ca
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ElementsResponse)
 	err := c.cc.Invoke(ctx, Cache_Move_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *cacheClient) KeepFill(ctx context.Context, in *KeepFillRequest, opts ...grpc.CallOption) (*KeepFillResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeepFillResponse)
+	err := c.cc.Invoke(ctx, Cache_KeepFill_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -273,6 +285,7 @@ type CacheServer interface {
 	Take(context.Context, *TakeRequest) (*ElementsResponse, error)
 	Look(context.Context, *LookRequest) (*ElementsResponse, error)
 	Move(context.Context, *MoveRequest) (*ElementsResponse, error)
+	KeepFill(context.Context, *KeepFillRequest) (*KeepFillResponse, error)
 	Batch(context.Context, *BatchRequest) (*BatchResponse, error)
 	Txn(context.Context, *TxnRequest) (*TxnResponse, error)
 	Scan(*ScanRequest, grpc.ServerStreamingServer[ScanResponse]) error
@@ -317,6 +330,9 @@ func (UnimplementedCacheServer) Look(context.Context, *LookRequest) (*ElementsRe
 }
 func (UnimplementedCacheServer) Move(context.Context, *MoveRequest) (*ElementsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedCacheServer) KeepFill(context.Context, *KeepFillRequest) (*KeepFillResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method KeepFill not implemented")
 }
 func (UnimplementedCacheServer) Batch(context.Context, *BatchRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Batch not implemented")
@@ -525,6 +541,24 @@ func _Cache_Move_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cache_KeepFill_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeepFillRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CacheServer).KeepFill(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cache_KeepFill_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CacheServer).KeepFill(ctx, req.(*KeepFillRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cache_Batch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BatchRequest)
 	if err := dec(in); err != nil {
@@ -686,6 +720,10 @@ var Cache_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Move",
 			Handler:    _Cache_Move_Handler,
+		},
+		{
+			MethodName: "KeepFill",
+			Handler:    _Cache_KeepFill_Handler,
 		},
 		{
 			MethodName: "Batch",

@@ -1,4 +1,4 @@
-//! Service `Locks`, and Get with `fill`.
+//! Service `Locks`, Get with `fill`, and KeepFill.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use super::{context::Api, convert};
 use crate::{
     error::{Error, Result},
     net::Connection,
-    proto::v1 as pb,
+    proto::v1::{self as pb, keep_fill_request::Action},
     service::{Ctx, Fill, Got, KeyspaceName, LockWait, Locked, Read},
     state::{Applied, validate_key},
 };
@@ -37,6 +37,25 @@ impl Api {
         let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
         super::large_values::check_read(response.value.len(), ctx)?;
         Ok(pb::GetResponse { fill_token: token.unwrap_or(0), ..response })
+    }
+
+    pub(super) async fn keep_fill(
+        self: Arc<Self>,
+        request: pb::KeepFillRequest,
+        ctx: Ctx,
+    ) -> Result<pb::KeepFillResponse> {
+        let pb::KeepFillRequest { key, keyspace, fill_token, action } = request;
+        validate_key(&key)?;
+        let ttl_ms = match action {
+            Some(Action::LeaseMs(ms)) => Some(convert::time("lease_ms", ms)?),
+            Some(Action::End(true)) => None,
+            Some(Action::End(false)) | None => {
+                return Err(Error::Invalid("set `lease_ms`, or set `end` to true".into()));
+            }
+        };
+        let Applied { revision, clock, .. } =
+            self.frontend.keep_fill(keyspace.try_into()?, key, fill_token, ttl_ms, ctx).await?;
+        Ok(pb::KeepFillResponse { header: self.header(revision, clock) })
     }
 
     pub(super) async fn lock(

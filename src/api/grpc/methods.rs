@@ -103,6 +103,7 @@ methods! {
         Take: Clients, Request, Write, unary(Api::take);
         Look: Clients, Request, Read, unary(Api::look);
         Move: Clients, Request, Write, unary(Api::rename);
+        KeepFill: Clients, Request, Other, unary(Api::keep_fill);
         Txn: Clients, Request, Write, unary(Api::txn);
         // A batch usually writes.
         Batch: Clients, Request, Write, unary(Api::batch);

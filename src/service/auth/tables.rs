@@ -103,7 +103,8 @@ impl Tables {
             }
             // Caps limit what other operations write, or only administrators may send them.
             TableChange::None => {
-                if let Operation::KeepLock { token, ttl_ms, .. } = operation
+                if let Operation::KeepLock { token, ttl_ms, .. }
+                | Operation::KeepFill { token, ttl_ms: Some(ttl_ms), .. } = operation
                     && is_elsewhere(cache, *keyspace)
                 {
                     self.claims.shares.count_for(*token, Duration::from_millis(*ttl_ms));

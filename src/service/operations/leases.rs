@@ -134,6 +134,22 @@ impl Frontend {
         }
     }
 
+    /// Keeps the right to fill a key for so long. `None` gives it back.
+    ///
+    /// # Errors
+    /// As [`Frontend::write`], and [`Rejection::NotHeld`].
+    pub async fn keep_fill(
+        &self,
+        keyspace: KeyspaceName,
+        key: Bytes,
+        token: u64,
+        ttl_ms: Option<u64>,
+        ctx: Ctx,
+    ) -> Result<Applied> {
+        let operation = Operation::KeepFill { key, token, ttl_ms };
+        accepted(self.write(Write { keyspace, session: None, operation }, ctx).await?.1)
+    }
+
     fn longest_pause(&self, keyspace: u32, name: &[u8]) -> Duration {
         match self.shards() {
             Some(shards) if shards.shard_of_key(keyspace, name) != shards.number() => {

@@ -121,6 +121,7 @@ impl Estimate<'_> {
             }
             Operation::Increment { .. }
             | Operation::ClaimFill { .. }
+            | Operation::KeepFill { .. }
             | Operation::Lock { .. }
             | Operation::KeepLock { .. }
             | Operation::Unlock { .. } => self.on_keys(operation, 0),

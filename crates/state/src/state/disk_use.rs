@@ -33,6 +33,7 @@ impl Operation {
             | Self::TrimHistory(_) => return DiskUse::BulkRemoval,
             Self::Delete { .. }
             | Self::Unlock { .. }
+            | Self::KeepFill { ttl_ms: None, .. }
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
             | Self::SetShards { .. } => true,
@@ -54,6 +55,7 @@ impl Operation {
             | Self::Patch { .. }
             | Self::Relocate { .. }
             | Self::ClaimFill { .. }
+            | Self::KeepFill { ttl_ms: Some(_), .. }
             | Self::CreateKeyspace { .. }
             | Self::RaiseRevision(_)
             | Self::Copy(_)

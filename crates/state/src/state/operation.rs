@@ -297,6 +297,15 @@ operations! { $
         /// The right ends after this many milliseconds.
         ttl_ms: u64,
     };
+    /// Keep the right to fill a key, or give it back.
+    Alone, level 6, number 45: KeepFill {
+        /// The key.
+        key: Bytes,
+        /// The token.
+        token: u64,
+        /// Keep it this many milliseconds from now. `None` gives it back.
+        ttl_ms: Option<u64>,
+    };
     /// Take a lock.
     Alone, level 1, number 21 | 22: Lock {
         /// The lock's name. It follows the rules of keys.

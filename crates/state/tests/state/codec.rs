@@ -176,6 +176,8 @@ fn of_claims() -> BoxedStrategy<Operation> {
             token,
             ttl_ms
         }),
+        (small(), any::<u64>(), prop::option::of(1..u64::MAX))
+            .prop_map(|(key, token, ttl_ms)| Operation::KeepFill { key, token, ttl_ms }),
         (small(), any::<u64>()).prop_map(|(name, token)| Operation::Unlock { name, token }),
     ]
     .boxed()

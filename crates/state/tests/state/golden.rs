@@ -272,6 +272,7 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
         |name: &str, policy| Operation::CreateKeyspace { name: name.into(), cap: 1 << 30, policy };
     let change = |cap, policy, evict| Operation::SetKeyspace { cap, policy, evict };
     let claim_fill = Operation::ClaimFill { key: key.clone(), version: 300, ttl_ms: 1000 };
+    let keep_fill = |ttl_ms| Operation::KeepFill { key: key.clone(), token: 300, ttl_ms };
     let lock = |queue| Operation::Lock { name: key.clone(), ttl_ms: 1000, queue };
     let keep_lock = Operation::KeepLock { name: key.clone(), token: 300, ttl_ms: 1000 };
     let locked = Txn { compares: vec![compare(Test::Locked(300))], ..Txn::default() };
@@ -301,6 +302,8 @@ fn commands_of_a_keyspace() -> Vec<(&'static str, Command)> {
         ("command-set-at", set_at),
         ("command-touch-if", touch_if),
         ("command-fill", claim_fill),
+        ("command-keep-fill", keep_fill(Some(1000))),
+        ("command-end-fill", keep_fill(None)),
         ("command-set-filling", set_if("key", "v", Condition::IfFilling(300))),
         ("command-lock", lock(false)),
         ("command-lock-queue", lock(true)),

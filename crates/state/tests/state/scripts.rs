@@ -488,6 +488,10 @@ fn operation(step: &str) -> Operation {
             let (key, version, ttl_ms) = (bytes(word()), number(word()), number(word()));
             return Operation::ClaimFill { key, version, ttl_ms };
         }
+        "keep-fill" => {
+            let (key, token) = (bytes(word()), number(word()));
+            return Operation::KeepFill { key, token, ttl_ms: words.next().map(number) };
+        }
         "lock" => {
             let (name, ttl_ms) = (bytes(word()), number(word()));
             return Operation::Lock { name, ttl_ms, queue: words.next() == Some("queue") };

@@ -125,6 +125,26 @@ class Fill(_message.Message):
     refresh_ms: int
     def __init__(self, lease_ms: _Optional[int] = ..., refresh_ms: _Optional[int] = ...) -> None: ...
 
+class KeepFillRequest(_message.Message):
+    __slots__ = ("key", "keyspace", "fill_token", "lease_ms", "end")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    FILL_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    keyspace: str
+    fill_token: int
+    lease_ms: int
+    end: bool
+    def __init__(self, key: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., fill_token: _Optional[int] = ..., lease_ms: _Optional[int] = ..., end: bool = ...) -> None: ...
+
+class KeepFillResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: ResponseHeader
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ...) -> None: ...
+
 class GetResponse(_message.Message):
     __slots__ = ("header", "found", "value", "version", "ttl_ms", "hash", "fill_token")
     HEADER_FIELD_NUMBER: _ClassVar[int]

@@ -79,6 +79,11 @@ class CacheStub(object):
                 request_serializer=larder_dot_v1_dot_cache__pb2.MoveRequest.SerializeToString,
                 response_deserializer=larder_dot_v1_dot_cache__pb2.ElementsResponse.FromString,
                 _registered_method=True)
+        self.KeepFill = channel.unary_unary(
+                '/larder.v1.Cache/KeepFill',
+                request_serializer=larder_dot_v1_dot_cache__pb2.KeepFillRequest.SerializeToString,
+                response_deserializer=larder_dot_v1_dot_cache__pb2.KeepFillResponse.FromString,
+                _registered_method=True)
         self.Batch = channel.unary_unary(
                 '/larder.v1.Cache/Batch',
                 request_serializer=larder_dot_v1_dot_cache__pb2.BatchRequest.SerializeToString,
@@ -173,6 +178,12 @@ class CacheServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Move(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def KeepFill(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -273,6 +284,11 @@ def add_CacheServicer_to_server(servicer, server):
                     servicer.Move,
                     request_deserializer=larder_dot_v1_dot_cache__pb2.MoveRequest.FromString,
                     response_serializer=larder_dot_v1_dot_cache__pb2.ElementsResponse.SerializeToString,
+            ),
+            'KeepFill': grpc.unary_unary_rpc_method_handler(
+                    servicer.KeepFill,
+                    request_deserializer=larder_dot_v1_dot_cache__pb2.KeepFillRequest.FromString,
+                    response_serializer=larder_dot_v1_dot_cache__pb2.KeepFillResponse.SerializeToString,
             ),
             'Batch': grpc.unary_unary_rpc_method_handler(
                     servicer.Batch,
@@ -558,6 +574,33 @@ class Cache(object):
             '/larder.v1.Cache/Move',
             larder_dot_v1_dot_cache__pb2.MoveRequest.SerializeToString,
             larder_dot_v1_dot_cache__pb2.ElementsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def KeepFill(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/larder.v1.Cache/KeepFill',
+            larder_dot_v1_dot_cache__pb2.KeepFillRequest.SerializeToString,
+            larder_dot_v1_dot_cache__pb2.KeepFillResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
     error::{Bounded, Error, Rejection, Result},
+    planted::{self, Bug},
     state::{
         Command, ENTRY_OVERHEAD_BYTES, Lease, LeaseKind, MAX_CLAIM_MS, MIN_LOCK_MS, Operation,
         Outcome, Right, Touched,
@@ -61,6 +62,55 @@ impl<'a> Alone<'a> for row::ClaimFill<'a> {
             return Err(Rejection::Held);
         }
         change.claim(LeaseKind::Fill, self.key, *self.ttl_ms, true)
+    }
+}
+
+impl<'a> Alone<'a> for row::KeepFill<'a> {
+    fn facts(&self) -> AloneFacts<'a> {
+        AloneFacts {
+            touches: Touched::Data(Extent::key(self.key), Right::Write),
+            table_change: match self.ttl_ms {
+                Some(_) => TableChange::None,
+                None => TableChange::EndsClaim(*self.token),
+            },
+            payload_bytes: self.key.len(),
+        }
+    }
+
+    fn check(&self, _: &Command) -> Result<()> {
+        validate_key(self.key)?;
+        self.ttl_ms.map_or(Ok(()), |ttl_ms| check_time("the fill lease", ttl_ms, 1))
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.varint(*self.token);
+        out.varint(self.ttl_ms.unwrap_or(0));
+        out.bytes(self.key);
+    }
+
+    fn get(reader: &mut Reader, _: usize) -> Result<Operation, DecodeError> {
+        Ok(Operation::KeepFill {
+            token: reader.varint()?,
+            ttl_ms: Some(reader.varint()?).filter(|ms| *ms > 0),
+            key: reader.bytes()?,
+        })
+    }
+
+    /// A right that has ended stays so, because its value may be outdated.
+    fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
+        let change = &mut context.change()?;
+        let (key, token) = (self.key, *self.token);
+        if !change.may_fill(key, token) {
+            return Err(Rejection::NotHeld);
+        }
+        let deadline = self.ttl_ms.map_or(change.clock, |ms| change.after(ms));
+        let new = Lease { token, deadline };
+        match self.ttl_ms {
+            Some(_) => change.claims.put(change.id, LeaseKind::Fill, key, new),
+            None => _ = change.claims.end_fill(change.id, key),
+        }
+        change.hash.claimed(LeaseKind::Fill, key, new);
+        Ok(Outcome::Done)
     }
 }
 
@@ -138,7 +188,9 @@ impl<'a> Alone<'a> for row::KeepLock<'a> {
         let change = &mut context.change()?;
         let (name, token) = (self.name, *self.token);
         change.claims.settle(change.id, name, change.clock);
-        change.own(name, token)?;
+        if !planted::has(Bug::RevivedLock) {
+            change.own(name, token)?;
+        }
         let new = Lease { token, deadline: change.after(*self.ttl_ms) };
         change.claims.put(change.id, LeaseKind::Lock, name, new);
         change.hash.claimed(LeaseKind::Lock, name, new);
