@@ -90,15 +90,17 @@ fn can_show(plan: &Plan, bug: Bug) -> Option<bool> {
         Bug::UnaskedSurvivor => plan.drills && has_shards,
         Bug::BelievedLeader => plan.drills && plan.shards[0].voters == 5,
         Bug::AlteredInstall => has_snapshots && (wipes || has_copies && traps(Milestone::Install)),
-        Bug::LaterPage
-        | Bug::UnguardedPop
-        | Bug::EarlyNever
-        | Bug::SkippedChange
-        | Bug::RevivedLock
-        | Bug::SteppedClock
-        | Bug::LostElement
-        | Bug::UnmovedDeadline
-        | Bug::OverfullDatabases => true,
+        Bug::LaterPage => judges(Judge::Pages) && has_copies,
+        Bug::UnguardedPop => judges(Judge::AtomicReads) && has_copies,
+        Bug::EarlyNever => has_followers,
+        Bug::SkippedChange => judges(Judge::Watch) || judges(Judge::Notifications),
+        Bug::RevivedLock => judges(Judge::Locks),
+        Bug::SteppedClock => {
+            strikes(&[Fault::StepClock]) && (plan.promises || judges(Judge::Locks))
+        }
+        Bug::LostElement => judges(Judge::Copies),
+        Bug::UnmovedDeadline => does(Operation::Move),
+        Bug::OverfullDatabases => judges(Judge::Databases),
         Bug::OverfullKeyspace => judges(Judge::Eviction) && !plan.moves_keyspaces(),
         Bug::EmptyAdoption => judges(Judge::Adoption),
         Bug::IgnoredWatch => judges(Judge::Transactions),

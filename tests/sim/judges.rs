@@ -16,9 +16,9 @@ use tokio::{
 };
 
 use super::{
-    BALLAST, adoption, backups,
+    BALLAST, adoption, backups, copies, databases,
     eviction::{self, Bound},
-    list_searches, locks, messages, pending, pick, pipelines, places,
+    list_searches, locks, messages, pages, pending, pick, pipelines, places,
     plan::Plan,
     roles,
     scripts::{Endpoint, Scripts},
@@ -93,6 +93,12 @@ pub enum Judge {
     Transactions,
     /// A keyspace that adopts a numbered database loses no write.
     Adoption,
+    /// All pages of a scan show one revision.
+    Pages,
+    /// `COPY` and `MOVE` lose no element.
+    Copies,
+    /// The numbered databases evict each other's keys, and share one max memory.
+    Databases,
 }
 
 impl Judge {
@@ -244,9 +250,8 @@ impl Judges {
                 timeout(2 * ATTEMPT, self.watch.judge(self.client(), self.client())).await.ok()?
             }
             Judge::Eviction => {
-                let start = random_range(0..self.noise.len() - NOISE_BYTES);
-                let value = self.noise.slice(start..start + NOISE_BYTES);
-                let request = pb::SetRequest { value, ..set(FULL, random::<u8>(), "") };
+                let request =
+                    pb::SetRequest { value: self.noise(), ..set(FULL, random::<u8>(), "") };
                 self.send(request).await.ok()?;
                 match random_ratio(1, 4) {
                     true => Some(eviction::judge(self.client(), self.bound).await),
@@ -282,12 +287,23 @@ impl Judges {
                 timeout(2 * ATTEMPT, transactions::judge(socket(), socket())).await.ok()?
             }
             Judge::Adoption => adoption::judge(&self.unused_database, three_clients()).await,
+            Judge::Pages => {
+                let step = pages::judge(socket(), [self.client(), self.client()]);
+                timeout(3 * ATTEMPT, step).await.ok()?
+            }
+            Judge::Copies => timeout(5 * ATTEMPT, copies::judge(socket(), socket())).await.ok()?,
+            Judge::Databases => databases::judge(self.client(), self.noise()).await,
             Judge::Roles => match random_range(0..4) {
                 0 => roles::judge_protected_keys(self.client()).await,
                 1 => roles::judge_grpc(self.client()).await,
                 _ => timeout(ATTEMPT, roles::judge_redis(self.redis_socket())).await.ok()?,
             },
         }
+    }
+
+    fn noise(&self) -> Bytes {
+        let start = random_range(0..self.noise.len() - NOISE_BYTES);
+        self.noise.slice(start..start + NOISE_BYTES)
     }
 
     fn client(&self) -> &Rpc {

@@ -14,8 +14,8 @@ use tokio::{
 };
 
 use super::{
-    burst,
-    judges::{FULL, PAGE},
+    burst, databases,
+    judges::{FULL, Judge, PAGE},
     milestones,
     operations::retire_voter,
     plan::Plan,
@@ -120,6 +120,9 @@ impl Rig {
         rig.slow_returns = plan.slow_returns;
         rig.all.at(0).call(random_cap()).await.unwrap();
         rig.all.at(0).call(set("1", PAGE, "x".repeat(50_000))).await.unwrap();
+        if plan.judges.contains(&Judge::Databases) {
+            databases::prepare(&rig.all.at(0)).await;
+        }
         if plan.roles {
             roles::write_protected_keys(&rig.all.at(0)).await;
         }
@@ -149,7 +152,11 @@ impl Rig {
     /// Returns when the burst has had the time for its first writes.
     pub async fn start_burst(&mut self, keyspace: &str, writes: u64) {
         let client = self.all.anywhere(random_range(0..self.all.nodes().count()));
-        self.requests.spawn(burst::run(client, keyspace.to_owned(), writes));
+        self.requests.spawn(burst::count(client.clone(), keyspace.to_owned(), writes));
+        // Only a move treats the change of a TTL differently from other writes.
+        if self.all.shards.len() > 1 {
+            self.requests.spawn(burst::extend(client, keyspace.to_owned(), writes));
+        }
         endure(Duration::from_millis(random_range(0..40))).await;
     }
 
