@@ -1,11 +1,12 @@
-"""The two installations of scenarios.py, and their faults."""
+"""The installations of scenarios.py, and their faults."""
 
 import hashlib
+import json
 import shutil
 import signal
 import subprocess
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import permutations
 from pathlib import Path
@@ -15,6 +16,7 @@ from relay import Relay
 from wire import Connection
 
 ROLE_TOKEN = "the-token-of-the-role-shop"
+OLD_ROLE_TOKEN = "the-old-token-of-the-role-shop"
 
 
 class Installation(Nodes):
@@ -25,6 +27,38 @@ class Installation(Nodes):
     def begin(self) -> None:
         """Starts the nodes, and sets `variables`."""
         raise NotImplementedError
+
+    def redis(self, *words: str) -> bytes:
+        """Uses the Redis port, which has no relay."""
+        connection = Connection(self.address, self.port(0, 3))
+        try:
+            return connection.ask(*words)
+        finally:
+            connection.close()
+
+    def stored(self, key: str) -> str:
+        """The key's value, or "" if the key is missing."""
+        return self.redis("GET", key).split(b"\r\n")[1].decode()
+
+    def let_pass(self, seconds: int) -> None:
+        """Waits for the replicated clock, by which sessions expire."""
+        assert self.redis("SET", "timer", "running", "EX", str(seconds)) == b"+OK\r\n"
+        eventually("the timer", lambda: self.redis("EXISTS", "timer") == b":0\r\n", 90)
+
+
+class SingleNode(Installation):
+    """One node, for the faults of an application. Its largest value has 4 MiB."""
+
+    def begin(self) -> None:
+        self.extra[0] = {
+            "PEERS": f"0={self.address}:{self.port(0, 1)}",
+            "MEMORY_LIMIT": "256Mi",
+            "MAX_WATCHES": 8192,
+            "KEYSPACES": "small:1Mi:noeviction",
+        }
+        self.variables = {"LARDER_ENDPOINTS": self.endpoint(0)}
+        self.start(0)
+        self.wait_ready()
 
 
 class Cluster(Installation):
@@ -48,31 +82,14 @@ class Cluster(Installation):
         self.variables = {"LARDER_ENDPOINTS": ",".join(front.endpoint for front in self.fronts)}
         self.start_all()
 
-    def redis(self, *words: str) -> bytes:
-        """Uses the Redis port, which has no relay."""
-        connection = Connection(self.address, self.port(0, 3))
-        try:
-            return connection.ask(*words)
-        finally:
-            connection.close()
-
-    def stored(self, key: str) -> str:
-        """The key's value, or "" if the key is missing."""
-        return self.redis("GET", key).split(b"\r\n")[1].decode()
-
-    def let_pass(self, seconds: int) -> None:
-        """Waits for the replicated clock, by which sessions expire."""
-        assert self.redis("SET", "timer", "running", "EX", str(seconds)) == b"+OK\r\n"
-        eventually("the timer", lambda: self.redis("EXISTS", "timer") == b":0\r\n", 90)
-
-    def leader(self) -> int:
+    def leader(self, among: Iterable[int] = range(3)) -> int:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
         def leads(ordinal: int) -> bool:
             url = f"http://{self.address}:{self.port(ordinal, 2)}/metrics"
             return b'larder_raft_role{role="leader"} 1' in opener.open(url, timeout=10).read()
 
-        return eventually("a leader", lambda: list(filter(leads, self.processes)))[0]
+        return eventually("a leader", lambda: list(filter(leads, among)))[0]
 
     @contextmanager
     def killed(self, ordinal: int) -> Iterator[None]:
@@ -119,9 +136,8 @@ class SecureShards(Installation):
         client_keys.mkdir()
         shutil.copy(keys / "ca.crt", client_keys)
         (client_keys / "token").write_text(f"# a comment\n{ROLE_TOKEN}\n")
-        digest = hashlib.sha256(ROLE_TOKEN.encode()).hexdigest()
-        roles = self.home / "roles.toml"
-        roles.write_text(f'[roles.shop]\nwrite = ["shop"]\ntokens = ["sha256:{digest}"]\n')
+        self.roles = self.home / "roles.toml"
+        self.accept(ROLE_TOKEN, OLD_ROLE_TOKEN)
         for shard in range(2):
             self.extra[shard] = {
                 "NAME": 0,
@@ -129,7 +145,7 @@ class SecureShards(Installation):
                 "SHARD": shard,
                 "SHARDS": f"0={self.endpoint(0)},1={self.endpoint(1)}",
                 "KEYS_DIR": keys,
-                "ACCESS_FILE": roles,
+                "ACCESS_FILE": self.roles,
                 "PLAINTEXT": "clients",  # as in the chart, for clients with only a token
             }
             self.start(shard)
@@ -144,6 +160,11 @@ class SecureShards(Installation):
         # It is refused until the shards have reached each other.
         eventually("the spread", lambda: self.larder("keyspace", "spread", "shop") is None, 90)
 
+    def accept(self, *tokens: str) -> None:
+        """Sets the tokens of the role. A running node reads them within 10 s."""
+        digests = [f"sha256:{hashlib.sha256(token.encode()).hexdigest()}" for token in tokens]
+        replace(self.roles, f'[roles.shop]\nwrite = ["shop"]\ntokens = {json.dumps(digests)}\n')
+
     def larder(self, *arguments: str) -> None:
         """Runs the command line as an administrator."""
         command = [self.binary, "--timeout", "30s", *arguments]
@@ -157,6 +178,13 @@ class SecureShards(Installation):
         (other / "admin-token").unlink()
         (other / "token").write_text(ROLE_TOKEN)
         return other
+
+
+def replace(file: Path, text: str) -> None:
+    """Writes a file atomically."""
+    new = file.with_suffix(".new")
+    new.write_text(text)
+    new.replace(file)
 
 
 @contextmanager

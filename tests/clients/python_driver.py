@@ -1,4 +1,4 @@
-"""The driver of the Python library for scenarios.py, which defines the protocol.
+"""The driver of the Python library for scenarios.py. driver.py defines the protocol.
 
     python_driver.py blocking|asyncio
 
@@ -10,30 +10,16 @@ import asyncio
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python/src"))
 
+from python_calls import BLOCKING, Calls, Loader, LoadFailed, call, items, result_of  # noqa: E402
+
 import larder  # noqa: E402
 
-BLOCKING = {"blocking": True, "asyncio": False}[sys.argv[1]]
 MAX_THREADS = 512
-
-
-async def call(method, *args, **kwargs):
-    if BLOCKING:
-        return await asyncio.to_thread(method, *args, **kwargs)
-    return await method(*args, **kwargs)
-
-
-async def items(stream):
-    if BLOCKING:
-        while item := await asyncio.to_thread(next, stream, None):
-            yield item
-    else:
-        async for item in stream:
-            yield item
 
 
 def word(value) -> str:
@@ -42,16 +28,12 @@ def word(value) -> str:
     return "-" if value is None else str(value).lower()
 
 
-class LoadFailed(Exception):
-    pass
-
-
 class Driver:
     """A method for each command. It returns the words of the reply."""
 
     def __init__(self):
         self.client = self.stream = None
-        self.locks = {}
+        self.locks, self.tasks, self.loaders = {}, {}, {}
 
     async def close(self):
         if self.stream:
@@ -93,6 +75,11 @@ class Driver:
 
     async def scan(self, prefix):
         return [entry.key async for entry in items(self.client.scan(prefix))]
+
+    async def scan_incr(self, prefix, key):
+        async for _ in items(self.client.scan(prefix)):
+            total = await call(self.client.increment, key)
+        return [total]
 
     async def count_start(self, key, threads):
         self.sums, self.failed, self.counting = [], 0, True
@@ -147,7 +134,7 @@ class Driver:
 
         async def follow():
             async for change in items(stream):
-                values.append(change.value)
+                values.append("*" if change.value == b"" else change.value)
 
         self.following = asyncio.create_task(follow())
 
@@ -155,6 +142,16 @@ class Driver:
         if self.following.done():
             self.following.result()
         return self.values
+
+    async def watch_many(self, key, count):
+        with ExitStack() as stack:
+            watches = [
+                stack.enter_context(await call(self.client.watch, key)) for _ in range(int(count))
+            ]
+            await self.scan(key)
+            await self.incr(key)
+            read = next if BLOCKING else anext
+            return [(await call(read, watch)).value for watch in watches]
 
     async def load(self, key, value, threads, load_ms):
         loads = []
@@ -178,6 +175,36 @@ class Driver:
             await call(self.client.get_or_load, key, load, lease=600)
             raise AssertionError("the loader's error is lost")
 
+    async def calls(self):
+        return Calls.names()
+
+    async def begin(self, number, deadline_ms, name, prefix):
+        calls = Calls(self.client, prefix, int(deadline_ms) / 1000)
+        self.tasks[number] = asyncio.create_task(calls.run(name))
+
+    async def begin_load(self, number, key, lease_ms, refresh_ms, fail_open):
+        self.loaders[number] = loader = Loader()
+        options = {"lease": int(lease_ms) / 1000, "refresh": int(refresh_ms) / 1000}
+        if fail_open == "true":
+            options["fail_open"] = True
+        loading = call(self.client.get_or_load, key, loader, **options)
+        self.tasks[number] = asyncio.create_task(loading)
+
+    async def loader_returns(self, number, value):
+        self.loaders[number].decide(value)
+
+    async def loader_fails(self, number):
+        self.loaders[number].decide(None)
+
+    async def loads(self, number):
+        return [self.loaders[number].runs]
+
+    async def cancel(self, number):
+        self.tasks[number].cancel()
+
+    async def result(self, number, wait_ms):
+        return await result_of(self.tasks[number], int(wait_ms) / 1000)
+
 
 async def main():
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS))
@@ -189,7 +216,8 @@ async def main():
                 words = await getattr(driver, command.replace("-", "_"))(*arguments)
                 print(" ".join(["ok", *map(word, words or [])]), flush=True)
             except larder.LarderError as error:
-                print("error", error.applied.name, error.reason, *str(error).split(), flush=True)
+                reason = error.reason or "-"
+                print("error", error.applied.name, reason, *str(error).split(), flush=True)
     finally:
         driver.counting = False
         await driver.close()

@@ -1,8 +1,9 @@
-"""A TCP relay that can lose traffic, like a failing network."""
+"""A TCP relay that can lose or throttle traffic, like a failing network."""
 
 import itertools
 import socket
 import threading
+import time
 from contextlib import suppress
 
 
@@ -18,6 +19,7 @@ class Relay:
         self.listener = socket.create_server((host, 0))
         self.endpoint = f"{host}:{self.listener.getsockname()[1]}"
         self.drops_requests = self.drops_replies = False
+        self.bytes_per_second = 0  # in each direction of each connection; 0 is no limit
         self.sockets: set[socket.socket] = set()
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -43,7 +45,12 @@ class Relay:
     def copy(self, source: socket.socket, sink: socket.socket, is_request: bool) -> None:
         with suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(1 << 18):
+            due = 0.0
+            while data := source.recv(1 << 14 if self.bytes_per_second else 1 << 18):
+                if rate := self.bytes_per_second:
+                    # A thread that the host has delayed catches up.
+                    due = max(due, time.monotonic() - 0.5) + len(data) / rate
+                    time.sleep(max(due - time.monotonic(), 0))
                 if is_request:
                     self.on_request(data)
                 if not (self.drops_requests if is_request else self.drops_replies):

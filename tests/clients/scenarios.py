@@ -2,73 +2,22 @@
 
     scenarios.py [--long] [--only SCENARIO]... NAME=COMMAND...
 
---long adds the scenarios in LONG_ONLY.
+--long adds the scenarios in LONG_ONLY. This file has the scenarios of failing nodes, and lists
+those of the other files.
 
-Each COMMAND starts a driver: a program that translates lines into calls of one library. All drivers
-run at the same time against the same cluster, each with its own keys. For example:
+Each COMMAND starts a driver: a program that translates lines into calls of one library. driver.py
+defines the lines. All drivers run at the same time against the same cluster, each with its own
+keys. The NAME of a driver is python, asyncio, go or rust.
 
-    scenarios.py "python=python3 python_driver.py blocking" \
-        "asyncio=python3 python_driver.py asyncio"
+To run one scenario for one driver, set $LARDER_BIN, and use a Python with requirements.txt:
 
-# The protocol
+    cd tests/clients
+    python scenarios.py --only locks "python=python python_driver.py blocking"
+    python scenarios.py --only locks "asyncio=python python_driver.py asyncio"
+    go build -C go_driver -o /tmp/go-driver && python scenarios.py --only locks go=/tmp/go-driver
 
-A driver reads one command per line from stdin, and writes and flushes one reply per command to
-stdout. It exits with 0 at the end of stdin. Words are ASCII, and separated by one space. A line can
-have 8 MiB. A reply is one of:
-
-    ok [WORD...]
-    error APPLIED REASON [MESSAGE...]
-
-APPLIED is NO, YES or UNKNOWN, as the library's error reports it. REASON is the node's reason, such
-as CONDITION_FAILED, or any word if no node has replied. A driver has no retry logic of its own.
-
-`connect` comes first. The library finds the cluster in the environment variables LARDER_ENDPOINTS
-(`host:port,...`, where a host can be a DNS name), LARDER_KEYS_DIR, LARDER_TLS_NAME and
-LARDER_TOKEN. Every write uses the library's exactly-once session.
-
-    connect KEYSPACE TIMEOUT_MS IDLE_MS   ok. Replaces the client. TIMEOUT_MS is the timeout of each
-                                          call, and IDLE_MS the idle time of its session.
-    get KEY                               ok VALUE, or only ok if the key is missing
-    set KEY VALUE                         ok
-    create KEY VALUE                      ok. A set if the key is absent, or CONDITION_FAILED.
-    delete KEY                            ok true|false: whether the key existed
-    incr KEY                              ok SUM. Adds 1.
-    set-many VALUE KEY...                 ok. One batch of sets. Any failed set is the error.
-    get-many KEY...                       ok VALUE... One batch of gets; `-` for a missing key.
-    swap KEY OLD NEW                      ok true|false. A transaction: sets NEW if it finds OLD.
-    scan PREFIX                           ok KEY...
-
-Threads (or tasks) that share the client increment one key in a loop, also after errors:
-
-    count-start KEY THREADS               ok
-    count-progress                        ok SUCCEEDED: the number of increments so far
-    count-stop                            ok SUCCEEDED DISTINCT FAILED. Waits for the threads.
-                                          DISTINCT is the number of different sums returned.
-
-A driver holds at most one lock for each NAME:
-
-    lock NAME TTL_MS WAIT_MS              ok TOKEN, or HELD once WAIT_MS (also 0) have passed
-    lock-cancel NAME TTL_MS AFTER_MS      ok. Waits for a lock that another client holds, and
-                                          cancels the call after AFTER_MS: by its context, task or
-                                          future. A blocking library uses its wait limit instead.
-    lock-lost NAME                        ok true|false: whether the library has reported the loss
-    lock-set NAME KEY VALUE               ok true|false. A transaction: if the lock is held, set.
-    unlock NAME                           ok, or NOT_HELD
-
-A driver has at most one watch, which it reads in the background:
-
-    watch PREFIX                          ok, once the watch has begun. Replaces the earlier watch.
-    watch-values                          ok VALUE... All changes so far, in order; `-` for a
-                                          deletion. Or the error that has ended the watch.
-
-Stampede protection:
-
-    load KEY VALUE THREADS LOAD_MS        ok LOADS VALUE... Each thread calls get_or_load once. The
-                                          loader returns VALUE, and may take LOAD_MS to let the
-                                          calls overlap. LOADS counts its calls. Then follows the
-                                          result of each thread.
-    load-fail KEY                         ok. Calls get_or_load with a loader that fails, a lease of
-                                          10 minutes, and expects the loader's error.
+For Rust, copy rust_driver, run `cargo add --path CHECKOUT/client` and `cargo build` in the copy,
+and pass rust=target/debug/rust-driver.
 """
 
 import argparse
@@ -79,65 +28,34 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS / name) for name in ("foreign", "harness", "redis")]
+sys.path.append(str(TESTS.parent / "clients/python/src"))
+# gRPC reads these when it is imported. No child of this process uses its connections.
+os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="ERROR")
 
-from clusters import ROLE_TOKEN, Cluster, Installation, SecureShards, stopped  # noqa: E402
+import cancellation  # noqa: E402
+import deadlines  # noqa: E402
+import holders  # noqa: E402
+import loaders  # noqa: E402
+import methods  # noqa: E402
+import streams  # noqa: E402
+from clusters import (  # noqa: E402
+    ROLE_TOKEN,
+    Cluster,
+    Installation,
+    SecureShards,
+    SingleNode,
+    stopped,
+)
 from driver import Driver  # noqa: E402
+from observer import HOUR_MS  # noqa: E402
 from relay import Relay  # noqa: E402
+from stage import LIMIT, Stage, await_changes, await_loss  # noqa: E402
 from timeouts import EXIT_CODE, eventually, is_timeout, verdict  # noqa: E402
-
-LIMIT = 90.0  # seconds for each condition
-HOUR_MS = 3_600_000  # a TTL that no scenario outlasts
-
-
-class Stage:
-    """What a scenario works with: the nodes, and a connected driver for each library."""
-
-    def __init__(self, name: str, nodes: Installation, commands: dict[str, str], stack: ExitStack):
-        self.name, self.nodes, self.commands, self.stack = name, nodes, commands, stack
-        self.keyspace = "shop" if isinstance(nodes, SecureShards) else "default"
-        self.drivers = self.start(nodes.variables)
-
-    def start(self, variables: dict[str, str]) -> dict[str, Driver]:
-        """Starts one more driver for each library."""
-        drivers = {
-            name: self.stack.enter_context(Driver(name, command, variables))
-            for name, command in self.commands.items()
-        }
-        self.each(lambda driver, _: driver.connect(self.keyspace), drivers)
-        return drivers
-
-    def each(self, step: Callable[[Driver, str], object], drivers=None) -> dict:
-        """Runs a step for all drivers at once. Each gets a key, which is also its prefix."""
-        with ThreadPoolExecutor(len(self.commands)) as pool:
-            steps = {
-                name: pool.submit(step, driver, f"{self.name}/{name}/")
-                for name, driver in (drivers or self.drivers).items()
-            }
-        errors = sorted(filter(None, (step.exception() for step in steps.values())), key=is_timeout)
-        for error in errors[1:]:
-            print(f"also: {error}")
-        if errors:
-            raise errors[0]
-        return {name: step.result() for name, step in steps.items()}
-
-    def expect(self, command: str, expected: str, drivers=None) -> None:
-        """Sends a command to all drivers. `@` stands for the key of each."""
-        self.each(lambda driver, key: driver.expect(command.replace("@", key), expected), drivers)
-
-
-def await_changes(driver: Driver, expected: list[str]) -> None:
-    def has_all() -> bool:
-        reply = driver.ask("watch-values")
-        return reply[0] == "error" or len(reply) > len(expected)
-
-    eventually(f"{len(expected)} changes in the watch of {driver.name}", has_all, LIMIT)
-    driver.expect("watch-values", " ".join(["ok", *expected]))
 
 
 def await_increments(driver: Driver, _key: str, count: int = 100) -> None:
@@ -210,12 +128,6 @@ def locks(stage: Stage) -> None:
     stage.expect("get @", "ok first")
     stage.expect("unlock @", "error NO NOT_HELD")
     stage.expect("unlock @", "ok", rivals)
-
-
-def await_loss(driver: Driver, key: str) -> None:
-    eventually(
-        f"{driver.name} to report the loss", lambda: driver.ok("lock-lost", key) == ["true"], LIMIT
-    )
 
 
 def waiter_gives_up(stage: Stage) -> None:
@@ -402,10 +314,48 @@ SCENARIOS: dict[type[Installation], list[Callable[[Stage], None]]] = {
         cut_off_node,
         cut_off_behind_load_balancer,
         rolling_restart,
+        deadlines.short_deadlines_at_silent_node,
+        deadlines.short_deadlines_at_paused_node,
+        deadlines.short_deadlines_behind_load_balancer,
+        deadlines.short_deadlines_after_outage,
     ],
-    SecureShards: [tls_with_role, spread_keyspace],
+    SingleNode: [
+        deadlines.deadline_without_node,
+        deadlines.deadline_without_reply,
+        deadlines.timeout_excludes_waits,
+        deadlines.slow_transfer,
+        methods.all_methods_have_calls,
+        cancellation.cancel_at_each_rpc,
+        cancellation.deadline_at_each_rpc,
+        cancellation.cancel_in_new_client,
+        cancellation.deadline_in_all_calls,
+        cancellation.lose_each_reply,
+        loaders.invalidated_load,
+        loaders.unstorable_value,
+        loaders.failed_refresh,
+        loaders.cancelled_loader,
+        loaders.slow_loader,
+        loaders.stuck_loader,
+        loaders.node_without_keep_fill,
+        loaders.fail_open,
+        holders.close_with_lock,
+        holders.holder_is_told_first,
+        streams.collections_in_range,
+        streams.writes_during_scan,
+        streams.many_watches,
+    ],
+    SecureShards: [tls_with_role, spread_keyspace, streams.rotated_token],
 }
-LONG_ONLY = [many_threads, idle_session, no_node_replies, cut_off_behind_load_balancer]
+LONG_ONLY = [
+    many_threads,
+    idle_session,
+    no_node_replies,
+    cut_off_behind_load_balancer,
+    deadlines.short_deadlines_at_paused_node,
+    deadlines.short_deadlines_after_outage,
+    cancellation.cancel_in_new_client,
+    cancellation.deadline_in_all_calls,
+]
 
 
 def run(scenario: Callable, nodes: Installation, commands: dict[str, str]) -> Exception | None:

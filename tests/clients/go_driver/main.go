@@ -1,4 +1,4 @@
-// The driver of the Go client for scenarios.py, which defines the protocol.
+// The driver of the Go client for scenarios.py. driver.py defines the protocol.
 package main
 
 import (
@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log"
 	"os"
 	"slices"
@@ -21,8 +22,9 @@ import (
 var ctx = context.Background()
 
 type driver struct {
-	client *larder.Client
-	locks  map[string]*larder.Lock
+	client     *larder.Client
+	locks      map[string]*larder.Lock
+	background map[string]*backgroundCall
 
 	counters sync.WaitGroup
 	stopped  atomic.Bool
@@ -52,6 +54,8 @@ func none[T any](_ T, err error) ([]any, error) { return nil, err }
 func valueOf(item larder.Item) string {
 	if !item.Found {
 		return "-"
+	} else if len(item.Value) == 0 {
+		return "*"
 	}
 	return string(item.Value)
 }
@@ -60,6 +64,9 @@ func (d *driver) execute(command string, args []string) (words []any, err error)
 	switch command {
 	case "connect":
 		return nil, d.connect(args[0], millis(args[1]), millis(args[2]))
+	case "close":
+		_ = d.client.Close()
+		return nil, nil
 	case "get":
 		item, err := d.client.Get(ctx, args[0])
 		if !item.Found {
@@ -87,6 +94,16 @@ func (d *driver) execute(command string, args []string) (words []any, err error)
 				return nil, err
 			}
 			words = append(words, item.Key)
+		}
+		return words, nil
+	case "scan-incr":
+		for _, err := range d.client.Scan(ctx, larder.ScanOptions{Prefix: args[0]}) {
+			if err == nil {
+				words, err = one(d.client.Increment(ctx, args[1], 1))
+			}
+			if err != nil {
+				return nil, err
+			}
 		}
 		return words, nil
 	case "count-start":
@@ -129,6 +146,8 @@ func (d *driver) execute(command string, args []string) (words []any, err error)
 		d.mutex.Lock()
 		defer d.mutex.Unlock()
 		return slices.Clone(d.changes), d.watchErr
+	case "watch-many":
+		return d.watchMany(args[0], number(args[1]))
 	case "load":
 		return d.load(args[0], args[1], number(args[2]), millis(args[3]))
 	case "load-fail":
@@ -140,7 +159,7 @@ func (d *driver) execute(command string, args []string) (words []any, err error)
 		}
 		return one(string(value), err)
 	}
-	panic("unknown command " + command)
+	return d.executeInBackground(command, args)
 }
 
 func (d *driver) connect(keyspace string, timeout, idle time.Duration) error {
@@ -229,6 +248,33 @@ func (d *driver) watch(prefix string) error {
 	return nil
 }
 
+func (d *driver) watchMany(key string, count int) (values []any, err error) {
+	watching, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watches := make([]iter.Seq2[larder.Change, error], count)
+	for index := range watches {
+		watches[index], err = d.client.Watch(watching, larder.WatchOptions{Key: key})
+		if err != nil {
+			return nil, err
+		}
+	}
+	for _, command := range []string{"scan", "incr"} {
+		if _, err := d.execute(command, []string{key}); err != nil {
+			return nil, err
+		}
+	}
+	for _, changes := range watches {
+		for change, err := range changes {
+			if err != nil {
+				return nil, err
+			}
+			values = append(values, valueOf(change.Item))
+			break
+		}
+	}
+	return values, nil
+}
+
 func (d *driver) load(key, value string, threads int, pause time.Duration) ([]any, error) {
 	var loads atomic.Int64
 	load := func(context.Context) ([]byte, error) {
@@ -249,7 +295,10 @@ func (d *driver) load(key, value string, threads int, pause time.Duration) ([]an
 }
 
 func main() {
-	d := &driver{locks: map[string]*larder.Lock{}, endWatch: func() {}}
+	d := &driver{
+		locks: map[string]*larder.Lock{}, background: map[string]*backgroundCall{},
+		endWatch: func() {},
+	}
 	input := bufio.NewScanner(os.Stdin)
 	input.Buffer(nil, 16<<20)
 	for input.Scan() {

@@ -1,4 +1,7 @@
-//! The driver of the Rust client for scenarios.py, which defines the protocol.
+//! The driver of the Rust client for scenarios.py. driver.py defines the protocol.
+
+mod background;
+mod calls;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -13,10 +16,13 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::try_join_all};
 use larder_client::{
-    BatchOutcome, Client, ClientError, ClientKeys, Compare, Condition, Endpoint, FillOptions, Lock,
-    LockOptions, Operation, Options, Relation, ScanOptions, SetOptions, Txn, WatchOptions,
+    BatchOutcome, Change, Client, ClientError, ClientKeys, Compare, Condition, Endpoint,
+    FillOptions, Lock, LockOptions, Operation, Options, Relation, ScanOptions, SetOptions, Txn,
+    WatchOptions,
 };
 use tokio::{task::JoinHandle, time::timeout};
+
+use background::Background;
 
 type Reply = Result<Vec<String>, ClientError>;
 
@@ -31,6 +37,7 @@ struct Driver {
     /// Has no session. Only batches use it: in a session, a batch needs one hash slot.
     plain: Client,
     client: Client,
+    background: Background,
     counting: Arc<Counting>,
     counters: Vec<JoinHandle<()>>,
     locks: HashMap<String, Lock>,
@@ -54,6 +61,18 @@ fn own(word: &str) -> String {
     word.to_owned()
 }
 
+fn with_prefix(prefix: &str) -> ScanOptions {
+    ScanOptions { prefix: own(prefix).into(), ..ScanOptions::default() }
+}
+
+fn watching(prefix: &str) -> WatchOptions {
+    WatchOptions { prefix: own(prefix).into(), collections: true, ..WatchOptions::default() }
+}
+
+fn value_of(change: Change) -> String {
+    if change.is_collection { own("*") } else { change.entry.map_or(own("-"), |e| text(e.value)) }
+}
+
 fn keys() -> Result<Option<ClientKeys>, ClientError> {
     let name = env::var("LARDER_TLS_NAME").unwrap_or(own(ClientKeys::DEFAULT_NAME));
     match (env::var("LARDER_KEYS_DIR"), env::var("LARDER_TOKEN")) {
@@ -71,6 +90,7 @@ impl Driver {
         Ok(Self {
             client: plain.exactly_once(),
             plain,
+            background: Background::default(),
             counting: Arc::default(),
             counters: Vec::new(),
             locks: HashMap::new(),
@@ -82,6 +102,13 @@ impl Driver {
     async fn execute(&mut self, words: &[&str]) -> Reply {
         let client = self.client.clone();
         Ok(match *words {
+            ["close"] => {
+                client.close_session().await?;
+                // A client has no `close`. Its connections end with its last clone.
+                self.plain = Client::new(client.endpoints(), Options::default())?;
+                self.client = self.plain.exactly_once();
+                vec![]
+            }
             ["get", key] => {
                 client.get(own(key)).await?.found.iter().map(|found| text(&found.value)).collect()
             }
@@ -103,8 +130,14 @@ impl Driver {
                 self.set_if(Compare::value(own(key), Relation::Equal, own(old)), key, new).await?
             }
             ["scan", prefix] => {
-                let options = ScanOptions { prefix: own(prefix).into(), ..ScanOptions::default() };
-                client.scan(options).map_ok(|entry| text(entry.key)).try_collect().await?
+                client.scan_any(with_prefix(prefix)).map_ok(|e| text(e.key)).try_collect().await?
+            }
+            ["scan-incr", prefix, key] => {
+                let (mut scan, mut sum) = (client.scan(with_prefix(prefix)), 0);
+                while scan.try_next().await?.is_some() {
+                    sum = client.increment(own(key), 1).await?.value;
+                }
+                vec![sum.to_string()]
             }
             ["count-start", key, threads] => self.start_counting(key, number(threads)),
             ["count-progress"] => vec![self.counting.sums.lock().unwrap().len().to_string()],
@@ -130,6 +163,7 @@ impl Driver {
             ["unlock", name] => self.locks.remove(name).unwrap().unlock().await.map(|()| vec![])?,
             ["watch", prefix] => self.watch(prefix).await?,
             ["watch-values"] => self.changes.lock().unwrap().iter().cloned().collect::<Reply>()?,
+            ["watch-many", key, count] => self.watch_many(key, number(count)).await?,
             ["load", key, value, threads, _] => self.load(key, value, number(threads)).await?,
             ["load-fail", key] => {
                 let options = FillOptions { lease: Duration::from_secs(600), ..Default::default() };
@@ -140,7 +174,7 @@ impl Driver {
                     other => vec![text(other?)],
                 }
             }
-            _ => panic!("unknown command {words:?}"),
+            _ => self.background.execute(&client, words),
         })
     }
 
@@ -187,18 +221,30 @@ impl Driver {
     }
 
     async fn watch(&mut self, prefix: &str) -> Reply {
-        let options = WatchOptions { prefix: own(prefix).into(), ..WatchOptions::default() };
-        let mut watch = self.client.watch(options).await?;
+        let mut watch = self.client.watch(watching(prefix)).await?;
         self.changes = Arc::default();
         let changes = self.changes.clone();
         let watcher = tokio::spawn(async move {
             while let Some(change) = watch.next().await {
-                let value = change.map(|change| change.entry.map_or(own("-"), |e| text(e.value)));
-                changes.lock().unwrap().push(value);
+                changes.lock().unwrap().push(change.map(value_of));
             }
         });
         self.watcher.replace(watcher).inspect(JoinHandle::abort);
         Ok(vec![])
+    }
+
+    async fn watch_many(&self, key: &str, count: u64) -> Reply {
+        let mut watches = Vec::new();
+        for _ in 0..count {
+            watches.push(self.client.watch(watching(key)).await?);
+        }
+        self.client.scan(with_prefix(key)).try_next().await?;
+        self.client.increment(own(key), 1).await?;
+        let mut values = Vec::new();
+        for watch in &mut watches {
+            values.extend(watch.try_next().await?.map(value_of));
+        }
+        Ok(values)
     }
 
     /// The loader needs no delay: all calls have sent their read before any of them loads.
@@ -220,6 +266,13 @@ impl Drop for Driver {
     }
 }
 
+fn line_of(reply: Reply) -> String {
+    match reply {
+        Ok(words) => [vec![own("ok")], words].concat().join(" "),
+        Err(error) => format!("error {} {} {error}", error.applied(), error.reason()),
+    }
+}
+
 #[tokio::main]
 async fn main() {
     let mut driver = None;
@@ -232,11 +285,13 @@ async fn main() {
                     vec![]
                 })
             }
+            ["result", id, wait] => {
+                let driver = driver.as_mut().expect("`connect` comes first");
+                println!("{}", driver.background.result(id, millis(wait)).await);
+                continue;
+            }
             ref words => driver.as_mut().expect("`connect` comes first").execute(words).await,
         };
-        match reply {
-            Ok(words) => println!("{}", [vec![own("ok")], words].concat().join(" ")),
-            Err(error) => println!("error {} {} {error}", error.applied(), error.reason()),
-        }
+        println!("{}", line_of(reply));
     }
 }
