@@ -238,7 +238,7 @@ impl Client {
         };
         let mut again = true;
         loop {
-            let connected = timeout_at(deadline, self.pool.connection(&remote))
+            let connected = timeout_at(deadline, self.pool.connection(&remote, self.lane))
                 .await
                 .map_err(|_| unreached())?;
             let connection = connected.map_err(|failure| match failure {

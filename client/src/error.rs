@@ -397,9 +397,11 @@ pub(super) fn what_is_known(message: &str) -> &str {
     known.strip_suffix("; read the key before writing again").unwrap_or(known)
 }
 
-/// Whether a stream may go on after this error, at another node.
-pub(super) fn is_passing(error: &ClientError) -> bool {
+/// Whether a stream may be opened again after this error, which has ended it if it `was_open`.
+pub(super) fn may_resume(error: &ClientError, was_open: bool) -> bool {
     match error {
+        // The token was rotated. Opening the stream again reads the new one.
+        ClientError::Refused(refusal) if refusal.code == Code::Unauthenticated => was_open,
         ClientError::Refused(refusal) => {
             matches!(
                 refusal.code,

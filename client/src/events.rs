@@ -18,7 +18,7 @@ use tonic::Streaming;
 
 use super::{
     Client, ClientError, Event,
-    error::{Failure, classify, is_passing},
+    error::{Failure, classify, may_resume},
     pool::Prefer,
     remote::MAX_ANSWER_BYTES,
 };
@@ -132,10 +132,10 @@ impl Progress {
                     Err(error) => error,
                 },
             };
-            self.stream = None;
+            let was_open = self.stream.take().is_some();
             self.breaks += 1;
             let goes_on = self.begun && (self.options.follow || self.breaks <= MAX_RESUMES);
-            if !goes_on || !is_passing(&broke) {
+            if !goes_on || !may_resume(&broke, was_open) {
                 return Err(broke);
             }
             sleep(PAUSE).await;

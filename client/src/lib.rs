@@ -8,7 +8,9 @@
 //! * A read moves on to another endpoint when one fails, within the deadline. So does a write in a
 //!   session. Both also leave a node that reports that it is not ready (`readiness`).
 //! * Every call ends at its deadline ([`Options::timeout`]). The node learns the deadline too
-//!   (`grpc-timeout`).
+//!   (`grpc-timeout`). A loader, and the wait for another client's load or lock, do not count.
+//! * Any future may be dropped. Its lock or lease is released in the background (`claim`), and
+//!   later calls still find a ready node (`health`).
 //! * One reachable endpoint is enough to find the rest of the cluster.
 //!
 //! # How a call flows
@@ -44,6 +46,7 @@
 
 mod any;
 mod backup;
+mod claim;
 mod cluster;
 mod elements;
 mod endpoint;
@@ -51,9 +54,11 @@ mod error;
 mod event;
 mod events;
 mod fill;
+mod health;
 mod key_samples;
 mod keyed;
 mod keyspaces;
+mod link;
 mod lock;
 mod near;
 mod ops;
@@ -127,6 +132,7 @@ pub use terms::{Condition, Consistency, Policy, Position, Relation};
 pub use remote::credentials;
 
 use pool::Pool;
+use remote::Lane;
 use session::Session;
 
 /// Client settings.
@@ -135,8 +141,10 @@ pub struct Options {
     /// The keys: whom to trust, and the token to show. `None` connects without TLS.
     pub keys: Option<ClientKeys>,
     /// Time limit for a call, including retries. For a scan: the longest wait for the next answer.
+    /// It counts neither a loader nor the wait for another client's load or lock.
     pub timeout: Duration,
     /// Time limit for connecting, and again for the node's first answer on the new connection.
+    /// New calls avoid a node that is silent for half of this time.
     pub connect_timeout: Duration,
     /// Connections per endpoint, 1 to 64. Calls use them in turn.
     pub connections: usize,
@@ -189,6 +197,7 @@ pub struct Client {
     keyspace: Arc<str>,
     /// Numbers the writes that are applied exactly once.
     session: Option<Arc<Session>>,
+    lane: Lane,
 }
 
 impl Client {
@@ -225,6 +234,7 @@ impl Client {
             timeout,
             keyspace: Arc::default(),
             session: None,
+            lane: Lane::Calls,
         })
     }
 
@@ -244,7 +254,7 @@ impl Client {
 
     /// This client with other connections, for calls that wait for other clients.
     fn waiting(&self) -> Self {
-        Self { pool: self.pool.for_waiting(), ..self.clone() }
+        Self { lane: Lane::Waiting, ..self.clone() }
     }
 
     /// The endpoints that the client was created with.

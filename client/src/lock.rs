@@ -1,24 +1,29 @@
 //! Locks: [`Client::lock`].
 
-use std::{fmt, panic, time::Duration};
+use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use tokio::{
-    runtime::Handle,
     sync::watch,
-    task::JoinHandle,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
+use tonic::Code;
 
-use super::{Client, ClientError, Compare, keyed::Keyed, retry::Kind, types::millis};
+use super::{
+    Applied, Client, ClientError, Compare, Refusal,
+    claim::{Claim, ClaimKind, RENEWALS, Renewal, uncancelled},
+    keyed::Keyed,
+    retry::Kind,
+    types::millis,
+};
 use crate::proto::v1 as pb;
 
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A lock is renewed this many times within its time to live.
-const RENEWALS: u32 = 3;
 /// The wait of the call that joins the queue. Only its response has the token for leaving again.
 const FIRST_WAIT: Duration = Duration::from_millis(1);
+/// The time for requests after [`LockOptions::wait`]. Even the shortest wait needs a response.
+const GRACE: Duration = Duration::from_secs(1);
 
 /// How to take a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +31,8 @@ pub struct LockOptions {
     /// If this client fails, others get the lock after this time: 1 second to 1 hour.
     pub ttl: Duration,
     /// How long to wait for the lock. Zero fails at once if another client has it
-    /// ([`ClientError::is_held`]).
+    /// ([`ClientError::is_held`]). Any other wait also limits the call while the cluster is
+    /// unavailable: it returns at most 1 second later.
     pub wait: Duration,
 }
 
@@ -45,59 +51,7 @@ pub struct Lock {
     claim: Claim,
     /// Until when the lock is certainly held; `None` once it is lost.
     until: watch::Receiver<Option<Instant>>,
-    renewal: JoinHandle<()>,
-}
-
-/// A lock, or a position in its queue. Dropping the claim releases either.
-struct Claim {
-    client: Client,
-    name: Bytes,
-    /// 0 if there is nothing to release.
-    token: u64,
-}
-
-impl Claim {
-    fn new(client: &Client, name: &Bytes) -> Self {
-        Self { client: client.clone(), name: name.clone(), token: 0 }
-    }
-
-    /// Sends a request. One that joins the queue runs to its end even if the caller is cancelled,
-    /// so that the new token is released.
-    async fn request(&mut self, request: pb::LockRequest) -> Result<bool, ClientError> {
-        let waiting = self.client.waiting();
-        if self.token != 0 {
-            return Ok(waiting.write(request).await?.held);
-        }
-        let mut joined = Self::new(&self.client, &self.name);
-        let joining = tokio::spawn(async move {
-            let answer = waiting.write(request).await?;
-            joined.token = answer.token;
-            Ok::<_, ClientError>((joined, answer.held))
-        });
-        let (joined, held) = match joining.await {
-            Ok(result) => result?,
-            Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
-            Err(_) => return Err(ClientError::OutcomeUnknown("the runtime has stopped".into())),
-        };
-        *self = joined;
-        Ok(held)
-    }
-
-    async fn release(&mut self) -> Result<(), ClientError> {
-        let released = self.client.unlock(&self.name, self.token).await;
-        self.token = 0;
-        released
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        if let (1.., Ok(runtime)) = (self.token, Handle::try_current()) {
-            let (client, name, token) = (self.client.clone(), self.name.clone(), self.token);
-            // If this fails, the claim ends with its time to live.
-            runtime.spawn(async move { client.unlock(&name, token).await });
-        }
-    }
+    renewal: Renewal,
 }
 
 impl fmt::Debug for Lock {
@@ -108,10 +62,11 @@ impl fmt::Debug for Lock {
 
 impl Client {
     /// Takes a lock, or waits for it. Clients get it in the order in which they asked. The name
-    /// follows the rules of keys. Dropping the future leaves the queue.
+    /// follows the rules of keys. Dropping the future leaves the queue. The client's timeout does
+    /// not count the wait for other clients.
     ///
-    /// With [`Client::exactly_once`], a waiting client keeps its place if its node fails. Otherwise
-    /// its old place delays the others for the time to live.
+    /// Use [`Client::exactly_once`]. Otherwise a node that fails before its first response leaves a
+    /// place in the queue, which delays the others for the time to live.
     ///
     /// ```no_run
     /// # use larder_client::{Client, ClientError, LockOptions, Operation, Txn};
@@ -133,60 +88,107 @@ impl Client {
         options: LockOptions,
     ) -> Result<Lock, ClientError> {
         let name = name.into();
-        let end = Instant::now() + options.wait;
-        let (claim, until) = self.take_lock(&name, options.ttl, end).await?;
+        let limit = match options.wait {
+            Duration::ZERO => Duration::MAX,
+            wait => wait.saturating_add(GRACE),
+        };
+        let client = self.with_timeout(self.timeout.min(limit));
+        let taken = timeout(limit, client.take_lock(&name, options)).await;
+        let (mut claim, until) = taken.unwrap_or_else(|_| Err(no_response(limit)))?;
+        let claim = Claim::new(self, ClaimKind::Lock, name.clone(), claim.take());
         let (sender, receiver) = watch::channel(Some(until));
-        let renewal = renew(self.clone(), name, claim.token, options.ttl, sender);
-        Ok(Lock { claim, until: receiver, renewal: tokio::spawn(renewal) })
+        let renewal = renew(self.in_background(), name, claim.token, options.ttl, sender);
+        Ok(Lock { claim, until: receiver, renewal: Renewal(tokio::spawn(renewal)) })
     }
 
     /// Returns the claim, and until when the lock is certainly held.
     async fn take_lock(
         &self,
         name: &Bytes,
-        ttl: Duration,
-        end: Instant,
+        LockOptions { ttl, wait }: LockOptions,
     ) -> Result<(Claim, Instant), ClientError> {
-        let ttl_ms = millis("the TTL", ttl)?;
-        let mut claim = Claim::new(self, name);
+        let called = Instant::now();
+        let left = || wait.saturating_sub(called.elapsed());
+        let request = pb::LockRequest {
+            name: name.clone(),
+            keyspace: self.keyspace.to_string(),
+            ttl_ms: millis("the TTL", ttl)?,
+            ..pb::LockRequest::default()
+        };
         loop {
-            let begun = Instant::now();
-            // Each call waits for a part of the time limit, so that its answer is not late.
-            let longest = if claim.token == 0 { FIRST_WAIT } else { self.timeout / 4 };
-            let wait = end.saturating_duration_since(begun).min(longest);
-            let request = pb::LockRequest {
-                name: name.clone(),
-                keyspace: self.keyspace.to_string(),
-                ttl_ms,
-                wait_ms: wait.as_millis() as i64,
-                token: claim.token,
-                session: None,
+            let mut begun = Instant::now();
+            let (mut claim, mut held) = self.join_queue(&request, left()).await?;
+            let queued = async {
+                while !held && !left().is_zero() {
+                    begun = Instant::now();
+                    held = self.wait_in_queue(&request, claim.token, left()).await?;
+                }
+                // The time to live counts from some moment since the call began.
+                if held && begun.elapsed() >= ttl / RENEWALS {
+                    begun = Instant::now();
+                    self.in_background().keep_lock(name, claim.token, ttl).await?;
+                }
+                Ok(())
             };
-            match claim.request(request).await {
-                Ok(true) => {
-                    // The time to live counts from some moment since the call began.
-                    if begun.elapsed() < ttl / RENEWALS {
-                        return Ok((claim, begun + ttl));
-                    }
-                    let kept = Instant::now();
-                    match self.keep_lock(name, claim.token, ttl).await {
-                        Err(error) if error.is_not_held() => claim.token = 0,
-                        done => return done.map(|()| (claim, kept + ttl)),
-                    }
+            match self.while_available(name, queued).await {
+                Ok(()) if held => return Ok((claim, begun + ttl)),
+                Ok(()) => {
+                    let _ = timeout_at(called + wait + GRACE / 2, claim.release()).await;
+                    return Err(held_by_another());
                 }
-                Ok(false) if Instant::now() < end => {}
-                // The next call does not wait, and reports that another client has the lock.
-                Ok(false) => match claim.release().await {
-                    Err(error) if !error.is_not_held() => return Err(error),
-                    _ => {}
-                },
-                // The place in the queue is lost. Others may have it for its time to live.
+                // The place in the queue has expired.
                 Err(error) if error.is_not_held() => claim.token = 0,
-                Err(error) if error.is_outcome_unknown() && begun + PAUSE < end => {
-                    sleep(PAUSE).await;
-                }
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    /// Takes the lock, or a place in its queue if there is time to `wait`. Returns whether the
+    /// claim holds the lock.
+    async fn join_queue(
+        &self,
+        request: &pb::LockRequest,
+        wait: Duration,
+    ) -> Result<(Claim, bool), ClientError> {
+        let begun = Instant::now();
+        let wait_ms = wait.min(FIRST_WAIT).as_millis() as i64;
+        let joined = async {
+            loop {
+                let (client, request) =
+                    (self.clone(), pb::LockRequest { wait_ms, ..request.clone() });
+                let join = async move {
+                    let name = request.name.clone();
+                    let answer = client.in_background().waiting().write(request).await?;
+                    Ok((Claim::new(&client, ClaimKind::Lock, name, answer.token), answer.held))
+                };
+                match uncancelled(join).await {
+                    Err(error) if error.is_outcome_unknown() && begun.elapsed() + PAUSE < wait => {
+                        sleep(PAUSE).await;
+                    }
+                    joined => return joined,
+                }
+            }
+        };
+        // The read of `while_available` tells why there is no response.
+        let joined = timeout(self.timeout, self.while_available(&request.name, joined)).await;
+        joined.unwrap_or_else(|_| Err(no_response(self.timeout)))
+    }
+
+    /// Waits for a part of `wait`. Returns whether the token holds the lock.
+    async fn wait_in_queue(
+        &self,
+        request: &pb::LockRequest,
+        token: u64,
+        wait: Duration,
+    ) -> Result<bool, ClientError> {
+        let client = self.in_background().waiting();
+        // A part of the timeout, so that the response is not late.
+        let wait_ms = wait.min(client.timeout / 4).as_millis().max(1) as i64;
+        let request = pb::LockRequest { token, wait_ms, ..request.clone() };
+        // With its token, another attempt does no harm.
+        match client.call(Kind::Read, request.leader(), request).await {
+            Err(error) if error.is_deadline_exceeded() && wait > client.timeout => Ok(false),
+            answer => Ok(answer?.held),
         }
     }
 
@@ -201,16 +203,24 @@ impl Client {
         let deadline = Instant::now() + self.timeout.min(ttl);
         self.call_by(deadline, Kind::Read, request.leader(), request).await.map(drop)
     }
+}
 
-    async fn unlock(&self, name: &Bytes, token: u64) -> Result<(), ClientError> {
-        let request = pb::UnlockRequest {
-            name: name.clone(),
-            keyspace: self.keyspace.to_string(),
-            token,
-            session: None,
-        };
-        self.write(request).await.map(drop)
-    }
+fn no_response(limit: Duration) -> ClientError {
+    ClientError::DeadlineExceeded(format!(
+        "cannot take the lock: the cluster did not respond within {limit:?}; try again"
+    ))
+}
+
+/// The error of a node for a caller that does not wait.
+fn held_by_another() -> ClientError {
+    ClientError::Refused(Box::new(Refusal {
+        code: Code::FailedPrecondition,
+        reason: "HELD".into(),
+        applied: Applied::No,
+        message: "another client holds the lock; wait for it, or try again later".into(),
+        leader: None,
+        retry_after: None,
+    }))
 }
 
 /// Keeps a lock until it is lost, and reports until when it is certainly held.
@@ -269,18 +279,12 @@ impl Lock {
         Compare::locked(self.claim.name.clone(), self.claim.token)
     }
 
-    /// Gives the lock back.
+    /// Gives the lock back. After an error, the client keeps trying in the background.
     ///
     /// # Errors
     /// [`ClientError::is_not_held`] if it was lost before, and as [`Client::set`].
-    pub async fn unlock(mut self) -> Result<(), ClientError> {
-        self.renewal.abort();
+    pub async fn unlock(self) -> Result<(), ClientError> {
+        drop(self.renewal);
         self.claim.release().await
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        self.renewal.abort();
     }
 }

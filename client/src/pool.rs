@@ -3,14 +3,14 @@
 //! Invariants:
 //! * Configured endpoints come first in the list and are never removed.
 //! * The list is bounded.
-//! * An endpoint that is down is still tried, but last.
+//! * An endpoint that is down or not ready is still tried, but last (`health`).
 //!
 //! The known leader is only a preference. Any node accepts any call, so a wrong guess costs one
 //! hop. With several shards, a call prefers the leader of its key's shard (`placement`).
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -31,9 +31,6 @@ use crate::proto::{
 
 /// Limit on endpoints learned from the members. Beyond it, the oldest is dropped.
 const MAX_LEARNED: usize = 64;
-
-/// The least number of connections to each endpoint for calls that wait.
-const WAITING_CONNECTIONS: usize = 4;
 
 /// How often to look up the leader while calls are made and none is known.
 const REFRESH_UNKNOWN: Duration = Duration::from_millis(250);
@@ -71,8 +68,6 @@ pub(super) struct Pool {
     shard: Option<u32>,
     routes: Mutex<Routes>,
     turn: AtomicUsize,
-    /// See [`Pool::for_waiting`].
-    waiting: OnceLock<Arc<Pool>>,
 }
 
 #[derive(Debug, Default)]
@@ -119,7 +114,6 @@ impl Pool {
             shard: None,
             routes: Mutex::new(Routes { remotes, ..Routes::default() }),
             turn: AtomicUsize::new(0),
-            waiting: OnceLock::new(),
         }
     }
 
@@ -137,17 +131,6 @@ impl Pool {
         }
         drop(routes);
         pool
-    }
-
-    /// Connections for calls that wait for other clients. A node serves a limited number of calls
-    /// on each connection. If all of them waited, the call that they wait for could not be sent.
-    pub(super) fn for_waiting(&self) -> Arc<Self> {
-        let make = || {
-            let connections = self.options.connections.max(WAITING_CONNECTIONS);
-            let options = Options { connections, ..self.options.clone() };
-            Arc::new(Self::new(self.configured(), options))
-        };
-        Arc::clone(self.waiting.get_or_init(make))
     }
 
     pub(super) fn configured(&self) -> Vec<Endpoint> {
@@ -181,26 +164,30 @@ impl Pool {
                 _ => leader.is_some_and(|leader| Arc::ptr_eq(leader, remote)),
             };
             let learned = !remote.configured && prefer != Prefer::Any;
-            (remote.is_down(), !leads, learned)
+            // An unready node still serves local reads and pages.
+            let needs_quorum = !matches!(prefer, Prefer::First | Prefer::Node(_));
+            (remote.is_down(), needs_quorum && remote.is_unready(), !leads, learned)
         });
         order
     }
 
-    /// The endpoint of the leader that a call on this keyspace prefers, if known and up.
+    /// The endpoint of the leader that a call on this keyspace prefers, if known and ready.
     pub(super) fn leader(&self, prefer: Prefer, keyspace: &str) -> Option<Arc<Remote>> {
-        lock(&self.routes).leader(prefer, keyspace).filter(|leader| !leader.is_down()).cloned()
+        let is_ready = |leader: &&Arc<Remote>| !leader.is_down() && !leader.is_unready();
+        lock(&self.routes).leader(prefer, keyspace).filter(is_ready).cloned()
     }
 
-    /// Returns a connection to an endpoint.
+    /// Makes the connection of an endpoint that has this index.
     ///
     /// # Errors
     /// Why no connection could be made.
-    pub(super) async fn connection(
+    pub(super) async fn connect(
         &self,
         remote: &Arc<Remote>,
+        index: usize,
     ) -> Result<Connection, ConnectFailure> {
         let check = |members: &MembersResponse| self.check_cluster(&remote.endpoint, members);
-        let (connection, hello) = remote.connection(&self.options, self.shard, check).await?;
+        let (connection, hello) = remote.connect(index, &self.options, self.shard, check).await?;
         if let Some(members) = hello {
             self.learn(remote, members);
         }
@@ -331,11 +318,12 @@ impl Pool {
         Some(remote)
     }
 
-    /// Looks up the leader and the shards in the background, if it is time.
+    /// Looks up the leader, the shards and failed endpoints in the background, if it is time.
     pub(super) fn refresh_if_due(self: &Arc<Self>) {
         let now = Instant::now();
         {
             let mut routes = lock(&self.routes);
+            routes.remotes.iter().for_each(|remote| self.recheck(remote));
             if routes.list_at.is_some_and(|at| now >= at) {
                 routes.list_at = now.checked_add(self.options.refresh.max(REFRESH_UNKNOWN));
                 tokio::spawn(list_shards(Arc::downgrade(self)));

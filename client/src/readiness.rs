@@ -1,11 +1,15 @@
-//! Ends an attempt at a node that is not ready, while another node is.
+//! Ends an attempt at a node that is silent or not ready, while another node is ready.
 //!
 //! A node without a quorum holds a call until its deadline, and still replies to pings. A shorter
 //! limit for each attempt would also end calls that are only slow. So a call that has waited for
-//! a second asks for the status of its node. It stays if no other node of that shard is ready: the
+//! a while asks for the status of its node. It stays if no other node of that shard is ready: the
 //! node's own error will say whether a write was applied.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::future::{Either, select};
 use tokio::{
@@ -14,62 +18,77 @@ use tokio::{
 };
 
 use super::{
+    health::Unanswered,
     pool::{Pool, Prefer},
-    remote::{Connection, ask},
+    remote::{Connection, Lane, Remote, ask},
 };
 use crate::proto::v1::{StatusRequest, StatusResponse};
 
 /// How long an attempt waits before each check.
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_millis(500);
 
-/// When an endpoint was last checked, and whether calls should leave it. All calls share a check.
+/// When a connection was last checked, and whether calls should leave it. All calls share a check.
 #[derive(Debug, Default)]
 pub(super) struct LastCheck(Mutex<Option<(Instant, bool)>>);
 
 impl Pool {
-    /// Waits for an attempt until `limit`, or until its node should be left.
-    pub(super) async fn while_ready<A>(
-        &self,
+    /// Waits for an attempt until `deadline`, or until its node should be left.
+    pub(super) async fn wait_for_attempt<A>(
+        self: &Arc<Self>,
         connection: &Connection,
-        limit: Instant,
+        deadline: Instant,
+        may_leave: bool,
         mut attempt: impl Future<Output = A> + Unpin,
     ) -> Option<A> {
-        if let Ok(answer) = timeout_at(limit.min(Instant::now() + INTERVAL), &mut attempt).await {
-            return Some(answer);
-        }
-        if Instant::now() >= limit {
-            return None;
-        }
-        // Boxed, because few calls get here.
-        let is_unready = Box::pin(async {
-            while !self.should_leave(connection).await {
-                sleep(INTERVAL).await;
+        let unanswered = Unanswered::new(self, connection);
+        let first_check = deadline.min(Instant::now() + INTERVAL);
+        let answer = match timeout_at(first_check, &mut attempt).await {
+            Ok(answer) => answer,
+            Err(_) if first_check == deadline => return None,
+            Err(_) => {
+                // Boxed, because few calls get here.
+                let must_leave = Box::pin(async {
+                    loop {
+                        self.suspect(connection);
+                        if may_leave && self.should_leave(connection).await {
+                            break;
+                        }
+                        sleep(INTERVAL).await;
+                    }
+                });
+                match timeout_at(deadline, select(pin!(attempt), must_leave)).await {
+                    Ok(Either::Left((answer, _))) => answer,
+                    Ok(Either::Right(_)) | Err(_) => return None,
+                }
             }
-        });
-        match timeout_at(limit, select(pin!(attempt), is_unready)).await {
-            Ok(Either::Left((answer, _))) => Some(answer),
-            Ok(Either::Right(_)) | Err(_) => None,
-        }
+        };
+        unanswered.answered();
+        Some(answer)
     }
 
-    async fn should_leave(&self, connection: &Connection) -> bool {
-        let mut last = connection.remote.last_check.0.lock().await;
+    async fn should_leave(self: &Arc<Self>, connection: &Connection) -> bool {
+        let mut last = connection.link().last_check.0.lock().await;
         if let Some((_, should_leave)) = last.filter(|(at, _)| at.elapsed() < INTERVAL) {
             return should_leave;
         }
         let should_leave = match self.status(connection).await {
-            Some(own) if !own.ready => self.is_another_ready(connection, own.shard).await,
-            _ => false,
+            Some(own) => !own.ready && self.is_another_ready(connection, Some(own.shard)).await,
+            // A slow upload is silent too, but its node responds on another connection.
+            None => {
+                connection.link().is_silent.load(Relaxed)
+                    && self.other_status(&connection.remote, connection).await.is_none()
+                    && self.is_another_ready(connection, None).await
+            }
         };
         *last = Some((Instant::now(), should_leave));
         should_leave
     }
 
-    async fn is_another_ready(&self, than: &Connection, shard: u32) -> bool {
-        for remote in self.order(Prefer::First, "") {
-            if !Arc::ptr_eq(&remote, &than.remote)
-                && let Ok(other) = self.connection(&remote).await
-                && self.status(&other).await.is_some_and(|one| one.ready && one.shard == shard)
+    async fn is_another_ready(self: &Arc<Self>, than: &Connection, shard: Option<u32>) -> bool {
+        for remote in self.order(Prefer::Leader, "") {
+            if let Some(other) = self.other_status(&remote, than).await
+                && other.ready
+                && shard.is_none_or(|shard| shard == other.shard)
             {
                 return true;
             }
@@ -77,8 +96,22 @@ impl Pool {
         false
     }
 
+    /// The status of the node at an endpoint, on any connection but this one.
+    async fn other_status(
+        self: &Arc<Self>,
+        remote: &Arc<Remote>,
+        than: &Connection,
+    ) -> Option<StatusResponse> {
+        if Arc::ptr_eq(remote, &than.remote) && than.is_current() {
+            return None;
+        }
+        let other = timeout(self.max_silence(), self.connection(remote, Lane::Calls)).await;
+        self.status(&other.ok()?.ok()?).await
+    }
+
     async fn status(&self, connection: &Connection) -> Option<StatusResponse> {
         let asked = ask(connection.channel.clone(), &StatusRequest {});
-        timeout(self.options.connect_timeout, asked).await.ok()?.ok()
+        // Longer than a health check that begins at the same time, whose verdict is then known.
+        timeout(self.max_silence() + INTERVAL / 5, asked).await.ok()?.ok()
     }
 }

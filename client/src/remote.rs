@@ -32,7 +32,8 @@ use tower_service::Service;
 use super::{
     Applied, ClientError, Endpoint, Options, Refusal,
     error::{Failure, chain, classify},
-    readiness::LastCheck,
+    health::CHECK_INTERVAL,
+    link::{Link, Observed},
 };
 use crate::terms::LARGE_VALUES_HEADER;
 use crate::{
@@ -57,13 +58,28 @@ pub(super) const MAX_ANSWER_BYTES: usize = 272 << 20;
 /// Detects a peer that vanished.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// How long a failed endpoint is tried last. Doubles with each failure, from the first value up to
-/// the second.
-const DOWN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The first pause between two checks of an endpoint that is down. It doubles with each check.
+const FIRST_RECHECK: Duration = Duration::from_millis(100);
+/// The same for an address that was learned from the members and has never responded. It may be
+/// unreachable from here.
+const FIRST_RECHECK_UNREACHED: Duration = Duration::from_secs(5);
+/// The longest pause for a configured endpoint.
+const MAX_RECHECK: Duration = Duration::from_secs(1);
+/// The longest pause for a learned address, whose member may be gone.
+const MAX_RECHECK_LEARNED: Duration = Duration::from_secs(300);
 
-/// The same for an address learned from the members. It may be unreachable from here, and each
-/// attempt may take the whole connect timeout.
-const DOWN_LEARNED: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+/// The least number of connections to each endpoint for calls that wait.
+const WAITING_CONNECTIONS: usize = 4;
+
+/// Which connections of an endpoint a call uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Those of [`Options::connections`].
+    Calls,
+    /// Those for calls that wait for other clients. A node serves a limited number of calls on each
+    /// connection. If all of them waited, the call that they wait for could not be sent.
+    Waiting,
+}
 
 /// Locks a mutex even if a holder panicked. The content is always replaced as a whole, so it is
 /// consistent.
@@ -76,6 +92,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct Channel {
     transport: transport::Channel,
     authorization: Option<HeaderValue>,
+    pub(super) link: Arc<Link>,
 }
 
 impl Service<Request<Body>> for Channel {
@@ -102,9 +119,11 @@ pub(super) struct Remote {
     pub(super) endpoint: Endpoint,
     /// Given by the caller, not learned from the members.
     pub(super) configured: bool,
-    pub(super) last_check: LastCheck,
+    /// Those of [`Lane::Calls`] come first.
     connections: Vec<Mutex<Arc<OnceCell<Channel>>>>,
-    next: AtomicUsize,
+    call_connections: usize,
+    /// The turn in each lane.
+    next: [AtomicUsize; 2],
     state: Mutex<State>,
     /// The address at which another node last saw this one, used when its host name does not
     /// resolve.
@@ -114,10 +133,24 @@ pub(super) struct Remote {
 #[derive(Debug, Default)]
 struct State {
     node_id: Option<u64>,
-    down_until: Option<Instant>,
-    failures: u32,
+    is_down: bool,
+    is_unready: bool,
+    /// When the next check is due, while the endpoint is down or unready.
+    recheck_at: Option<Instant>,
+    /// The checks since it went down.
+    rechecks: u32,
     /// The last failure to connect.
     refused: Option<(Instant, ConnectFailure)>,
+}
+
+impl State {
+    fn responded(&mut self, is_ready: bool) {
+        (self.is_down, self.is_unready, self.rechecks) = (false, !is_ready, 0);
+        self.recheck_at = (!is_ready).then(|| {
+            let next = Instant::now() + CHECK_INTERVAL;
+            self.recheck_at.map_or(next, |at| at.min(next))
+        });
+    }
 }
 
 /// Why no connection could be made.
@@ -142,14 +175,25 @@ pub(super) struct Connection {
 
 impl Remote {
     pub(super) fn new(endpoint: Endpoint, configured: bool, connections: usize) -> Self {
+        let total = connections + connections.max(WAITING_CONNECTIONS);
         Self {
             endpoint,
             configured,
-            last_check: LastCheck::default(),
-            connections: (0..connections).map(|_| Mutex::default()).collect(),
-            next: AtomicUsize::new(0),
+            connections: (0..total).map(|_| Mutex::default()).collect(),
+            call_connections: connections,
+            next: Default::default(),
             state: Mutex::default(),
             last_ip: Arc::default(),
+        }
+    }
+
+    /// The index of the connection whose turn it is.
+    pub(super) fn next_index(&self, lane: Lane) -> usize {
+        let turn = self.next[lane as usize].fetch_add(1, Ordering::Relaxed);
+        let calls = self.call_connections;
+        match lane {
+            Lane::Calls => turn % calls,
+            Lane::Waiting => calls + turn % (self.connections.len() - calls),
         }
     }
 
@@ -158,13 +202,13 @@ impl Remote {
     ///
     /// # Errors
     /// Why no connection could be made. The endpoint then counts as down.
-    pub(super) async fn connection(
+    pub(super) async fn connect(
         self: &Arc<Self>,
+        index: usize,
         options: &Options,
         shard: Option<u32>,
         check: impl Fn(&MembersResponse) -> Result<(), ClientError>,
     ) -> Result<(Connection, Option<MembersResponse>), ConnectFailure> {
-        let index = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
         let cell = Arc::clone(&lock(&self.connections[index]));
         let begun = Instant::now();
         let mut hello = None;
@@ -192,11 +236,20 @@ impl Remote {
 
     /// Returns an existing connection.
     pub(super) fn existing(self: &Arc<Self>) -> Option<Connection> {
-        self.connections.iter().enumerate().find_map(|(index, connection)| {
-            let cell = Arc::clone(&lock(connection));
-            let channel = cell.get()?.clone();
-            Some(Connection { remote: Arc::clone(self), channel, index, cell })
-        })
+        (0..self.connections.len()).find_map(|index| self.existing_at(index))
+    }
+
+    pub(super) fn existing_at(self: &Arc<Self>, index: usize) -> Option<Connection> {
+        let cell = Arc::clone(&lock(&self.connections[index]));
+        let channel = cell.get()?.clone();
+        Some(Connection { remote: Arc::clone(self), channel, index, cell })
+    }
+
+    /// Lets the next calls make new connections. Calls in progress keep theirs.
+    pub(super) fn replace_connections(&self) {
+        for connection in &self.connections {
+            *lock(connection) = Arc::default();
+        }
     }
 
     fn refused_since(&self, begun: Instant) -> Option<ConnectFailure> {
@@ -214,24 +267,50 @@ impl Remote {
         failure
     }
 
-    /// Moves the endpoint to the end of the order for a while.
+    /// Moves the endpoint to the end of the order, until it responds to a check or a call.
     pub(super) fn mark_down(&self) {
         let mut state = lock(&self.state);
-        let (first, most) = if self.configured { DOWN } else { DOWN_LEARNED };
-        let wait = first.saturating_mul(1 << state.failures.min(10)).min(most);
-        state.failures = state.failures.saturating_add(1);
-        state.down_until = Some(Instant::now() + wait);
+        let is_unreached = !self.configured && state.node_id.is_none();
+        let wait = if is_unreached { FIRST_RECHECK_UNREACHED } else { Duration::ZERO };
+        state.is_down = true;
+        state.recheck_at.get_or_insert(Instant::now() + wait);
     }
 
-    /// Clears the failures after an answer.
+    /// Notes the response to a call. An unready node serves local reads, so it stays unready.
     pub(super) fn mark_up(&self) {
         let mut state = lock(&self.state);
-        state.failures = 0;
-        state.down_until = None;
+        let is_ready = !state.is_unready;
+        state.responded(is_ready);
+    }
+
+    /// Notes the response to a check.
+    pub(super) fn mark_checked(&self, is_ready: bool) {
+        lock(&self.state).responded(is_ready);
+    }
+
+    /// Whether a check of this down or unready endpoint is due. If so, schedules the next one.
+    pub(super) fn begin_recheck(&self) -> bool {
+        let mut state = lock(&self.state);
+        if state.recheck_at.is_none_or(|at| Instant::now() < at) {
+            return false;
+        }
+        let (first, most) = match (self.configured, state.node_id) {
+            (true, _) => (FIRST_RECHECK, MAX_RECHECK),
+            (false, Some(_)) => (FIRST_RECHECK, MAX_RECHECK_LEARNED),
+            (false, None) => (FIRST_RECHECK_UNREACHED, MAX_RECHECK_LEARNED),
+        };
+        state.rechecks = state.rechecks.saturating_add(1);
+        let wait = first.saturating_mul(1 << state.rechecks.min(12)).min(most);
+        state.recheck_at = Some(Instant::now() + wait);
+        true
     }
 
     pub(super) fn is_down(&self) -> bool {
-        lock(&self.state).down_until.is_some_and(|until| Instant::now() < until)
+        lock(&self.state).is_down
+    }
+
+    pub(super) fn is_unready(&self) -> bool {
+        lock(&self.state).is_unready
     }
 
     pub(super) fn node_id(&self) -> Option<u64> {
@@ -248,6 +327,15 @@ impl Remote {
 }
 
 impl Connection {
+    pub(super) fn link(&self) -> &Link {
+        &self.channel.link
+    }
+
+    /// Whether new calls still use this connection.
+    pub(super) fn is_current(&self) -> bool {
+        Arc::ptr_eq(&lock(&self.remote.connections[self.index]), &self.cell)
+    }
+
     /// Drops a broken connection. The next call makes a new one.
     pub(super) fn discard(&self) {
         self.remote.mark_down();
@@ -325,11 +413,13 @@ async fn dial(
     let connector =
         if once { connector_for_once(endpoint) } else { Connector::system(&endpoint.to_string()) };
     let connector = connector.or_where_seen(move || *lock(&last_ip)).with_tls(tls);
+    let link = Arc::new(Link::new());
+    let connector = Observed(connector, Arc::clone(&link));
     let transport = timeout(options.connect_timeout, transport.connect_with_connector(connector))
         .await
         .map_err(|_| late("no connection could be made"))?
         .map_err(|error| unreachable(chain("", &error)))?;
-    let channel = Channel { transport, authorization };
+    let channel = Channel { transport, authorization, link };
     let hello = timeout(options.connect_timeout, ask(channel.clone(), &MembersRequest {}))
         .await
         .map_err(|_| late("connected, but got no response"))?;

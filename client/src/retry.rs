@@ -11,17 +11,24 @@
 //! | rejected otherwise | fail | fail, see below | fail, unless the node itself is broken |
 //! | broken, timed out, or "unknown" | **fail: unknown outcome** | **next endpoint** | next endpoint |
 //!
+//! An attempt has a share of the call's time, so that another endpoint gets a chance. The share
+//! only limits the wait for the beginning of the response, and a large request has none: a slow
+//! transfer would not be faster elsewhere.
+//!
 //! A write in a session carries a number, so a node that receives it again returns the first
 //! outcome and applies nothing. Once an attempt may have been applied, only an answer from the
 //! state machine proves the outcome ([`is_outcome`]). Any other error leaves the outcome unknown.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Code, Response, Status};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::{Code, Response, Status, TimeoutExpired};
 
 use super::{
     Applied, Client, ClientError, Refusal,
@@ -34,6 +41,13 @@ use crate::{net::UnaryCall, proto::Unary, random};
 /// The least time for one attempt, so that a node has a chance to answer. Only the call's own
 /// deadline may cut it short.
 const LEAST_ATTEMPT: Duration = Duration::from_millis(100);
+
+/// From this size on, sending a request may take the call's whole time.
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
+
+/// A node keeps 480 streams open on a connection. If it is busy after it has accepted this many,
+/// further calls use a new connection.
+const MANY_STREAMS: u64 = 256;
 
 /// What a call does, which decides what may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,23 +122,38 @@ impl Client {
         prefer: Prefer,
         call: UnaryCall,
     ) -> Result<Bytes, ClientError> {
-        let send = |channel, left| call.clone().send(channel, Some(left)).boxed();
+        let send = |channel, share| {
+            let limit = match call.request_bytes() {
+                LARGE_REQUEST_BYTES.. => deadline.saturating_duration_since(Instant::now()),
+                _ => share,
+            };
+            call.clone().send(channel, Some(limit)).boxed()
+        };
         self.attempt(deadline, kind, prefer, &send).await
     }
 
     /// Opens a stream. Only its beginning has a time limit.
-    pub(super) async fn open<A>(
+    pub(super) async fn open<A: 'static>(
         &self,
         prefer: Prefer,
         send: impl Fn(Channel) -> Attempt<Response<A>> + Sync,
     ) -> Result<A, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let send = |channel, _| send(channel);
+        let send = |channel: Channel, share| {
+            let link = Arc::clone(&channel.link);
+            let opened = timeout(share, send(channel)).map(move |opened| {
+                let stream =
+                    opened.map_err(|_| Status::from_error(TimeoutExpired(()).into()))??;
+                link.streams.fetch_add(1, Relaxed);
+                Ok(stream)
+            });
+            opened.boxed()
+        };
         Ok(self.attempt(deadline, Kind::Read, prefer, &send).await?.into_inner())
     }
 
-    /// Makes attempts until one succeeds, or another would make no sense. An attempt gets the time
-    /// that it may take.
+    /// Makes attempts until one succeeds, or another would make no sense. An attempt gets its
+    /// share of the time, and must end if no response has begun by then.
     pub(super) async fn attempt<A>(
         &self,
         deadline: Instant,
@@ -145,22 +174,19 @@ impl Client {
             let limit = attempts.attempt_limit(kind, self.pool.len());
             let left = limit.saturating_duration_since(Instant::now());
             let mut sent = send(connection.channel.clone(), left);
-            let answered = match may_leave {
-                true => self.pool.while_ready(&connection, limit, &mut sent).await,
-                false => timeout_at(limit, &mut sent).await.ok(),
-            };
+            let answered =
+                self.pool.wait_for_attempt(&connection, deadline, may_leave, &mut sent).await;
             let failure = match answered {
                 Some(Ok(answer)) => {
                     connection.remote.mark_up();
                     return Ok(answer);
                 }
                 Some(Err(status)) => classify(&status),
-                None if Instant::now() < limit => {
-                    self.note(&connection, &Failure::TimedOut);
+                None if Instant::now() < deadline => {
                     let why = format!("{} is not ready", connection.remote.endpoint);
                     attempts.failed(&connection.remote, ClientError::Unreachable(why));
                     if kind == Kind::Once {
-                        left_behind.push((connection.remote, limit, sent));
+                        left_behind.push((connection.remote, sent));
                     }
                     continue;
                 }
@@ -187,13 +213,13 @@ impl Client {
         &self,
         mut attempts: Attempts,
         mut error: ClientError,
-        left_behind: Vec<(Arc<Remote>, Instant, Attempt<A>)>,
+        left_behind: Vec<(Arc<Remote>, Attempt<A>)>,
     ) -> Result<A, ClientError> {
-        for (remote, limit, sent) in left_behind {
+        for (remote, sent) in left_behind {
             if is_outcome(&error) {
                 break;
             }
-            let failure = match timeout_at(limit, sent).await {
+            let failure = match timeout_at(attempts.deadline, sent).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(status)) => classify(&status),
                 Err(_) => Failure::TimedOut,
@@ -241,6 +267,9 @@ impl Client {
         attempts: &mut Attempts,
         prefer: Prefer,
     ) -> Result<Connection, ClientError> {
+        if attempts.count > 0 && Instant::now() >= attempts.deadline {
+            return Err(attempts.give_up("there is no time left to try again"));
+        }
         loop {
             let order = self.pool.order(prefer, &self.keyspace);
             let next = order.iter().find(|remote| !attempts.has_tried(remote));
@@ -252,8 +281,8 @@ impl Client {
                 attempts.next_round();
                 continue;
             };
-            let connected = match timeout_at(attempts.deadline, self.pool.connection(remote)).await
-            {
+            let connecting = self.pool.connection(remote, self.lane);
+            let connected = match timeout_at(attempts.deadline, connecting).await {
                 Ok(connected) => connected,
                 Err(_) => {
                     let error = format!("{}: no connection in time", remote.endpoint);
@@ -297,10 +326,22 @@ impl Client {
             Failure::TimedOut => {
                 connection.remote.mark_down();
                 self.pool.forget_leader(&connection.remote);
+                self.pool.suspect(connection);
             }
             Failure::Answered(refusal) => {
                 if refusal.code == Code::Unavailable {
                     self.pool.forget_leader(&connection.remote);
+                }
+                if matches!(
+                    refusal.code,
+                    Code::Unavailable | Code::Unknown | Code::DeadlineExceeded
+                ) {
+                    self.pool.suspect(connection);
+                }
+                if refusal.reason == "RESOURCE_EXHAUSTED"
+                    && connection.link().streams.load(Relaxed) >= MANY_STREAMS
+                {
+                    connection.replace();
                 }
                 if refusal.reason == "SHUTDOWN" {
                     connection.remote.mark_down();
@@ -310,6 +351,7 @@ impl Client {
                 }
             }
         }
+        self.pool.recheck(&connection.remote);
     }
 }
 
@@ -383,8 +425,8 @@ impl Attempts {
         match kind {
             Kind::Write => self.deadline,
             Kind::Read if endpoints < 2 => self.deadline,
-            Kind::Read => now + left / 2,
-            Kind::Once => now + (left / 2).max(LEAST_ATTEMPT.min(left)),
+            Kind::Read if self.count > 1 => now + left / 2,
+            Kind::Read | Kind::Once => now + (left / 2).max(LEAST_ATTEMPT.min(left)),
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::{
-    Client, ClientError, Entry, Header, ScanOptions,
+    Client, ClientError, Element, Entry, Header, ScanOptions,
     error::{Failure, classify},
     ops::stub,
     pool::Prefer,
@@ -94,10 +94,10 @@ async fn whole_page(
     request: Request<pb::ScanRequest>,
 ) -> Result<(Vec<pb::Entry>, pb::ScanResponse), Status> {
     let mut chunks = stub(channel).scan(request).await?.into_inner();
-    let mut entries = Vec::new();
+    let (mut entries, mut begun) = (Vec::new(), None);
     let mut last = pb::ScanResponse::default();
     while let Some(chunk) = chunks.message().await? {
-        entries.extend(chunk.entries.iter().cloned());
+        entries.extend(chunk.entries.iter().filter_map(|part| join(&mut begun, part.clone())));
         last = chunk;
     }
     // Without its end marker, the page is incomplete: treat it like a broken connection.
@@ -123,6 +123,7 @@ impl Client {
         request.start_after = options.start_after.clone();
         request.limit = options.limit;
         request.page = true;
+        request.elements = !options.keys_only;
         request.page_token = token.map(|token| token.token.clone()).unwrap_or_default();
         let prefer = token.map_or(self.prefer(options.consistency, Prefer::Leader), |token| {
             Prefer::Node(token.node)
@@ -147,7 +148,8 @@ impl Client {
     /// The stream ends with an error if it cannot start, or if it is cut off and cannot resume.
     pub fn scan(&self, options: ScanOptions) -> Scan {
         let entry = |(entry, revision)| entry_of(entry, revision);
-        Scan { entries: self.entries(options, false).map_ok(entry).boxed() }
+        let elements = !options.keys_only;
+        Scan { entries: self.entries(options, elements).map_ok(entry).boxed() }
     }
 
     /// The entries of a scan, each with its revision.
@@ -192,10 +194,29 @@ pub(super) fn entry_of(entry: pb::Entry, revision: u64) -> Entry {
         key: entry.key,
         value: entry.value,
         hash: entry.hash.map(from_wire),
+        collection: entry.elements.map(|all| {
+            (all.r#type().into(), all.elements.into_iter().map(Element::from).collect())
+        }),
         version: entry.version,
         ttl: left(entry.ttl_ms),
         revision,
     }
+}
+
+/// Joins the parts of an entry, of which `begun` has the earlier ones. Returns it once it is whole.
+fn join(begun: &mut Option<pb::Entry>, mut entry: pb::Entry) -> Option<pb::Entry> {
+    if let Some(mut earlier) = begun.take() {
+        if let (Some(all), Some(more)) = (&mut earlier.elements, entry.elements) {
+            all.elements.extend(more.elements);
+        }
+        earlier.continues = entry.continues;
+        entry = earlier;
+    }
+    if !entry.continues {
+        return Some(entry);
+    }
+    *begun = Some(entry);
+    None
 }
 
 /// The progress of a scan.
@@ -285,27 +306,11 @@ impl Progress {
         self.client.open(self.client.prefer(self.options.consistency, Prefer::Leader), send).await
     }
 
-    /// Joins the parts of an entry. Returns it once it is whole.
-    fn join(&mut self, mut entry: pb::Entry) -> Option<pb::Entry> {
-        if let Some(mut begun) = self.begun.take() {
-            if let (Some(all), Some(more)) = (&mut begun.elements, entry.elements) {
-                all.elements.extend(more.elements);
-            }
-            begun.continues = entry.continues;
-            entry = begun;
-        }
-        if !entry.continues {
-            return Some(entry);
-        }
-        self.begun = Some(entry);
-        None
-    }
-
     /// Takes the entries of a message, up to the limit of the scan.
     fn take(&mut self, chunk: pb::ScanResponse) {
         let revision = chunk.header.map_or(0, |header| header.revision);
         for entry in chunk.entries {
-            let Some(entry) = self.join(entry) else { continue };
+            let Some(entry) = join(&mut self.begun, entry) else { continue };
             self.resumes = 0;
             self.after = entry.key.clone();
             self.entries.push_back((entry, revision));

@@ -323,10 +323,13 @@ pub enum BatchOutcome {
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// Its value; empty for a hash, or if only keys were requested.
+    /// Its value; empty for a hash or a collection, or if only keys were requested.
     pub value: Bytes,
     /// The fields, if the key is a hash.
     pub hash: Option<Hash>,
+    /// The type and the elements, if a scan with values finds a set, a sorted set, a list, a stream
+    /// or a hash above 1 MiB.
+    pub collection: Option<(ElementsType, Vec<Element>)>,
     /// The revision of its last change.
     pub version: u64,
     /// The time until the key expires, as of that revision; `None` if it does not.

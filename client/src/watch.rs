@@ -19,7 +19,7 @@ use tonic::{Code, Streaming};
 
 use super::{
     Applied, Client, ClientError, Entry, Refusal,
-    error::{Failure, classify, is_passing},
+    error::{Failure, classify, may_resume},
     ops::stub,
     pool::Prefer,
     scan::entry_of,
@@ -33,7 +33,7 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What to watch, and from where. An empty bound is no bound.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchOptions {
     /// Only keys with this prefix.
     pub prefix: Bytes,
@@ -53,8 +53,24 @@ pub struct WatchOptions {
     /// Omit the values.
     pub keys_only: bool,
     /// Report sets, sorted sets, lists, streams, and hashes above 1 MiB, without their elements.
-    /// Otherwise each of their changes is [`Reason::Deleted`].
+    /// This is the default. Otherwise each of their changes is [`Reason::Deleted`].
     pub collections: bool,
+}
+
+impl Default for WatchOptions {
+    fn default() -> Self {
+        Self {
+            prefix: Bytes::new(),
+            start: Bytes::new(),
+            end: Bytes::new(),
+            after: None,
+            origin: Origin::default(),
+            present: false,
+            previous: false,
+            keys_only: false,
+            collections: true,
+        }
+    }
 }
 
 /// Names the cluster and the keyspace to which a position belongs. The default names none.
@@ -217,7 +233,7 @@ impl Progress {
             loop {
                 match progress.receive().await {
                     // A proxy has ended the stream. The errors of a node have a reason.
-                    Err(error @ ClientError::Broken(_)) if is_passing(&error) => sleep(PAUSE).await,
+                    Err(ClientError::Broken(_)) => sleep(PAUSE).await,
                     done => return done,
                 }
                 progress.connect().await?;
@@ -249,8 +265,8 @@ impl Progress {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => {
-                    self.stream = None;
-                    if self.position.is_none() || !is_passing(&error) {
+                    let was_open = self.stream.take().is_some();
+                    if self.position.is_none() || !may_resume(&error, was_open) {
                         return Err(error);
                     }
                     sleep(PAUSE).await;

@@ -170,6 +170,7 @@ async fn streams(client: &Client) -> Done {
     }
     let mut scan: Scan = client.scan(options);
     while let Some(entry) = scan.next().await {
+        let _: bool = entry.clone()?.collection.is_some();
         let Entry { key, value, hash, version, ttl, revision, .. } = entry?;
         let _: (Bytes, Bytes, Option<Hash>) = (key, value, hash);
         let _: (u64, Option<Duration>, u64) = (version, ttl, revision);
@@ -261,6 +262,7 @@ async fn locks_and_fills(client: &Client) -> Done {
         ttl: Ttl::Never,
         lease: Duration::from_secs(1),
         refresh: Duration::from_secs(1),
+        fail_open: true,
         ..FillOptions::default()
     };
     let load = || async { Ok::<_, ClientError>("value") };

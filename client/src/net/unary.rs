@@ -31,6 +31,11 @@ impl UnaryCall {
         Self { path: Q::PATH, message: request.encode_to_vec().into(), max_answer_bytes }
     }
 
+    /// The size of the encoded request.
+    pub fn request_bytes(&self) -> usize {
+        self.message.len()
+    }
+
     /// Sends the request and returns the encoded answer. The node learns the time limit, but the
     /// caller must watch it.
     ///

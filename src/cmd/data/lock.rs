@@ -27,7 +27,7 @@ use tokio::{
 
 use super::lock_guard::{GRACE, Guard, Target};
 use crate::{
-    client::{Client, Lock, LockOptions},
+    client::{Client, ClientError, Lock, LockOptions},
     cmd::{
         Failure, duration,
         environment::LOCK_TOKEN,
@@ -86,6 +86,16 @@ pub(crate) async fn run(client: &Client, args: LockArgs) -> Result<(), Failure> 
     done
 }
 
+/// Takes the lock. The first attempt does not wait, so that `--timeout` limits it, not `--wait`.
+async fn take(client: &Client, name: Vec<u8>, options: LockOptions) -> Result<Lock, ClientError> {
+    match client.lock(name.clone(), LockOptions { wait: Duration::ZERO, ..options }).await {
+        Err(error) if error.is_held() && !options.wait.is_zero() => {
+            client.lock(name, options).await
+        }
+        taken => taken,
+    }
+}
+
 async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let [program, arguments @ ..] = &args.command[..] else {
         return Err(Failure::Usage("give a command after --".into()));
@@ -93,7 +103,7 @@ async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let options = LockOptions { ttl: args.ttl, wait: args.wait };
     let mut signals = Signals::ending()?;
     let lock = tokio::select! {
-        lock = client.lock(args.name.clone().into_vec(), options) => lock?,
+        lock = take(client, args.name.clone().into_vec(), options) => lock?,
         signal = signals.next() => return Err(ended_by(signal.as_raw())),
     };
     let mut command = Command::new(program);
