@@ -104,11 +104,11 @@ def slow_transfer(stage: Stage) -> None:
 
 
 def recovery_time(driver: Driver, key: str) -> float:
-    """Reads with short deadlines. Returns the time at which a streak of successes has begun."""
+    """Reads with short deadlines. Returns the time of the first success of a streak."""
     streak, limit = [], time.monotonic() + 5 * RECOVERY
-    while len(streak) < STREAK and (begun := time.monotonic()) < limit:
+    while len(streak) < STREAK and time.monotonic() < limit:
         reply = driver.begin("get", key, SHORT_DEADLINE_MS).result()
-        streak = [*streak, begun] if reply[0] == "ok" else []
+        streak = [*streak, time.monotonic()] if reply[0] == "ok" else []
         if not streak:
             time.sleep(0.01)  # A call can fail at once.
     return streak[0] if streak else limit

@@ -64,7 +64,7 @@ Stampede protection:
                                           10 minutes, and expects the loader's error.
 
 Calls in the background, each with an ID. DEADLINE_MS is the explicit deadline of the call, or 0:
-`timeout=` in Python, the context in Go, and tokio's `timeout` around the call in Rust.
+`larder.deadline` in Python, the context in Go, and tokio's `timeout` around the call in Rust.
 
     calls                                 ok CALL... The names in the driver's table of calls.
     begin ID DEADLINE_MS CALL PREFIX      ok. Begins a call of the table.

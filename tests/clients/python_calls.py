@@ -3,7 +3,8 @@
 import asyncio
 import sys
 import threading
-import time
+from contextlib import nullcontext
+from functools import partial
 
 import larder
 
@@ -74,6 +75,7 @@ async def result_of(task: asyncio.Task, wait: float) -> list:
 def simple_calls(prefix: str) -> dict[str, tuple]:
     """The calls that only pass arguments to the method of their name."""
     value, counter = f"{prefix}value", f"{prefix}counter"
+    elements = larder.ListKey(f"{prefix}list")
     return {
         "get": (value,),
         "get_entry": (value,),
@@ -83,57 +85,54 @@ def simple_calls(prefix: str) -> dict[str, tuple]:
         "touch": (value, HOUR),
         "batch": ([larder.Increment(counter), larder.Set(value, "2")],),
         "txn": ([larder.Compare.exists(value)], [larder.Increment(counter)]),
+        "execute:push": (elements.push("d"),),
+        "execute:take": (elements.take(),),
+        "execute:take_into": (elements.take_into(larder.ListKey(f"{prefix}taken")),),
+        "execute:range": (elements.range(),),
+        "execute:add_score": (larder.SortedSetKey(f"{prefix}scores").increment("a"),),
+        "execute:set_field": (larder.HashKey(f"{prefix}hash").set({"b": "2"}),),
     }
 
 
-class Calls:
-    """One call of the table."""
+async def scan(client, prefix: str) -> None:
+    with client.scan(f"{prefix}value") as entries:
+        async for _ in items(entries):
+            pass
 
-    OTHERS = [
-        "scan",
-        "watch",
-        "lock",
-        "lock:try",
-        "get_or_load",
-        "get_or_load:failing",
-        "get_or_load:refresh",
-    ]
 
-    def __init__(self, client, prefix: str, deadline: float):
-        self.client, self.prefix = client, prefix
-        self.end = time.monotonic() + deadline if deadline else None
+async def watch(client, prefix: str) -> None:
+    (await call(client.watch, prefix=prefix)).close()
 
-    @classmethod
-    def names(cls) -> list[str]:
-        return [*simple_calls(""), *cls.OTHERS]
 
-    def limit(self) -> dict:
-        """The argument for the rest of the deadline."""
-        return {"timeout": max(self.end - time.monotonic(), 0.001)} if self.end else {}
+async def lock(client, prefix: str, wait: float | None) -> None:
+    held = client.lock(f"{prefix}lock", ttl=HOUR, wait=wait)
+    await call(held.acquire)
+    await call(held.release)
 
-    async def run(self, name: str) -> None:
-        method, _, variant = name.partition(":")
-        if name in self.OTHERS:
-            await getattr(self, method)(variant)
+
+async def load(client, prefix: str, key: str, value: str | None, refresh: float = 0) -> None:
+    loader = Loader().decide(value)
+    await call(client.get_or_load, prefix + key, loader, lease=HOUR, refresh=refresh)
+
+
+OTHER_CALLS = {
+    "scan": scan,
+    "watch": watch,
+    "lock": partial(lock, wait=None),
+    "lock:try": partial(lock, wait=0),
+    "get_or_load": partial(load, key="missing", value="loaded"),
+    "get_or_load:failing": partial(load, key="missing", value=None),
+    "get_or_load:refresh": partial(load, key="stale", value="loaded", refresh=HOUR),
+}
+
+
+def call_names() -> list[str]:
+    return [*simple_calls(""), *OTHER_CALLS]
+
+
+async def run_call(client, name: str, prefix: str, deadline: float) -> None:
+    with larder.deadline(deadline) if deadline else nullcontext():
+        if name in OTHER_CALLS:
+            await OTHER_CALLS[name](client, prefix)
         else:
-            arguments = simple_calls(self.prefix)[name]
-            await call(getattr(self.client, method), *arguments, **self.limit())
-
-    async def scan(self, _variant):
-        with self.client.scan(f"{self.prefix}value", **self.limit()) as scan:
-            async for _ in items(scan):
-                pass
-
-    async def watch(self, _variant):
-        (await call(self.client.watch, prefix=self.prefix, **self.limit())).close()
-
-    async def lock(self, variant):
-        lock = self.client.lock(f"{self.prefix}lock", ttl=HOUR, wait=0 if variant else None)
-        await call(lock.acquire, **self.limit())
-        await call(lock.release, **self.limit())
-
-    async def get_or_load(self, variant):
-        key, refresh = ("stale", HOUR) if variant == "refresh" else ("missing", 0)
-        load = Loader().decide(None if variant == "failing" else "loaded")
-        options = {"lease": HOUR, "refresh": refresh, **self.limit()}
-        await call(self.client.get_or_load, self.prefix + key, load, **options)
+            await call(getattr(client, name.partition(":")[0]), *simple_calls(prefix)[name])

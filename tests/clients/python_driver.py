@@ -15,7 +15,16 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python/src"))
 
-from python_calls import BLOCKING, Calls, Loader, LoadFailed, call, items, result_of  # noqa: E402
+from python_calls import (  # noqa: E402
+    BLOCKING,
+    Loader,
+    LoadFailed,
+    call,
+    call_names,
+    items,
+    result_of,
+    run_call,
+)
 
 import larder  # noqa: E402
 
@@ -176,11 +185,11 @@ class Driver:
             raise AssertionError("the loader's error is lost")
 
     async def calls(self):
-        return Calls.names()
+        return call_names()
 
     async def begin(self, number, deadline_ms, name, prefix):
-        calls = Calls(self.client, prefix, int(deadline_ms) / 1000)
-        self.tasks[number] = asyncio.create_task(calls.run(name))
+        running = run_call(self.client, name, prefix, int(deadline_ms) / 1000)
+        self.tasks[number] = asyncio.create_task(running)
 
     async def begin_load(self, number, key, lease_ms, refresh_ms, fail_open):
         self.loaders[number] = loader = Loader()

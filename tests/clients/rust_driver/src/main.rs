@@ -34,7 +34,8 @@ struct Counting {
 }
 
 struct Driver {
-    /// Has no session. Only batches use it: in a session, a batch needs one hash slot.
+    /// Has no session. In a session, a batch needs one hash slot, and a retry would hide a write
+    /// that a scan has blocked.
     plain: Client,
     client: Client,
     background: Background,
@@ -66,7 +67,7 @@ fn with_prefix(prefix: &str) -> ScanOptions {
 }
 
 fn watching(prefix: &str) -> WatchOptions {
-    WatchOptions { prefix: own(prefix).into(), collections: true, ..WatchOptions::default() }
+    WatchOptions { prefix: own(prefix).into(), ..WatchOptions::default() }
 }
 
 fn value_of(change: Change) -> String {
@@ -130,12 +131,12 @@ impl Driver {
                 self.set_if(Compare::value(own(key), Relation::Equal, own(old)), key, new).await?
             }
             ["scan", prefix] => {
-                client.scan_any(with_prefix(prefix)).map_ok(|e| text(e.key)).try_collect().await?
+                client.scan(with_prefix(prefix)).map_ok(|e| text(e.key)).try_collect().await?
             }
             ["scan-incr", prefix, key] => {
-                let (mut scan, mut sum) = (client.scan(with_prefix(prefix)), 0);
+                let (mut scan, mut sum) = (self.plain.scan(with_prefix(prefix)), 0);
                 while scan.try_next().await?.is_some() {
-                    sum = client.increment(own(key), 1).await?.value;
+                    sum = self.plain.increment(own(key), 1).await?.value;
                 }
                 vec![sum.to_string()]
             }
