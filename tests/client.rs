@@ -10,9 +10,9 @@ use crate::fake::{
 use futures::TryStreamExt;
 use larder::client::{
     Applied, BatchOutcome, Client, ClientError, Compare, Condition, Consistency, DeleteOptions,
-    Endpoint, IncrementOptions, IncrementResult, KeyspaceChange, KeyspaceOptions, Operation,
-    Options, PageToken, Pipeline, PipelineOptions, Policy, Relation, Role, ScanOptions, Sent,
-    SetOptions, Ttl, TtlChange, Txn,
+    Edit, Element, ElementsType, Endpoint, IncrementOptions, IncrementResult, KeyspaceChange,
+    KeyspaceOptions, LockOptions, Operation, Options, PageToken, Pipeline, PipelineOptions, Policy,
+    Relation, Role, ScanOptions, Sent, SetOptions, Ttl, TtlChange, Txn,
 };
 use larder::{
     error::Error, observe::ReadCount, proto::v1 as pb, service::ReadCounts,
@@ -811,6 +811,28 @@ async fn a_scan_takes_ranges_and_pages() {
     let gone = client.scan_page(&options, Some(&token)).await.unwrap_err();
     assert!(gone.is_page_expired() && !gone.is_unavailable(), "{gone:?}");
     assert!(PageToken::from_bytes(b"short").is_err());
+}
+
+#[tokio::test]
+async fn a_page_has_the_elements_of_a_list() {
+    let cluster = Cluster::start(1, 0).await;
+    let client = client(&cluster.endpoints());
+    let jobs = vec![Element::new("first"), Element::new("second")];
+    client.edit("jobs", ElementsType::List, Edit::Add(jobs)).await.unwrap();
+    let options = ScanOptions { limit: 10, ..ScanOptions::default() };
+    let mut page = client.scan_page(&options, None).await.unwrap();
+    let (kind, elements) = page.entries.remove(0).collection.unwrap();
+    assert_eq!((kind, elements.len()), (ElementsType::List, 2));
+}
+
+#[tokio::test]
+async fn the_wait_for_a_lock_also_limits_the_wait_for_a_node() {
+    let (endpoint, _held) = nobody();
+    let client = client(&endpoint).with_timeout(3600 * SECOND);
+    let options = LockOptions { wait: SECOND / 10, ..LockOptions::default() };
+    let ended = tokio::time::timeout(60 * SECOND, client.lock("job", options)).await;
+    let error = ended.expect("the call has ignored its wait limit").unwrap_err();
+    assert!(error.is_unavailable() && !error.is_held(), "{error:?}");
 }
 
 #[tokio::test]

@@ -14,7 +14,10 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::{Client, ClientError, Compare, Operation, Txn, keyed::Keyed, retry::Kind};
+use super::{
+    Client, ClientError, Compare, ElementsType, Look, Operation, Part, Txn, keyed::Keyed,
+    retry::Kind,
+};
 use crate::proto::v1::{self as pb, keep_fill_request::Action};
 
 /// The least timeout for getting, renewing and releasing a token. It outlasts an election.
@@ -128,8 +131,10 @@ impl Client {
             sleep(self.timeout / 4).await;
             let mut client = self.with_timeout(self.timeout / 4 * 3);
             loop {
+                // Unlike a Get, a count transfers no value. WRONG_TYPE is as good as any response.
+                let count = Look::Count(Part::Places(0, 0));
                 // Boxed, because few calls get here.
-                match Box::pin(client.get(key.clone())).await {
+                match Box::pin(client.look(key.clone(), ElementsType::List, count)).await {
                     Err(error) if is_outage(&error) => return error,
                     _ => sleep(LEAST_PROBE_PAUSE.max(self.timeout / 2)).await,
                 }
