@@ -15,6 +15,8 @@ import (
 const (
 	maxBatch      = 1024
 	maxBatchBytes = 4 << 20
+	// maxBatchElements leaves the operations their share of the 70,000 messages in a request.
+	maxBatchElements = 60_000
 )
 
 // Batch executes operations in order, and returns the result of each. It is not atomic, so check
@@ -34,7 +36,7 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) []Result {
 			part = c.sendByHashTag(ctx, ops[:count])
 		}
 		if ops[0].isRead && err == nil {
-			c.readAgain(ctx, part)
+			c.readAgain(ctx, ops, part)
 		}
 		results, ops = append(results, part...), ops[count:]
 	}
@@ -42,12 +44,16 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) []Result {
 }
 
 // requestLength returns how many of the first operations share a request. A request in a session
-// cannot have reads.
+// cannot have reads, and only one of its writes may return a value.
 func requestLength(ops []Op) int {
-	bytes := 0
+	bytes, elements, values := 0, 0, 0
 	for count, op := range ops {
-		bytes += proto.Size(op.encode(""))
-		if count > 0 && (count == maxBatch || bytes > maxBatchBytes || op.isRead != ops[0].isRead) {
+		bytes, elements = bytes+proto.Size(op.encode("")), elements+op.elements
+		if op.returnsValue {
+			values++
+		}
+		isFull := count == maxBatch || bytes > maxBatchBytes || elements > maxBatchElements
+		if count > 0 && (isFull || values > 1 || op.isRead != ops[0].isRead) {
 			return count
 		}
 	}
@@ -55,13 +61,10 @@ func requestLength(ops []Op) int {
 }
 
 // readAgain gets the values that did not fit into the response, or whose node has failed midway.
-func (c *Client) readAgain(ctx context.Context, results []Result) {
+func (c *Client) readAgain(ctx context.Context, ops []Op, results []Result) {
 	for index, result := range results {
-		var failure *Error
-		if errors.As(result.Err, &failure) && failure.isTransient() {
-			item, err := c.Get(ctx, result.Key)
-			item.Key = result.Key
-			results[index] = Result{Item: item, Err: err}
+		if isTransient(result.Err) {
+			results[index], _ = c.Do(ctx, ops[index])
 		}
 	}
 }
@@ -78,7 +81,8 @@ func (c *Client) sendBatch(ctx context.Context, ops []Op) (results []Result, err
 	request := &pb.BatchRequest{Operations: encodeOps(c.keyspace, ops)}
 	var reply *pb.BatchResponse
 	if ops[0].isRead {
-		reply, err = read(ctx, c, c.calls.cache.Batch, request)
+		request.Read = c.reads.encode()
+		reply, err = read(ctx, c, pb.CacheClient.Batch, request)
 	} else {
 		reply, err = write(ctx, c, c.calls.cache.Batch, request, &request.Session)
 	}

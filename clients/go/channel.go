@@ -2,6 +2,7 @@ package larder
 
 import (
 	"context"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"net"
@@ -9,14 +10,15 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/attributes"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	_ "google.golang.org/grpc/health" // enables healthCheckConfig
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
@@ -24,43 +26,51 @@ import (
 	pb "larder.example/larder/larderpb"
 )
 
-// serviceConfig sends calls to all nodes that are ready. A node without a quorum is not ready.
-const serviceConfig = `{
-	"loadBalancingConfig": [{"round_robin": {}}],
-	"healthCheckConfig": {"serviceName": ""}
-}`
+// The gRPC service configs of a channel.
+const (
+	// readyNodes sends calls to all nodes that are ready. A node without a quorum is not ready.
+	readyNodes = `{
+		"loadBalancingConfig": [{"round_robin": {}}],
+		"healthCheckConfig": {"serviceName": ""}
+	}`
+	allNodes = `{"loadBalancingConfig": [{"round_robin": {}}]}`
+)
 
 const (
 	// connectTimeout covers DNS, TCP, TLS and the HTTP/2 preface. A paused node accepts TCP
 	// connections, but sends no preface.
 	connectTimeout = 3 * time.Second
-	// leastSilence keeps a call with a short deadline from closing a healthy connection.
+	// leastSilence keeps a call with a short deadline from replacing a healthy connection.
 	leastSilence = time.Second
 )
 
 // channel is a gRPC channel with one connection for each endpoint.
 //
-// gRPC balances the calls, checks health and reconnects. The channel dials for it, to cover two
-// cases. grpc-go pings at most every 10 s, and uses a silent node until then. And gRPC keeps its
-// connection to an unready node, although a load balancer or a DNS name could lead to another one.
+// gRPC balances the calls, checks health and reconnects. The channel replaces a connection in two
+// more cases. grpc-go pings at most every 10 s, and uses a silent node until then. And gRPC keeps
+// its connection to an unready node, although a load balancer or a DNS name could lead to another
+// one. A replaced connection finishes its calls, so a wrong suspicion costs only a handshake.
 type channel struct {
 	conn        *grpc.ClientConn
 	cache       pb.CacheClient
 	locks       pb.LocksClient
 	credentials *credentials
+	endpoints   []string
+	resolver    *manual.Resolver
 
-	mutex   sync.Mutex
-	sockets map[string]*socket // the latest of each endpoint
-	dials   map[string]int     // by endpoint; selects the next address of a DNS name
+	mutex       sync.Mutex
+	sockets     map[string]*socket // the latest of each endpoint
+	dials       map[string]int     // by endpoint; selects the next address of a DNS name
+	generations map[string]int     // by endpoint; counts its replaced connections
 }
 
-func newChannel(endpoints string, credentials *credentials) (*channel, error) {
-	c := &channel{credentials: credentials, sockets: map[string]*socket{}, dials: map[string]int{}}
-	var state resolver.State
-	for endpoint := range strings.SplitSeq(endpoints, ",") {
+type generationKey struct{}
+
+func parseEndpoints(list string) (endpoints []string, err error) {
+	for endpoint := range strings.SplitSeq(list, ",") {
 		endpoint = strings.TrimPrefix(strings.TrimSpace(endpoint), "http://")
 		endpoint = strings.TrimSuffix(endpoint, "/")
-		if endpoint == "" && len(state.Endpoints) > 0 {
+		if endpoint == "" && len(endpoints) > 0 {
 			continue
 		}
 		host, port, err := net.SplitHostPort(endpoint)
@@ -68,19 +78,32 @@ func newChannel(endpoints string, credentials *credentials) (*channel, error) {
 		if err != nil || portErr != nil || host == "" {
 			return nil, invalid("cannot read the endpoint %q; write host:port", endpoint)
 		}
-		c.dials[endpoint] = rand.N(1 << 16)
-		addresses := []resolver.Address{{Addr: endpoint}}
-		state.Endpoints = append(state.Endpoints, resolver.Endpoint{Addresses: addresses})
+		endpoints = append(endpoints, endpoint)
 	}
-	nodes := manual.NewBuilderWithScheme("larder")
-	nodes.InitialState(state)
+	return endpoints, nil
+}
+
+func newChannel(
+	endpoints []string, credentials *credentials, serviceConfig string, options []grpc.DialOption,
+) (*channel, error) {
+	c := &channel{
+		credentials: credentials, endpoints: endpoints,
+		resolver: manual.NewBuilderWithScheme("larder"),
+		sockets:  map[string]*socket{}, dials: map[string]int{}, generations: map[string]int{},
+	}
+	for _, endpoint := range endpoints {
+		c.dials[endpoint] = rand.N(1 << 16)
+	}
+	c.resolver.InitialState(c.addresses())
 	reconnect := backoff.Config{
 		BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: maxBackoff,
 	}
-	conn, err := grpc.NewClient("larder:///"+credentials.TLSName,
-		grpc.WithResolvers(nodes),
+	// These options come last, so that those of the application cannot override them.
+	conn, err := grpc.NewClient("larder:///"+credentials.TLSName, append(slices.Clip(options),
+		grpc.WithResolvers(c.resolver),
 		grpc.WithDefaultServiceConfig(serviceConfig),
 		grpc.WithContextDialer(c.dial),
+		grpc.WithStatsHandler(attemptTracker{}),
 		// The dialer adds TLS, with the files that the directory has at that moment.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithPerRPCCredentials(credentials),
@@ -89,7 +112,7 @@ func newChannel(endpoints string, credentials *credentials) (*channel, error) {
 		grpc.WithKeepaliveParams(
 			keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.WithDefaultCallOptions(
-			grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+			grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(math.MaxInt32)))...)
 	if err != nil {
 		return nil, invalid("cannot create a gRPC channel: %v", err)
 	}
@@ -97,8 +120,23 @@ func newChannel(endpoints string, credentials *credentials) (*channel, error) {
 	return c, nil
 }
 
+// addresses returns the endpoints for gRPC, which takes a new generation for another address.
+func (c *channel) addresses() (state resolver.State) {
+	for _, endpoint := range c.endpoints {
+		generation := attributes.New(generationKey{}, c.generations[endpoint])
+		addresses := []resolver.Address{{Addr: endpoint, Attributes: generation}}
+		state.Endpoints = append(state.Endpoints, resolver.Endpoint{Addresses: addresses})
+	}
+	return state
+}
+
 func (c *channel) isClosed() bool {
 	return c.conn.GetState() == connectivity.Shutdown
+}
+
+// isDown reports whether every node is known to be unreachable or unready.
+func (c *channel) isDown() bool {
+	return c.conn.GetState() == connectivity.TransientFailure
 }
 
 // dial resolves the endpoint's name, and connects to its next address.
@@ -117,7 +155,7 @@ func (c *channel) dial(ctx context.Context, endpoint string) (net.Conn, error) {
 
 		var conn net.Conn
 		if conn, err = c.credentials.dial(ctx, address, port); err == nil {
-			opened := &socket{Conn: conn, opened: time.Now()}
+			opened := &socket{Conn: conn, endpoint: endpoint, opened: time.Now()}
 			c.mutex.Lock()
 			c.sockets[endpoint] = opened
 			c.mutex.Unlock()
@@ -130,52 +168,63 @@ func (c *channel) dial(ctx context.Context, endpoint string) (net.Conn, error) {
 	return nil, err
 }
 
-// dropUnresponsive closes the connections that are to blame for an attempt without a reply. If the
-// attempt has found no ready node, node is nil.
-func (c *channel) dropUnresponsive(node net.Addr, waited time.Duration) {
-	if waited < leastSilence {
+// replaceIfSilent replaces a connection that owes a reply, unless data arrives soon. The verdict
+// does not depend on the deadline of the call that has missed the reply.
+func (c *channel) replaceIfSilent(socket *socket, sent time.Time) {
+	if socket.isSuspect.Swap(true) {
 		return
 	}
-	if address, ok := node.(socketAddress); ok {
-		if address.socket.silence() >= waited*3/4 {
-			_ = address.socket.Close()
+	received := socket.received.Load()
+	time.AfterFunc(leastSilence-min(time.Since(sent), socket.silence()), func() {
+		if socket.received.Load() == received {
+			c.replace(socket, "the node does not reply")
 		}
+		socket.isSuspect.Store(false)
+	})
+}
+
+// replaceUnready replaces all connections if none of them is ready. It spares a handshake that
+// makes progress.
+func (c *channel) replaceUnready() {
+	if c.conn.GetState() == connectivity.Ready {
 		return
 	}
+	go func() {
+		c.mutex.Lock()
+		sockets := slices.Collect(maps.Values(c.sockets))
+		c.mutex.Unlock()
+		for _, socket := range sockets {
+			if time.Since(socket.opened) > connectTimeout || socket.silence() > leastSilence {
+				c.replace(socket, "no node is ready")
+			}
+		}
+	}()
+}
+
+func (c *channel) replace(socket *socket, cause string) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	for _, socket := range c.sockets {
-		if time.Since(socket.opened) > connectTimeout {
-			_ = socket.Close()
-		}
+	if c.sockets[socket.endpoint] != socket {
+		return
 	}
+	c.credentials.log().Debug("larder: reconnecting", "endpoint", socket.endpoint, "cause", cause)
+	delete(c.sockets, socket.endpoint)
+	c.generations[socket.endpoint]++
+	c.resolver.UpdateState(c.addresses())
 }
 
-// socket is a connection that knows when it has last received data.
-type socket struct {
-	net.Conn
-	opened   time.Time
-	lastRead atomic.Int64 // nanoseconds after opened
-	received atomic.Int64 // bytes
-}
-
-// socketAddress leads from the peer of a call to its connection.
-type socketAddress struct {
-	net.Addr
-	socket *socket
-}
-
-func (s *socket) Read(buffer []byte) (int, error) {
-	count, err := s.Conn.Read(buffer)
-	s.lastRead.Store(int64(time.Since(s.opened)))
-	s.received.Add(int64(count))
-	return count, err
-}
-
-func (s *socket) RemoteAddr() net.Addr {
-	return socketAddress{s.Conn.RemoteAddr(), s}
-}
-
-func (s *socket) silence() time.Duration {
-	return time.Since(s.opened) - time.Duration(s.lastRead.Load())
+// probe reports whether the socket's address is ready, as seen through a new connection.
+func (c *channel) probe(ctx context.Context, socket *socket) bool {
+	ip, port, _ := net.SplitHostPort(socket.RemoteAddr().String())
+	conn, err := grpc.NewClient("passthrough:///"+c.credentials.TLSName,
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return c.credentials.dial(ctx, ip, port)
+		}))
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	reply, _ := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+	return reply.GetStatus() == healthpb.HealthCheckResponse_SERVING
 }

@@ -4,13 +4,15 @@
 // [WasApplied] reports whether it took effect.
 //
 // A call ends at the deadline of its context, or after [Config.Timeout] if the context has none.
-// Lock and Watch wait until their context ends.
+// That timeout counts neither a loader, nor the wait for another client's load or lock. A cancelled
+// call returns at once, and frees its lock or its fill lease in the background.
 package larder
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"strings"
 	"time"
@@ -46,22 +48,33 @@ type Config struct {
 	// SessionIdle is the idle time after which the cluster drops the client's session: 1 s to 24 h.
 	// The next write opens a new session. The default is 10 minutes.
 	SessionIdle time.Duration
+	// Logger gets the errors that no call returns, and retries at level Debug. The default is
+	// [slog.Default].
+	Logger *slog.Logger
 }
+
+func (config *Config) log() *slog.Logger { return cmp.Or(config.Logger, slog.Default()) }
 
 // Client is a client of one cluster. It is safe for concurrent use, and a process needs only one.
 type Client struct {
 	*shared
 	keyspace string
+	reads    ReadOptions
 }
 
 // shared is the state that the clients of all keyspaces have in common.
 type shared struct {
 	timeout time.Duration
+	log     func() *slog.Logger
 	calls   *channel
-	// waits carries the calls that wait for other clients. A connection has a limit of concurrent
-	// calls, and waiters must not block the write that they wait for.
-	waits    *channel
-	sessions *sessions
+	// waits carries streams, and the calls that wait for other clients. A connection has a limit of
+	// concurrent calls, and waiters must not block the write that they wait for.
+	waits *pool
+	// local carries the reads that a node without a quorum can serve too.
+	local         *pool
+	sessions      *sessions
+	background    *background
+	leaseRequests leaseRequests
 }
 
 // Connect returns a client with the settings of the environment variables: see [Config].
@@ -71,6 +84,13 @@ func Connect() (*Client, error) {
 
 // Connect returns a client with these settings. The first call opens the connections.
 func (config Config) Connect() (*Client, error) {
+	return config.ConnectWith()
+}
+
+// ConnectWith is like [Config.Connect], and adds gRPC options: interceptors, or a stats handler
+// such as that of OpenTelemetry. They see each attempt, with the values of the caller's context.
+// Options for dialing, TLS, keepalive and load balancing have no effect.
+func (config Config) ConnectWith(options ...grpc.DialOption) (*Client, error) {
 	config.Endpoints = cmp.Or(config.Endpoints, os.Getenv("LARDER_ENDPOINTS"), devEndpoints)
 	config.KeysDir = cmp.Or(config.KeysDir, os.Getenv("LARDER_KEYS_DIR"))
 	config.TLSName = cmp.Or(config.TLSName, os.Getenv("LARDER_TLS_NAME"), "larder")
@@ -85,13 +105,22 @@ func (config Config) Connect() (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	state := &shared{timeout: cmp.Or(config.Timeout, 10*time.Second)}
-	if state.calls, err = newChannel(config.Endpoints, credentials); err != nil {
+	endpoints, err := parseEndpoints(config.Endpoints)
+	if err != nil {
 		return nil, err
 	}
-	if state.waits, err = newChannel(config.Endpoints, credentials); err != nil {
-		return nil, errors.Join(err, state.calls.conn.Close())
+	opener := func(serviceConfig string) func() (*channel, error) {
+		return func() (*channel, error) {
+			return newChannel(endpoints, credentials, serviceConfig, options)
+		}
 	}
+	state := &shared{timeout: cmp.Or(config.Timeout, 10*time.Second), log: config.log}
+	if state.calls, err = opener(readyNodes)(); err != nil {
+		return nil, err
+	}
+	state.waits, state.local = newPool(opener(readyNodes)), newPool(opener(allNodes))
+	state.background = newBackground(state.timeout)
+	state.leaseRequests.latest = map[fillKey]*leaseRequest{}
 	state.sessions = newSessions(state.calls, config.SessionIdle)
 	keyspace := cmp.Or(config.Keyspace, os.Getenv("LARDER_KEYSPACE"))
 	return (&Client{shared: state}).Keyspace(keyspace), nil
@@ -100,7 +129,15 @@ func (config Config) Connect() (*Client, error) {
 // Keyspace returns a client for another keyspace. Both share their connections and their session.
 func (c *Client) Keyspace(name string) *Client {
 	// gRPC cannot send invalid UTF-8, and a node refuses the replacement with a clear error.
-	return &Client{shared: c.shared, keyspace: strings.ToValidUTF8(name, "?")}
+	return &Client{shared: c.shared, keyspace: strings.ToValidUTF8(name, "?"), reads: c.reads}
+}
+
+func (c *Client) keyspaceName() string { return cmp.Or(c.keyspace, "default") }
+
+// warn logs an error that no call returns.
+func (c *Client) warn(ctx context.Context, message, key string, err error) {
+	c.log().WarnContext(ctx, "larder: "+message,
+		"keyspace", c.keyspaceName(), "key", key, "error", err)
 }
 
 // Conn returns the gRPC channel, for the other methods in package larderpb. Calls on it are
@@ -109,11 +146,15 @@ func (c *Client) Conn() grpc.ClientConnInterface {
 	return c.calls.conn
 }
 
-// Close closes the session and the connections, also for the clients from [Client.Keyspace]. A lock
-// that is still held expires after its TTL.
+// Close closes the session and the connections, also for the clients from [Client.Keyspace]. First
+// it waits up to 2 s for the locks and fill leases that are being freed in the background.
+//
+// Close does not release a lock that is still held, because its holder may still be at work. It
+// closes [Lock.Lost], and the lock expires after its TTL.
 func (c *Client) Close() error {
+	c.background.close()
 	c.sessions.close()
-	return errors.Join(c.calls.conn.Close(), c.waits.conn.Close())
+	return errors.Join(c.calls.conn.Close(), c.waits.close(), c.local.close())
 }
 
 // deadline returns the end of a call that begins now.
@@ -124,23 +165,16 @@ func (c *Client) deadline(ctx context.Context) time.Time {
 	return time.Now().Add(c.timeout)
 }
 
-// read sends a request that is safe to repeat.
-func read[Request, Response any](
-	ctx context.Context, c *Client, method unary[Request, Response], request Request,
-) (Response, error) {
-	return invoke(ctx, call{channel: c.calls, deadline: c.deadline(ctx)}, method, request)
-}
-
 // write applies a request exactly once. The parameter session points to the request's own field.
 func write[Request, Response any](
 	ctx context.Context, c *Client, method unary[Request, Response], request Request,
 	session **pb.Session,
 ) (response Response, err error) {
 	once := call{channel: c.calls, deadline: c.deadline(ctx), isWrite: true}
-	err = c.sessions.run(ctx, once.deadline, func(number *pb.Session) error {
+	err = c.sessions.run(ctx, once.deadline, func(number *pb.Session) (resend, error) {
 		*session = number
 		response, err = invoke(ctx, once, method, request)
-		return err
+		return nil, err
 	})
 	return response, err
 }

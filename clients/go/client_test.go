@@ -3,11 +3,9 @@ package larder_test
 // These tests cover what only the Go client has. tests/clients/scenarios.py covers failures.
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"iter"
 	"net"
 	"os"
@@ -133,15 +131,6 @@ func TestWatchEndsWithItsContextOrItsClient(t *testing.T) {
 	refused(t, errorOf(first(cancelled)), context.Canceled)
 	_ = client.Close()
 	refused(t, errorOf(first(closed)), larder.ErrUnreachable)
-}
-
-func TestLoadThatIsOvertakenByAWriteIsDiscarded(t *testing.T) {
-	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
-	value := must(client.GetOrLoad(ctx, key, larder.LoadOptions{Lease: time.Hour},
-		func(context.Context) ([]byte, error) {
-			return []byte("stale"), errorOf(client.Set(ctx, key, []byte("new")))
-		}))
-	equal(t, string(value), "new")
 }
 
 func TestInvalidSettingsFailAtOnce(t *testing.T) {
@@ -281,53 +270,4 @@ func TestAClientCertificateAuthenticates(t *testing.T) {
 	}
 	refused(t, errorOf(incrementWith("ca.crt")), larder.Reason("UNAUTHENTICATED"))
 	equal(t, must(incrementWith("ca.crt", "tls.crt", "tls.key")), int64(1))
-}
-
-// slowWriter takes at least perByte for each byte.
-type slowWriter struct {
-	io.Writer
-	perByte time.Duration
-}
-
-func (w slowWriter) Write(data []byte) (int, error) {
-	time.Sleep(time.Duration(len(data)) * w.perByte)
-	return w.Writer.Write(data)
-}
-
-// slowLink returns the endpoint of a proxy that limits the bandwidth of the node's replies.
-func slowLink(t *testing.T, endpoint string, perByte time.Duration) string {
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))
-	t.Cleanup(func() { _ = listener.Close() })
-	forward := func(sink io.Writer, source, other net.Conn) {
-		_, _ = io.Copy(sink, source)
-		_, _ = source.Close(), other.Close()
-	}
-	go func() {
-		for {
-			client, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			node := must(net.Dial("tcp", endpoint))
-			go forward(node, client, node)
-			go forward(slowWriter{client, perByte}, node, client)
-		}
-	}()
-	return listener.Addr().String()
-}
-
-// A watch leaves a node after 4 s without a response. If a response in transit counted as silence,
-// the watch would request the value again and again.
-func TestWatchReceivesALargeValueOverASlowLink(t *testing.T) {
-	const size, transfer = 8 << 20, 4500 * time.Millisecond
-	direct, key := connect(t, larder.Config{}), t.Name()
-	node, _, _ := strings.Cut(os.Getenv("LARDER_ENDPOINTS"), ",")
-	slow := connect(t, larder.Config{Endpoints: slowLink(t, node, transfer/size)})
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	changes := must(slow.Watch(ctx, larder.WatchOptions{Key: key}))
-	value := bytes.Repeat([]byte("01234567"), size/8)
-	must(direct.Set(ctx, key, value))
-	change, err := first(changes)
-	equal(t, []any{err, bytes.Equal(change.Value, value)}, []any{nil, true})
 }

@@ -1,6 +1,8 @@
 package larder
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -40,7 +42,7 @@ const (
 	ErrNoRoom Reason = "NO_ROOM"
 	// ErrNoKeyspace means that the keyspace does not exist.
 	ErrNoKeyspace Reason = "NO_KEYSPACE"
-	// ErrWrongType means that the key holds a hash or a collection.
+	// ErrWrongType means that the key holds a value of another type.
 	ErrWrongType Reason = "WRONG_TYPE"
 	// ErrCrossSlot means that the keyspace is spread, and the keys are in several hash slots.
 	ErrCrossSlot Reason = "CROSS_SLOT"
@@ -65,6 +67,7 @@ type Error struct {
 
 	cause      error
 	fromNode   bool
+	wasSent    bool
 	retryAfter time.Duration
 	// sessionExpired marks an unknown outcome whose last attempt found no session.
 	sessionExpired bool
@@ -95,6 +98,29 @@ func WasApplied(err error) Applied {
 func invalid(format string, values ...any) *Error {
 	message := fmt.Sprintf(format, values...)
 	return &Error{Code: codes.InvalidArgument, Reason: ErrInvalid, Applied: No, Message: message}
+}
+
+// interrupted returns the error of a wait that its context or Close has ended.
+func interrupted(ctx context.Context, wait string) *Error {
+	failure := &Error{
+		Code: status.FromContextError(ctx.Err()).Code(), Reason: ErrUnreachable, Applied: No,
+		Message: fmt.Sprintf("%s has ended: %v", wait, context.Cause(ctx)),
+	}
+	if context.Cause(ctx) != errClosed {
+		failure.cause = ctx.Err()
+	}
+	return failure
+}
+
+// withCause returns the error with which retries end. It copies err, which callers may share.
+func withCause(ctx context.Context, err error) error {
+	var failure *Error
+	if !errors.As(err, &failure) || !failure.isTransient() || failure.Code == codes.Canceled {
+		return err
+	}
+	ended := *failure
+	ended.cause = cmp.Or(ctx.Err(), context.DeadlineExceeded)
+	return &ended
 }
 
 // classify returns what the error of one attempt proves. No status code proves that a write was not
@@ -144,6 +170,11 @@ func (e *Error) isTransient() bool {
 		return e.Reason == "RESOURCE_EXHAUSTED" || e.Reason == "TOO_MANY"
 	}
 	return false
+}
+
+func isTransient(err error) bool {
+	var failure *Error
+	return errors.As(err, &failure) && failure.isTransient()
 }
 
 // isOutcome reports whether the session stores this error as the result of the write. Only such an

@@ -2,28 +2,15 @@ package larder
 
 import (
 	"context"
-	"time"
-
-	"google.golang.org/grpc/codes"
 
 	pb "larder.example/larder/larderpb"
 )
 
-// Item is the state of a key.
-type Item struct {
-	Key   string
-	Found bool
-	Value []byte
-	// Version is the revision of the value's last change.
-	Version uint64
-	// TTL is the time until the key expires, or 0 if it never does.
-	TTL time.Duration
-}
-
-// Get reads a key with linearizable consistency. A missing key is no error: see [Item.Found].
+// Get reads a string, by default with linearizable consistency: see [Client.WithReadOptions]. A
+// missing key is no error: see [Item.Found].
 func (c *Client) Get(ctx context.Context, key string) (Item, error) {
-	request := &pb.GetRequest{Key: []byte(key), Keyspace: c.keyspace}
-	reply, err := read(ctx, c, c.calls.cache.Get, request)
+	request := &pb.GetRequest{Key: []byte(key), Keyspace: c.keyspace, Read: c.reads.encode()}
+	reply, err := read(ctx, c, pb.CacheClient.Get, request)
 	if err != nil {
 		return Item{}, err
 	}
@@ -68,21 +55,4 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string) error {
 	deleting := call{channel: c.calls, deadline: c.deadline(ctx), isWrite: true}
 	_, err := invoke(ctx, deleting, c.calls.cache.DeletePrefix, request)
 	return err
-}
-
-func itemOfGet(key string, reply *pb.GetResponse) (Item, error) {
-	if reply.Hash != nil {
-		return Item{Key: key}, &Error{
-			Code: codes.FailedPrecondition, Reason: ErrWrongType, Applied: No,
-			Message: "the key holds a hash; read it with package larderpb or a Redis client",
-		}
-	}
-	ttl := time.Duration(reply.GetTtlMs()) * time.Millisecond
-	return Item{key, reply.Found, reply.Value, reply.Version, ttl}, nil
-}
-
-func itemOfEntry(entry *pb.Entry) Item {
-	ttl := time.Duration(entry.GetTtlMs()) * time.Millisecond
-	version := entry.GetVersion()
-	return Item{string(entry.GetKey()), version != 0, entry.GetValue(), version, ttl}
 }

@@ -33,8 +33,10 @@ type Lock struct {
 }
 
 // Lock waits for a lock until the context ends, and then fails with [ErrHeld]. Clients get the lock
-// in the order of their calls. A waiter that gives up leaves the queue: before Lock returns, or
-// as soon as its first request has a reply.
+// in the order of their calls. A waiter that gives up leaves the queue in the background.
+//
+// ErrHeld always rests on a node's reply. If the cluster is unavailable, Lock fails like any call:
+// at the deadline of the context, or else after [Config.Timeout].
 //
 // If this client fails, the lock is free after the TTL: 1 s to 1 h.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
@@ -58,21 +60,32 @@ func (c *Client) lock(
 		return nil, failure
 	}
 	l := &Lock{client: c, name: name, ttl: ttl}
-	expiry, err := l.acquire(ctx, waits)
+	waiting, finishWait := c.background.untilClose(ctx)
+	defer finishWait()
+	expiry, err := l.acquire(waiting, waits)
 	if err != nil {
 		if l.token != 0 {
-			// If this fails too, the place in the queue expires after the TTL.
-			_ = l.release(context.WithoutCancel(ctx))
+			l.startRelease(ctx)
 		}
 		return nil, err
 	}
-	l.lease, l.endLease = context.WithCancel(context.Background())
-	go l.renew(expiry)
+	holding, finishHold := c.background.untilClose(context.WithoutCancel(ctx))
+	l.lease, l.endLease = context.WithCancel(holding)
+	go func() {
+		defer finishHold()
+		err := l.renew(expiry)
+		l.endLease()
+		if err != nil {
+			c.warn(holding, "the lock is lost", name, err)
+		}
+	}()
 	return l, nil
 }
 
 // acquire returns the time until which the lock is certainly held.
 func (l *Lock) acquire(ctx context.Context, waits bool) (expiry time.Time, err error) {
+	_, hasDeadline := ctx.Deadline()
+	var lastQueued time.Time
 	for {
 		begun, held := time.Now(), false
 		if l.token == 0 {
@@ -88,63 +101,70 @@ func (l *Lock) acquire(ctx context.Context, waits bool) (expiry time.Time, err e
 		switch {
 		case err == nil && held:
 			return begun.Add(l.ttl), nil
-		case l.token != 0 && ctx.Err() != nil:
-			return expiry, l.waitEnded(ctx)
+		case err == nil:
+			lastQueued = time.Now()
 		case errors.Is(err, ErrNotHeld):
 			l.token = 0
-		case l.token != 0 && errors.Is(err, context.DeadlineExceeded):
+		case context.Cause(ctx) == errClosed:
+			return expiry, interrupted(ctx, "the wait for the lock")
+		case l.token == 0 || !isTransient(err):
+			return expiry, err
+		case ctx.Err() != nil && time.Since(lastQueued) < lockWait+firstAttempt &&
+			!l.client.calls.isDown():
+			failure := interrupted(ctx, fmt.Sprintf("the wait for the lock %q", l.name))
+			failure.Code, failure.Reason = codes.FailedPrecondition, ErrHeld
+			return expiry, failure
+		case ctx.Err() != nil || !hasDeadline:
+			return expiry, err
+		default:
 			// The cluster is unavailable. The place in the queue may outlast that.
 			sleep(ctx, leastAttempt)
-		case err != nil:
-			return expiry, err
 		}
 	}
 }
 
 // enqueue takes the lock or a place in its queue, exactly once. It does not wait, because a pending
-// write holds up the session. The write outlives the context, because only its reply has the token
-// that can leave the queue again.
+// write holds up the session.
+//
+// Only the reply has the token that can leave the queue again. If the reply is missing, the
+// background repeats the request in the session, and releases what it gets. So no error of enqueue
+// has an unknown outcome.
 func (l *Lock) enqueue(ctx context.Context, waits bool) (held bool, err error) {
-	request := l.request(0)
+	c, request := l.client, l.request(0)
 	if waits {
 		request.WaitMs = 1
 	}
-	var reply *pb.LockResponse
-	c, lasting, replied := l.client, context.WithoutCancel(ctx), make(chan error)
-	abandoned := make(chan struct{})
-	go func() {
-		var err error
-		reply, err = write(lasting, c, c.calls.locks.Lock, request, &request.Session)
-		select {
-		case replied <- err:
-		case <-abandoned:
-			if err == nil {
-				_ = (&Lock{client: c, name: l.name, token: reply.Token}).release(lasting)
-			}
+	send := func(ctx context.Context, deadline time.Time) (*pb.LockResponse, error) {
+		return invoke(ctx, call{channel: c.calls, deadline: deadline}, c.calls.locks.Lock, request)
+	}
+	undo := func(ctx context.Context) {
+		if reply, err := send(ctx, c.deadline(ctx)); err == nil {
+			(&Lock{client: c, name: l.name, token: reply.Token}).startRelease(ctx)
+		} else if isTransient(err) {
+			c.warn(ctx, "the lock may stay taken until its TTL ends", l.name, err)
 		}
-	}()
-	select {
-	case err = <-replied:
-		l.token = reply.GetToken()
-		return reply.GetHeld(), err
-	case <-ctx.Done():
-		close(abandoned)
-		return false, l.waitEnded(ctx)
 	}
-}
-
-func (l *Lock) waitEnded(ctx context.Context) *Error {
-	return &Error{
-		Code: codes.FailedPrecondition, Reason: ErrHeld, Applied: No, cause: ctx.Err(),
-		Message: fmt.Sprintf("the wait for the lock %q has ended: %v", l.name, ctx.Err()),
-	}
+	deadline := c.deadline(ctx)
+	err = c.sessions.run(ctx, deadline, func(number *pb.Session) (resend, error) {
+		request.Session = number
+		reply, err := send(ctx, deadline)
+		l.token, held = reply.GetToken(), reply.GetHeld()
+		var failure *Error
+		if errors.As(err, &failure) && failure.wasSent && failure.isTransient() {
+			return c.background.start(ctx, undo), err
+		}
+		return nil, err
+	})
+	return held, err
 }
 
 // await waits in the queue for a while, which also renews the place.
 func (l *Lock) await(ctx context.Context) (held bool, err error) {
 	c, wait := l.client, min(l.ttl/renewals, lockWait)
-	waiting := call{channel: c.waits, deadline: time.Now().Add(wait + c.timeout), wait: wait}
-	reply, err := invoke(ctx, waiting, c.waits.locks.Lock, l.request(wait))
+	channel, release := c.waits.acquire()
+	defer release()
+	waiting := call{channel: channel, deadline: time.Now().Add(wait + c.timeout), wait: wait}
+	reply, err := invoke(ctx, waiting, channel.locks.Lock, l.request(wait))
 	return reply.GetHeld(), err
 }
 
@@ -165,48 +185,81 @@ func (l *Lock) keepAlive(ctx context.Context, deadline time.Time) error {
 	return err
 }
 
-// renew keeps the lock until it is released, or until its lease may have expired.
-func (l *Lock) renew(expiry time.Time) {
-	defer l.endLease()
+// renew keeps the lock until it is released. It returns an error once the lease may have expired.
+func (l *Lock) renew(expiry time.Time) error {
 	for sleep(l.lease, time.Until(expiry)-l.ttl+l.ttl/renewals) {
 		begun := time.Now()
 		switch err := l.keepAlive(l.lease, expiry); {
 		case err == nil:
 			expiry = begun.Add(l.ttl)
-		case errors.Is(err, ErrNotHeld) || l.client.calls.isClosed() ||
-			time.Until(expiry) < leastAttempt:
-			return
+		case l.lease.Err() != nil:
+		case errors.Is(err, ErrNotHeld) || time.Until(expiry) < leastAttempt:
+			return err
 		default:
 			sleep(l.lease, leastAttempt)
 		}
 	}
+	if context.Cause(l.lease) == errClosed {
+		return errClosed
+	}
+	return nil
 }
 
-func (l *Lock) release(ctx context.Context) error {
-	c := l.client
+// startRelease frees the lock or the place in its queue, also after the end of the context.
+func (l *Lock) startRelease(ctx context.Context) <-chan error {
+	c, result := l.client, make(chan error, 1)
 	request := &pb.UnlockRequest{Name: []byte(l.name), Keyspace: c.keyspace, Token: l.token}
-	_, err := write(ctx, c, c.calls.locks.Unlock, request, &request.Session)
-	return err
+	c.background.start(ctx, func(ctx context.Context) {
+		_, err := write(ctx, c, c.calls.locks.Unlock, request, &request.Session)
+		if err != nil && !errors.Is(err, ErrNotHeld) {
+			c.warn(ctx, "the lock may stay taken until its TTL ends", l.name, err)
+		}
+		result <- err
+	})
+	return result
 }
 
 // Token returns the fencing token, which is higher than those of all earlier holders.
 func (l *Lock) Token() uint64 { return l.token }
 
-// Lost returns a channel that is closed once the lock may be lost, and by Unlock.
+// Lost returns a channel that is closed once the lock may be lost, by Unlock, and by
+// [Client.Close].
 func (l *Lock) Lost() <-chan struct{} { return l.lease.Done() }
 
 // Held returns the condition that this lock is held, for a transaction in the same keyspace.
 func (l *Lock) Held() Compare {
 	test := &pb.Compare_LockToken{LockToken: l.token}
-	return Compare{&pb.Compare{Key: []byte(l.name), Test: test}}
+	return Compare{&pb.Compare{Key: []byte(l.name), Test: test}, l.client.keyspaceName()}
 }
 
-// Unlock releases the lock, or fails with [ErrNotHeld] if it was lost. It also works with a context
-// that has ended, as is usual in a deferred call.
+// Unlock releases the lock, or fails with [ErrNotHeld] if it was lost. If the context ends first,
+// the release continues in the background.
+//
+// A deferred call often has a context that has ended already. Unlock then only starts the release,
+// and fails only if [Lock.Lost] was closed.
 func (l *Lock) Unlock(ctx context.Context) error {
+	wasLost, hadEnded := l.lease.Err() != nil, ctx.Err() != nil
 	l.endLease()
-	if ctx.Err() != nil {
-		ctx = context.WithoutCancel(ctx)
+	released := l.startRelease(ctx)
+	switch {
+	case hadEnded && wasLost:
+		return &Error{
+			Code: codes.FailedPrecondition, Reason: ErrNotHeld, Applied: No,
+			Message: fmt.Sprintf("the lock %q was lost or released before", l.name),
+		}
+	case hadEnded:
+		return nil
 	}
-	return l.release(ctx)
+	ctx, cancel := context.WithDeadline(ctx, l.client.deadline(ctx))
+	defer cancel()
+	select {
+	case err := <-released:
+		return err
+	case <-ctx.Done():
+		return &Error{
+			Code: codes.Unknown, Reason: ErrOutcomeUnknown, Applied: Unknown, cause: ctx.Err(),
+			Message: fmt.Sprintf("the release of the lock %q continues in the background: %v",
+				l.name, ctx.Err()),
+		}
+	}
 }

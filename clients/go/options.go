@@ -80,10 +80,17 @@ func (token fillToken) applyToSet(request *pb.SetRequest) {
 
 func checkOptions[Option any](options []Option) error {
 	for _, option := range options {
-		if ttl, ok := any(option).(TTL); ok {
-			if err := checkDuration("the TTL", time.Duration(ttl)); err != nil {
-				return err
-			}
+		var err error
+		switch option := any(option).(type) {
+		case nil:
+			err = invalid("an option is nil; pass one such as TTL(time.Minute)")
+		case TTL:
+			err = checkDuration("the TTL", time.Duration(option))
+		case ExtendTTL:
+			err = checkDuration("the extension of the TTL", time.Duration(option))
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil

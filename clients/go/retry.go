@@ -6,13 +6,12 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
 	// firstAttempt limits the first attempt, so that a silent node leaves time for another node.
-	// The limit doubles after each timeout, because a large value may need longer.
+	// The limit doubles after each timeout, because a busy cluster may need longer.
 	firstAttempt = 2 * time.Second
 	// leastAttempt is the time that a node needs to reply. A shorter attempt would only turn a
 	// known outcome into an unknown one.
@@ -35,40 +34,40 @@ type call struct {
 	isWrite bool
 	// wait is how long the node may hold an attempt on purpose.
 	wait time.Duration
+	// bytes is the size of the request.
+	bytes int
+	// lingers lets an attempt accept a late reply until the deadline of the call.
+	lingers bool
 }
 
 func invoke[Request, Response any](
 	ctx context.Context, c call, method unary[Request, Response], request Request,
 ) (response Response, err error) {
-	err = c.retry(ctx, func(ctx context.Context, node *peer.Peer) error {
-		response, err = method(ctx, request, grpc.Peer(node))
+	c.bytes = sizeOf(request)
+	err = c.retry(ctx, func(attempt *attempt) error {
+		response, err = method(attempt, request)
 		return err
 	})
 	return response, err
 }
 
-// retry makes attempts until one succeeds, an error is final, or the deadline passes. An attempt
-// fills in the peer once it has a connection.
-func (c call) retry(ctx context.Context, attempt func(context.Context, *peer.Peer) error) error {
+func sizeOf(request any) int { return proto.Size(request.(proto.Message)) }
+
+// retry makes attempts until one succeeds, an error is final, or the deadline passes.
+func (c call) retry(ctx context.Context, send func(*attempt) error) error {
 	var last *Error
-	mayBeApplied := false
+	mayBeApplied, wasSent := false, false
 	limit, backoff := firstAttempt, firstBackoff
 	for {
 		begun := time.Now()
 		left := c.deadline.Sub(begun)
 		allowed := min(c.wait+min(limit, max(left/2, 2*leastAttempt)), left)
-		attemptCtx, cancel := context.WithDeadline(ctx, begun.Add(allowed))
-		var node peer.Peer
-		err := attempt(attemptCtx, &node)
-		cancel()
-		if err == nil {
+		failure := c.try(ctx, allowed, send)
+		if failure == nil {
 			return nil
 		}
 
-		failure := classify(err, c.isWrite && node.Addr != nil)
-		if failure.Code == codes.Unimplemented && !failure.fromNode {
-			failure.Message = wrongPort(node.Addr, failure.Message)
-		}
+		wasSent = wasSent || failure.wasSent
 		mayBeApplied = mayBeApplied || failure.Applied == Unknown
 		// A node's reply explains more than a later attempt without one.
 		if last == nil || !last.fromNode || failure.fromNode || !failure.isTransient() {
@@ -77,13 +76,8 @@ func (c call) retry(ctx context.Context, attempt func(context.Context, *peer.Pee
 		if !failure.isTransient() || c.channel.isClosed() {
 			break
 		}
-		if elapsed := time.Since(begun); elapsed >= allowed*3/4 && ctx.Err() == nil {
-			if !failure.fromNode {
-				c.channel.dropUnresponsive(node.Addr, elapsed)
-			}
-			if c.wait == 0 && node.Addr != nil {
-				limit = min(2*limit, left)
-			}
+		if c.wait == 0 && failure.wasSent && time.Since(begun) >= allowed*3/4 {
+			limit = min(2*limit, left)
 		}
 		pause := max(backoff/2+rand.N(backoff/2), min(failure.retryAfter, maxBackoff))
 		backoff = min(2*backoff, maxBackoff)
@@ -93,7 +87,9 @@ func (c call) retry(ctx context.Context, attempt func(context.Context, *peer.Pee
 			}
 			break
 		}
+		c.channel.credentials.log().DebugContext(ctx, "larder: retrying", "error", failure.Error())
 	}
+	last.wasSent = wasSent
 	if mayBeApplied && !last.isOutcome() {
 		return outcomeUnknown(last)
 	}

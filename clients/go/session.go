@@ -43,9 +43,12 @@ func newSessions(channel *channel, idle time.Duration) *sessions {
 	return &sessions{channel: channel, idle: idle, opening: make(chan struct{}, 1)}
 }
 
+// resend closes when the background no longer sends a write. It is nil if the write has ended.
+type resend = <-chan struct{}
+
 // run calls send with the sequence number of a new write.
 func (s *sessions) run(
-	ctx context.Context, deadline time.Time, send func(*pb.Session) error,
+	ctx context.Context, deadline time.Time, send func(*pb.Session) (resend, error),
 ) error {
 	for {
 		session, err := s.open(ctx, deadline)
@@ -56,7 +59,14 @@ func (s *sessions) run(
 			return err
 		}
 		number := session.take()
-		err = send(number)
+		resent, err := send(number)
+		if resent != nil {
+			go func() {
+				<-resent
+				session.acknowledge(number.Sequence)
+			}()
+			return err
+		}
 		// An abandoned write counts too: the next write then fences it off.
 		session.acknowledge(number.Sequence)
 

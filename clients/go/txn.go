@@ -24,7 +24,11 @@ type TxnResult struct {
 }
 
 // Compare is a condition of a transaction. [Lock.Held] returns one too.
-type Compare struct{ encoded *pb.Compare }
+type Compare struct {
+	encoded *pb.Compare
+	// keyspace is that of a lock. Other compares fit every keyspace.
+	keyspace string
+}
 
 // Relation is the required relation of the stored value or version to the given one.
 type Relation pb.Relation
@@ -39,24 +43,26 @@ const (
 
 // Exists is true if the key exists.
 func Exists(key string) Compare {
-	return Compare{&pb.Compare{Key: []byte(key), Test: &pb.Compare_Exists{Exists: true}}}
+	return Compare{encoded: &pb.Compare{Key: []byte(key), Test: &pb.Compare_Exists{Exists: true}}}
 }
 
 // Absent is true if the key is missing.
 func Absent(key string) Compare {
-	return Compare{&pb.Compare{Key: []byte(key), Test: &pb.Compare_Exists{Exists: false}}}
+	return Compare{encoded: &pb.Compare{Key: []byte(key), Test: &pb.Compare_Exists{Exists: false}}}
 }
 
 // Value compares the key's value byte by byte. It is false for a missing key.
 func Value(key string, relation Relation, value []byte) Compare {
 	test := &pb.Compare_Value{Value: value}
-	return Compare{&pb.Compare{Key: []byte(key), Test: test, Relation: pb.Relation(relation)}}
+	encoded := &pb.Compare{Key: []byte(key), Test: test, Relation: pb.Relation(relation)}
+	return Compare{encoded: encoded}
 }
 
 // Version compares the key's version. A missing key has version 0.
 func Version(key string, relation Relation, version uint64) Compare {
 	test := &pb.Compare_Version{Version: version}
-	return Compare{&pb.Compare{Key: []byte(key), Test: test, Relation: pb.Relation(relation)}}
+	encoded := &pb.Compare{Key: []byte(key), Test: test, Relation: pb.Relation(relation)}
+	return Compare{encoded: encoded}
 }
 
 // Txn executes a transaction. A false compare is no error. If an operation is refused, nothing is
@@ -69,6 +75,10 @@ func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
 		Keyspace: c.keyspace, Then: encodeOps("", txn.Then), Otherwise: encodeOps("", txn.Else),
 	}
 	for _, compare := range txn.If {
+		if compare.keyspace != "" && compare.keyspace != c.keyspaceName() {
+			return TxnResult{}, invalid("the lock is in the keyspace %q, and the transaction in "+
+				"%q; use one keyspace for both", compare.keyspace, c.keyspaceName())
+		}
 		request.Compares = append(request.Compares, compare.encoded)
 	}
 	reply, err := write(ctx, c, c.calls.cache.Txn, request, &request.Session)

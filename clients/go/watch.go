@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	pb "larder.example/larder/larderpb"
 )
 
@@ -35,15 +37,19 @@ type WatchOptions struct {
 // Position is a point in the order of all changes. To resume later, store all its fields.
 type Position = pb.WatchPosition
 
-// Change is a change of a key. A write to a collection is reported as deleted.
+// Change is a change of a key.
 type Change struct {
 	// Item is the state after the change. Found is false if the key is gone.
 	Item
-	// Reason is "present", "set", "touched", "deleted", "expired" or "evicted".
+	// Reason is "present", "set", "touched", "deleted", "expired" or "evicted". For a write to a
+	// collection it is "elements", and the item has [TypeCollection].
 	Reason   string
 	Previous Item
 	// Position is nil for the reason "present".
 	Position *Position
+	// PreviousOmitted reports that Previous is empty although the key existed: it held a
+	// collection, or a hash above 8 KiB.
+	PreviousOmitted bool
 }
 
 // Watch returns once the watch has begun, so it reports every later write. The sequence yields each
@@ -58,8 +64,8 @@ func (c *Client) Watch(
 		Keyspace: c.keyspace, Prefix: []byte(options.Prefix), Key: []byte(options.Key),
 	}
 	w := &watch{client: c, request: &pb.WatchRequest{
-		Ranges: []*pb.WatchRange{keys},
-		After:  options.After, Present: options.Present, Previous: options.Previous,
+		Ranges: []*pb.WatchRange{keys}, Collections: true,
+		After: options.After, Present: options.Present, Previous: options.Previous,
 	}}
 	response, err := w.open(ctx)
 	if err != nil {
@@ -90,7 +96,7 @@ type watch struct {
 
 // open returns the first response of a new stream.
 func (w *watch) open(ctx context.Context) (*pb.WatchResponse, error) {
-	opened, first, err := openStream(ctx, w.client, w.client.calls.cache.Watch, w.request)
+	opened, first, err := openStream(ctx, w.client, w.client.waits, pb.CacheClient.Watch, w.request)
 	if err == nil {
 		w.stream = opened
 	}
@@ -105,10 +111,16 @@ func (w *watch) next(ctx context.Context) (*pb.WatchResponse, error) {
 	}
 	w.stream.cancel()
 	failure := classify(err, false)
-	for w.request.After != nil && failure.isTransient() && !w.client.calls.isClosed() {
+	c, rotationEnd := w.client, time.Now().Add(max(w.client.timeout, 2*tokenLifetime))
+	// A node ends the streams of a token that was rotated. The new token may reach the file later.
+	mayRotate := func() bool {
+		return failure.Code == codes.Unauthenticated && time.Now().Before(rotationEnd)
+	}
+	for w.request.After != nil && (failure.isTransient() || mayRotate()) && !c.calls.isClosed() {
 		if !sleep(ctx, resumePause) {
 			break
 		}
+		c.log().DebugContext(ctx, "larder: resuming a watch", "error", failure.Error())
 		if response, err = w.open(ctx); !errors.As(err, &failure) {
 			return response, err
 		}
@@ -119,5 +131,10 @@ func (w *watch) next(ctx context.Context) (*pb.WatchResponse, error) {
 
 func changeOf(change *pb.WatchedChange) Change {
 	reason := strings.ToLower(strings.TrimPrefix(change.Reason.String(), "CHANGE_REASON_"))
-	return Change{itemOfEntry(change.Entry), reason, itemOfEntry(change.Previous), change.Position}
+	item := itemOfEntry(change.Entry)
+	if change.IsCollection {
+		item.Type = TypeCollection
+	}
+	previous := itemOfEntry(change.Previous)
+	return Change{item, reason, previous, change.Position, change.PreviousOmitted}
 }
