@@ -17,7 +17,8 @@ from dataclasses import dataclass
 import grpc
 from driver import PENDING, Call, Driver
 from proxy import Hooks, Refusal, Rpc
-from stage import Stage, on_time, with_attempts
+from stage import LIMIT, Stage, on_time, with_attempts
+from timeouts import eventually
 
 AT_ONCE = 1.0  # seconds
 DEADLINE_MS = 150
@@ -88,8 +89,11 @@ class Run(Hooks):
 class LossyRun(Run):
     """Loses the reply instead of holding it."""
 
-    def hold(self) -> None:
-        raise Refusal(grpc.StatusCode.UNAVAILABLE)
+    def before_reply(self, rpc: Rpc) -> None:
+        if self.is_target(rpc, Moment.APPLIED):
+            self.released.set()
+            self.reached.set()
+            raise Refusal(grpc.StatusCode.UNAVAILABLE)
 
 
 class Trials:
@@ -155,8 +159,8 @@ class Trials:
         with self.running(run, f"cancelled {self.describe(index, moment)}") as begin:
             call = begin()
             # On a busy host, the first run may have had an RPC that this run does not have.
-            while not run.reached.wait(BACKGROUND_WAIT) and call.poll() == PENDING:
-                pass
+            eventually("the RPC", lambda: run.reached.wait(0.1) or call.poll() != PENDING, LIMIT)
+            run.reached.wait(BACKGROUND_WAIT)
             if moment == Moment.REPLIED:
                 run.released.set()
             call.cancel()
@@ -175,12 +179,11 @@ class Trials:
             data = self.observer.data(prefix)
             assert data == self.after, f"the call has left {data}, expected {self.after}"
 
-    def at_each(self, fault: Callable, *moments: Moment) -> int:
+    def at_each(self, fault: Callable, *moments: Moment) -> None:
         for index, moment in self.points(*moments):
             with_attempts(lambda _, prefix, point=(index, moment): fault(self, prefix, *point))(
                 self.driver, f"{self.key}{index}/{moment.name}/"
             )
-        return len(self.runs)
 
     def check_all_runs(self) -> None:
         """Comes last, because work in the background can take a lease or write late."""
@@ -201,19 +204,21 @@ def all_cases(driver: Driver, in_new_client: bool = False) -> list[Case]:
 def generate(
     stage: Stage, cases: Callable[[Driver], list[Case]], fault: Callable, *moments: Moment
 ) -> None:
-    def run_cases(driver: Driver, key: str) -> int:
+    def run_cases(driver: Driver, key: str) -> str:
         driver.ok("incr", f"{key}opens-the-session")
-        done, runs = [], 0
+        done = []
         for number, case in enumerate(cases(driver)):
             done.append(Trials(stage, driver, f"{key}{number}/", case))
-            runs += done[-1].at_each(fault, *moments)
+            done[-1].at_each(fault, *moments)
         for trials in done:
             trials.check_all_runs()
-        return runs
+        reached = [run.reached.is_set() for trials in done for run in trials.runs[1:]]
+        on_time(any(reached) or not done, f"{driver.name}: no run has reached its RPC")
+        return f"{driver.name} {sum(reached)} of {len(reached)}"
 
     stage.use_proxies()
-    runs = stage.each(run_cases)
-    print(f"{stage.name}: runs: {', '.join(f'{name} {count}' for name, count in runs.items())}")
+    counts = stage.each(run_cases).values()
+    print(f"{stage.name}: runs that have reached their RPC: {', '.join(counts)}")
 
 
 def cancel_at_each_rpc(stage: Stage) -> None:

@@ -11,7 +11,7 @@ import (
 	"larder.example/larder"
 )
 
-var errLoader = &larder.Error{Reason: "LOADER", Applied: larder.No, Message: "the loader has failed"}
+var errLoader = &larder.Error{Reason: "LOADER", Applied: larder.No, Message: "no value"}
 
 // backgroundCall is a call that runs while the driver reads further commands.
 type backgroundCall struct {
@@ -72,7 +72,8 @@ func (call *backgroundCall) result(wait time.Duration) ([]any, error) {
 	}
 	var failure *larder.Error
 	if call.err != nil && !errors.As(call.err, &failure) {
-		return nil, &larder.Error{Reason: "ENDED", Applied: larder.Unknown, Message: call.err.Error()}
+		message := call.err.Error()
+		return nil, &larder.Error{Reason: "ENDED", Applied: larder.Unknown, Message: message}
 	}
 	return call.words, call.err
 }
