@@ -16,8 +16,8 @@ import (
 	"larder.example/larder"
 )
 
-// shop is a web service before a slow database. Its locks and leases last an hour, so the test
-// hangs if an interrupted request leaves one behind.
+// shop is a web service before a slow database. Its locks last an hour, so the test hangs if an
+// interrupted request leaves one behind.
 type shop struct {
 	t     *testing.T
 	cache *larder.Client
@@ -57,7 +57,7 @@ func (s *shop) order(ctx context.Context) error {
 
 func (s *shop) price(ctx context.Context) error {
 	queries := 0
-	value, err := s.cache.GetOrLoad(ctx, s.key("price"), longLease,
+	value, err := s.cache.GetOrLoad(ctx, s.key("price"), larder.LoadOptions{},
 		func(ctx context.Context) ([]byte, error) {
 			s.loads.Add(1)
 			if queries++; queries > 1 {

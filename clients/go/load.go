@@ -55,7 +55,9 @@ func (c *Client) GetOrLoad(
 	case err == nil:
 		return value, nil
 	case cached.Found:
-		c.warn(ctx, "the refresh has failed; returning the cached value", key, err)
+		if ctx.Err() != context.Canceled {
+			c.warn(ctx, "the refresh has failed; returning the cached value", key, err)
+		}
 		return cached.Value, nil
 	}
 	return nil, err

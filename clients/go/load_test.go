@@ -30,7 +30,8 @@ func fails(context.Context) ([]byte, error) { return nil, errDatabase }
 // awaitFreeLease fails if the test's key has a value or a lease.
 func awaitFreeLease(t *testing.T, client *larder.Client) {
 	t.Helper()
-	value, err := client.GetOrLoad(within(t, patience), t.Name(), longLease, returns("next"))
+	options := larder.LoadOptions{Lease: time.Second}
+	value, err := client.GetOrLoad(within(t, patience), t.Name(), options, returns("next"))
 	equal(t, []any{string(value), err}, []any{"next", nil})
 }
 

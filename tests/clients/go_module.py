@@ -3,8 +3,8 @@
     go_module.py [--long]
 
 Installs the module from a git URL and from a clone with the commands of docs/go.md, and compares
-the output of that page's examples. Then runs the module's own tests. --long also measures the cost
-of a Get.
+the output of that page's examples. Compiles tests/surface/go against it. Then runs the module's own
+tests, with the race detector. --long also measures the cost of a Get.
 """
 
 import os
@@ -23,7 +23,13 @@ from nodes import Nodes, run_test  # noqa: E402
 
 LIMIT = 600.0  # seconds for a command
 MAX_LINES = 35  # of the program with the four tasks
-PACKAGES = ["context", "errors", "fmt", "sync", "time"]
+OTELGRPC = "go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"
+PACKAGES = [
+    *("context", "errors", "fmt", "sync", "time", "larder.example/larder"),
+    *("google.golang.org/grpc", OTELGRPC, f"{OTELGRPC}/filters", "go.opentelemetry.io/otel"),
+    *(f"go.opentelemetry.io/otel/{name}" for name in ("propagation", "sdk/trace")),
+    "go.opentelemetry.io/otel/sdk/trace/tracetest",
+]
 
 
 def run(command: str, directory: Path, env: dict[str, str]) -> str:
@@ -62,8 +68,14 @@ def with_body(program: str, body: str) -> str:
     """Replaces `main` after its first two lines, and the imports."""
     head, rest = program[program.index("func main") :].split("client.Close()\n")
     code = head + "client.Close()\n" + body + rest[rest.index("\n}") :]
-    used = [name for name in PACKAGES if f"{name}." in code] + ["larder.example/larder"]
+    used = [name for name in PACKAGES if re.search(rf"\b{Path(name).name}\.[A-Z]", code)]
     return "package main\n" + "".join(f'import "{name}"\n' for name in used) + code
+
+
+def check_surface(application: Path, env: dict[str, str]) -> None:
+    """The package compiles only if all released names and signatures still exist."""
+    run("go build ./surface", application, env)
+    print("go: the released interface is unchanged")
 
 
 def check_page(home: Path, env: dict[str, str]) -> None:
@@ -74,13 +86,16 @@ def check_page(home: Path, env: dict[str, str]) -> None:
     lines = first.count("\n")
     assert lines <= MAX_LINES, f"the four tasks take {lines} lines"
     application = home / "application"
+    from_git, from_clone, get_otel = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    git = publish(home)
+    shutil.copytree(ROOT / "tests/surface/go", application / "surface")
+    run(f"go mod init application\n{from_git}", application, git)
+    check_surface(application, git)
     for number, (code, _) in enumerate(examples):
-        (application / f"example{number}").mkdir(parents=True)
+        (application / f"example{number}").mkdir()
         program = with_body(first, code) if number else code
         (application / f"example{number}/main.go").write_text(program)
-    from_git, from_clone = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
-    git = publish(home)
-    run(f"go mod init application\n{from_git}go build -o bin/ ./...", application, git)
+    run(f"{get_otel}go mod tidy\ngo build -ldflags=-w -o bin/ ./...", application, git)
     beside_clone = shutil.copytree(application / "example0", home / "beside-clone")
     clone = 'git clone -q "https://$REPOSITORY" ../larder'
     run(f"{clone}\ngo mod init application\n{from_clone}go list -deps", beside_clone, git)
@@ -102,6 +117,21 @@ def start_with_tls(node: Nodes) -> dict[str, str]:
     return {"TEST_TLS_ENDPOINT": node.endpoint(0), "TEST_TLS_KEYS_DIR": str(keys)}
 
 
+def check_module(env: dict[str, str]) -> None:
+    module = ROOT / "clients/go"
+    recipes = (module / "recipes_test.go").read_text()
+    for arguments in re.findall(r"^//\tlarder (.*)", recipes, re.MULTILINE):
+        run(f'"$LARDER_BIN" --timeout 60s {arguments}', ROOT, env)
+    # The race detector needs a C compiler.
+    race = "-race" if run("go env CGO_ENABLED", module, env).strip() == "1" else ""
+    if not race:
+        print("SKIPPED: clients: Go's race detector: cgo is not available", file=sys.stderr)
+    # Most tests wait, so more of them run at once than there are CPUs.
+    print(run(f"go test -count 1 -v -short -parallel 8 {race} .", module, env), end="")
+    if sys.argv[1:] == ["--long"]:
+        print(run("go test -count 1 -v -run TestGetCosts .", module, env), end="")
+
+
 def main() -> None:
     with (
         tempfile.TemporaryDirectory(prefix="larder-go-") as home,
@@ -113,9 +143,9 @@ def main() -> None:
         secure.wait_ready()
         env["LARDER_ENDPOINTS"] = ",".join(map(nodes.endpoint, range(3)))
         env["TEST_PEER_ENDPOINT"] = f"{nodes.address}:{nodes.port(0, 1)}"
+        env["LARDER_BIN"] = str(Path(os.environ["LARDER_BIN"]).resolve())
         check_page(Path(home), env)
-        short = "" if sys.argv[1:] == ["--long"] else "-short"
-        print(run(f"go test -count 1 -v {short} .", ROOT / "clients/go", env), end="")
+        check_module(env)
 
 
 # Ends the nodes, too.
