@@ -9,6 +9,7 @@
 
 use std::{
     net::IpAddr,
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -17,8 +18,11 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use hyper::{
     Request, Response,
+    body::Frame,
     header::{AUTHORIZATION, HeaderValue},
 };
 use prost::Message as _;
@@ -26,7 +30,7 @@ use tokio::{
     sync::OnceCell,
     time::{Instant, timeout},
 };
-use tonic::{Code, body::Body, transport};
+use tonic::{Code, Status, body::Body, transport};
 use tower_service::Service;
 
 use super::{
@@ -96,9 +100,9 @@ pub(super) struct Channel {
 }
 
 impl Service<Request<Body>> for Channel {
-    type Response = Response<Body>;
+    type Response = Response<ResponseBody>;
     type Error = transport::Error;
-    type Future = <transport::Channel as Service<Request<Body>>>::Future;
+    type Future = BoxFuture<'static, Result<Self::Response, transport::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), transport::Error>> {
         self.transport.poll_ready(cx)
@@ -109,7 +113,32 @@ impl Service<Request<Body>> for Channel {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
         request.headers_mut().insert(LARGE_VALUES_HEADER, HeaderValue::from_static("1"));
-        self.transport.call(request)
+        let _transport = self.transport.clone();
+        let response = self.transport.call(request);
+        response.map_ok(|response| response.map(|body| ResponseBody { body, _transport })).boxed()
+    }
+}
+
+/// A response that keeps its transport. Once the transport is dropped, hyper takes a connection
+/// with one stream for idle and sends no pings, so a watch would wait for a paused node forever.
+pub(super) struct ResponseBody {
+    body: Body,
+    _transport: transport::Channel,
+}
+
+impl hyper::body::Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
     }
 }
 
