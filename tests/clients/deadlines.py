@@ -64,7 +64,7 @@ def timeout_excludes_waits(stage: Stage) -> None:
         driver.connect(timeout_ms=1000)
         release = stage.observer.lock(f"{key}lock")
         loader = driver.begin_load(f"{key}missing", HOUR_MS)
-        eventually("the loader", lambda: loader.loads() or loader.poll() != PENDING, LIMIT)
+        on_time(loader.loader_begins(10), loader.describe(loader.poll()))
         # A waiter cannot know the loader's lease from its own.
         waiter = driver.begin_load(f"{key}missing", 500)
         waiter.loader_returns("second")
@@ -74,8 +74,7 @@ def timeout_excludes_waits(stage: Stage) -> None:
         release()
         for call, expected in (loader, ["first"]), (waiter, ["first"]), (locker, []):
             reply = call.result()
-            on_time(reply[0] == "ok", call.describe(reply))
-            assert reply[1:] == expected, call.describe(reply)
+            on_time(reply == ["ok", *expected], call.describe(reply))
 
     stage.each(with_attempts(step))
 

@@ -100,7 +100,7 @@ import subprocess
 import threading
 from contextlib import suppress
 
-from timeouts import TimedOut
+from timeouts import TimedOut, eventually
 
 TIMEOUT_MS = 60_000  # of a call that must succeed
 REPLY_LIMIT = 150.0  # seconds
@@ -212,6 +212,12 @@ class Call:
 
     def loads(self) -> int:
         return int(self.driver.ok("loads", self.id)[0])
+
+    def loader_begins(self, seconds: float) -> bool:
+        """Waits for the loader. False if the call ends without it, or the time passes."""
+        with suppress(TimedOut):
+            eventually("the loader", lambda: self.loads() or self.poll() != PENDING, seconds)
+        return self.loads() > 0
 
     def loader_returns(self, value: str) -> None:
         self.driver.ok("loader-returns", self.id, value)

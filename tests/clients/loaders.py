@@ -9,14 +9,15 @@ from driver import PENDING, Call, Driver
 from observer import HOUR_MS
 from proxy import Hooks, Refuse
 from stage import LIMIT, Stage, on_time, with_attempts
-from timeouts import eventually
+from timeouts import TimedOut
 
 
 def begin_loader(driver: Driver, key: str, lease_ms: int = HOUR_MS, **options) -> Call:
     """Returns once the loader runs."""
     call = driver.begin_load(key, lease_ms, **options)
-    eventually(f"{call.what} to begin", lambda: call.loads() or call.poll() != PENDING, LIMIT)
-    assert call.loads() == 1, call.describe(call.poll())
+    if not call.loader_begins(LIMIT):
+        assert call.poll() == PENDING, call.describe(call.poll())
+        raise TimedOut(f"{call.what} has not run its loader in {LIMIT} s")
     return call
 
 
@@ -54,8 +55,7 @@ def unstorable_value(stage: Stage) -> None:
         proxy = stage.proxies[driver.name]
         driver.connect(timeout_ms=1000)
         call = driver.begin_load(key, HOUR_MS)
-        eventually("the loader", lambda: call.loads() or call.poll() != PENDING, LIMIT)
-        on_time(call.loads(), call.describe(call.poll()))
+        on_time(call.loader_begins(10), call.describe(call.poll()))
         proxy.hooks = Refuse(grpc.StatusCode.UNAVAILABLE)
         finish(call, "loaded")
 

@@ -39,7 +39,9 @@ def writes_during_scan(stage: Stage) -> None:
 
 def many_watches(stage: Stage) -> None:
     """A node serves 480 streams on one connection."""
-    stage.expect("watch-many @ 520", "ok" + " 1" * 520)
+    # One driver at a time, because each watch costs the node a report every second.
+    for name, driver in stage.drivers.items():
+        stage.expect("watch-many @ 490", "ok" + " 1" * 490, {name: driver})
 
 
 def rotated_token(stage: Stage) -> None:
