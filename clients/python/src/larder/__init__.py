@@ -2,6 +2,9 @@
 
 from . import aio
 from ._blocking import Client, Lock, Stream, connect
+from ._collections import HashKey, ListKey, SetKey, SortedSetKey
+from ._consistency import Local
+from ._deadline import deadline
 from ._settings import Options
 from ._streams import Change, Position
 from .errors import (
@@ -15,7 +18,19 @@ from .errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from .operations import Compare, Delete, Entry, Get, Increment, Operation, Set, TxnResult
+from .operations import (
+    Compare,
+    Delete,
+    Entry,
+    Get,
+    GetAndTouch,
+    Increment,
+    Move,
+    Operation,
+    Set,
+    Touch,
+    TxnResult,
+)
 
 __all__ = [
     "Applied",
@@ -28,19 +43,28 @@ __all__ = [
     "Delete",
     "Entry",
     "Get",
+    "GetAndTouch",
+    "HashKey",
     "Increment",
     "LarderError",
+    "ListKey",
+    "Local",
     "Lock",
     "LockHeld",
     "LockLost",
+    "Move",
     "Operation",
     "Options",
     "OutcomeUnknown",
     "Position",
     "Set",
+    "SetKey",
+    "SortedSetKey",
     "Stream",
+    "Touch",
     "TxnResult",
     "Unavailable",
     "aio",
     "connect",
+    "deadline",
 ]

@@ -10,14 +10,15 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
-from typing import cast
 
 import grpc
 
 from ._cluster import Cluster
+from ._consistency import Consistency, read_options
 from ._status import is_busy, is_node_failure, refusal
+from ._values import encode
 from .errors import Applied, BatchFailed, LarderError, OutcomeUnknown
-from .operations import Get, Operation, Result, encode, operation_message, result_of
+from .operations import Operation, Result, is_read, method_of, operation_message, result_in
 from .v1 import cache_pb2 as pb
 
 _CODES = {code.value[0]: code.name for code in grpc.StatusCode}
@@ -34,10 +35,17 @@ def hash_slot(key: bytes) -> int:
 
 
 class Batch:
-    def __init__(self, cluster: Cluster, keyspace: str, operations: Sequence[Operation]) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        keyspace: str,
+        operations: Sequence[Operation],
+        consistency: Consistency,
+    ) -> None:
         self._cluster, self._operations = cluster, operations
+        self._read_options = read_options(consistency)
         self._messages = [operation_message(operation, keyspace) for operation in operations]
-        self._results: list[Result | LarderError] = [None] * len(operations)
+        self._results: list[Result] = [None] * len(operations)
         self._deadline = cluster.deadline()
 
     async def execute(self) -> list[Result]:
@@ -46,7 +54,7 @@ class Batch:
                 await (self._read if reads else self._write)(indexes)
         errors = [result for result in self._results if isinstance(result, LarderError)]
         if not errors:
-            return cast(list[Result], self._results)
+            return self._results
         first = errors[0]
         message = f"{len(errors)} of {len(self._results)} operations failed, the first: {first}"
         failure = BatchFailed(message, first.reason, first.code, self._applied())
@@ -56,18 +64,19 @@ class Batch:
     def _requests(self, run: Iterable[int]) -> Iterator[list[int]]:
         """Splits a run into the parts that fit into one request."""
         indexes: list[int] = []
-        size = 0
+        size, has_value = 0, False
         for index in run:
-            more = self._messages[index].ByteSize()
-            if indexes and (len(indexes) == _MAX_OPERATIONS or size + more > _MAX_BYTES):
+            more, returns = self._messages[index].ByteSize(), _returns_value(self._messages[index])
+            is_full = len(indexes) == _MAX_OPERATIONS or size + more > _MAX_BYTES
+            if indexes and (is_full or (has_value and returns)):
                 yield indexes
-                indexes, size = [], 0
+                indexes, size, has_value = [], 0, False
             indexes.append(index)
-            size += more
+            size, has_value = size + more, has_value or returns
         yield indexes
 
     def _is_read(self, index: int) -> bool:
-        return isinstance(self._operations[index], Get)
+        return is_read(self._messages[index])
 
     def _applied(self) -> Applied:
         outcomes = {
@@ -81,9 +90,9 @@ class Batch:
         return pb.BatchRequest(operations=[self._messages[index] for index in indexes])
 
     async def _read(self, indexes: list[int]) -> None:
-        call = self._cluster.calls.call
+        read, request = self._cluster.read, self._request(indexes)
         try:
-            self._record(indexes, await call("Batch", self._request(indexes), self._deadline))
+            self._record(indexes, await read("Batch", request, self._read_options, self._deadline))
         except LarderError as error:
             self._fail(indexes, error)
             return
@@ -91,9 +100,11 @@ class Batch:
             result = self._results[index]
             # The value did not fit into the response, or a node failed midway.
             if isinstance(result, LarderError) and (is_busy(result) or is_node_failure(result)):
+                message = self._messages[index]
+                alone = getattr(message, message.WhichOneof("operation"))
                 try:
-                    response = await call("Get", self._messages[index].get, self._deadline)
-                    self._results[index] = result_of(pb.BatchResult(get=response))
+                    reply = await read(method_of(alone), alone, self._read_options, self._deadline)
+                    self._results[index] = self._operations[index].result(reply)
                 except LarderError as error:
                     self._results[index] = error
 
@@ -120,8 +131,15 @@ class Batch:
 
     def _record(self, indexes: list[int], response: pb.BatchResponse) -> None:
         for index, result in zip(indexes, response.results, strict=True):
-            failed = result.HasField("error")
-            self._results[index] = _error(result.error) if failed else result_of(result)
+            if result.HasField("error"):
+                self._results[index] = _error(result.error)
+            else:
+                self._results[index] = result_in(self._operations[index], result)
+
+
+def _returns_value(write: pb.BatchOperation) -> bool:
+    """A session keeps at most one value for a request."""
+    return bool(write.HasField("take") or write.touch.return_value)
 
 
 def _error(error: pb.BatchError) -> LarderError:

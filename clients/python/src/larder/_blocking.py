@@ -2,12 +2,12 @@
 
 import functools
 import json
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
-from ._cluster import Cluster
-from ._runtime import Threads, run
+from ._binding import Binding
+from ._runtime import run
 from ._settings import Options, resolve
 from ._streams import Change, _Stream
 from .operations import Compare, Data, Duration, Entry
@@ -122,6 +122,7 @@ class Client:
     delete = _blocking(aio.Client.delete)
     increment = _blocking(aio.Client.increment)
     touch = _blocking(aio.Client.touch)
+    execute = _blocking(aio.Client.execute)
     batch = _blocking(aio.Client.batch)
     txn = _blocking(aio.Client.txn)
     close = _blocking(aio.Client.close)
@@ -130,7 +131,7 @@ class Client:
     lock = _converted(aio.Client.lock, Lock)
 
     def keyspace(self, name: str) -> Self:
-        """A client of another keyspace, with the same connections and session."""
+        """A view of another keyspace, with the same connections. Its `close` does nothing."""
         return type(self)(self._inner.keyspace(name))
 
     def get_or_load(
@@ -141,13 +142,17 @@ class Client:
         ttl: Duration | None = None,
         lease: Duration = 10,
         refresh: Duration = 0,
+        fail_open: bool = False,
     ) -> bytes:
         """Returns the value. If the key is missing, one of all clients loads and stores it.
 
         `larder.aio.Client.get_or_load` describes the arguments.
         """
-        loading = _coroutine(load)
-        return run(self._inner.get_or_load(key, loading, ttl=ttl, lease=lease, refresh=refresh))
+        return run(
+            self._inner.get_or_load(
+                key, _coroutine(load), ttl=ttl, lease=lease, refresh=refresh, fail_open=fail_open
+            )
+        )
 
     def cached(
         self,
@@ -158,12 +163,24 @@ class Client:
         refresh: Duration = 0,
         dumps: Callable[[Any], Data] = json.dumps,
         loads: Callable[[bytes], Any] = json.loads,
+        fail_open: bool = False,
+        ignore: Collection[str] = (),
     ) -> Callable[[Callable[P, T]], Callable[P, T]]:
-        """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`."""
+        """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`.
+
+        An argument that is neither in the key nor in `ignore` causes a warning.
+        """
 
         def decorate(function: Callable[P, T]) -> Callable[P, T]:
             inner = self._inner.cached(
-                key, ttl=ttl, lease=lease, refresh=refresh, dumps=dumps, loads=loads
+                key,
+                ttl=ttl,
+                lease=lease,
+                refresh=refresh,
+                dumps=dumps,
+                loads=loads,
+                fail_open=fail_open,
+                ignore=ignore,
             )(_coroutine(function))
 
             @functools.wraps(function)
@@ -196,4 +213,4 @@ def connect(endpoints: str | Sequence[str] | None = None, **options: Unpack[Opti
     `LARDER_ENDPOINTS`, or the nodes of `larder dev`. `Options` lists the other arguments.
     """
     settings = resolve(endpoints, options)
-    return Client(aio.Client(Cluster(settings, Threads()), settings.keyspace))
+    return Client(aio.Client(Binding(settings, blocking=True), settings.keyspace))

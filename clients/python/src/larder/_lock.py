@@ -7,87 +7,96 @@ The lease is counted from before the call that renewed it. So it ends here no la
 cluster, unless the process or its host is suspended.
 """
 
+import logging
 import math
-from contextlib import suppress
+import threading
 from time import monotonic
-from typing import Any, Self
+from typing import Any, Literal, Self
 
+from ._binding import Binding
 from ._cluster import Cluster
-from ._session import CLEANUP_TIMEOUT
-from .errors import LarderError, LockHeld, LockLost, OutcomeUnknown, Unavailable
-from .operations import Compare, milliseconds
+from ._deadline import DEADLINE
+from ._status import closed
+from ._values import Duration, milliseconds, seconds
+from .errors import LarderError, LockHeld, LockLost
+from .operations import Compare
 from .v1 import cache_pb2 as pb
 from .v1 import lock_pb2
 
+_log = logging.getLogger("larder")
+
 # A lease is renewed this many times within its TTL.
 _RENEWALS = 3
-# Seconds before a failed call is repeated.
+# Seconds before a failed renewal is repeated.
 _PAUSE = 0.05
+# The most seconds that one call waits in the queue.
+_LONGEST_WAIT = 2.5
+# The most seconds before a deadline at which a wait ends, so that the last reply arrives in time.
+_REPLY_MARGIN = 0.5
+# No lock has this token.
+_NO_TOKEN = 2**63 - 1
 
 
 class Lock:
     """A lock for one holder. `async with` acquires and releases it. It is not reentrant."""
 
     def __init__(
-        self, cluster: Cluster, keyspace: str, name: bytes, ttl: float, wait: float
+        self, binding: Binding, keyspace: str, name: bytes, ttl: float, wait: float
     ) -> None:
-        self._cluster, self._name, self._ttl, self._wait = cluster, name, ttl, wait
-        self._address: dict[str, Any] = {"name": name, "keyspace": keyspace}
-        self._token = 0
-        self._held_until = -math.inf
-        self._in_use = False
-        # Set when the lock is released or lost.
-        self._ended = cluster.runtime.Event()
+        self._binding, self._keyspace, self._name = binding, keyspace, name
+        self._ttl, self._wait = ttl, wait
+        # Of the latest `acquire`.
+        self._lease: _Lease | None = None
+        self._state: Literal["idle", "waiting", "acquired"] = "idle"
 
     @property
     def token(self) -> int:
         """The fencing token, which is higher than those of all earlier holders."""
-        return self._token
+        return self._lease.token if self._lease else 0
 
     @property
     def held(self) -> bool:
         """Whether the lease certainly lasts at this moment."""
-        return not self._ended.is_set() and monotonic() < self._held_until
+        return self._lease is not None and self._lease.is_held()
 
     def is_mine(self) -> Compare:
         """The condition that this holder has the lock, for a transaction in the same keyspace."""
-        return Compare(pb.Compare(key=self._name, lock_token=self._token))
+        return Compare(pb.Compare(key=self._name, lock_token=self.token), self._keyspace)
 
-    async def acquire(self) -> None:
+    async def acquire(self) -> Literal[True]:
         """Waits for the lock. Raises `LockHeld` if another client holds it for the whole wait."""
-        if self._in_use:
+        if self._state != "idle":
             raise RuntimeError("this Lock is in use; call lock() for each holder")
-        self._in_use, self._token = True, 0
+        lease = _Lease(self._binding.cluster(), self._keyspace, self._name, self._ttl)
+        self._lease, self._state = lease, "waiting"
         try:
-            self._held_until = await self._queue(monotonic() + self._wait)
+            await lease.acquire(self._wait)
+            self._state = "acquired"
         except BaseException as error:
-            self._in_use = False
-            if self._token and not isinstance(error, GeneratorExit):
-                await self._leave(self._token)
+            self._state = "idle"
+            lease.give_up()
+            if isinstance(error, LockHeld):
+                await lease.wait_freed()
             raise
-        self._ended = ended = self._cluster.runtime.Event()
-        self._cluster.releases.add(self.release)
-        self._cluster.runtime.spawn(lambda: self._renew(ended))
+        return True
 
     async def release(self) -> None:
         """Raises `LockLost` if the lease may have ended before.
 
         If no node is reachable, the lock is free after its TTL.
         """
-        if self.release not in self._cluster.releases:
+        await self._release(waits=True)
+
+    async def _release(self, waits: bool) -> None:
+        if self._state != "acquired" or (lease := self._lease) is None:
             return
-        self._cluster.releases.discard(self.release)
-        was_held = self.held
-        self._ended.set()
-        try:
-            request = lock_pb2.UnlockRequest(token=self._token, **self._address)
-            await self._cluster.write("Unlock", request)
-        except LarderError as error:
-            was_held = was_held and error.reason != "NOT_HELD"
-        finally:
-            self._in_use = False
+        self._state, was_held = "idle", lease.is_held()
+        if not lease.cluster.is_inherited:
+            lease.give_up()
+            if waits:
+                await lease.wait_freed()
         # Also if the lease has lasted: the holder may have stopped its work halfway.
-        if not was_held:
+        if not was_held or lease.had_ended:
             raise LockLost(
                 f"the lock {self._name!r} was lost, so another client may have held it; "
                 "guard writes with is_mine() or the fencing token",
@@ -95,11 +104,12 @@ class Lock:
                 "FAILED_PRECONDITION",
             )
 
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is released or may be lost. False after `timeout` seconds."""
-        end = math.inf if timeout is None else monotonic() + timeout
-        while self.held and monotonic() < end:
-            await self._cluster.runtime.wait(self._ended, min(end, self._held_until) - monotonic())
+        end = math.inf if timeout is None else monotonic() + seconds(timeout)
+        end = min(end, DEADLINE.get() or end)
+        while (lease := self._lease) and lease.is_held() and monotonic() < end:
+            await lease.cluster.runtime.wait(lease.ended, min(end, lease.held_until) - monotonic())
         return not self.held
 
     async def __aenter__(self) -> Self:
@@ -108,77 +118,140 @@ class Lock:
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         try:
-            await self.release()
+            # A cancelled block returns at once.
+            await self._release(waits=error is None or isinstance(error, Exception))
         except LockLost:
             # The block's own exception says more.
             if error is None:
                 raise
 
-    async def _queue(self, end: float) -> float:
-        """Returns the time until which the lock is certainly held."""
-        while True:
+
+class _Lease:
+    """One place in the queue of a lock, from joining it until the release."""
+
+    def __init__(self, cluster: Cluster, keyspace: str, name: bytes, ttl: float) -> None:
+        self.cluster, self._name, self._ttl = cluster, name, ttl
+        self._address: dict[str, Any] = {"name": name, "keyspace": keyspace}
+        self.token = 0
+        self.held_until = -math.inf
+        # Set when the lock is released or lost.
+        self.ended = cluster.runtime.Event()
+        # Whether the release has found the lease ended.
+        self.had_ended = False
+        self._mutex = threading.Lock()
+        self._freed: Any = None
+
+    def is_held(self) -> bool:
+        has_ended = self.cluster.is_inherited or self.ended.is_set()
+        return not has_ended and monotonic() < self.held_until
+
+    async def acquire(self, wait: float) -> None:
+        self.cluster.leases.add(self.give_up)
+        if deadline := DEADLINE.get():
+            left = max(deadline - monotonic(), 0)
+            wait = min(wait, left - min(left / 3, _REPLY_MARGIN))
+        end = monotonic() + wait
+        while not self.ended.is_set():
             begun = monotonic()
             try:
-                response = await self._ask(max(end - begun, 0))
-            except (Unavailable, OutcomeUnknown):
-                if monotonic() >= end:
-                    raise
-                await self._cluster.runtime.sleep(_PAUSE)
-                continue
+                response = await (self._wait(end - begun) if self.token else self._join(wait > 0))
             except LarderError as error:
                 if error.reason != "NOT_HELD":
                     raise
-                self._token = 0  # The place in the queue has expired.
+                self.token = 0  # The place in the queue has expired.
                 continue
-            self._token = response.token
+            self.token = response.token
             # After a slow call, too little of the lease is certain. The next call renews it.
-            if response.held and monotonic() - begun < self._ttl / 2:
-                return begun + self._ttl
+            if response.held and monotonic() - begun < self._ttl / 2 and not self.ended.is_set():
+                self.held_until = begun + self._ttl
+                self.cluster.runtime.spawn(self._renew)
+                return
             if not response.held and monotonic() >= end:
                 raise LockHeld(
-                    f"the lock {self._name!r} was not free within {self._wait:g} s; wait longer",
+                    f"the lock {self._name!r} was not free within {wait:.3g} s; wait longer",
                     "HELD",
                     "FAILED_PRECONDITION",
                 )
+        raise closed()
 
-    async def _ask(self, wait: float) -> Any:
-        cluster, ttl_ms = self._cluster, milliseconds(self._ttl)
-        request = lock_pb2.LockRequest(ttl_ms=ttl_ms, token=self._token, **self._address)
-        if self._token:
-            longest = min(self._ttl / _RENEWALS, cluster.waiting.first_attempt / 2)
-            request.wait_ms = milliseconds(min(wait, longest))
-            return await cluster.waiting.call("Lock", request, cluster.deadline())
-        request.wait_ms = 1 if wait else 0
-        return await cluster.session.write(
-            "Lock", request, cluster.deadline(), undo=lambda response: self._leave(response.token)
-        )
+    def _request(self, token: int, wait_ms: int) -> lock_pb2.LockRequest:
+        ttl_ms = milliseconds(self._ttl)
+        return lock_pb2.LockRequest(ttl_ms=ttl_ms, token=token, wait_ms=wait_ms, **self._address)
 
-    async def _leave(self, token: int) -> None:
-        with suppress(LarderError):
-            request = lock_pb2.UnlockRequest(token=token, **self._address)
-            await self._cluster.calls.call("Unlock", request, monotonic() + CLEANUP_TIMEOUT)
+    async def _join(self, queues: bool) -> Any:
+        cluster, request = self.cluster, self._request(0, int(queues))
+        return await cluster.session.write("Lock", request, cluster.deadline(), self._undo_join)
 
-    async def _renew(self, ended: Any) -> None:
-        cluster, ttl = self._cluster, self._ttl
+    async def _undo_join(self, session: pb.Session, deadline: float) -> None:
+        """A request with the join's sequence number gets the join's token, if it was applied.
+
+        Otherwise this request takes no lock, and uses up the number.
+        """
+        request = self._request(_NO_TOKEN, 0)
+        request.session.CopyFrom(session)
+        try:
+            token = (await self.cluster.calls.call("Lock", request, deadline)).token
+            unlock = lock_pb2.UnlockRequest(token=token, **self._address)
+            await self.cluster.calls.call("Unlock", unlock, deadline)
+        except LarderError as error:
+            if error.reason not in ("HELD", "NOT_HELD"):
+                raise
+
+    async def _wait(self, left: float) -> Any:
+        cluster = self.cluster
+        wait = max(min(left, self._ttl / _RENEWALS, _LONGEST_WAIT, cluster.timeout / 2), 0)
+        request = self._request(self.token, milliseconds(wait))
+        deadline = DEADLINE.get() or cluster.deadline() + wait
+        return await cluster.call_waiting("Lock", request, deadline)
+
+    async def _renew(self) -> None:
+        cluster, ttl = self.cluster, self._ttl
         request = lock_pb2.KeepAliveRequest(
-            token=self._token, ttl_ms=milliseconds(ttl), **self._address
+            token=self.token, ttl_ms=milliseconds(ttl), **self._address
         )
+        cause: object = "it was not renewed in time"
         try:
             while True:
-                due = self._held_until - ttl + ttl / _RENEWALS
-                if await cluster.runtime.wait(ended, max(due - monotonic(), _PAUSE)):
+                due = self.held_until - ttl + ttl / _RENEWALS
+                if await cluster.runtime.wait(self.ended, max(due - monotonic(), _PAUSE)):
                     return
                 begun = monotonic()
-                if not self.held:
-                    return
+                if not self.is_held():
+                    break
                 try:
-                    await cluster.calls.call("KeepAlive", request, self._held_until)
+                    # Half of the time is saved for another node.
+                    await cluster.calls.call("KeepAlive", request, (begun + self.held_until) / 2)
                 except LarderError as error:
+                    cause = error
                     if error.reason == "NOT_HELD":
-                        return
+                        break
                     continue
                 # A loss is final, even if a late reply shows that the lease has lasted.
-                if self.held and not ended.is_set():
-                    self._held_until = begun + ttl
+                if self.is_held():
+                    self.held_until = begun + ttl
+            if not self.ended.is_set():
+                _log.warning("lost the lock %r: %s", self._name, cause)
         finally:
-            ended.set()
+            self.ended.set()
+
+    def give_up(self) -> None:
+        """Tells the holder first, and then frees the lock or the place in the background."""
+        self.ended.set()
+        self.cluster.leases.discard(self.give_up)
+        with self._mutex:
+            if self.token and self._freed is None:
+                what = f"release the lock {self._name!r}, which is free after its TTL"
+                self._freed = self.cluster.background.start(what, self._unlock)
+
+    async def _unlock(self, deadline: float) -> None:
+        try:
+            request = lock_pb2.UnlockRequest(token=self.token, **self._address)
+            await self.cluster.session.write("Unlock", request, deadline)
+        except LarderError as error:
+            if error.reason != "NOT_HELD":
+                raise
+            self.had_ended = True
+
+    async def wait_freed(self) -> None:
+        if self._freed is not None:
+            await self.cluster.runtime.wait(self._freed, self.cluster.deadline() - monotonic())

@@ -5,11 +5,14 @@ The client's logic is written once, as coroutines that await only a `Runtime`. T
 """
 
 import asyncio
+import importlib
+import math
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextvars import Context, copy_context
 from typing import Any, Protocol, TypeVar
 
 import grpc
@@ -29,16 +32,19 @@ class Runtime(Protocol):
     Event: Any
     Mutex: Any
 
+    def open(self, factory: Any, arguments: Sequence[Any], interceptors: Sequence[Any]) -> Any:
+        """Opens a channel with a function of `channels`."""
+
     def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Awaitable[Any]:
         """Makes a unary call."""
 
-    async def read(self, stream: Any) -> Any:
-        """The next message of a stream, or None at its end."""
+    async def headers(self, stream: Any, seconds: float) -> None:
+        """Waits until the node has accepted or refused a stream, or raises TimeoutError."""
+
+    async def read(self, stream: Any, seconds: float) -> Any:
+        """The next message of a stream, or None at its end. Raises TimeoutError."""
 
     async def close(self, channel: Any) -> None: ...
-
-    def closer(self, channel: Any) -> Callable[[], object]:
-        """A function that closes the channel, and that the garbage collector may call."""
 
     async def sleep(self, seconds: float) -> None: ...
 
@@ -48,8 +54,15 @@ class Runtime(Protocol):
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         """Whether the mutex was acquired in time."""
 
-    def spawn(self, job: Job) -> None:
-        """Runs a job in the background."""
+    def spawn(self, job: Job, *, traced: bool = True, restart: bool = False) -> None:
+        """Runs a job in the background, where the caller's cancellation does not reach it.
+
+        A `traced` job sees the caller's context variables. With `restart`, the job begins again if
+        an event loop cancels all its tasks before it ends.
+        """
+
+    def every(self, seconds: float, tick: Callable[[], bool]) -> None:
+        """Calls `tick` in the background, until it returns false."""
 
     async def gather(self, jobs: Sequence[Job]) -> None:
         """Runs jobs concurrently."""
@@ -65,23 +78,33 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a coroutine of the blocking client never suspends")
 
 
+def blocking_runtime() -> Runtime:
+    monkey = sys.modules.get("gevent.monkey")
+    return Greenlets() if monkey and monkey.is_module_patched("threading") else Threads()
+
+
 class Threads:
     channels: Any = grpc
-    Event: Any = threading.Event
-    Mutex: Any = staticmethod(threading.Lock)
+
+    def __init__(self) -> None:
+        # Not at import, because gevent may replace them later.
+        self.Event: Any = threading.Event
+        self.Mutex: Any = threading.Lock
+
+    def open(self, factory: Any, arguments: Sequence[Any], interceptors: Sequence[Any]) -> Any:
+        return grpc.intercept_channel(factory(*arguments), *interceptors)
 
     async def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Any:
         return method(request, timeout, metadata)
 
-    async def read(self, stream: Any) -> Any:
-        return next(stream, None)
+    async def headers(self, stream: Any, seconds: float) -> None:
+        _cancel_after(stream, seconds, stream.initial_metadata)
+
+    async def read(self, stream: Any, seconds: float) -> Any:
+        return _cancel_after(stream, seconds, lambda: next(stream, None))
 
     async def close(self, channel: Any) -> None:
         channel.close()
-
-    def closer(self, channel: Any) -> Callable[[], object]:
-        # A blocking channel closes itself with its last reference.
-        return lambda: None
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -92,41 +115,109 @@ class Threads:
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         return bool(mutex.acquire(timeout=max(seconds, 0)))
 
-    def spawn(self, job: Job) -> None:
-        threading.Thread(target=lambda: run(job()), name="larder", daemon=True).start()
+    def spawn(self, job: Job, *, traced: bool = True, restart: bool = False) -> None:
+        context = copy_context() if traced else Context()
+        threading.Thread(target=lambda: context.run(run, job()), name="larder", daemon=True).start()
+
+    def every(self, seconds: float, tick: Callable[[], bool]) -> None:
+        async def repeat() -> None:
+            time.sleep(seconds)
+            while tick():
+                time.sleep(seconds)
+
+        self.spawn(repeat, traced=False)
 
     async def gather(self, jobs: Sequence[Job]) -> None:
-        with ThreadPoolExecutor(_MAX_THREADS, "larder") as threads:
-            list(threads.map(lambda job: run(job()), jobs))
+        threads = ThreadPoolExecutor(_MAX_THREADS, "larder")
+        try:
+            contexts = [copy_context() for _ in jobs]
+            list(threads.map(lambda context, job: context.run(run, job()), contexts, jobs))
+        finally:
+            threads.shutdown(wait=False, cancel_futures=True)
+
+
+class Greenlets(Threads):
+    """The blocking client in a process that gevent has patched."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        importlib.import_module("grpc.experimental.gevent").init_gevent()
+
+    async def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Any:
+        # A blocking call occupies one of gevent's 10 native threads, so 10 waiters for a lock
+        # would keep out its release. All futures of a channel share one thread.
+        future = method.future(request, timeout, metadata)
+        try:
+            return future.result()
+        finally:
+            future.cancel()
+
+
+def _cancel_after(stream: Any, seconds: float, wait: Callable[[], T]) -> T:
+    """Limits a wait on a blocking stream, which has no timeout of its own."""
+    if seconds == math.inf:
+        return wait()
+    end = time.monotonic() + seconds
+    timer = threading.Timer(seconds, stream.cancel)
+    timer.daemon = True
+    timer.start()
+    try:
+        result = wait()
+    except grpc.RpcError:
+        if time.monotonic() < end:
+            raise
+        raise TimeoutError from None
+    finally:
+        timer.cancel()
+    if time.monotonic() >= end:
+        raise TimeoutError
+    return result
 
 
 class Asyncio:
+    """The runtime of the running event loop.
+
+    The caller's task never waits inside grpc.aio, which replaces a task's CancelledError with its
+    own, and raises the same error for a closed channel.
+    """
+
     channels: Any = grpc.aio
     Event: Any = asyncio.Event
     Mutex: Any = asyncio.Lock
 
     def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
         # The event loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Awaitable[Any]:
-        return _reply(method(request, timeout=timeout, metadata=metadata))
+    def open(self, factory: Any, arguments: Sequence[Any], interceptors: Sequence[Any]) -> Any:
+        return factory(*arguments, interceptors=list(interceptors))
 
-    async def read(self, stream: Any) -> Any:
-        message = await _reply(stream.read())
+    async def call(self, method: Any, request: Any, timeout: float, metadata: Any) -> Any:
+        call = method(request, timeout=timeout, metadata=metadata)
+        try:
+            if type(call) is grpc.aio.InterceptedUnaryUnaryCall:
+                return await _in_task(call, math.inf)
+            # Cheaper than a task, but an interceptor that fails runs no callbacks.
+            done = self._loop.create_future()
+            call.add_done_callback(lambda _: None if done.done() else done.set_result(None))
+            await done
+        except asyncio.CancelledError:
+            call.cancel()
+            raise
+        if call.cancelled():
+            raise broken("the call was cancelled")
+        return await call
+
+    async def headers(self, stream: Any, seconds: float) -> None:
+        await _in_task(stream.initial_metadata(), seconds)
+
+    async def read(self, stream: Any, seconds: float) -> Any:
+        message = await _in_task(stream.read(), seconds)
         return None if message is grpc.aio.EOF else message
 
     async def close(self, channel: Any) -> None:
         await channel.close()
-
-    def closer(self, channel: Any) -> Callable[[], object]:
-        loop = asyncio.get_running_loop()
-
-        def close() -> None:
-            with suppress(RuntimeError):  # The loop has ended.
-                loop.call_soon_threadsafe(self.spawn, channel.close)
-
-        return close
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -137,26 +228,43 @@ class Asyncio:
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         return await _within(mutex.acquire(), seconds)
 
-    def spawn(self, job: Job) -> None:
-        task = asyncio.create_task(job())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+    def spawn(self, job: Job, *, traced: bool = True, restart: bool = False) -> None:
+        def ended(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if restart and task.cancelled():
+                self.spawn(job, traced=traced)
+
+        if not self._loop.is_closed():
+            task = self._loop.create_task(job(), context=None if traced else Context())
+            self._tasks.add(task)
+            task.add_done_callback(ended)
+
+    def every(self, seconds: float, tick: Callable[[], bool]) -> None:
+        loop = self._loop
+
+        def repeat() -> None:
+            if tick():
+                loop.call_later(seconds, repeat)
+
+        loop.call_later(seconds, repeat, context=Context())
 
     async def gather(self, jobs: Sequence[Job]) -> None:
         await asyncio.gather(*(job() for job in jobs))
 
 
-async def _reply(call: Awaitable[T]) -> T:
-    """grpc.aio reports a cancelled call like a cancelled task. This tells them apart."""
-    task = asyncio.current_task()
-    assert task is not None, "a coroutine runs in a task"
-    cancellations = task.cancelling()
+async def _in_task(waiting: Awaitable[T], seconds: float) -> T:
+    task = asyncio.ensure_future(waiting)
+    # Otherwise asyncio logs the error of an abandoned task.
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
     try:
-        return await call
-    except asyncio.CancelledError:
-        if task.cancelling() > cancellations:
-            raise
-        raise broken("the call was cancelled") from None
+        done, _ = await asyncio.wait([task], timeout=None if seconds == math.inf else seconds)
+    finally:
+        task.cancel()
+    if not done:
+        raise TimeoutError
+    if task.cancelled():
+        raise broken("the call was cancelled")
+    return task.result()
 
 
 async def _within(waiting: Awaitable[object], seconds: float) -> bool:

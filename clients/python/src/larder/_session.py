@@ -14,18 +14,21 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from time import monotonic
 from typing import Any
 
+from ._background import Background
 from ._calls import Caller
-from .errors import LarderError, Unavailable
-from .operations import milliseconds
+from ._values import milliseconds
+from .errors import LarderError, OutcomeUnknown, Unavailable
 from .v1 import cache_pb2 as pb
 
 # The limit `session_outcomes`.
 _WINDOW = 256
-# Seconds for cleaning up. If that fails, the cluster cleans up later.
-CLEANUP_TIMEOUT = 2.0
+
+# Undoes the write that has this sequence number, if it was applied. It also gets a deadline.
+Undo = Callable[[pb.Session, float], Awaitable[None]]
 
 
 @dataclass
@@ -40,8 +43,8 @@ class _Numbers:
 class Session:
     """Opens with the first write."""
 
-    def __init__(self, caller: Caller) -> None:
-        self._caller, self._runtime = caller, caller.runtime
+    def __init__(self, caller: Caller, background: Background) -> None:
+        self._caller, self._runtime, self._background = caller, caller.runtime, background
         self._numbers: _Numbers | None = None
         self._mutex = threading.Lock()
         # Only the writer that holds the turnstile opens the session or waits for the window.
@@ -49,33 +52,39 @@ class Session:
         self._acknowledged = self._runtime.Event()
 
     async def write(
-        self,
-        method: str,
-        request: Any,
-        deadline: float,
-        undo: Callable[[Any], Awaitable[None]] | None = None,
+        self, method: str, request: Any, deadline: float, undo: Undo | None = None
     ) -> Any:
-        """Applies a write once. If the caller is interrupted, `undo` gets the write's response."""
+        """Applies a write once. If the caller gets no outcome, `undo` runs in the background."""
         while True:
-            numbers = await self._number(request.session, deadline)
+            numbers, has_outcome = await self._number(request.session, deadline), False
             try:
-                return await self._caller.call(method, request, deadline, writes=True)
+                response = await self._caller.call(method, request, deadline, writes=True)
+                has_outcome = True
+                return response
             except LarderError as error:
+                has_outcome = not isinstance(error, Unavailable | OutcomeUnknown)
                 if error.reason != "SESSION_EXPIRED":
                     raise
                 with self._mutex:
                     if self._numbers is numbers:
                         self._numbers = None
-            except BaseException as interruption:
-                if undo and not isinstance(interruption, GeneratorExit):
-                    with suppress(LarderError):
-                        soon = monotonic() + CLEANUP_TIMEOUT
-                        await undo(await self._caller.call(method, request, soon))
-                raise
             finally:
-                with self._mutex:
-                    del numbers.unacknowledged[request.session.sequence]
-                self._acknowledged.set()
+                if has_outcome or undo is None:
+                    self._acknowledge(numbers, request.session)
+                else:
+                    job = partial(self._undo, undo, numbers, request.session)
+                    self._background.start(f"undo an abandoned {method}", job)
+
+    async def _undo(self, undo: Undo, numbers: _Numbers, of: pb.Session, deadline: float) -> None:
+        try:
+            await undo(of, deadline)
+        finally:
+            self._acknowledge(numbers, of)
+
+    def _acknowledge(self, numbers: _Numbers, session: pb.Session) -> None:
+        with self._mutex:
+            numbers.unacknowledged.pop(session.sequence, None)
+        self._acknowledged.set()
 
     async def _number(self, session: pb.Session, deadline: float) -> _Numbers:
         """Puts the next sequence number into `session`."""
@@ -113,9 +122,9 @@ class Session:
             numbers.used_at = monotonic()
             return True
 
-    async def close(self) -> None:
+    async def close(self, deadline: float) -> None:
         numbers, self._numbers = self._numbers, None
         if numbers:
             with suppress(LarderError):
                 request = pb.CloseSessionRequest(session=numbers.session)
-                await self._caller.call("CloseSession", request, monotonic() + CLEANUP_TIMEOUT)
+                await self._caller.call("CloseSession", request, deadline)

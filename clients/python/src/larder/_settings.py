@@ -10,6 +10,8 @@ from typing import Any, TypedDict
 
 import grpc
 
+from ._values import MAX_SECONDS, Duration, keyspace_name, seconds
+
 # The nodes of `larder dev`.
 _DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420"
 _ENDPOINT = re.compile(r"(?:http://)?((?:\[[0-9a-fA-F:.]+\]|[\w.-]+):(\d{1,5}))/?")
@@ -27,10 +29,12 @@ class Options(TypedDict, total=False):
     """Default: the token in `keys_dir`, or else `LARDER_TOKEN`."""
     tls_name: str
     """The name in the nodes' certificate. Default: `LARDER_TLS_NAME`, or `larder`."""
-    timeout: float
-    """Seconds for one call with all its attempts. Default: 10."""
-    session_idle: float
-    """Seconds after which the cluster forgets an unused session. Default: 600."""
+    timeout: Duration
+    """For one request with all its attempts, outside `larder.deadline`. Default: 10 s."""
+    session_idle: Duration
+    """After this time, the cluster forgets an unused session. Default: 600 s."""
+    interceptors: Sequence[Any]
+    """Client interceptors of `grpc`, or of `grpc.aio` for the asyncio client. Default: none."""
 
 
 @dataclass(frozen=True)
@@ -41,6 +45,7 @@ class Settings:
     tls_name: str
     timeout: float
     session_idle: float
+    interceptors: tuple[Any, ...]
     given_token: str | None = field(repr=False)
     environment_token: str | None = field(repr=False)
 
@@ -88,11 +93,12 @@ def resolve(endpoints: str | Sequence[str] | None, options: Options) -> Settings
     keys_dir = options.get("keys_dir", variable("LARDER_KEYS_DIR"))
     settings = Settings(
         endpoints=tuple(dict.fromkeys(map(_endpoint, endpoints or [""]))),
-        keyspace=options.get("keyspace", variable("LARDER_KEYSPACE", "")),
+        keyspace=keyspace_name(options.get("keyspace", variable("LARDER_KEYSPACE", "")) or ""),
         keys_dir=Path(keys_dir) if keys_dir else None,
         tls_name=options.get("tls_name") or variable("LARDER_TLS_NAME") or "larder",
-        timeout=options.get("timeout", 10.0),
-        session_idle=options.get("session_idle", 600.0),
+        timeout=min(seconds(options.get("timeout", 10.0)), MAX_SECONDS),
+        session_idle=seconds(options.get("session_idle", 600.0)),
+        interceptors=tuple(options.get("interceptors", ())),
         given_token=options.get("token"),
         environment_token=variable("LARDER_TOKEN"),
     )

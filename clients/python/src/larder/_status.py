@@ -30,6 +30,10 @@ def broken(message: str) -> LarderError:
     return LarderError(message, BROKEN, "UNAVAILABLE", Applied.UNKNOWN)
 
 
+def closed() -> LarderError:
+    return LarderError("the client is closed; connect again", "CLOSED")
+
+
 def from_rpc(error: Any, endpoint: str) -> LarderError:
     """The error for a `grpc.RpcError`."""
     code, message = error.code().name, error.details() or ""
@@ -62,6 +66,10 @@ def _error_info(error: Any) -> Any:
 def is_node_failure(error: LarderError) -> bool:
     """Whether another node may succeed."""
     return error.code in _PASSING_CODES
+
+
+def is_timeout(error: LarderError) -> bool:
+    return error.code == "DEADLINE_EXCEEDED"
 
 
 def is_busy(error: LarderError) -> bool:

@@ -3,34 +3,36 @@
 import functools
 import json
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from typing import Any, Literal, ParamSpec, Self, TypeVar, Unpack
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
+from typing import Any, ParamSpec, Self, TypeVar, Unpack
 
-from . import _fill
 from ._batch import Batch
-from ._cluster import Cluster
+from ._binding import Binding
+from ._consistency import Consistency as Consistency
+from ._consistency import read_options
+from ._fill import Fill
+from ._key_format import key_format
 from ._lock import Lock
-from ._runtime import Asyncio
 from ._settings import Options, resolve
 from ._streams import Position, Scan, Watch
+from ._values import Data, Duration, encode, keyspace_name, milliseconds, seconds
 from .operations import (
     Compare,
-    Data,
     Delete,
-    Duration,
     Entry,
     Get,
     Increment,
     Operation,
     Result,
+    Returning,
     Set,
+    Touch,
     TxnResult,
-    encode,
     entry_of,
-    milliseconds,
+    is_read,
+    method_of,
     operation_message,
-    result_of,
-    seconds,
+    result_in,
     value_of,
 )
 from .v1 import cache_pb2 as pb
@@ -39,26 +41,23 @@ __all__ = ["Client", "Lock", "Scan", "Watch", "connect"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Consistency = Literal["linearizable", "lease", "local"]
-
-_CONSISTENCIES = {"lease": pb.CONSISTENCY_LEASE, "local": pb.CONSISTENCY_LOCAL}
 
 
 def connect(endpoints: str | Sequence[str] | None = None, **options: Unpack[Options]) -> "Client":
-    """Like `larder.connect`, for the tasks of one event loop."""
+    """Like `larder.connect`, for asyncio. Each event loop gets its own connections."""
     settings = resolve(endpoints, options)
-    return Client(Cluster(settings, Asyncio()), settings.keyspace)
+    return Client(Binding(settings, blocking=False), settings.keyspace)
 
 
 class Client:
     """A client of one keyspace. Each write is applied exactly once, also across a failover."""
 
-    def __init__(self, cluster: Cluster, keyspace: str) -> None:
-        self._cluster, self._keyspace = cluster, keyspace
+    def __init__(self, binding: Binding, keyspace: str, *, is_view: bool = False) -> None:
+        self._binding, self._keyspace, self._is_view = binding, keyspace, is_view
 
     def keyspace(self, name: str) -> Self:
-        """A client of another keyspace, with the same connections and session."""
-        return type(self)(self._cluster, name)
+        """A view of another keyspace, with the same connections. Its `close` does nothing."""
+        return type(self)(self._binding, keyspace_name(name), is_view=True)
 
     async def get(self, key: Data, *, consistency: Consistency = "linearizable") -> bytes | None:
         """The value, or None if the key is missing."""
@@ -72,15 +71,25 @@ class Client:
         return entry_of(encode(key), response) if response.found else None
 
     def _get(self, key: Data, consistency: Consistency) -> Awaitable[pb.GetResponse]:
-        cluster, request = self._cluster, pb.GetRequest(key=encode(key))
+        cluster, request = self._binding.cluster(), pb.GetRequest(key=encode(key))
         if self._keyspace:
             request.keyspace = self._keyspace
-        if consistency != "linearizable":
-            if consistency not in _CONSISTENCIES:
-                raise ValueError(f"{consistency!r} is not linearizable, lease or local")
-            request.read.consistency = _CONSISTENCIES[consistency]
-        caller = cluster.local if consistency == "local" else cluster.calls
-        return caller.call("Get", request, cluster.deadline())
+        if consistency == "linearizable":
+            return cluster.calls.call("Get", request, cluster.deadline())
+        return cluster.read("Get", request, read_options(consistency), cluster.deadline())
+
+    async def execute(
+        self, operation: Returning[T], *, consistency: Consistency = "linearizable"
+    ) -> T:
+        """Executes one operation, such as `ListKey("jobs").push("a")`, and returns its result."""
+        cluster, options = self._binding.cluster(), read_options(consistency)
+        request = operation.request(self._keyspace)
+        if hasattr(request, "session"):
+            response = await cluster.write(method_of(request), request)
+        else:
+            response = await cluster.read(method_of(request), request, options, cluster.deadline())
+        result: T = operation.result(response)
+        return result
 
     async def set(
         self,
@@ -94,7 +103,7 @@ class Client:
         if_version: int | None = None,
     ) -> int:
         """Returns the key's new version. Raises `ConditionFailed` if a condition does not hold."""
-        request = Set(
+        operation = Set(
             key,
             value,
             ttl=ttl,
@@ -102,33 +111,34 @@ class Client:
             if_absent=if_absent,
             if_present=if_present,
             if_version=if_version,
-        ).request(self._keyspace)
-        return int((await self._cluster.write("Set", request)).version)
+        )
+        return await self.execute(operation)
 
     async def delete(self, key: Data, *, if_version: int | None = None) -> bool:
         """Returns whether the key existed."""
-        request = Delete(key, if_version=if_version).request(self._keyspace)
-        return bool((await self._cluster.write("Delete", request)).deleted)
+        return await self.execute(Delete(key, if_version=if_version))
 
     async def increment(self, key: Data, delta: int = 1, *, ttl: Duration | None = None) -> int:
         """Returns the sum. A missing key counts as 0, and only a new key gets the TTL."""
-        request = Increment(key, delta, ttl=ttl).request(self._keyspace)
-        return int((await self._cluster.write("Increment", request)).value)
+        return await self.execute(Increment(key, delta, ttl=ttl))
 
-    async def touch(self, key: Data, ttl: Duration) -> bool:
-        """Sets the TTL, and keeps the value and the version. Returns whether the key exists."""
-        request = pb.TouchRequest(
-            key=encode(key), keyspace=self._keyspace, set_ttl_ms=milliseconds(ttl)
-        )
-        return bool((await self._cluster.write("Touch", request)).found)
+    async def touch(self, key: Data, ttl: Duration | None, *, extend: bool = False) -> bool:
+        """Sets the TTL, and keeps the value and the version. Returns whether the key exists.
 
-    async def batch(self, operations: Iterable[Operation]) -> list[Result]:
-        """Executes up to 1,024 operations in order, but not atomically.
+        None removes the TTL. `extend` adds to the TTL that the key has.
+        """
+        return await self.execute(Touch(key, ttl, extend=extend))
+
+    async def batch(
+        self, operations: Iterable[Operation], *, consistency: Consistency = "linearizable"
+    ) -> list[Result]:
+        """Executes operations in order, but not atomically.
 
         In a spread keyspace, the order holds within a hash slot. Raises `BatchFailed` if any
         operation fails.
         """
-        return await Batch(self._cluster, self._keyspace, list(operations)).execute()
+        batch = Batch(self._binding.cluster(), self._keyspace, list(operations), consistency)
+        return await batch.execute()
 
     async def txn(
         self,
@@ -137,17 +147,19 @@ class Client:
         otherwise: Iterable[Operation] = (),
     ) -> TxnResult:
         """Atomically applies `then` if all compares hold, and `otherwise` if not."""
+        cluster, then, otherwise = self._binding.cluster(), list(then), list(otherwise)
         request = pb.TxnRequest(
             keyspace=self._keyspace,
-            compares=[compare.message for compare in when],
+            compares=[compare.message_for(self._keyspace) for compare in when],
             then=[operation_message(operation, "") for operation in then],
             otherwise=[operation_message(operation, "") for operation in otherwise],
         )
-        if all(operation.HasField("get") for operation in (*request.then, *request.otherwise)):
-            response = await self._cluster.calls.call("Txn", request, self._cluster.deadline())
+        if all(map(is_read, (*request.then, *request.otherwise))):
+            response = await cluster.calls.call("Txn", request, cluster.deadline())
         else:
-            response = await self._cluster.write("Txn", request)
-        return TxnResult(response.succeeded, [result_of(result) for result in response.results])
+            response = await cluster.write("Txn", request)
+        branch = then if response.succeeded else otherwise
+        return TxnResult(response.succeeded, list(map(result_in, branch, response.results)))
 
     def scan(
         self,
@@ -158,6 +170,7 @@ class Client:
         limit: int = 0,
         reverse: bool = False,
         keys_only: bool = False,
+        consistency: Consistency = "linearizable",
     ) -> Scan:
         """Iterates over keys in byte order. `end` is exclusive, and a limit of 0 means all."""
         request = pb.ScanRequest(
@@ -168,8 +181,10 @@ class Client:
             limit=limit,
             reverse=reverse,
             keys_only=keys_only,
+            read=read_options(consistency),
+            elements=True,
         )
-        return Scan(self._cluster, self._cluster.waiting, request)
+        return Scan(self._binding, request)
 
     async def watch(
         self,
@@ -193,7 +208,7 @@ class Client:
             previous=previous,
             collections=True,
         )
-        watch = Watch(self._cluster, self._cluster.waiting, request)
+        watch = Watch(self._binding, request)
         await watch.begin()
         return watch
 
@@ -204,7 +219,7 @@ class Client:
         in its queue, and None waits for ever.
         """
         limit = math.inf if wait is None else seconds(wait)
-        return Lock(self._cluster, self._keyspace, encode(name), seconds(ttl), limit)
+        return Lock(self._binding, self._keyspace, encode(name), seconds(ttl), limit)
 
     async def get_or_load(
         self,
@@ -214,19 +229,21 @@ class Client:
         ttl: Duration | None = None,
         lease: Duration = 10,
         refresh: Duration = 0,
+        fail_open: bool = False,
     ) -> bytes:
         """Returns the value. If the key is missing, one of all clients loads and stores it.
 
-        The other clients wait, and one of them takes over after `lease`. A key that expires within
-        `refresh` is loaded early. If the key is written or deleted during a load, the loaded value
-        is dropped as stale, and the key is read again.
+        The other clients wait. If the loader's process dies, one of them takes over after `lease`.
+        A key that expires within `refresh` is loaded early. `load` runs at most once, and its value
+        is returned even if it cannot be stored. With `fail_open`, `load` also runs if no node
+        replies in time.
         """
         get = Get(key).request(self._keyspace)
         get.fill.lease_ms, get.fill.refresh_ms = milliseconds(lease), milliseconds(refresh)
         if get.fill.lease_ms < 1:
             raise ValueError(f"the lease is {lease}; give one above 0")
         store = Set(key, b"", ttl=ttl).request(self._keyspace)
-        return await _fill.get_or_load(self._cluster, get, store, load)
+        return await Fill(self._binding.cluster(), get, store).get_or_load(load, fail_open)
 
     def cached(
         self,
@@ -237,19 +254,25 @@ class Client:
         refresh: Duration = 0,
         dumps: Callable[[Any], Data] = json.dumps,
         loads: Callable[[bytes], Any] = json.loads,
+        fail_open: bool = False,
+        ignore: Collection[str] = (),
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
-        """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`."""
+        """`get_or_load` as a decorator. `key` names the function's arguments: `"user:{id}"`.
+
+        An argument that is neither in the key nor in `ignore` causes a warning.
+        """
 
         def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-            key_of = _fill.key_format(key, function)
+            key_of = key_format(key, function, ignore)
 
             @functools.wraps(function)
             async def cached(*args: P.args, **kwargs: P.kwargs) -> T:
                 async def load() -> Data:
                     return dumps(await function(*args, **kwargs))
 
+                name = key_of(*args, **kwargs)
                 value = await self.get_or_load(
-                    key_of(*args, **kwargs), load, ttl=ttl, lease=lease, refresh=refresh
+                    name, load, ttl=ttl, lease=lease, refresh=refresh, fail_open=fail_open
                 )
                 result: T = loads(value)
                 return result
@@ -259,8 +282,12 @@ class Client:
         return decorate
 
     async def close(self) -> None:
-        """Releases all locks, and closes the session and the connections of all keyspaces."""
-        await self._cluster.close()
+        """Closes the session and the connections, also for the views from `keyspace`.
+
+        A lock that is still held is lost first, so that its holder knows, and then released.
+        """
+        if not self._is_view:
+            await self._binding.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -22,8 +22,12 @@ class LarderError(Exception):
     def __init__(
         self, message: str, reason: str = "", code: str = "", applied: Applied = Applied.NO
     ) -> None:
-        super().__init__(message)
-        self.reason, self.code, self.applied = reason, code, applied
+        self.reason, self.code, self.applied = reason, code, Applied(applied)
+        # Celery rebuilds an error from its `args`, as JSON.
+        super().__init__(message, reason, code, self.applied.value)
+
+    def __str__(self) -> str:
+        return str(self.args[0])
 
 
 class Unavailable(LarderError):
@@ -32,6 +36,15 @@ class Unavailable(LarderError):
 
 class OutcomeUnknown(LarderError):
     """The write may have been applied, or may still be. Read the key before writing again."""
+
+    def __init__(
+        self,
+        message: str,
+        reason: str = "",
+        code: str = "",
+        applied: Applied = Applied.UNKNOWN,
+    ) -> None:
+        super().__init__(message, reason, code, applied)
 
 
 class ConditionFailed(LarderError):
