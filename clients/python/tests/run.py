@@ -16,7 +16,7 @@ import traceback
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path += [str(HERE.parents[2] / "tests" / name) for name in ("foreign", "redis")]
+sys.path += [str(HERE.parents[2] / "tests" / name) for name in ("foreign", "redis", "clients")]
 
 from nodes import Nodes, run_test, verdict  # noqa: E402
 

@@ -99,25 +99,3 @@ def test_a_replaced_token_and_a_client_certificate(nodes, cache):
             shutil.copy(keys / name, mounted)
         with larder.connect(secure.endpoint(0), keys_dir=mounted, timeout=60) as client:
             assert client.increment("secure") == 2
-
-
-FORK = """
-import os, larder
-cache = larder.connect(timeout=60)
-cache.increment("forked")
-if os.fork() == 0:
-    try:
-        cache.increment("forked")
-    except larder.LarderError as error:
-        print(error.reason, error.applied.name, flush=True)
-    os._exit(0)
-os.wait()
-print(cache.increment("forked"))
-"""
-
-
-def test_a_child_process_cannot_use_the_session_of_its_parent(nodes, cache):
-    # gRPC's own handling of a fork is not under test.
-    env = os.environ | {"GRPC_ENABLE_FORK_SUPPORT": "0"}
-    printed = subprocess.check_output([sys.executable, "-c", FORK], env=env, text=True, timeout=120)
-    assert printed == "FORKED NO\n2\n", printed

@@ -76,7 +76,7 @@ def test_a_broken_scan_fails_instead_of_mixing_revisions(nodes, cache):
     assert [entry.key for entry in cache.scan("scan:", reverse=True, limit=8)] == keys[:0:-1]
     scan = cache.scan("scan:")
     assert next(scan).key == keys[0]
-    assert scan._inner._call.cancel(), "the stream had ended"
+    assert scan._inner._open.call.cancel(), "the stream had ended"
     with raises(larder.Unavailable, "interrupted"):
         list(scan)
 
@@ -104,7 +104,7 @@ async def test_more_writes_than_a_session_keeps_outcomes(nodes, cache):
 
 def test_a_closed_session_is_replaced_for_new_writes(nodes, cache):
     assert cache.increment("replaced") == 1
-    cluster = cache._inner._cluster
+    cluster = cache._inner._binding.cluster()
     numbers = cluster.session._numbers
     close = cluster.calls.pool.connection().methods["CloseSession"]
     close(larder.v1.cache_pb2.CloseSessionRequest(session=numbers.session))

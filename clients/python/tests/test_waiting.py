@@ -5,10 +5,11 @@ import threading
 from contextlib import suppress
 
 import grpc
+from nodes import eventually
 from support import raises
 
 import larder
-from larder.v1 import lock_pb2, lock_pb2_grpc
+from larder.v1 import cache_pb2, lock_pb2, lock_pb2_grpc
 
 
 def test_a_lost_lock_is_reported(nodes, cache):
@@ -26,15 +27,75 @@ def test_a_lost_lock_is_reported(nodes, cache):
 def test_a_lock_that_seemed_lost_is_reported_although_its_lease_has_lasted(nodes, cache):
     with raises(larder.LockLost), cache.lock("doubted", ttl=3600) as lock:
         # As if the replies to its renewals were lost.
-        lock._inner._held_until = 0
+        lock._inner._lease.held_until = 0
         assert not lock.held
 
 
-def test_close_releases_locks(nodes, cache):
-    with larder.connect(timeout=60) as other:
-        other.lock("closed", ttl=3600).acquire()
-    with cache.lock("closed", wait=0) as lock:
+def test_close_tells_the_holder_and_releases_its_lock(nodes, cache):
+    with raises(larder.LockLost), larder.connect(timeout=60) as other:
+        with other.lock("closed", ttl=3600) as first:
+            other.close()
+            assert not first.held
+            with cache.lock("closed", wait=0) as second:
+                assert second.held
+
+
+def test_closing_a_view_keeps_the_client_and_its_locks(nodes, cache):
+    with cache.lock("viewed", ttl=3600) as lock:
+        with cache.keyspace("default") as view:
+            view.set("viewed", "x")
+        assert cache.txn([lock.is_mine()], [larder.Get("viewed")]).results == [b"x"]
+
+
+async def test_close_ends_a_wait_and_leaves_the_queue(nodes, cache):
+    other = larder.aio.connect(timeout=60)
+    async with cache.lock("left", ttl=3600):
+        waiter = other.lock("left", ttl=3600, wait=None)
+        waiting = asyncio.create_task(waiter.acquire())
+        await asyncio.to_thread(eventually, "a place in the queue", lambda: waiter.token, 60)
+        await other.close()
+        with raises(larder.LarderError, "closed"):
+            await waiting
+    async with cache.lock("left", wait=0) as lock:
         assert lock.held
+
+
+def test_a_deadline_ends_each_wait(nodes, cache):
+    def load():
+        with raises(larder.Unavailable), larder.deadline(0.3):
+            cache.get_or_load("awaited", lambda: "a second load")
+        return "x"
+
+    with cache.lock("awaited", ttl=3600), cache.watch("awaited") as changes:
+        with raises(larder.LarderError), larder.deadline(0.3):
+            cache.lock("awaited", wait=None).acquire()
+        with raises(larder.Unavailable), larder.deadline(0.3), larder.deadline(3600):
+            next(changes)
+        assert cache.get_or_load("awaited", load, lease=3600) == next(changes).value == b"x"
+
+
+async def test_callers_that_give_up_share_their_requests_for_the_lease(nodes, cache):
+    class Count(grpc.aio.UnaryUnaryClientInterceptor):
+        async def intercept_unary_unary(self, continuation, details, request):
+            if isinstance(request, cache_pb2.GetRequest) and request.HasField("fill"):
+                requests.append(request)
+            return await continuation(details, request)
+
+    async def load():
+        async with larder.aio.connect(timeout=60, interceptors=[Count()]) as other:
+            await other.get("crowd")
+            crowd = asyncio.gather(*(other.get_or_load("crowd", load) for _ in range(300)))
+            await asyncio.to_thread(eventually, "a request", lambda: requests, 60)
+            await asyncio.gather(*(other.get("crowd") for _ in range(300)))
+            crowd.cancel()
+            with suppress(asyncio.CancelledError):
+                await crowd
+            await cache.set("crowd", "x")
+        return "x"
+
+    requests = []
+    await cache.get_or_load("crowd", load, lease=3600)
+    assert len(requests) < 30, f"{len(requests)} requests"
 
 
 async def test_a_waiter_that_is_cancelled_at_any_step_leaves_the_queue(nodes, cache):
@@ -42,7 +103,8 @@ async def test_a_waiter_that_is_cancelled_at_any_step_leaves_the_queue(nodes, ca
         for delay in 0, 0.0002, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.02, 0.1:
             with raises(TimeoutError):
                 await asyncio.wait_for(cache.lock("cancelled", ttl=3600).acquire(), delay)
-    async with cache.lock("cancelled", wait=0) as lock:
+    # The waiters leave in the background.
+    async with cache.lock("cancelled", wait=60) as lock:
         assert lock.held
 
 
@@ -86,13 +148,14 @@ async def test_a_watch_survives_a_cancelled_read(nodes, cache):
         assert [change async for change in changes] == []
 
 
-def test_a_delete_during_a_load_drops_the_loaded_value(nodes, cache):
+def test_a_value_that_is_deleted_during_its_load_is_returned_but_not_stored(nodes, cache):
     def load():
         if len(values) == 2:
             cache.delete("stale")
         return values.pop()
 
     values = ["new", "old"]
+    assert cache.get_or_load("stale", load, lease=600) == b"old" and cache.get("stale") is None
     assert cache.get_or_load("stale", load, lease=600) == cache.get("stale") == b"new"
 
 

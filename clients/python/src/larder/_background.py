@@ -37,7 +37,7 @@ class Background:
             done.set()
 
         self._pending.add(done)
-        self._runtime.spawn(run, restart=True)
+        self._runtime.spawn(run, essential=True)
         return done
 
     async def finish(self, deadline: float) -> None:

@@ -103,7 +103,8 @@ class Attempts:
             if pool.ready is None and not pool.is_closed:
                 silence = broken(f"{connection.endpoint} has not replied")
                 await self._back_off(connection.failure or silence)
-        message = "the deadline passed before the request was sent; allow more time"
+        endpoints = ", ".join(self.caller.settings.endpoints)
+        message = f"the deadline passed before a request to {endpoints} was sent; allow more time"
         raise self._conclude(Unavailable(message, "DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED"))
 
     async def failed(self, connection: Connection, error: LarderError, sent_at: float) -> None:

@@ -94,7 +94,7 @@ class Cluster:
             self._closed = self.runtime.Event()
             for give_up in list(self.leases):
                 give_up()
-            self.runtime.spawn(self._close, restart=True)
+            self.runtime.spawn(self._close, essential=True)
         limit = self.deadline() if DEADLINE.get() else self._close_deadline() + _MIN_CLOSE_TIMEOUT
         await self.runtime.wait(self._closed, limit - monotonic())
 

@@ -63,7 +63,7 @@ class Pool:
             self._latest = new = Connection(self._settings, self.runtime, index, self.purpose)
             self._open.add(new)
             _fork.CONNECTIONS.add(new)
-        self.runtime.spawn(partial(self._establish, new), traced=False, restart=True)
+        self.runtime.spawn(partial(self._establish, new), traced=False, essential=True)
         return new
 
     async def _establish(self, connection: Connection) -> None:

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, Protocol, TypeVar
 
@@ -24,6 +25,8 @@ Job = Callable[[], Coroutine[Any, Any, None]]
 
 # The most threads for the jobs of one `gather`.
 _MAX_THREADS = 16
+# Seconds for closing a blocking channel.
+_CLOSE_TIMEOUT = 1.0
 
 
 class Runtime(Protocol):
@@ -54,11 +57,11 @@ class Runtime(Protocol):
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         """Whether the mutex was acquired in time."""
 
-    def spawn(self, job: Job, *, traced: bool = True, restart: bool = False) -> None:
+    def spawn(self, job: Job, *, traced: bool = True, essential: bool = False) -> None:
         """Runs a job in the background, where the caller's cancellation does not reach it.
 
-        A `traced` job sees the caller's context variables. With `restart`, the job begins again if
-        an event loop cancels all its tasks before it ends.
+        A `traced` job sees the caller's context variables. An `essential` job also runs while the
+        process or the event loop ends, for which it may begin a second time.
         """
 
     def every(self, seconds: float, tick: Callable[[], bool]) -> None:
@@ -104,7 +107,15 @@ class Threads:
         return _cancel_after(stream, seconds, lambda: next(stream, None))
 
     async def close(self, channel: Any) -> None:
-        channel.close()
+        # If Ctrl-C has interrupted the start of a call, grpcio waits for that call for ever.
+        closed = self.Event()
+
+        async def close() -> None:
+            channel.close()
+            closed.set()
+
+        self.spawn(close, essential=True)
+        closed.wait(_CLOSE_TIMEOUT)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -115,9 +126,17 @@ class Threads:
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         return bool(mutex.acquire(timeout=max(seconds, 0)))
 
-    def spawn(self, job: Job, *, traced: bool = True, restart: bool = False) -> None:
+    def spawn(self, job: Job, *, traced: bool = True, essential: bool = False) -> None:
         context = copy_context() if traced else Context()
-        threading.Thread(target=lambda: context.run(run, job()), name="larder", daemon=True).start()
+        thread = threading.Thread(target=lambda: context.run(run, job()), daemon=True)
+        thread.name = "larder"
+        try:
+            thread.start()
+        except RuntimeError:
+            # Python 3.12 starts no thread in an atexit handler, which may call `close`.
+            if not essential:
+                raise
+            context.run(run, job())
 
     def every(self, seconds: float, tick: Callable[[], bool]) -> None:
         async def repeat() -> None:
@@ -125,7 +144,8 @@ class Threads:
             while tick():
                 time.sleep(seconds)
 
-        self.spawn(repeat, traced=False)
+        with suppress(RuntimeError):  # The process is ending.
+            self.spawn(repeat, traced=False)
 
     async def gather(self, jobs: Sequence[Job]) -> None:
         threads = ThreadPoolExecutor(_MAX_THREADS, "larder")
@@ -228,10 +248,10 @@ class Asyncio:
     async def acquire(self, mutex: Any, seconds: float) -> bool:
         return await _within(mutex.acquire(), seconds)
 
-    def spawn(self, job: Job, *, traced: bool = True, restart: bool = False) -> None:
+    def spawn(self, job: Job, *, traced: bool = True, essential: bool = False) -> None:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
-            if restart and task.cancelled():
+            if essential and task.cancelled():
                 self.spawn(job, traced=traced)
 
         if not self._loop.is_closed():
