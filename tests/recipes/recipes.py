@@ -1,7 +1,7 @@
 """Tests that docs/recipes.md has each program of examples/recipes, with its real output.
 
 The page's commands create the keyspaces. Each program runs twice: on a healthy cluster, and right
-after the leader was killed.
+after the leader was killed. Between the two, job_workers.py runs the job queue under load.
 """
 
 import os
@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,7 @@ sys.path[:0] = [str(ROOT / "tests/foreign"), str(ROOT / "tests/redis")]
 
 from nodes import Nodes, run_test, verdict  # noqa: E402
 from service import leader  # noqa: E402
+from timeouts import EXIT_CODE, TimedOut  # noqa: E402
 
 LIMIT = 120.0  # seconds for one command
 SECTION = re.compile(
@@ -39,21 +41,35 @@ def execute(command: list[str], endpoints: list[str]) -> str:
     env = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
     env["LARDER_ENDPOINTS"] = ",".join(endpoints)
     done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, timeout=LIMIT)
+    if done.returncode == EXIT_CODE:
+        raise TimedOut(done.stderr)
     assert done.returncode == 0, f"{command} ended with {done.returncode}:\n{done.stderr}"
     return done.stdout
 
 
-def passes(recipe: Recipe, case: str, endpoints: list[str]) -> bool:
-    name = f"clients::recipes::{Path(recipe.path).stem}::{case}"
+def passes(name: str, test: Callable[[], object]) -> bool:
     try:
+        test()
+    except (AssertionError, subprocess.TimeoutExpired) as error:
+        result = f"test clients::recipes::{name} ... {verdict(error)}"
+        sys.stdout.write(f"{traceback.format_exc()}{result}\n")
+        return False
+    sys.stdout.write(f"test clients::recipes::{name} ... ok\n")
+    return True
+
+
+def matches_page(recipe: Recipe, case: str, endpoints: list[str]) -> bool:
+    def test() -> None:
         assert recipe.source == (ROOT / recipe.path).read_text(), "the page has another program"
         output = execute([sys.executable, recipe.path], endpoints)
         assert output == recipe.output, f"the page has another output than:\n{output}"
-    except (AssertionError, subprocess.TimeoutExpired) as error:
-        sys.stdout.write(f"{traceback.format_exc()}test {name} ... {verdict(error)}\n")
-        return False
-    sys.stdout.write(f"test {name} ... ok\n")
-    return True
+
+    return passes(f"{Path(recipe.path).stem}::{case}", test)
+
+
+def run_job_workers(nodes: Nodes, endpoints: list[str]) -> None:
+    execute([nodes.binary, "keyspace", "flush", "jobs"], endpoints)
+    sys.stdout.write(execute([sys.executable, "tests/recipes/job_workers.py"], endpoints))
 
 
 def main() -> None:
@@ -69,7 +85,8 @@ def main() -> None:
         endpoints = [nodes.endpoint(ordinal) for ordinal in range(3)]
         for recipe in recipes:
             execute([nodes.binary, *recipe.create.split()], endpoints)
-        results = list(threads.map(lambda recipe: passes(recipe, "healthy", endpoints), recipes))
+        results = list(threads.map(lambda one: matches_page(one, "healthy", endpoints), recipes))
+        results.append(passes("job_queue::workers", lambda: run_job_workers(nodes, endpoints)))
 
         for recipe in recipes:
             keyspace = recipe.create.split()[2]
@@ -77,7 +94,7 @@ def main() -> None:
         victim = leader(nodes)
         nodes.kill(victim)
         endpoints.insert(0, endpoints.pop(victim))
-        results += threads.map(lambda recipe: passes(recipe, "failover", endpoints), recipes)
+        results += threads.map(lambda one: matches_page(one, "failover", endpoints), recipes)
     if not all(results):
         sys.exit(1)
 

@@ -1,0 +1,77 @@
+"""Runs the job queue of examples/recipes with 16 workers, after another worker was killed."""
+
+import json
+import subprocess
+import sys
+import threading
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+
+import grpc
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path += [str(ROOT / "examples/recipes"), str(ROOT / "tests/harness")]
+
+import job_queue  # noqa: E402
+from timeouts import eventually, run_test  # noqa: E402
+
+import larder  # noqa: E402
+
+WORKERS, JOBS = 16, 60
+LIMIT = 90.0  # seconds
+job_queue.TTL = 3
+
+
+class CallCounter(grpc.UnaryUnaryClientInterceptor):
+    def __init__(self) -> None:
+        self.calls: Counter[str] = Counter()
+
+    def intercept_unary_unary(self, continuation, details, request):
+        self.calls[details.method.rpartition("/")[2]] += 1
+        return continuation(details, request)
+
+
+def hang(payload: str) -> None:
+    print(payload, flush=True)
+    threading.Event().wait()
+
+
+def supervise(jobs: larder.Client, handle, stop) -> None:
+    """On a busy host, a worker may lose its lock."""
+    while not stop():
+        with suppress(larder.LarderError):
+            job_queue.work(jobs, handle, stop)
+
+
+def main() -> None:
+    counter, finished = CallCounter(), set()
+    jobs = larder.connect(keyspace="jobs", timeout=60, interceptors=[counter])
+
+    def handle(payload: str) -> None:
+        if payload == "poison":
+            raise ValueError(payload)
+        finished.add(payload)
+
+    def dead_letters() -> list[str]:
+        return [json.loads(job)["payload"] for job in jobs.execute(job_queue.DEAD.range())]
+
+    job_queue.enqueue(jobs, "orphan")
+    with subprocess.Popen([sys.executable, __file__, "hang"], stdout=subprocess.PIPE) as victim:
+        try:
+            assert victim.stdout.readline() == b"orphan\n"
+        finally:
+            victim.kill()
+    for _ in range(WORKERS):
+        threading.Thread(target=supervise, args=(jobs, handle, lambda: False), daemon=True).start()
+    for payload in "poison", *map(str, range(JOBS)):
+        job_queue.enqueue(jobs, payload)
+    eventually("all jobs, and that of the killed worker", lambda: len(finished) > JOBS, LIMIT)
+    assert eventually("the dead letter", dead_letters, LIMIT) == ["poison"]
+    calls = counter.calls.total() - counter.calls["Check"] - counter.calls["Look"]
+    print(f"job queue: {calls / JOBS:.1f} calls for a job with {WORKERS} workers", flush=True)
+
+
+if sys.argv[1:] == ["hang"]:
+    supervise(larder.connect(keyspace="jobs", timeout=60), hang, lambda: False)
+run_test(main)
