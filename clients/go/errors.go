@@ -148,6 +148,10 @@ func classify(err error, mayBeApplied bool) *Error {
 			}
 		}
 	}
+	// The node speaks of a write that only the client cares about, such as that of a new session.
+	if !mayBeApplied && failure.Reason == ErrOutcomeUnknown {
+		failure.Reason, failure.Message = ErrUnreachable, "the cluster has not replied in time"
+	}
 	return failure
 }
 

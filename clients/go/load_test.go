@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	// Only an explicit end frees this lease within a test.
-	longLease   = larder.LoadOptions{Lease: time.Hour}
+	// A test cannot wait out this lease. But it ends if a busy node loses the reply with its token.
+	longLease   = larder.LoadOptions{Lease: patience * 3 / 2}
 	errDatabase = errors.New("the database has failed")
 )
 
@@ -46,7 +46,11 @@ func holdLease(t *testing.T, options larder.LoadOptions) (finish func()) {
 				return []byte("first"), nil
 			}))
 	})
-	receive(t, "the loader", loads)
+	select {
+	case <-loads:
+	case err := <-result:
+		t.Fatalf("the loader has not run: %v", err)
+	}
 	return func() {
 		close(released)
 		equal(t, receive(t, "the first caller", result), nil)

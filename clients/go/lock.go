@@ -107,18 +107,17 @@ func (l *Lock) acquire(ctx context.Context, waits bool) (expiry time.Time, err e
 			l.token = 0
 		case context.Cause(ctx) == errClosed:
 			return expiry, interrupted(ctx, "the wait for the lock")
-		case l.token == 0 || !isTransient(err):
+		case lastQueued.IsZero() || !isTransient(err) || ctx.Err() == nil && !hasDeadline:
 			return expiry, err
-		case ctx.Err() != nil && time.Since(lastQueued) < lockWait+firstAttempt &&
-			!l.client.calls.isDown():
+		case ctx.Err() == nil:
+			// The cluster is unavailable. The place in the queue may outlast that.
+			sleep(ctx, leastAttempt)
+		case time.Since(lastQueued) > lockWait+firstAttempt || l.client.calls.isDown():
+			return expiry, err
+		default:
 			failure := interrupted(ctx, fmt.Sprintf("the wait for the lock %q", l.name))
 			failure.Code, failure.Reason = codes.FailedPrecondition, ErrHeld
 			return expiry, failure
-		case ctx.Err() != nil || !hasDeadline:
-			return expiry, err
-		default:
-			// The cluster is unavailable. The place in the queue may outlast that.
-			sleep(ctx, leastAttempt)
 		}
 	}
 }

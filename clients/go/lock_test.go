@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"larder.example/larder"
 )
 
@@ -89,6 +91,17 @@ func TestTheTimeoutEndsAWaitForALockInADeadCluster(t *testing.T) {
 	err := receive(t, "Lock to return", result)
 	refused(t, err, context.DeadlineExceeded)
 	equal(t, errors.Is(err, larder.ErrHeld), false)
+}
+
+// The client releases such a lock in the background, so the caller has nothing to find out.
+func TestALockHasNoUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	front := newFront(t, func(context.Context, string) error {
+		return nodeError(codes.Unknown, "OUTCOME_UNKNOWN")
+	}, nil)
+	client := connect(t, larder.Config{Endpoints: front.endpoint})
+	_, err := client.TryLock(within(t, time.Second), t.Name(), time.Hour)
+	refused(t, err, larder.ErrUnreachable)
 }
 
 func TestCloseTellsTheHolderAndKeepsTheLock(t *testing.T) {
