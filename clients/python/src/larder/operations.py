@@ -12,7 +12,7 @@ from ._values import ttl_ms
 from .errors import LarderError
 from .v1 import cache_pb2 as pb
 
-T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 Relation = Literal["==", "!=", "<", ">"]
 Result = Any
 """What `execute` returns for the operation."""
@@ -52,8 +52,8 @@ class Operation:
         raise NotImplementedError
 
 
-class Returning(Operation, Generic[T]):
-    """An operation whose result has the type T."""
+class Returning(Operation, Generic[T_co]):
+    """An operation whose result has the given type."""
 
 
 @dataclass(frozen=True)
