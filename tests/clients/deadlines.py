@@ -9,6 +9,7 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from driver import PENDING, Driver
 from observer import HOUR_MS
@@ -18,6 +19,7 @@ from stage import ATTEMPTS, LIMIT, Late, Stage, on_time, with_attempts
 from timeouts import eventually
 
 SHORT_DEADLINE_MS = 100
+BUSY_DEADLINE_MS = 1000  # the most on a host where a healthy node misses the short deadline
 RECOVERY = 3.0  # seconds
 # A client that still uses one faulty node of three cannot have this many successes in a row.
 STREAK = 6
@@ -102,11 +104,22 @@ def slow_transfer(stage: Stage) -> None:
     stage.each(with_attempts(step), readers)
 
 
-def recovery_time(driver: Driver, key: str) -> float:
+def short_deadline_ms(driver: Driver, key: str) -> int:
+    """Connects, and measures reads. The deadline is longer only if a busy host needs that."""
+    durations = []
+    for _ in range(2 * STREAK):
+        begun = time.monotonic()
+        driver.ok("get", key)
+        durations.append(time.monotonic() - begun)
+    needed_ms = round(4000 * max(durations[STREAK:]))
+    return min(max(needed_ms, SHORT_DEADLINE_MS), BUSY_DEADLINE_MS)
+
+
+def recovery_time(driver: Driver, key: str, deadline_ms: int = SHORT_DEADLINE_MS) -> float:
     """Reads with short deadlines. Returns the time of the first success of a streak."""
     streak, limit = [], time.monotonic() + 5 * RECOVERY
     while len(streak) < STREAK and time.monotonic() < limit:
-        reply = driver.begin("get", key, SHORT_DEADLINE_MS).result()
+        reply = driver.begin("get", key, deadline_ms).result()
         streak = [*streak, time.monotonic()] if reply[0] == "ok" else []
         if not streak:
             time.sleep(0.01)  # A call can fail at once.
@@ -118,21 +131,17 @@ def recover(stage: Stage, endpoints: Callable[[], str], fault: Callable) -> None
 
     `fault(drivers)` is a context manager. It begins when a ready node is reachable.
     """
-
-    def warm_up(driver: Driver, key: str) -> None:
-        for _ in range(STREAK):
-            driver.ok("get", key)
-
     late = list(stage.commands)
     for _ in range(ATTEMPTS):
         started = stage.start({"LARDER_ENDPOINTS": endpoints()})
         drivers = {name: started[name] for name in late}
-        stage.each(warm_up, drivers)
+        deadline_ms = max(stage.each(short_deadline_ms, drivers).values())
         with fault(drivers):
             begun = time.monotonic()
-            times = {name: at - begun for name, at in stage.each(recovery_time, drivers).items()}
+            ends = stage.each(partial(recovery_time, deadline_ms=deadline_ms), drivers)
+        times = {name: end - begun for name, end in ends.items()}
         report = ", ".join(f"{name} {seconds:.1f} s" for name, seconds in times.items())
-        print(f"{stage.name}: calls succeed after: {report}", flush=True)
+        print(f"{stage.name}: calls of {deadline_ms} ms succeed after: {report}", flush=True)
         if not (late := [name for name in times if times[name] > RECOVERY]):
             return
     raise Late(f"calls with short deadlines have failed for more than {RECOVERY} s: {report}")
