@@ -32,8 +32,8 @@ pub(super) const RENEWALS: u32 = 3;
 pub(super) enum ClaimKind {
     /// A lock, or a position in its queue.
     Lock,
-    /// The lease for filling a key.
-    Fill,
+    /// The lease for filling a key. It `ends` then, unless it is renewed.
+    Fill { ends: Instant },
 }
 
 /// A token. Dropping the claim releases the token in the background.
@@ -168,14 +168,20 @@ impl Client {
                 let request = pb::UnlockRequest { name, keyspace, token, session: None };
                 self.write(request).await.map(drop)
             }
-            ClaimKind::Fill => match self.keep_fill(name.clone(), token, Action::End(true)).await {
-                // Before feature level 6, only a write of the key ends its lease.
-                Err(error) if error.code() == Code::Unimplemented => {
-                    let missing = Txn::new().when(Compare::absent(name.clone()));
-                    self.txn(missing.then(Operation::delete(name))).await.map(drop)
+            ClaimKind::Fill { ends } => {
+                match self.keep_fill(name.clone(), token, Action::End(true)).await {
+                    // Before feature level 6, only a write of the key ends its lease.
+                    Err(error) if error.code() == Code::Unimplemented => {
+                        // By now, that write could end the lease of another client.
+                        if Instant::now() >= ends {
+                            return Ok(());
+                        }
+                        let missing = Txn::new().when(Compare::absent(name.clone()));
+                        self.txn(missing.then(Operation::delete(name))).await.map(drop)
+                    }
+                    ended => ended,
                 }
-                ended => ended,
-            },
+            }
         }
     }
 }

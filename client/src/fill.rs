@@ -150,10 +150,17 @@ impl Client {
         let keyspace = self.keyspace.to_string();
         let request = pb::GetRequest { key: key.clone(), keyspace, read: None, fill: Some(fill) };
         let claimed = async {
+            let mut first_failure = None;
             loop {
                 match uncancelled(self.clone().get_with_fill(request.clone())).await {
                     // Another client is still loading.
                     Err(error) if error.is_deadline_exceeded() => sleep(PAUSE).await,
+                    Err(error) if error.is_outcome_unknown() => {
+                        if first_failure.get_or_insert_with(Instant::now).elapsed() > self.timeout {
+                            return Err(error);
+                        }
+                        sleep(PAUSE).await;
+                    }
                     claimed => return claimed,
                 }
             }
@@ -166,9 +173,11 @@ impl Client {
         request: pb::GetRequest,
     ) -> Result<(GetResult, Claim), ClientError> {
         let (key, waiting) = (request.key.clone(), self.in_background().waiting());
+        let lease_ms = request.fill.map_or(0, |fill| fill.lease_ms.unsigned_abs());
         // If a node fails after it has granted a token, the token ends with its lease.
-        let answer = waiting.call(Kind::Read, request.leader(), request).await?;
-        let claim = Claim::new(&self, ClaimKind::Fill, key, answer.fill_token);
+        let answer = waiting.call(Kind::Write, request.leader(), request).await?;
+        let ends = Instant::now() + Duration::from_millis(lease_ms);
+        let claim = Claim::new(&self, ClaimKind::Fill { ends }, key, answer.fill_token);
         Ok((answer.into(), claim))
     }
 }

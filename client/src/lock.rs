@@ -170,8 +170,9 @@ impl Client {
             }
         };
         // The read of `while_available` tells why there is no response.
-        let joined = timeout(self.timeout, self.while_available(&request.name, joined)).await;
-        joined.unwrap_or_else(|_| Err(no_response(self.timeout)))
+        let limit = self.timeout.max(wait);
+        let joined = timeout(limit, self.while_available(&request.name, joined)).await;
+        joined.unwrap_or_else(|_| Err(no_response(limit)))
     }
 
     /// Waits for a part of `wait`. Returns whether the token holds the lock.
@@ -206,8 +207,8 @@ impl Client {
 }
 
 fn no_response(limit: Duration) -> ClientError {
-    ClientError::DeadlineExceeded(format!(
-        "cannot take the lock: the cluster did not respond within {limit:?}; try again"
+    ClientError::OutcomeUnknown(format!(
+        "the cluster did not respond within {limit:?}; a lock that it grants later is released"
     ))
 }
 

@@ -89,7 +89,9 @@ pub(crate) async fn run(client: &Client, args: LockArgs) -> Result<(), Failure> 
 /// Takes the lock. The first attempt does not wait, so that `--timeout` limits it, not `--wait`.
 async fn take(client: &Client, name: Vec<u8>, options: LockOptions) -> Result<Lock, ClientError> {
     match client.lock(name.clone(), LockOptions { wait: Duration::ZERO, ..options }).await {
-        Err(error) if error.is_held() && !options.wait.is_zero() => {
+        Err(error)
+            if (error.is_held() || error.is_outcome_unknown()) && !options.wait.is_zero() =>
+        {
             client.lock(name, options).await
         }
         taken => taken,
