@@ -16,7 +16,9 @@ use crate::{
         frontend::{Frontend, Got, accepted, wrong_answer, wrong_outcome},
         request::{KeyspaceName, Read, Write},
     },
-    state::{Applied, Found, LeaseKind, Operation, Outcome, Query, SessionId, Versioned},
+    state::{
+        Applied, Found, LeaseKind, METERED_LEVEL, Operation, Outcome, Query, SessionId, Versioned,
+    },
     time::UnixMillis,
 };
 
@@ -147,7 +149,17 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<Applied> {
         let operation = Operation::KeepFill { key, token, ttl_ms };
-        accepted(self.write(Write { keyspace, session: None, operation }, ctx).await?.1)
+        let write = Write { keyspace: keyspace.clone(), session: None, operation };
+        match self.write(write, ctx).await {
+            // A shard of an earlier release cannot decode the operation.
+            Err(Error::Invalid(_)) if !self.all_have_level(&keyspace, METERED_LEVEL) => {
+                Err(Error::Unimplemented(format!(
+                    "KeepFill needs feature level {METERED_LEVEL}; once all nodes run this \
+                     release, run `larder upgrade finish`"
+                )))
+            }
+            written => accepted(written?.1),
+        }
     }
 
     fn longest_pause(&self, keyspace: u32, name: &[u8]) -> Duration {
