@@ -154,15 +154,15 @@ impl Client {
             loop {
                 match uncancelled(self.clone().get_with_fill(request.clone())).await {
                     // Another client is still loading.
-                    Err(error) if error.is_deadline_exceeded() => sleep(PAUSE).await,
+                    Err(error) if error.is_deadline_exceeded() => first_failure = None,
                     Err(error) if error.is_outcome_unknown() => {
                         if first_failure.get_or_insert_with(Instant::now).elapsed() > self.timeout {
                             return Err(error);
                         }
-                        sleep(PAUSE).await;
                     }
                     claimed => return claimed,
                 }
+                sleep(PAUSE).await;
             }
         };
         self.while_available(key, claimed).await

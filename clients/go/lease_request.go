@@ -125,7 +125,8 @@ func (c *Client) getOrClaim(
 		return err
 	})
 	if failure != nil {
-		if failure.fromNode && failure.isTransient() && time.Since(begun) > fillWait/2 {
+		if failure.fromNode && failure.Code == codes.DeadlineExceeded &&
+			time.Since(begun) > fillWait/2 {
 			return Item{}, nil, nil
 		}
 		return Item{}, nil, failure

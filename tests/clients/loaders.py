@@ -4,10 +4,12 @@ The rule: a call runs its loader at most once, and returns every good value that
 option, it also loads while Larder is down.
 """
 
+import time
+
 import grpc
 from driver import PENDING, Call, Driver
 from observer import HOUR_MS
-from proxy import Hooks, Refuse
+from proxy import Hooks, Refusal, Refuse, Rpc
 from stage import LIMIT, Stage, on_time, with_attempts
 from timeouts import TimedOut
 
@@ -167,6 +169,29 @@ def fail_open(stage: Stage) -> None:
         mistaken = driver.begin_load(key, HOUR_MS, fail_open=True)
         mistaken.loader_returns("loaded")
         mistaken.expect("error NO NO_KEYSPACE")
+
+    stage.use_proxies()
+    stage.each(step)
+
+
+class NoCommits(Hooks):
+    """Like a cluster that still serves reads, but whose writes wait for a quorum in vain."""
+
+    def before_request(self, rpc: Rpc) -> None:
+        if rpc.asks_for_lease():
+            time.sleep(1.2)
+            raise Refusal(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN", "UNKNOWN")
+
+
+def lease_is_never_granted(stage: Stage) -> None:
+    """That is an outage, and no wait for another loader."""
+
+    def step(driver: Driver, key: str) -> None:
+        stage.proxies[driver.name].hooks = NoCommits()
+        driver.connect(timeout_ms=1000)
+        closed = driver.begin_load(f"{key}closed", HOUR_MS)
+        finish(begin_loader(driver, f"{key}open", fail_open=True), "loaded")
+        closed.expect("error")
 
     stage.use_proxies()
     stage.each(step)

@@ -7,12 +7,14 @@ from dataclasses import dataclass
 from functools import partial
 
 import grpc
+from google.rpc import error_details_pb2, status_pb2
 
 from larder.v1 import cache_pb2, lock_pb2
 
 # The proxy does not interfere with health checks and the discovery of nodes.
 DATA_SERVICES = ("/larder.v1.Cache/", "/larder.v1.Locks/")
 MAX_RPCS = 256
+REFUSED = "refused by the test's proxy"
 LONGEST_DEADLINE = 86_400.0  # seconds; gRPC reports a missing deadline as a huge one
 OPTIONS = [
     ("grpc.enable_http_proxy", 0),
@@ -41,10 +43,18 @@ class Rpc:
 
 
 class Refusal(Exception):
-    """Raised by a hook: the client gets this status code."""
+    """Raised by a hook: the client gets this status code. With a reason, it is a node's reply."""
 
-    def __init__(self, code: grpc.StatusCode):
-        self.code = code
+    def __init__(self, code: grpc.StatusCode, reason: str = "", applied: str = "NO"):
+        self.code, self.trailers = code, []
+        if reason:
+            status = status_pb2.Status(code=code.value[0], message=REFUSED)
+            status.details.add().Pack(
+                error_details_pb2.ErrorInfo(
+                    domain="larder", reason=reason, metadata={"applied": applied}
+                )
+            )
+            self.trailers.append(("grpc-status-details-bin", status.SerializeToString()))
 
 
 class Hooks:
@@ -116,7 +126,8 @@ class Proxy(grpc.GenericRpcHandler):
                     hooks.before_reply(rpc)
                 yield response
         except Refusal as refusal:
-            context.abort(refusal.code, "refused by the test's proxy")
+            context.set_trailing_metadata(refusal.trailers)
+            context.abort(refusal.code, REFUSED)
         except grpc.RpcError as error:
             context.set_trailing_metadata(error.trailing_metadata() or ())
             context.abort(error.code(), error.details())

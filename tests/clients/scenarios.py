@@ -134,7 +134,7 @@ def waiter_gives_up(stage: Stage) -> None:
     """A place that stays in the queue would get the lock, and keep it for an hour."""
     waiters = stage.start(stage.nodes.variables)
     stage.each(lambda driver, key: driver.ok("lock", key, HOUR_MS, 0))
-    stage.expect(f"lock @ {HOUR_MS} 300", "error NO HELD", waiters)
+    stage.expect(f"lock @ {HOUR_MS} 2000", "error NO HELD", waiters)
     stage.expect(f"lock-cancel @ {HOUR_MS} 500", "ok", waiters)
     stage.expect("unlock @", "ok")
     stage.each(lambda driver, key: driver.ok("lock", key, HOUR_MS, 30_000))
@@ -338,6 +338,7 @@ SCENARIOS: dict[type[Installation], list[Callable[[Stage], None]]] = {
         loaders.stuck_loader,
         loaders.node_without_keep_fill,
         loaders.fail_open,
+        loaders.lease_is_never_granted,
         holders.close_with_lock,
         holders.holder_is_told_first,
         streams.collections_in_range,
@@ -355,6 +356,7 @@ LONG_ONLY = [
     deadlines.short_deadlines_after_outage,
     cancellation.cancel_in_new_client,
     cancellation.deadline_in_all_calls,
+    streams.many_watches,
 ]
 
 

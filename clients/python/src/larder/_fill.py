@@ -14,7 +14,6 @@ from typing import Any
 
 from ._cluster import Cluster
 from ._deadline import DEADLINE
-from ._status import is_timeout
 from ._values import Data, encode
 from ._waitlist import Waitlist
 from .errors import LarderError, Unavailable
@@ -43,17 +42,16 @@ class Fill:
         self._cached: bytes | None = None
         self._token = 0
         self._load_begun = math.inf
-        # Whether the deadline has passed while another client was loading.
-        self._is_waiting = False
 
     async def get_or_load(self, load: Callable[[], Awaitable[Data]], fail_open: bool) -> bytes:
         try:
             try:
                 if await self._read():
+                    # A wait that ends with its deadline may have a live loader before it.
+                    fail_open = fail_open and DEADLINE.get() is None
                     await self._wait()
             except Unavailable as error:
-                # Loading beside a live loader would be the stampede.
-                if not fail_open or self._is_waiting or self._cached is not None:
+                if not fail_open or self._cached is not None:
                     raise
                 _log.warning("loading %r without the cache: %s", self._get.key, error)
                 return encode(await load())
@@ -80,7 +78,8 @@ class Fill:
     async def _wait(self) -> None:
         """Returns with the token or with a value."""
         cluster, runtime, deadline = self._cluster, self._cluster.runtime, DEADLINE.get()
-        interval, failing_until = min(cluster.timeout / 2, _READ_INTERVAL), cluster.deadline()
+        interval = min(cluster.timeout / 2, _READ_INTERVAL)
+        first_error, failing_until = None, math.inf
         with cluster.waitlists.joined(self._get.SerializeToString(), self._end_lease) as waitlist:
             while True:
                 replied, must_request = waitlist.next_reply(runtime.Event)
@@ -95,11 +94,14 @@ class Fill:
                 if self._token or self._cached is not None:
                     return
                 if (error := waitlist.error) is None:
-                    failing_until = cluster.deadline()
-                elif not isinstance(error, Unavailable) or monotonic() >= failing_until:
+                    first_error = None
+                elif not isinstance(error, Unavailable):
+                    raise type(error)(*error.args)
+                elif first_error is None:
+                    first_error, failing_until = error, cluster.deadline()
+                elif error is not first_error and monotonic() >= failing_until:
                     raise type(error)(*error.args)
                 if deadline and monotonic() >= deadline:
-                    self._is_waiting = True
                     message = f"the deadline passed while waiting for the load of {self._get.key!r}"
                     raise Unavailable(message, "DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED")
                 await self._read()
@@ -113,7 +115,8 @@ class Fill:
         try:
             token = (await self._cluster.call_waiting("Get", request, deadline)).fill_token
         except LarderError as error:
-            failure = None if is_timeout(error) else error
+            # With this reason, the node says that another client is still loading.
+            failure = None if error.reason == "DEADLINE_EXCEEDED" else error
         except Exception as error:
             failure = LarderError(f"could not request the lease: {error!r}")
         if unwanted := waitlist.deliver(token, failure):
