@@ -127,7 +127,7 @@ def check_module(env: dict[str, str]) -> None:
     if not race:
         print("SKIPPED: clients: Go's race detector: cgo is not available", file=sys.stderr)
     # Most tests wait, so more of them run at once than there are CPUs.
-    print(run(f"go test -count 1 -v -short -parallel 8 {race} .", module, env), end="")
+    print(run(f"go test -timeout 8m -count 1 -v -short -parallel 8 {race} .", module, env), end="")
     if sys.argv[1:] == ["--long"]:
         print(run("go test -count 1 -v -run TestGetCosts .", module, env), end="")
 

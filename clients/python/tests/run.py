@@ -19,11 +19,14 @@ HERE = Path(__file__).resolve().parent
 sys.path += [str(HERE.parents[2] / "tests" / name) for name in ("foreign", "redis", "clients")]
 
 from nodes import Nodes, run_test, verdict  # noqa: E402
+from timeouts import TimedOut  # noqa: E402
 
 import larder  # noqa: E402
 
 # Seconds. The host may be very busy.
 TIMEOUT = 60
+# Seconds for one test. A lease that is not freed would block it for an hour.
+LIMIT = 240
 
 
 async def with_asyncio(test, nodes: Nodes) -> None:
@@ -31,7 +34,13 @@ async def with_asyncio(test, nodes: Nodes) -> None:
         await test(nodes, cache)
 
 
+def time_out(*_) -> None:
+    raise TimedOut(f"the test has run for {LIMIT} s")
+
+
 def passes(name: str, test, nodes: Nodes) -> bool:
+    signal.signal(signal.SIGALRM, time_out)
+    signal.alarm(LIMIT)
     try:
         if inspect.iscoroutinefunction(test):
             asyncio.run(with_asyncio(test, nodes))
@@ -41,6 +50,8 @@ def passes(name: str, test, nodes: Nodes) -> bool:
     except Exception as error:
         print(f"{traceback.format_exc()}test {name} ... {verdict(error)}", flush=True)
         return False
+    finally:
+        signal.alarm(0)
     print(f"test {name} ... ok", flush=True)
     return True
 

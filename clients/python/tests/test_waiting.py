@@ -2,10 +2,11 @@
 
 import asyncio
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import grpc
 from nodes import eventually
+from relay import Relay
 from support import raises
 
 import larder
@@ -58,6 +59,32 @@ async def test_close_ends_a_wait_and_leaves_the_queue(nodes, cache):
             await waiting
     async with cache.lock("left", wait=0) as lock:
         assert lock.held
+
+
+async def test_close_frees_a_lock_that_is_being_taken(nodes, cache):
+    for steps in range(12):
+        other = larder.aio.connect(timeout=60)
+        await other.increment("opens-the-session")
+        taking = asyncio.create_task(other.lock("taken", ttl=3600, wait=60).acquire())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        await other.close()
+        await asyncio.gather(taking, return_exceptions=True)
+        async with cache.lock("taken", wait=60) as lock:
+            assert lock.held
+
+
+async def test_a_wait_for_a_lock_outlasts_an_outage(nodes, cache):
+    with closing(Relay(nodes.address, [nodes.port(0, 0)])) as relay:
+        relay.cut()
+        async with larder.aio.connect(relay.endpoint, timeout=1) as other:
+            lock = other.lock("outage", ttl=10, wait=90)
+            waiting = asyncio.create_task(lock.acquire())
+            for _ in range(2):
+                with raises(larder.Unavailable):
+                    await other.get("outage")
+            relay.heal()
+            assert await waiting
 
 
 def test_a_deadline_ends_each_wait(nodes, cache):

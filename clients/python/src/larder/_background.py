@@ -5,7 +5,8 @@ never runs in the caller's task, so no cancellation can interrupt it.
 """
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from time import monotonic
 from typing import Any
 
@@ -39,6 +40,17 @@ class Background:
         self._pending.add(done)
         self._runtime.spawn(run, essential=True)
         return done
+
+    @contextmanager
+    def expecting(self) -> Iterator[None]:
+        """Lets `finish` wait for a block of a caller that may still start a job."""
+        done = self._runtime.Event()
+        self._pending.add(done)
+        try:
+            yield
+        finally:
+            self._pending.discard(done)
+            done.set()
 
     async def finish(self, deadline: float) -> None:
         """Waits for all jobs, also for those that they start."""

@@ -18,7 +18,7 @@ from ._cluster import Cluster
 from ._deadline import DEADLINE
 from ._status import closed
 from ._values import Duration, milliseconds, seconds
-from .errors import LarderError, LockHeld, LockLost
+from .errors import LarderError, LockHeld, LockLost, OutcomeUnknown, Unavailable
 from .operations import Compare
 from .v1 import cache_pb2 as pb
 from .v1 import lock_pb2
@@ -27,7 +27,7 @@ _log = logging.getLogger("larder")
 
 # A lease is renewed this many times within its TTL.
 _RENEWALS = 3
-# Seconds before a failed renewal is repeated.
+# Seconds before a failed call is repeated.
 _PAUSE = 0.05
 # The most seconds that one call waits in the queue.
 _LONGEST_WAIT = 2.5
@@ -155,6 +155,11 @@ class _Lease:
             begun = monotonic()
             try:
                 response = await (self._wait(end - begun) if self.token else self._join(wait > 0))
+            except (Unavailable, OutcomeUnknown):
+                if monotonic() >= end:
+                    raise
+                await self.cluster.runtime.wait(self.ended, _PAUSE)
+                continue
             except LarderError as error:
                 if error.reason != "NOT_HELD":
                     raise
@@ -180,7 +185,14 @@ class _Lease:
 
     async def _join(self, queues: bool) -> Any:
         cluster, request = self.cluster, self._request(0, int(queues))
-        return await cluster.session.write("Lock", request, cluster.deadline(), self._undo_join)
+        # If the client is closed meanwhile, it must stay connected until it has freed the lock.
+        with cluster.background.expecting():
+            deadline = cluster.deadline()
+            response = await cluster.session.write("Lock", request, deadline, self._undo_join)
+            self.token = response.token
+            if self.ended.is_set():
+                self.give_up()
+            return response
 
     async def _undo_join(self, session: pb.Session, deadline: float) -> None:
         """A request with the join's sequence number gets the join's token, if it was applied.
