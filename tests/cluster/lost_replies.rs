@@ -61,7 +61,7 @@ async fn a_large_write_waits_for_a_leader_behind_a_slow_link() {
     let own = (leader + 1) % 3;
     network.wire(own, leader).set(Way::Slow);
     // The link takes 4 s for it, and a ping waits behind it.
-    let value = content(0, 500_000).into();
+    let value = content(0, 500_000);
     let set = pb::SetRequest { key: "key".into(), value, ..Default::default() };
     only(&cluster.nodes[own]).send(within(PATIENCE, set)).await.unwrap();
 }
