@@ -1,6 +1,7 @@
 """A job stays in Larder until a worker has finished it, or it has failed three times."""
 
 import json
+import queue
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,11 +12,18 @@ from larder import Delete, ListKey, SetKey
 # The hash tag {mail} keeps all keys in one hash slot of a spread keyspace.
 READY, DEAD, WORKERS = ListKey("{mail}:ready"), ListKey("{mail}:dead"), SetKey("{mail}:workers")
 MAX_ATTEMPTS = 3
+# Together they stay below the keyspace's max memory, because workers need room too.
+MAX_JOBS, MAX_JOB_BYTES = 10_000, 4096
 TTL = 10  # seconds after which a silent worker counts as dead
 
 
 def enqueue(jobs: larder.Client, payload: str) -> None:
-    jobs.execute(READY.push(json.dumps({"payload": payload, "failures": 0})))
+    job = json.dumps({"payload": payload, "failures": 0})
+    if len(job) > MAX_JOB_BYTES:
+        raise ValueError("the job is too large; store its data elsewhere, and enqueue an id")
+    if jobs.execute(READY.count()) + jobs.execute(DEAD.count()) >= MAX_JOBS:
+        raise queue.Full("add workers, or remove dead letters")
+    jobs.execute(READY.push(job))
 
 
 def work(jobs: larder.Client, handle: Callable[[str], None], stop: Callable[[], bool]) -> None:

@@ -1,6 +1,7 @@
 """Runs the job queue of examples/recipes with 16 workers, after another worker was killed."""
 
 import json
+import queue
 import subprocess
 import sys
 import threading
@@ -44,6 +45,13 @@ def supervise(jobs: larder.Client, handle, stop) -> None:
             job_queue.work(jobs, handle, stop)
 
 
+def is_refused(jobs: larder.Client, payload: str, error: type[Exception]) -> bool:
+    with suppress(error):
+        job_queue.enqueue(jobs, payload)
+        return False
+    return True
+
+
 def main() -> None:
     counter, finished = CallCounter(), set()
     jobs = larder.connect(keyspace="jobs", timeout=60, interceptors=[counter])
@@ -56,7 +64,11 @@ def main() -> None:
     def dead_letters() -> list[str]:
         return [json.loads(job)["payload"] for job in jobs.execute(job_queue.DEAD.range())]
 
+    assert is_refused(jobs, "x" * (2 << 20), ValueError)
     job_queue.enqueue(jobs, "orphan")
+    job_queue.MAX_JOBS, limit = 1, job_queue.MAX_JOBS
+    assert is_refused(jobs, "beyond the limit", queue.Full)
+    job_queue.MAX_JOBS = limit
     with subprocess.Popen([sys.executable, __file__, "hang"], stdout=subprocess.PIPE) as victim:
         try:
             assert victim.stdout.readline() == b"orphan\n"
