@@ -58,3 +58,16 @@ def test_the_name_of_a_keyspace_is_text(nodes, cache):
         cache.keyspace(1)
     with raises(TypeError, 'use "1"'):
         larder.connect(keyspace=1)
+
+
+def test_mistaken_arguments_are_refused(nodes, cache):
+    for ttl in 0, -1, 1e12:
+        with raises(ValueError, "TTL"):
+            cache.get_or_load("mistaken", lambda: "x", ttl=ttl)
+    with raises(TypeError, "then="):
+        cache.txn([larder.Set("mistaken", "x")])
+    with raises(TypeError, "operation"):
+        cache.batch(["mistaken"])
+    with raises(TypeError, "list of elements"):
+        larder.ListKey("mistaken").replace("abc")
+    assert cache.get("mistaken") is None

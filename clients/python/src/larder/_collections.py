@@ -217,6 +217,8 @@ class SortedSetKey(_Collection):
 
 
 def _elements(values: Iterable[Data]) -> pb.ElementList:
+    if isinstance(values, str | bytes):
+        raise TypeError("pass a list of elements, not one str or bytes")
     return pb.ElementList(elements=[pb.Element(value=encode(value)) for value in values])
 
 

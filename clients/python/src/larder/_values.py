@@ -10,6 +10,8 @@ Duration = float | timedelta
 
 # The longest timeout. Infinity would overflow the timers of threads and of gRPC.
 MAX_SECONDS = 1e6
+# The limit `ttl_ms`.
+MAX_TTL_MS = 100 * 366 * 24 * 3600 * 1000
 
 
 def encode(data: Data) -> bytes:

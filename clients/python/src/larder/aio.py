@@ -15,7 +15,7 @@ from ._key_format import key_format
 from ._lock import Lock
 from ._settings import Options, resolve
 from ._streams import Position, Scan, Watch
-from ._values import Data, Duration, encode, keyspace_name, milliseconds, seconds
+from ._values import MAX_TTL_MS, Data, Duration, encode, keyspace_name, milliseconds, seconds
 from .operations import (
     Compare,
     Delete,
@@ -148,6 +148,9 @@ class Client:
     ) -> TxnResult:
         """Atomically applies `then` if all compares hold, and `otherwise` if not."""
         cluster, then, otherwise = self._binding.cluster(), list(then), list(otherwise)
+        when = list(when)
+        if not all(isinstance(compare, Compare) for compare in when):
+            raise TypeError("the first argument has compares; pass operations as then=[...]")
         request = pb.TxnRequest(
             keyspace=self._keyspace,
             compares=[compare.message_for(self._keyspace) for compare in when],
@@ -243,6 +246,9 @@ class Client:
         if get.fill.lease_ms < 1:
             raise ValueError(f"the lease is {lease}; give one above 0")
         store = Set(key, b"", ttl=ttl).request(self._keyspace)
+        # The node's refusal would only be logged, because the caller gets the loaded value.
+        if ttl is not None and not 0 < store.ttl_ms <= MAX_TTL_MS:
+            raise ValueError(f"the TTL is {ttl}; give one above 0 and up to 100 years, or None")
         return await Fill(self._binding.cluster(), get, store).get_or_load(load, fail_open)
 
     def cached(

@@ -289,6 +289,8 @@ def method_of(request: Any) -> str:
 
 
 def operation_message(operation: Operation, keyspace: str) -> pb.BatchOperation:
+    if not isinstance(operation, Operation):
+        raise TypeError(f"{operation!r} is no operation; pass one such as larder.Get(key)")
     request = operation.request(keyspace)
     return pb.BatchOperation(**{method_of(request).lower(): request})
 
