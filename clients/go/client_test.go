@@ -87,6 +87,18 @@ func TestBatchKeepsTheOrderOfReadsAndWrites(t *testing.T) {
 	equal(t, results[1502].Found, true)
 }
 
+func TestATxnOfReadsOpensNoSession(t *testing.T) {
+	front := newFront(t, func(_ context.Context, method string) error {
+		if method == "OpenSession" {
+			t.Error("a role that may only read cannot open a session")
+		}
+		return nil
+	}, nil)
+	client := connect(t, larder.Config{Endpoints: front.endpoint})
+	result := must(client.Txn(t.Context(), larder.Txn{Then: []larder.Op{larder.Get(t.Name())}}))
+	equal(t, result.Succeeded, true)
+}
+
 func TestTxnReturnsTheResultsOfItsBranch(t *testing.T) {
 	ctx, client, key := t.Context(), connect(t, larder.Config{}), t.Name()
 	version := must(client.Set(ctx, key, []byte("old")))

@@ -3,6 +3,7 @@ package larder
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	pb "larder.example/larder/larderpb"
 )
@@ -81,7 +82,7 @@ func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
 		}
 		request.Compares = append(request.Compares, compare.encoded)
 	}
-	reply, err := write(ctx, c, c.calls.cache.Txn, request, &request.Session)
+	reply, err := c.sendTxn(ctx, request, slices.Concat(txn.Then, txn.Else))
 	if err != nil {
 		return TxnResult{}, err
 	}
@@ -90,4 +91,15 @@ func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
 		branch = txn.Then
 	}
 	return TxnResult{reply.Succeeded, decodeResults(branch, reply.Results)}, nil
+}
+
+// sendTxn uses no session for reads, because a role that may only read cannot open one.
+func (c *Client) sendTxn(
+	ctx context.Context, request *pb.TxnRequest, ops []Op,
+) (*pb.TxnResponse, error) {
+	if slices.ContainsFunc(ops, func(op Op) bool { return !op.isRead }) {
+		return write(ctx, c, c.calls.cache.Txn, request, &request.Session)
+	}
+	reading := call{channel: c.calls, deadline: c.deadline(ctx)}
+	return invoke(ctx, reading, c.calls.cache.Txn, request)
 }
