@@ -129,6 +129,7 @@ rbac:
   create: true
 backup:
   schedule: ""
+  suspend: false
   timeZone: ""
   deadlineSeconds: 3600
   keep: 7
@@ -164,6 +165,8 @@ metrics:
   prometheusRule:
     enabled: false
     runbookUrl: docs/runbook.md
+    alertLabels: {}
+    disabledAlerts: []
     labels: {}
   dashboard:
     enabled: false
@@ -175,4 +178,6 @@ extraVolumes: []
 extraVolumeMounts: []
 sidecars: []
 initContainers: []
+podPatch: {}
+statefulSetPatch: {}
 extraObjects: []

@@ -28,7 +28,8 @@ shardReplicas: {}
 # hash slots. `default` has no `maxMemory` or `shard`, and keeps its policy if you set only these
 # two switches. The cluster creates the keyspaces, and keeps these settings. Removing one here
 # deletes nothing, and a spread keyspace stays spread. A change restarts the pods one by one. The
-# Redis databases 1 to 15 need no entry: without one, they share the memory and policy of `default`.
+# Redis databases 1 to 15 need no entry: without one, they share the memory and policy of `default`,
+# which is the database 0.
 keyspaces: {}
 
 # Roles by name: see docs/kubernetes.md. Each has lists of permissions (`read`, `write`) and of
@@ -320,7 +321,8 @@ networkPolicy:
   # `daemonset`, because policies do not apply to the host network.
   enabled: true
   # Sources that may reach the client ports, in the form of a NetworkPolicy's `from`. Empty: all.
-  # The release's own pods are always admitted.
+  # The release's own pods are always admitted, and so are pods of its namespace with the label
+  # `larder/client: NAME`, where NAME is that of the client Service.
   clients: []
   # Sources that may reach the port for probes and metrics, in the form of a NetworkPolicy's `from`.
   # Empty: all.
@@ -344,6 +346,8 @@ backup:
   # When to back up the whole cluster, as a cron schedule: `0 3 * * *`. Empty: never. docs/backup.md
   # describes the restore.
   schedule: ""
+  # Pauses the scheduled backups. The CronJob stays, so you can still create Jobs from it.
+  suspend: false
   # Time zone of the schedule, such as `Europe/Berlin`. Empty: that of Kubernetes, mostly UTC.
   timeZone: ""
   # Seconds after which a backup that has not ended counts as failed. No other backup begins before.
@@ -356,7 +360,7 @@ backup:
   # exists.
   storageClass: ""
   # PersistentVolumeClaim of your own for the backups. Empty: the chart creates `NAME-backups`,
-  # which stays when the release is uninstalled.
+  # which stays when the release is uninstalled or the schedule is emptied.
   existingClaim: ""
   # Labels of the claim that the chart creates.
   claimLabels: {}
@@ -369,7 +373,8 @@ backup:
       # Memory reserved for a backup.
       memory: 64Mi
     limits:
-      # Memory limit of a backup. It does not grow with the data.
+      # Memory limit of a backup or a restore. The default rises with the nodes' largest value
+      # (`value_bytes`), to 320Mi for nodes of 4Gi or more.
       memory: 128Mi
   # Priority class of the backup pods.
   priorityClassName: ""
@@ -410,6 +415,11 @@ metrics:
     # URL at which you can read docs/runbook.md. Each alert's `runbook_url` links to its section
     # there.
     runbookUrl: docs/runbook.md
+    # Labels of every alert, by which Alertmanager routes it: `{team: shop}`. A `severity` here
+    # replaces that of all alerts.
+    alertLabels: {}
+    # Names of alerts to leave out: `[LarderSlowDisk]`. Add your own rules in `extraObjects`.
+    disabledAlerts: []
     # Labels that your Prometheus selects.
     labels: {}
   dashboard:
@@ -437,6 +447,13 @@ sidecars: []
 # Init containers of the nodes' pods, with the same default. With `restartPolicy: Always`, one is a
 # native sidecar (Kubernetes 1.29), which keeps running until the node has stopped.
 initContainers: []
+
+# Merged into the nodes' pod, for fields that have no value: `{spec: {runtimeClassName: gvisor}}`.
+# Lists of named items, such as `containers`, are merged by name; other lists are replaced.
+podPatch: {}
+
+# Merged into each StatefulSet in the same way: `{spec: {minReadySeconds: 30}}`.
+statefulSetPatch: {}
 
 # Additional objects of the release. Templates in them are rendered.
 extraObjects: []

@@ -51,6 +51,19 @@ def each(series, values, nodes=(0, 1, 2)):
     return {series % node: values for node in nodes}
 
 
+def noeviction(shared, created=None):
+    """Keyspaces of node 0: the bytes of those that share a max memory of 1,000, and the bytes and
+    the max memory of created ones. Each of the former reports what the others leave.
+    """
+    free = 1000 - sum(shared.values())
+    sizes = {name: (used, used + free) for name, used in shared.items()} | (created or {})
+    return {
+        series.replace("jobs", name) % 0: f"{value}x60"
+        for name, size in sizes.items()
+        for series, value in zip((USED, MAX_MEMORY, EVICTS), (*size, 0))
+    }
+
+
 HEALTHY = {
     **each(UP, "1x60"),
     **each(LEADER, "1x60", [0]),
@@ -133,6 +146,23 @@ CASES = {
     "a noeviction keyspace fills up": (each(EVICTS, "0x60"), ["LarderKeyspaceFillsUp"]),
     "a noeviction keyspace has room": (each(EVICTS, "0x60") | each(USED, "80x60"), []),
     "a noeviction keyspace has no limit": (each(EVICTS, "0x60") | each(MAX_MEMORY, "0x60"), []),
+    "four databases fill their shared memory": (
+        noeviction(dict.fromkeys(["default", "1", "2", "15"], 215)),
+        ["LarderKeyspaceFillsUp"],
+    ),
+    "only numbered databases fill it": (
+        noeviction({"default": 0, "1": 430, "2": 430}),
+        ["LarderKeyspaceFillsUp"],
+    ),
+    "`default` fills it alone": (noeviction({"default": 860}), ["LarderKeyspaceFillsUp"]),
+    "four databases have room, beside a created one": (
+        noeviction(dict.fromkeys(["default", "1", "2", "15"], 210), {"3": (4000, 5000)}),
+        [],
+    ),
+    "a created database fills up": (
+        noeviction({"default": 10, "1": 10}, {"3": (86, 100)}),
+        ["LarderKeyspaceFillsUp"],
+    ),
     "a copied volume": (each(STRANGER, "0+6x60", [1]), ["LarderPeersRefused"]),
     "backups succeed": (
         {CREATED: "1x300", SUSPENDED: "0x300", DUE: "_x5 300x295", BACKED_UP: "_x6 310x294"},

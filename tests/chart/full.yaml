@@ -114,6 +114,7 @@ serviceAccount:
   annotations: {example.com/role: cache}
 backup:
   schedule: "30 2 * * 0"
+  suspend: true
   timeZone: Europe/Berlin
   deadlineSeconds: 7200
   keep: 3
@@ -143,6 +144,8 @@ metrics:
   prometheusRule:
     enabled: true
     labels: {prometheus: main}
+    alertLabels: {team: shop}
+    disabledAlerts: [LarderLag]
   dashboard:
     enabled: true
     annotations: {folder: Caches}
@@ -159,6 +162,12 @@ extraVolumes:
 extraVolumeMounts:
   - name: more
     mountPath: /more
+podPatch:
+  metadata:
+    annotations: {example.com/patched: pod}
+statefulSetPatch:
+  metadata:
+    annotations: {example.com/patched: set}
 extraObjects:
   - apiVersion: v1
     kind: ConfigMap

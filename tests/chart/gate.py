@@ -48,6 +48,7 @@ MANIFESTS = {
     "backup-to-object-store.yaml",
     "bench-job.yaml",
     "production-application.yaml",
+    "undo-flush-job.yaml",
 }
 # The renders that plants change.
 BASES = {
@@ -706,7 +707,7 @@ def a_large_node_has_more_time_to_load_its_data():
 
 
 @test
-def sizes_that_do_not_fit_the_memory_limit_get_a_warning():
+def sizes_that_do_not_fit_and_the_keyspace_0_get_a_warning():
     def memory(limit, request=None):
         return {"resources": {"limits": {"memory": limit}, "requests": {"memory": request}}}
 
@@ -729,6 +730,12 @@ def sizes_that_do_not_fit_the_memory_limit_get_a_warning():
             ["shard 1 (a, b) need 400Mi"],
         ),
         ({"keyspaces": {"a": half | {"policy": "allkeys-lru"}}}, []),
+        ({"keyspaces": {"0": half}}, ["set keyspaces.default.policy=noeviction"]),
+        (
+            {"keyspaces": {"0": half | {"policy": "volatile"}, "1": half}},
+            ["set keyspaces.default.policy=volatile", "(0, 1) need 400Mi"],
+        ),
+        ({"keyspaces": {"0": None, "10": half}}, []),
         (memory("8Gi"), ["requests.memory is 512Mi", "persistence.size is 4Gi"]),
         (large | volume, []),
         (large | volume | daily, ["backup.size is 10Gi"]),
@@ -746,6 +753,24 @@ def sizes_that_do_not_fit_the_memory_limit_get_a_warning():
         said = notes(memory(limit) | {"persistence": {"size": "1Mi"}})
         if f"{usable} of data" not in said:
             raise Failed(f"a node of {limit} holds {usable}:\n{said}")
+
+
+@test
+def the_memory_of_backups_follows_the_largest_value():
+    for limit, own, wanted in (
+        ("128Mi", {}, "128Mi"),
+        ("1Gi", {}, "128Mi"),
+        ("1.5Gi", {}, "160Mi"),
+        ("2G", {}, "184Mi"),
+        ("4Gi", {"requests": {"memory": "256Mi"}}, "320Mi"),
+        ("1Ti", {}, "320Mi"),
+        ("4Gi", {"limits": {"memory": "100Mi"}}, "100Mi"),
+    ):
+        backup = {"schedule": "@daily", "resources": own}
+        values = {"resources": {"limits": {"memory": limit}}, "backup": backup}
+        (container,) = rules.backup_pod(parsed(template(values)))["containers"]
+        found = container["resources"]["limits"]["memory"]
+        report(rules.unlike(f"the memory of backups for {values}", found, wanted))
 
 
 def frozen(workload):
@@ -861,6 +886,33 @@ def examples():
     for name in "image", "command", "envFrom", "volumeMounts", "securityContext":
         found, wanted = (of_pod["containers"][0][name] for of_pod in (spec, client["spec"]))
         report(rules.unlike(f"the Job's {name}", found, wanted))
+
+
+@test
+def the_example_pods_work_with_production():
+    """tests/k8s runs them. This finds what keeps a new example from the nodes."""
+    values = read(EXAMPLES / "production.yaml")
+    made = render(values, template(values))
+    sources = made.get("NetworkPolicy", RELEASE)["spec"]["ingress"][1]["from"]
+    admitted = [each["podSelector"]["matchLabels"] for each in sources if "podSelector" in each]
+    (backup,) = rules.backup_pod(made.objects)["containers"]
+    # That one runs in the application's namespace.
+    for name in MANIFESTS - {"production-application.yaml"}:
+        objects = [read(EXAMPLES / name)]
+        ((_, labels, _),), ((_, _, pod),) = rules.pod_templates(objects), rules.pods(objects)
+        if not any(selector.items() <= labels.items() for selector in admitted):
+            raise Failed(f"the NetworkPolicy does not admit the pod of {name}")
+        for _, container in rules.containers(pod):
+            what, command = f"{name}: {container['name']}", container.get("command")
+            if command == [rules.BINARY]:
+                report(rules.unlike(f"{what}: the image", container["image"], backup["image"]))
+            if not command or "envFrom" not in container:
+                continue
+            if "keys" not in [mount["name"] for mount in container.get("volumeMounts", [])]:
+                raise Failed(f"{what} has no CA certificate")
+            if container["args"][0] in ("backup", "restore"):
+                found, wanted = (each["resources"]["limits"] for each in (container, backup))
+                report(rules.unlike(f"{what}: the limits", found, wanted))
 
 
 def rules_image(made):
@@ -1001,6 +1053,39 @@ REFUSED = [
     ({"ipFamilies": ["IPv5"]}, "ipFamilies.0 must be one of", None),
     ({"clusterDomain": "cluster.local."}, "clusterDomain: Does not match pattern", None),
     ({"clusterDomain": ""}, "clusterDomain: Does not match pattern", None),
+    *(
+        ({"config": config}, advice, None)
+        for config, advice in (
+            ({"heartbeat_ms": 500}, "set config.election_timeout_min_ms=2500 and"),
+            ({"election_timeout_min_ms": 299}, "less than three heartbeats"),
+            ({"election_timeout_min_ms": 700}, "set config.election_timeout_max_ms above"),
+            ({"log_level": "notice"}, 'unknown level "notice"'),
+            ({"log_level": "info,larder::raft=verbose"}, "set config.log_level to off, error"),
+            ({"snapshot_log_bytes": 1048575}, "to a size of 1Mi or more"),
+            ({"history_bytes": "3MB"}, "to a size of 3Mi or more"),
+            ({"history_bytes": "64mb"}, "to a size of 3Mi or more"),
+        )
+    ),
+    ({"extraEnv": [{"name": "LARDER_HEARTBEAT_MS", "value": "500"}]}, "three heartbeats", None),
+    ({"podPatch": {"dnsPolicy": "None"}}, "Additional property dnsPolicy is not allowed", None),
+    (
+        {"podPatch": {"metadata": {"labels": {"app.kubernetes.io/name": "x"}}}},
+        "podPatch.metadata.labels: Property name",
+        None,
+    ),
+    *(
+        ({"podPatch": {"spec": {"containers": [{"name": "larder", **node}]}}}, advice, None)
+        for node, advice in (
+            ({"resources": {"limits": {"memory": "1Gi"}}}, "set the value resources instead"),
+            ({"env": [{"name": "LARDER_DATA_DIR", "value": "/x"}]}, "podPatch sets LARDER_DATA"),
+        )
+    ),
+    ({"statefulSetPatch": {"spec": {"replicas": 0}}}, "set the value replicas instead", None),
+    ({"statefulSetPatch": {"spec": {"ordinals": {"start": 1}}}}, "sets ordinals: remove", None),
+    ({**SEEDS, "statefulSetPatch": {"spec": {"minReadySeconds": 1}}}, "has no effect", None),
+    ({"metrics": {"prometheusRule": {"disabledAlerts": ["Lag"]}}}, '"LarderLag"', None),
+    ({"metrics": {"prometheusRule": {"alertLabels": {"a/b": "c"}}}}, "Does not match", None),
+    ({"metrics": {"prometheusRule": {"alertLabels": {"shard": "1"}}}}, "Property name", None),
     ({"config": {"data_dir": "/x"}}, "Additional property data_dir is not allowed", None),
     (
         {"podSecurity": {"runAsUser": 0}},
@@ -1099,6 +1184,31 @@ def every_schedule_of_kubernetes_is_accepted():
         "@every 1h30m",
     ):
         template({"backup": {"schedule": schedule}})
+
+
+@test
+def settings_that_a_node_accepts_are_accepted():
+    secret = {"secretKeyRef": {"name": "a", "key": "b"}}
+    for config, env in (
+        ({"heartbeat_ms": 166, "log_level": "WARN, larder::raft=debug"}, []),
+        ({"election_timeout_min_ms": 300, "election_timeout_max_ms": 301}, []),
+        ({"snapshot_log_bytes": "1049KB", "history_bytes": " 3.0 MiB"}, []),
+        # Variables take precedence.
+        (
+            {"heartbeat_ms": 500},
+            [
+                {"name": "LARDER_ELECTION_TIMEOUT_MIN_MS", "value": "1500"},
+                {"name": "LARDER_ELECTION_TIMEOUT_MAX_MS", "valueFrom": secret},
+            ],
+        ),
+    ):
+        template({"config": config, "extraEnv": env})
+    # The chart has the nodes' defaults.
+    source = (REPOSITORY / "src/config/settings.rs").read_text()
+    theirs = r'default_value = "(\d+)"\)\]\n +pub ((?:heartbeat|election)\w+)'
+    wanted = {key: value for value, key in re.findall(theirs, source)}
+    found = re.findall(r'"(\w+_ms)" "(\d+)"', (CHART / "templates/_settings.tpl").read_text())
+    report(rules.unlike("the default timeouts", dict(found), wanted))
 
 
 @test
@@ -1707,6 +1817,49 @@ def sidecars_and_init_containers():
 
 
 @test
+def a_patch_changes_only_what_it_names():
+    mount = {"name": "data", "mountPath": "/more", "subPath": "more"}
+    variable, other = {"name": "A", "value": "1"}, {"name": "other", "image": "other"}
+    node = {
+        "name": "larder",
+        "args": ["serve", "--retire-after-ms", "1000"],
+        "env": [variable],
+        "readinessProbe": {"successThreshold": 2},
+        "volumeMounts": [mount, {"mountPath": "/etc/larder/scale", "readOnly": False}],
+    }
+    spec = {"runtimeClassName": "a", "containers": [other, node]}
+    spec["securityContext"] = {"supplementalGroups": [1000680000]}
+    pod_patch = {"podPatch": {"metadata": {"labels": {"a": "1"}}, "spec": spec}}
+    claim = {"metadata": {"name": "data"}, "spec": {"volumeMode": "Filesystem"}}
+    own = {"minReadySeconds": 30, "volumeClaimTemplates": [claim]}
+    set_patch = {"statefulSetPatch": {"metadata": {"annotations": {"b": "2"}}, "spec": own}}
+    for base, patches in (everything(), pod_patch | set_patch), (SEEDS, pod_patch):
+        wanted = copy.deepcopy(by_name(template(base)))
+        for made in wanted.values():
+            if made["kind"] == "StatefulSet":
+                made["metadata"].setdefault("annotations", {})["b"] = "2"
+                made["spec"]["minReadySeconds"] = 30
+                made["spec"]["volumeClaimTemplates"][0]["spec"]["volumeMode"] = "Filesystem"
+            if made["kind"] in ("StatefulSet", "DaemonSet"):
+                made["spec"]["template"]["metadata"]["labels"]["a"] = "1"
+                pod = made["spec"]["template"]["spec"]
+                pod["runtimeClassName"] = "a"
+                pod["securityContext"]["supplementalGroups"] = [1000680000]
+                (container,) = pod["containers"]
+                container["args"] = node["args"]
+                container["env"].append(variable)
+                container["readinessProbe"]["successThreshold"] = 2
+                container["volumeMounts"][2]["readOnly"] = False
+                container["volumeMounts"].append(mount)
+                pod["containers"].append(other)
+        found = by_name(template(base | patches))
+        report(f"the patches give another {path}" for path in differences(wanted, found))
+        report(invalid(found.values(), KUBERNETES[-1]))
+    (example,) = re.findall(r"```yaml\n(podPatch:.*?)```", manual()["charts/larder/README.md"], re.S)
+    report(invalid([workload(yaml.safe_load(example))], KUBERNETES[0]))
+
+
+@test
 def certificates_and_tokens_come_from_separate_secrets():
     values = read(EXAMPLES / "cert-manager.yaml") | everything()
     made = render(values, template(values))
@@ -1735,6 +1888,19 @@ def alerts_follow_the_scrape_interval():
     groups = alert_groups({"podMonitor": {"interval": "4m"}})
     found = alerts.wrong(groups, WORK, alerts.RARE_SCRAPE_CASES, alerts.TWO_SHARDS, "4m", "30s")
     report(filter(None, [found]))
+
+
+@test
+def alerts_take_labels_and_can_be_left_out():
+    groups = alert_groups({})
+    names = sorted({rule["alert"] for group in groups for rule in group["rules"]})
+    labels = {"team": "1", "severity": "info"}
+    for disabled in names[::2], names:
+        found = alert_groups({"prometheusRule": {"alertLabels": labels, "disabledAlerts": disabled}})
+        for before, after in zip(groups, found, strict=True):
+            kept = [rule for rule in before["rules"] if rule["alert"] not in disabled]
+            wanted = [rule | {"labels": rule["labels"] | labels} for rule in kept]
+            report(rules.unlike(f"the alerts of {before['name']}", after["rules"], wanted))
 
 
 @test

@@ -10,6 +10,7 @@ templates.
 
 import functools
 import json
+import math
 import re
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -1135,7 +1136,8 @@ def clients_reach_only_nodes(render):
 @each_shard
 def network_policy(render):
     """Only a shard's nodes reach its peer port. The other ports are open, or limited to the listed
-    sources and the release's pods, which include the other shards. Egress is unrestricted.
+    sources, the release's pods, which include the other shards, and pods with the label of a
+    client. Egress is unrestricted.
     """
     wanted = render.values["networkPolicy"]["enabled"] and not render.daemonset
     count = len(render.all("NetworkPolicy"))
@@ -1145,13 +1147,12 @@ def network_policy(render):
         return
     yield from unlike("policyTypes", spec["policyTypes"], ["Ingress"])
     yield from unlike("podSelector", spec["podSelector"], {"matchLabels": render.selector})
-    own = render.release_labels
+    client = {"larder/client": render.fullname}
+    own = [{"podSelector": {"matchLabels": each}} for each in (render.release_labels, client)]
     policy = render.values["networkPolicy"]
     may = {
         "peer": [{"podSelector": {"matchLabels": render.selector}}],
-        "client": [{"podSelector": {"matchLabels": own}}, *policy["clients"]]
-        if policy["clients"]
-        else None,
+        "client": [*own, *policy["clients"]] if policy["clients"] else None,
         "http": policy["http"] or None,
     }
     for port in render.ports.keys() & {"redis", "redis-cluster"}:
@@ -1300,6 +1301,23 @@ def client_pod(what, metadata, pod, own):
             yield f"the {key} of {what} lack {json.dumps(given)}"
 
 
+NO_PRUNE = {
+    "argocd.argoproj.io/sync-options": "Prune=false",
+    "kustomize.toolkit.fluxcd.io/prune": "disabled",
+}
+
+
+def backup_resources(values):
+    """The default memory limit follows `value_bytes` of the nodes."""
+    resources = values["backup"]["resources"]
+    if resources["limits"]["memory"] != "128Mi":
+        return resources
+    number, unit = re.fullmatch(r"(.*)([MG]i)", values["resources"]["limits"]["memory"]).groups()
+    value_mib = min(float(number) * {"Mi": 1, "Gi": 1024}[unit] / 64, 64)
+    memory = f"{max(128, math.ceil(64 + 4 * value_mib))}Mi"
+    return resources | {"limits": resources["limits"] | {"memory": memory}}
+
+
 def backup_pod(objects):
     return named(objects, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
 
@@ -1330,6 +1348,15 @@ def backup_pod(objects):
         "uninstalled",
         "backup",
     ),
+    *(
+        Plant(
+            lambda o, key=key: named(o, "PersistentVolumeClaim")["metadata"]["annotations"].pop(key),
+            "prune",
+            "backup",
+        )
+        for key in NO_PRUNE
+    ),
+    Plant(lambda o: named(o, "CronJob")["spec"].update(suspend=False), "suspended", "full"),
     Plant(
         lambda o: named(o, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["metadata"][
             "labels"
@@ -1357,8 +1384,8 @@ def backups(render):
     # Otherwise a pod that cannot start would keep all later backups from beginning.
     deadline = spec["jobTemplate"]["spec"].get("activeDeadlineSeconds")
     yield from unlike("the deadline", deadline, backup["deadlineSeconds"])
-    stopped = not render.daemonset and render.values["replicas"] == 0
-    yield from unlike("whether backups are suspended", spec.get("suspend"), stopped)
+    suspended = backup["suspend"] or (not render.daemonset and render.values["replicas"] == 0)
+    yield from unlike("whether backups are suspended", spec.get("suspend"), suspended)
     template = spec["jobTemplate"]["spec"]["template"]
     labels = {
         **backup["podLabels"],
@@ -1371,7 +1398,8 @@ def backups(render):
     yield from unlike("the args of backups", container["args"], args)
     connection = [{"configMapRef": {"name": f"{render.fullname}-connection"}}]
     yield from unlike("envFrom of backups", container.get("envFrom"), connection)
-    yield from client_pod("backups", template["metadata"], template["spec"], backup)
+    own = backup | {"resources": backup_resources(render.values)}
+    yield from client_pod("backups", template["metadata"], template["spec"], own)
     claim = backup["existingClaim"] or f"{render.fullname}-backups"
     volumes = [{"name": "backups", "persistentVolumeClaim": {"claimName": claim}}]
     if render.values["tls"]["existingSecret"]:
@@ -1384,9 +1412,11 @@ def backups(render):
     mounts = [mount["name"] for mount in container["volumeMounts"]]
     yield from unlike("the mounts of backups", mounts, [volume["name"] for volume in volumes])
     for claim in claims:
-        policy = claim["metadata"].get("annotations", {}).get("helm.sh/resource-policy")
-        if policy != "keep":
+        annotations = claim["metadata"].get("annotations", {})
+        if annotations.get("helm.sh/resource-policy") != "keep":
             yield "the backups are deleted when the release is uninstalled"
+        if any(word not in annotations.get(key, "") for key, word in NO_PRUNE.items()):
+            yield "a GitOps tool may prune the backups when the schedule is emptied"
 
 
 @rule(

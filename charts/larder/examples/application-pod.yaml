@@ -10,8 +10,11 @@ metadata:
   name: application
   labels:
     app.kubernetes.io/name: application
+    # The release's NetworkPolicy admits pods with this label.
+    larder/client: larder
 spec:
-  restartPolicy: Never
+  # A NetworkPolicy may admit a new pod only after some seconds.
+  restartPolicy: OnFailure
   automountServiceAccountToken: false
   # Otherwise a Service named larder sets LARDER_PORT and similar variables here.
   enableServiceLinks: false
@@ -24,7 +27,9 @@ spec:
   containers:
     - name: application
       image: redis:8
-      command: [redis-cli, -u, $(LARDER_REDIS_URL), set, greeting, hello from an application]
+      # The URL begins with rediss:// if the release requires TLS.
+      command: [redis-cli, -e, -u, $(LARDER_REDIS_URL), --cacert, /etc/larder/keys/ca.crt]
+      args: [set, greeting, hello from an application]
       envFrom:
         - configMapRef:
             name: larder-connection
@@ -35,6 +40,10 @@ spec:
             secretKeyRef:
               name: larder-keys
               key: password
+      volumeMounts:
+        - name: keys
+          mountPath: /etc/larder/keys
+          readOnly: true
       resources:
         requests:
           cpu: 10m
@@ -49,3 +58,9 @@ spec:
         runAsNonRoot: true
         seccompProfile:
           type: RuntimeDefault
+  volumes:
+    - name: keys
+      secret:
+        # Or the Secret in tls.existingSecret or keys.existingSecret.
+        secretName: larder-keys
+        items: [{key: ca.crt, path: ca.crt}]

@@ -28,6 +28,8 @@ spec:
         metadata:
           labels:
             app.kubernetes.io/name: larder-backup-to-object-store
+            # The release's NetworkPolicy admits pods with this label.
+            larder/client: larder
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
@@ -60,7 +62,8 @@ spec:
                   cpu: 100m
                   memory: 64Mi
                 limits:
-                  memory: 128Mi
+                  # Enough for the largest values of any node.
+                  memory: 320Mi
               securityContext: &restricted
                 allowPrivilegeEscalation: false
                 capabilities:

@@ -18,6 +18,8 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: larder-bench
+        # The release's NetworkPolicy admits pods with this label.
+        larder/client: larder
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
@@ -43,6 +45,7 @@ spec:
           image: larder:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/larder]
+          # In a full cache, add --evict, which lets the keys of the test evict yours.
           args: [bench, --workload, ycsb-b, --max-p99, 20ms]
           envFrom:
             - configMapRef:

@@ -10,8 +10,11 @@ metadata:
   name: larder-client
   labels:
     app.kubernetes.io/name: larder-client
+    # The release's NetworkPolicy admits pods with this label.
+    larder/client: larder
 spec:
-  restartPolicy: Never
+  # A NetworkPolicy may admit a new pod only after some seconds.
+  restartPolicy: OnFailure
   automountServiceAccountToken: false
   # Otherwise a Service named larder sets LARDER_PORT and similar variables here.
   enableServiceLinks: false

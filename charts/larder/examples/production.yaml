@@ -47,7 +47,8 @@ roles:
     write: [default]
     serviceAccounts: [shop/checkout]
 
-# Only this namespace, and the release's own pods, reach the client ports.
+# Only this namespace reaches the client ports. In the release's namespace, so do its own pods, and
+# those with the label `larder/client: larder`.
 networkPolicy:
   clients:
     - namespaceSelector:

@@ -11,6 +11,10 @@
 {{- define "larder.defaults" -}}
 {{- $defaults := .Files.Get "defaults.yaml" | fromYaml -}}
 {{- include "larder.fill" (list .Values $defaults) -}}
+{{- $limits := .Values.backup.resources.limits -}}
+{{- if eq (toString $limits.memory) $defaults.backup.resources.limits.memory -}}
+{{- $_ := set $limits "memory" (include "larder.backupMemory" .Values) -}}
+{{- end -}}
 {{- range $path := list "" "backup." "test." "daemonset.initDir." -}}
 {{- $own := $.Values -}}
 {{- $default := $defaults -}}
@@ -160,6 +164,15 @@
 {{- join "," $items -}}
 {{- end -}}
 
+{{/* One line for each value that is valid, but probably a mistake. */}}
+{{- define "larder.warnings" -}}
+{{- $lines := include "larder.sizingWarnings" . | splitList "\n" | compact -}}
+{{- with get .Values.keyspaces "0" -}}
+{{- $lines = printf "keyspaces.0 is not the Redis database 0, which is the keyspace `default`. No Redis client reaches the keyspace 0, and `default` loses its %s. For database 0, remove keyspaces.0, and set keyspaces.default.policy=%s. An existing keyspace 0 keeps that memory until `larder keyspace drop 0` deletes it with its keys." .maxMemory (.policy | default "noeviction") | prepend $lines -}}
+{{- end -}}
+{{- join "\n" $lines -}}
+{{- end -}}
+
 {{/* The value of LARDER_SPREAD_KEYSPACES. Only the nodes of shard 0 read it. */}}
 {{- define "larder.spreadKeyspaces" -}}
 {{- $items := list -}}
@@ -212,7 +225,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
 {{/* An object's namespace, labels and annotations. Arguments by name: `of`, the context, and
-     optionally the object's own `labels` and `annotations`, which take precedence.
+     optionally the object's own `labels` and `annotations`, which take precedence. With `noPrune`,
+     GitOps tools keep the object when it leaves the manifest.
 
      GitOps tools render without `lookup`, so they cannot know whether a shard has data. They must
      not prune the objects of a shard, and a label lets the operator delete these. */}}
@@ -220,11 +234,13 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- $values := .of.Values -}}
 {{- $labels := include "larder.labels" .of | fromYaml -}}
 {{- $annotations := mergeOverwrite (dict) $values.commonAnnotations (.annotations | default dict) -}}
-{{- with .of.Shard -}}
+{{- if or .noPrune .of.Shard -}}
 {{- $argo := "argocd.argoproj.io/sync-options" -}}
 {{- $options := list (get $annotations $argo) "Prune=false" | compact | join "," -}}
 {{- $_ := set $annotations $argo $options -}}
 {{- $_ := set $annotations "kustomize.toolkit.fluxcd.io/prune" "disabled" -}}
+{{- end -}}
+{{- with .of.Shard -}}
 {{- $_ := set $labels "larder/shard" (toString .) -}}
 {{- end -}}
 namespace: {{ .of.Namespace | quote }}

@@ -98,6 +98,10 @@
 {{- end -}}
 
 {{- define "larder.podTemplate" -}}
+{{- include "larder.patched" (list (include "larder.unpatchedPod" .) .Values.podPatch) -}}
+{{- end -}}
+
+{{- define "larder.unpatchedPod" -}}
 {{- $daemonset := eq .Values.mode "daemonset" -}}
 {{- $selector := include "larder.selector" . | fromYaml -}}
 metadata:

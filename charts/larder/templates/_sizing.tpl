@@ -17,6 +17,14 @@
 {{- divf $seconds .probes.startup.periodSeconds | ceil | max .probes.startup.failureThreshold -}}
 {{- end -}}
 
+{{/* The memory limit of a backup or a restore, which holds a few copies of the largest value. That
+     is `value_bytes` of docs/limits.md. */}}
+{{- define "larder.backupMemory" -}}
+{{- $limit := include "larder.quantity" .resources.limits.memory | float64 -}}
+{{- $valueMi := divf $limit 1048576 64 | minf 64 -}}
+{{- mulf $valueMi 4 | ceil | add 64 | max 128 }}Mi
+{{- end -}}
+
 {{/* One line for each size that does not fit. They are no errors, because a release with little
      data works, and must be able to upgrade. */}}
 {{- define "larder.sizingWarnings" -}}

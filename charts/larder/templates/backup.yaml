@@ -13,7 +13,7 @@ spec:
   timeZone: {{ . | quote }}
   {{- end }}
   # Without nodes there is nothing to back up.
-  suspend: {{ and (eq .Values.mode "statefulset") (eq (int .Values.replicas) 0) }}
+  suspend: {{ or .Values.backup.suspend (and (eq .Values.mode "statefulset") (eq (int .Values.replicas) 0)) }}
   concurrencyPolicy: Forbid
   successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 3
@@ -78,10 +78,10 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $fullname }}-backups
-  {{- /* The backups outlive the release. */}}
+  {{- /* The backups outlive the release and the schedule. */}}
   {{- $kept := merge (dict "helm.sh/resource-policy" "keep") .Values.backup.claimAnnotations }}
   {{- $labels := merge (dict) $component .Values.backup.claimLabels }}
-  {{- include "larder.metadata" (dict "of" . "labels" $labels "annotations" $kept) | nindent 2 }}
+  {{- include "larder.metadata" (dict "of" . "labels" $labels "annotations" $kept "noPrune" true) | nindent 2 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backup.storageClass }}

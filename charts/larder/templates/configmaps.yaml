@@ -10,7 +10,7 @@ metadata:
   name: {{ include "larder.fullname" . }}-config
   {{- /* `helm template` and GitOps tools do not show the notes. */}}
   {{- $annotations := dict }}
-  {{- with include "larder.sizingWarnings" . }}
+  {{- with include "larder.warnings" . }}
   {{- $annotations = dict "larder/warnings" . }}
   {{- end }}
   {{- include "larder.metadata" (dict "of" . "annotations" $annotations) | nindent 2 }}

@@ -38,6 +38,9 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "larder.releaseLabels" $shard | nindent 14 }}
+        - podSelector:
+            matchLabels:
+              larder/client: {{ include "larder.fullname" $shard | quote }}
         {{- toYaml . | nindent 8 }}
       {{- end }}
     - ports:

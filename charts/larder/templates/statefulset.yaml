@@ -2,6 +2,11 @@
 {{- if eq .Values.mode "statefulset" }}
 {{- range .Shards }}
 ---
+{{ include "larder.patched" (list (include "larder.statefulSet" .) .Values.statefulSetPatch) }}
+{{- end }}
+{{- end }}
+
+{{- define "larder.statefulSet" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -50,5 +55,4 @@ spec:
           requests:
             storage: {{ .Values.persistence.size | quote }}
   {{- end }}
-{{- end }}
 {{- end }}

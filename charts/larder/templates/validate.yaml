@@ -166,27 +166,57 @@
 {{- end -}}
 {{- end -}}
 
+{{- /* Other objects, or the nodes themselves, depend on these fields. */ -}}
+{{- $node := dict -}}
+{{- range ($values.podPatch.spec).containers -}}
+{{- if eq (.name | default "") "larder" }}{{ $node = . }}{{ end -}}
+{{- end -}}
+{{- $set := $values.statefulSetPatch -}}
+{{- $fixed := "remove it, because the nodes could not form a cluster" -}}
+{{- range list
+  (list "podPatch" $values.podPatch.spec "terminationGracePeriodSeconds" "set the value terminationGracePeriodSeconds instead")
+  (list "podPatch" $node "resources" "set the value resources instead")
+  (list "statefulSetPatch" $set.metadata "name" "set the value fullnameOverride instead")
+  (list "statefulSetPatch" $set.metadata "namespace" "set the value namespaceOverride instead")
+  (list "statefulSetPatch" $set.spec "replicas" "set the value replicas instead")
+  (list "statefulSetPatch" $set.spec "template" "set the value podPatch instead")
+  (list "statefulSetPatch" $set.spec "selector" $fixed)
+  (list "statefulSetPatch" $set.spec "serviceName" $fixed)
+  (list "statefulSetPatch" $set.spec "podManagementPolicy" $fixed)
+  (list "statefulSetPatch" $set.spec "ordinals" $fixed)
+-}}
+{{- if hasKey (index . 1 | default dict) (index . 2) -}}
+{{- fail (printf "%s sets %s: %s" (first .) (index . 2) (last .)) -}}
+{{- end -}}
+{{- end -}}
+{{- if and $set (eq $values.mode "daemonset") -}}
+{{- fail "statefulSetPatch has no effect in mode daemonset: remove it" -}}
+{{- end -}}
+
 {{- $own := list -}}
 {{- range include "larder.env" . | fromYamlArray -}}
 {{- $own = append $own .name -}}
 {{- end -}}
-{{- range $values.extraEnv -}}
+{{- range $value, $env := dict "extraEnv" $values.extraEnv "podPatch" $node.env -}}
+{{- range $env -}}
 {{- if has .name $own -}}
-{{- fail (printf "extraEnv sets %s, which the chart sets itself: use the chart's value for it" .name) -}}
+{{- fail (printf "%s sets %s, which the chart sets itself: use the chart's value for it" $value .name) -}}
 {{- end -}}
 {{- if has .name (list "LARDER_PEERS" "LARDER_SEEDS" "LARDER_NAME" "LARDER_CLIENT_ADDR" "LARDER_PEER_ADDR" "LARDER_HTTP_ADDR" "LARDER_REDIS_ADDR") -}}
-{{- fail (printf "extraEnv sets %s, but the chart's Services and probes depend on its default: remove it" .name) -}}
+{{- fail (printf "%s sets %s, but the chart's Services and probes depend on its default: remove it" $value .name) -}}
 {{- end -}}
 {{- if eq .name "LARDER_ACTIVE_SHARDS" -}}
-{{- fail "extraEnv sets LARDER_ACTIVE_SHARDS: set the value activeShards instead" -}}
+{{- fail (printf "%s sets LARDER_ACTIVE_SHARDS: set the value activeShards instead" $value) -}}
 {{- end -}}
 {{- if has .name (list "LARDER_SHARD" "LARDER_SHARDS") -}}
-{{- fail (printf "extraEnv sets %s: set the value shards instead, which also creates the shards" .name) -}}
+{{- fail (printf "%s sets %s: set the value shards instead, which also creates the shards" $value .name) -}}
 {{- end -}}
 {{- if eq .name "LARDER_REDIS_CLUSTER_ADDR" -}}
-{{- fail "extraEnv sets LARDER_REDIS_CLUSTER_ADDR: set redis.cluster=true instead, which also opens the port in the Services" -}}
+{{- fail (printf "%s sets LARDER_REDIS_CLUSTER_ADDR: set redis.cluster=true instead, which also opens the port in the Services" $value) -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+{{- include "larder.checkSettings" (list $values.config (concat $values.extraEnv ($node.env | default list))) -}}
 
 {{- $claims := and $values.persistence.enabled (eq $values.mode "statefulset") -}}
 {{- if and (or $values.persistence.labels $values.persistence.annotations) (not $claims) -}}
