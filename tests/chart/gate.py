@@ -1855,7 +1855,7 @@ def a_patch_changes_only_what_it_names():
         found = by_name(template(base | patches))
         report(f"the patches give another {path}" for path in differences(wanted, found))
         report(invalid(found.values(), KUBERNETES[-1]))
-    (example,) = re.findall(r"```yaml\n(podPatch:.*?)```", manual()["charts/larder/README.md"], re.S)
+    (example,) = re.findall(r"```yaml\n(podPatch:.*?)```", (CHART / "README.md").read_text(), re.S)
     report(invalid([workload(yaml.safe_load(example))], KUBERNETES[0]))
 
 
@@ -1896,7 +1896,8 @@ def alerts_take_labels_and_can_be_left_out():
     names = sorted({rule["alert"] for group in groups for rule in group["rules"]})
     labels = {"team": "1", "severity": "info"}
     for disabled in names[::2], names:
-        found = alert_groups({"prometheusRule": {"alertLabels": labels, "disabledAlerts": disabled}})
+        own = {"alertLabels": labels, "disabledAlerts": disabled}
+        found = alert_groups({"prometheusRule": own})
         for before, after in zip(groups, found, strict=True):
             kept = [rule for rule in before["rules"] if rule["alert"] not in disabled]
             wanted = [rule | {"labels": rule["labels"] | labels} for rule in kept]

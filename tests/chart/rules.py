@@ -1350,7 +1350,7 @@ def backup_pod(objects):
     ),
     *(
         Plant(
-            lambda o, key=key: named(o, "PersistentVolumeClaim")["metadata"]["annotations"].pop(key),
+            lambda o, k=key: named(o, "PersistentVolumeClaim")["metadata"]["annotations"].pop(k),
             "prune",
             "backup",
         )

@@ -10,6 +10,7 @@ from pathlib import Path
 
 # Most of these only register their steps.
 from . import (  # noqa: F401
+    drill,
     examples,
     failover,
     faults,
@@ -52,6 +53,12 @@ def options() -> argparse.Namespace:
         metavar="COMMIT=NAME:TAG",
         help="the image of an earlier release; may be repeated. The step `shards` upgrades "
         f"{shards.EARLIER}, and `spread` {spread.EARLIER}; without its image, a step is skipped",
+    )
+    parser.add_argument(
+        "--binary",
+        type=Path,
+        metavar="FILE",
+        help="the image's `larder`, to run on this host; without it, the step `drill` is skipped",
     )
     parser.add_argument(
         "--namespace",

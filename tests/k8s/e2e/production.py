@@ -68,9 +68,9 @@ def admitted(kube: Kube, attempts: int) -> bool:
 
 
 class Production:
-    """The release under load, the application's namespace, and one that is not admitted."""
+    """The release, the application's namespace, and one that is not admitted."""
 
-    def __init__(self, run: Run, suffix: str):
+    def __init__(self, run: Run, suffix: str, *sizes: str):
         nodes = [node["metadata"] for node in run.kube.items("nodes")]
         usable = machines(run)
         self.zones = {it["name"]: it["labels"].get(ZONE) for it in nodes if it["name"] in usable}
@@ -94,12 +94,15 @@ class Production:
             own = f"{probe.getsockname()[0]}/{128 if ':' in machine else 32}"
         arguments = run.values(
             *SMALL,
+            *sizes,
             f"networkPolicy.clients[1].ipBlock.cidr={own}",
             # With a valid token, only the NetworkPolicy keeps this namespace out.
             f"roles.checkout.serviceAccounts[1]={self.other.namespace}/checkout",
         )
         file = self.adapted("production", {"shop": self.shop.namespace})
-        self.first = run.install(["--values", str(file), *arguments], namespace=self.kube.namespace)
+        self.first = run.prepare(["--values", str(file), *arguments], namespace=self.kube.namespace)
+        self.first.install()
+        self.first.whole(3)
         self.fleets = [self.first]
 
     def adapted(self, example: str, changes: dict[str, str]) -> Path:
@@ -251,6 +254,7 @@ class Production:
 )
 def production(run: Run) -> None:
     whole = Production(run, "one")
+    whole.first.start_load()
     whole.check()
     whole.remove()
 
@@ -264,6 +268,7 @@ def production(run: Run) -> None:
 )
 def production_shards(run: Run) -> None:
     whole = Production(run, "two")
+    whole.first.start_load()
     first, shards = whole.first, Partitioned(run, whole.first)
     whole.fleets = shards.fleets
     before = first.identities()
