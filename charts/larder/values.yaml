@@ -354,7 +354,8 @@ backup:
   deadlineSeconds: 3600
   # Number of backups to keep.
   keep: 7
-  # Size of the volume for the backups. It needs space for one more than `keep`.
+  # Size of the volume for the backups. It needs space for one more than `keep`, and for the last
+  # backup of each lost cluster: see docs/backup.md.
   size: 10Gi
   # Storage class of that volume. Empty: the cluster's default. `-`: none. Fixed once the volume
   # exists.

@@ -1064,6 +1064,7 @@ REFUSED = [
             ({"snapshot_log_bytes": 1048575}, "to a size of 1Mi or more"),
             ({"history_bytes": "3MB"}, "to a size of 3Mi or more"),
             ({"history_bytes": "64mb"}, "to a size of 3Mi or more"),
+            ({"history_bytes": ""}, "String length must be greater than or equal to 1"),
         )
     ),
     ({"extraEnv": [{"name": "LARDER_HEARTBEAT_MS", "value": "500"}]}, "three heartbeats", None),
