@@ -1216,7 +1216,7 @@ async fn a_stopped_load_continues_where_it_was() {
     std::fs::write(&file, lines(100)).unwrap();
     let load = &["load", path(&file), "--batch", "10", "--in-flight", "1"][..];
     // The cluster tells its evictions, accepts three batches, and refuses the fourth.
-    let refused = Fault::Refuse(Code::InvalidArgument, "INVALID", "NO");
+    let refused = Fault::Refuse(Code::PermissionDenied, "PERMISSION_DENIED", "NO");
     bed.cluster.nodes[0].fail([
         Fault::None,
         Fault::None,
@@ -1465,7 +1465,8 @@ async fn creating_a_keyspace_keeps_an_adopted_lock_if_its_last_step_fails() {
     ] {
         let bed = full_cache_with_a_lock().await;
         bed.cluster.nodes[0].fail([Fault::None, Fault::None, Fault::Refuse(code, reason, "NO")]);
-        let failed = bed.run(&["keyspace", "create", "1", "--max-memory", "64KiB", "--evict"]);
+        let settings = ["--max-memory", "64KiB", "--policy", "allkeys", "--evict"];
+        let failed = bed.run(&[&["keyspace", "create", "1"], &settings[..]].concat());
         assert!(exit(&failed) == 1 && has_lock(&bed), "{reason}");
         let said = stderr(&failed);
         assert!(said.contains("larder keyspace set 1 --max-memory SIZE --evict"), "{said}");

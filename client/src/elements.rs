@@ -328,15 +328,37 @@ impl Client {
         to: impl Into<Bytes>,
         replace: bool,
     ) -> Result<Option<u64>, ClientError> {
-        let (from, to) = (from.into(), to.into());
+        self.rename_and_add((from.into(), to.into()), replace, None).await
+    }
+
+    /// As [`Client::rename_if`]. The same transaction adds one more element to the renamed key.
+    ///
+    /// # Errors
+    /// As [`Client::set`].
+    #[doc(hidden)]
+    pub async fn rename_and_add(
+        &self,
+        (from, to): (Bytes, Bytes),
+        replace: bool,
+        last: Option<(ElementsType, Element)>,
+    ) -> Result<Option<u64>, ClientError> {
+        use pb::batch_operation::Operation;
         let mut compares = vec![Compare::exists(from.clone()).into()];
         compares.extend((!replace).then(|| Compare::absent(to.clone()).into()));
-        let rename = pb::MoveRequest { from, to, ..Default::default() };
-        let operation = Some(pb::batch_operation::Operation::Move(rename));
+        let add = last.map(|(kind, element)| {
+            Operation::Edit(pb::EditRequest {
+                key: to.clone(),
+                r#type: pb::ElementsType::from(kind).into(),
+                edit: Some(edit_request::Edit::Add(list(vec![element]))),
+                ..Default::default()
+            })
+        });
+        let rename = Operation::Move(pb::MoveRequest { from, to, ..Default::default() });
+        let then = [Some(rename), add].into_iter().filter(Option::is_some);
         let request = pb::TxnRequest {
             keyspace: self.keyspace.to_string(),
             compares,
-            then: vec![pb::BatchOperation { operation }],
+            then: then.map(|operation| pb::BatchOperation { operation }).collect(),
             otherwise: Vec::new(),
             session: None,
         };

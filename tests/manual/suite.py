@@ -90,7 +90,7 @@ larder() {
             rm -rf /var/lib/larder/*
             until_it_says starting "$binary" "$@" && server=$!
             ;;
-        'import --follow'*) until_it_says Following "$binary" "$@" && kill -INT $! && wait $! ;;
+        import*--follow*) until_it_says Following "$binary" "$@" && kill -INT $! && wait $! ;;
         'import redis://127.0.0.1:6390')
             until redis-cli -p 6390 ping; do sleep 0.05; done && "$binary" "$@"
             redis-cli -p 6390 shutdown

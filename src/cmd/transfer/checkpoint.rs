@@ -15,6 +15,8 @@ use std::{
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use crate::cmd::Printer;
+
 /// Bytes at the beginning of a file that identify it.
 const BEGINNING_BYTES: u64 = 64 * 1024;
 
@@ -33,9 +35,9 @@ pub(crate) struct FileIdentity {
 }
 
 /// How much of the file is loaded, without a gap.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// Number of loaded lines.
+    /// Number of loaded lines, or of the parts of a backup.
     pub(crate) lines: u64,
     /// Offset of the next line in bytes.
     pub(crate) offset: u64,
@@ -89,8 +91,20 @@ impl Checkpoint {
         &self.path
     }
 
-    /// Reads the position to continue from. Fails with the reason if the checkpoint is not valid.
-    pub(crate) fn read(&self) -> Result<Option<Position>, String> {
+    pub(crate) fn file_length(&self) -> u64 {
+        self.file.length
+    }
+
+    /// Where an earlier run has stopped. Says why if the checkpoint is not valid.
+    pub(crate) fn resume(&self, printer: Printer) -> Option<Position> {
+        self.read().unwrap_or_else(|why| {
+            let path = self.path.display();
+            printer.note(&format!("ignoring {path}, because {why}; starting at the beginning"));
+            None
+        })
+    }
+
+    fn read(&self) -> Result<Option<Position>, String> {
         let file = match File::open(&self.path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -3,17 +3,29 @@
 //! They gather under another key, so that nobody sees a part of them. That key expires if the
 //! writer does not go on. It has the hash slot of the target, because a spread keyspace renames
 //! only within a slot.
+//!
+//! The last element is added by the transaction that renames the key. An element counts more bytes
+//! than the other key's name has, so a new collection never needs more memory than in the end.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{bulk::ELEMENT_OVERHEAD_BYTES, long_ttl};
+use super::{
+    bulk::BulkOptions,
+    bulk_key::{BulkKey, Expiry, element_bytes, empty_size, grown, size},
+    long_ttl,
+    room::{Room, exists},
+    sending::{KeyOutcome, KeyResult, is_due_to_key},
+};
 use crate::{
-    client::{Client, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, TtlChange},
-    state::{MAX_HASH_FIELDS, slot},
+    client::{
+        AnyValue, Client, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions,
+        TtlChange,
+    },
+    state::{MAX_HASH_FIELDS, ValueSize, slot},
 };
 
 /// How long the other key stays after the last elements.
@@ -23,14 +35,25 @@ const PATIENCE: Duration = Duration::from_secs(60 * 60);
 const REQUEST_BYTES: usize = 1024 * 1024;
 
 /// Elements on their way to their key.
-#[derive(Debug)]
-pub(crate) struct Gathering {
+pub(super) struct Gathering {
+    /// Writes exactly once.
+    client: Client,
+    options: BulkOptions,
     /// The key of these elements in the end.
     target: Bytes,
-    /// Where they are until then.
+    expiry: Expiry,
+    /// Whether the target's present value stays until the end.
+    needs_both: bool,
+    /// Where the elements are until then.
     key: Bytes,
     kind: ElementsType,
+    /// Of all elements so far, also of those that are not written.
+    size: ValueSize,
+    /// The counted bytes of `key`.
+    reserved: u64,
     written: usize,
+    /// Once this is known, no further element is written.
+    outcome: Option<KeyOutcome>,
 }
 
 /// Hash tags of four letters. Each slot has one of them.
@@ -39,74 +62,149 @@ fn tags() -> impl Iterator<Item = [u8; 4]> {
     (0..26_u32.pow(4)).map(tag)
 }
 
+/// The key under which the elements of a target gather.
+fn temporary_key(target: &[u8]) -> Bytes {
+    let wanted = slot(target);
+    let tag = tags().find(|tag| slot(tag) == wanted).unwrap_or_default();
+    format!("larder-restore:{{{}}}{:016x}", tag.escape_ascii(), xxh3_64(target)).into()
+}
+
 impl Gathering {
-    pub(crate) fn new(target: Bytes, kind: ElementsType) -> Self {
-        let wanted = slot(&target);
-        let tag = tags().find(|tag| slot(tag) == wanted).unwrap_or_default();
-        let tag = tag.escape_ascii();
-        let key = format!("larder-restore:{{{tag}}}{:016x}", xxh3_64(&target)).into();
-        Self { target, key, kind, written: 0 }
+    /// Prepares for a key, and writes no element yet. With [`BulkOptions::deletes_first`], `first`
+    /// must have all elements.
+    pub(super) async fn begin(
+        client: Client,
+        room: &mut Room,
+        first: &BulkKey,
+        options: BulkOptions,
+    ) -> Result<Self, ClientError> {
+        let AnyValue::Elements(kind, _) = first.value else {
+            return Err(ClientError::Invalid("only a collection is written in parts".into()));
+        };
+        // The name may share its buffer with a large element.
+        let (target, key) = (Bytes::copy_from_slice(&first.key), temporary_key(&first.key));
+        // What an interrupted run has left takes the memory that this one needs.
+        client.delete(key.clone()).await?;
+        let exists = exists(&client, &target).await?;
+        if exists
+            && options.deletes_first
+            && room.fits_only_instead(&target, size(&first.value)).await?
+        {
+            client.delete(target.clone()).await?;
+        }
+        Ok(Self {
+            client,
+            options,
+            target,
+            expiry: first.expiry,
+            needs_both: exists && !options.deletes_first,
+            key,
+            kind,
+            size: empty_size(kind),
+            reserved: 0,
+            written: 0,
+            outcome: (exists && !options.replace).then_some(KeyOutcome::Kept),
+        })
     }
 
-    /// Writes the next elements, in as many requests as they need.
-    pub(crate) async fn add(
+    /// Writes the next elements, which are not the last ones.
+    pub(super) async fn add(
         &mut self,
-        client: &Client,
+        room: &mut Room,
         elements: Vec<Element>,
     ) -> Result<(), ClientError> {
-        let (mut next, mut bytes) = (Vec::new(), 0);
-        for element in elements {
-            bytes += ELEMENT_OVERHEAD_BYTES + element.name.len() + element.value.len();
-            next.push(element);
-            if bytes >= REQUEST_BYTES || next.len() == MAX_HASH_FIELDS {
-                self.send(client, std::mem::take(&mut next)).await?;
-                bytes = 0;
-            }
-        }
-        if next.is_empty() { Ok(()) } else { self.send(client, next).await }
-    }
-
-    async fn send(&mut self, client: &Client, elements: Vec<Element>) -> Result<(), ClientError> {
-        let (key, is_first) = (self.key.clone(), self.written == 0);
-        self.written += elements.len();
-        if is_first {
-            let options = SetOptions { ttl: PATIENCE.into(), ..SetOptions::default() };
-            client.set_elements(key, self.kind, elements, options).await?;
-        } else {
-            client.edit(key.clone(), self.kind, Edit::Add(elements)).await?;
-            client.touch(key, PATIENCE).await?;
+        self.size = grown(self.size, self.kind, &elements);
+        if self.outcome.is_none()
+            && let Err(error) = self.write(room, elements).await
+        {
+            self.outcome = Some(self.give_up(error).await?);
         }
         Ok(())
     }
 
-    /// Gives all elements to their key. Without `replace`, a key that exists keeps its value.
-    /// Returns its new version; `None` if it was kept.
-    pub(crate) async fn finish(
+    /// Writes the last elements, and gives all of them to their key.
+    pub(super) async fn finish(
+        &mut self,
+        room: &mut Room,
+        mut elements: Vec<Element>,
+    ) -> Result<KeyResult, ClientError> {
+        let last = elements.pop();
+        self.add(room, elements).await?;
+        self.size = grown(self.size, self.kind, last.as_slice());
+        let outcome = match self.outcome.take() {
+            Some(outcome) => outcome,
+            None => match self.rename(room, last).await {
+                Ok(outcome) => outcome,
+                Err(error) => self.give_up(error).await?,
+            },
+        };
+        Ok(KeyResult { key: self.target.clone(), size: self.size, outcome })
+    }
+
+    async fn write(&mut self, room: &mut Room, elements: Vec<Element>) -> Result<(), ClientError> {
+        let counted = room.counted(&self.key, self.size).await;
+        room.reserve(&self.key, counted - mem::replace(&mut self.reserved, counted)).await?;
+        let (mut next, mut bytes) = (Vec::new(), 0);
+        for element in elements {
+            bytes += element_bytes(&element);
+            next.push(element);
+            if bytes >= REQUEST_BYTES || next.len() == MAX_HASH_FIELDS {
+                self.send(mem::take(&mut next)).await?;
+                bytes = 0;
+            }
+        }
+        if next.is_empty() { Ok(()) } else { self.send(next).await }
+    }
+
+    async fn send(&mut self, elements: Vec<Element>) -> Result<(), ClientError> {
+        let (key, is_first) = (self.key.clone(), self.written == 0);
+        self.written += elements.len();
+        if is_first {
+            let options = SetOptions { ttl: PATIENCE.into(), ..SetOptions::default() };
+            self.client.set_elements(key, self.kind, elements, options).await?;
+        } else {
+            self.client.edit(key.clone(), self.kind, Edit::Add(elements)).await?;
+            self.client.touch(key, PATIENCE).await?;
+        }
+        Ok(())
+    }
+
+    async fn rename(
         &self,
-        client: &Client,
-        expires: Option<Instant>,
-        replace: bool,
-    ) -> Result<Option<u64>, ClientError> {
-        self.make_sure_of_all(client).await?;
-        let ttl = expires.map(|at| at.saturating_duration_since(Instant::now()));
+        room: &mut Room,
+        last: Option<Element>,
+    ) -> Result<KeyOutcome, ClientError> {
+        let counted = room.counted(&self.target, self.size).await;
+        room.reserve(&self.key, counted.saturating_sub(self.reserved)).await?;
+        self.make_sure_of_all().await?;
+        let ttl = self.expiry.ttl(Instant::now());
         let change = match ttl {
             None => TtlChange::Remove,
             Some(left) => TtlChange::Set(long_ttl::first(left).max(Duration::from_millis(1))),
         };
-        client.touch(self.key.clone(), change).await?;
-        long_ttl::extend(client, &self.key, ttl.unwrap_or_default()).await?;
-        let version = client.rename_if(self.key.clone(), self.target.clone(), replace).await?;
-        if version.is_none() {
-            self.make_sure_of_all(client).await?;
-            client.delete(self.key.clone()).await?;
+        self.client.touch(self.key.clone(), change).await?;
+        long_ttl::extend(&self.client, &self.key, ttl.unwrap_or_default()).await?;
+        let keys = (self.key.clone(), self.target.clone());
+        let last = last.map(|element| (self.kind, element));
+        if let Some(version) = self.client.rename_and_add(keys, self.options.replace, last).await? {
+            return Ok(KeyOutcome::Written(version));
         }
-        Ok(version)
+        if ttl.is_some() && !exists(&self.client, &self.key).await? {
+            // A former value must not outlive the one that replaces it.
+            if self.options.replace {
+                self.client.delete(self.target.clone()).await?;
+            }
+            return Ok(KeyOutcome::Expired);
+        }
+        self.make_sure_of_all().await?;
+        self.client.delete(self.key.clone()).await?;
+        Ok(KeyOutcome::Kept)
     }
 
     /// Fails if elements were evicted meanwhile.
-    async fn make_sure_of_all(&self, client: &Client) -> Result<(), ClientError> {
+    async fn make_sure_of_all(&self) -> Result<(), ClientError> {
         let all = Look::Count(Part::ALL);
-        let found = client.look(self.key.clone(), self.kind, all).await?.number;
+        let found = self.client.look(self.key.clone(), self.kind, all).await?.number;
         if found == i64::try_from(self.written).ok() {
             return Ok(());
         }
@@ -115,29 +213,20 @@ impl Gathering {
         ))
     }
 
-    /// Writes all elements of a key, as [`Self::add`] and [`Self::finish`] do.
-    /// An error leaves none.
-    pub(crate) async fn write(
-        mut self,
-        client: &Client,
-        elements: Vec<Element>,
-        expires: Option<Instant>,
-        replace: bool,
-    ) -> Result<Option<u64>, ClientError> {
-        let written = match self.add(client, elements).await {
-            Ok(()) => self.finish(client, expires, replace).await,
-            Err(error) => Err(error),
-        };
-        if written.is_err() {
-            self.give_up(client).await;
-        }
-        written
-    }
-
-    /// Deletes what was written, after an error. It would take memory until it expires.
-    pub(crate) async fn give_up(&self, client: &Client) {
+    /// Deletes what was written, which would take memory until it expires.
+    ///
+    /// # Errors
+    /// The same error, unless it is due to this key.
+    async fn give_up(&self, error: ClientError) -> Result<KeyOutcome, ClientError> {
         // The first error says more than a second one.
-        let _ = client.delete(self.key.clone()).await;
+        let _ = self.client.delete(self.key.clone()).await;
+        if error.is_no_room() && self.needs_both {
+            return Ok(KeyOutcome::Refused(ClientError::Invalid(
+                "the key keeps its value, because a large collection needs memory beside the one                  that it replaces; delete the key, or give the keyspace more memory"
+                    .into(),
+            )));
+        }
+        if is_due_to_key(&error) { Ok(KeyOutcome::Refused(error)) } else { Err(error) }
     }
 }
 
@@ -151,9 +240,8 @@ mod tests {
     #[test]
     fn the_elements_gather_in_the_slot_of_their_key() {
         assert_eq!(tags().map(|tag| slot(&tag)).collect::<BTreeSet<_>>().len(), usize::from(SLOTS));
-        for target in ["list", "{user7}:list", "a}b", "{}", "{"] {
-            let Gathering { target, key, .. } = Gathering::new(target.into(), ElementsType::List);
-            assert_eq!(slot(&key), slot(&target), "{key:?}");
+        for target in ["list", "{user7}:list", "a}b", "{}", "{"].map(str::as_bytes) {
+            assert_eq!(slot(&temporary_key(target)), slot(target), "{target:?}");
         }
     }
 }

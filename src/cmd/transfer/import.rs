@@ -6,12 +6,13 @@
 //! types that can be copied. `target` reads and writes keys in Larder. `transfer` compares both
 //! sides and decides what to write; `report` counts. `follow` repeats that for the changes that
 //! `changes` collects, after `notifications` has switched them on. `left_out` finds what the source
-//! has besides, and `eviction` compares the eviction policies.
+//! has besides, `eviction` compares the eviction policies, and `forecast` ends a dry run.
 
 mod address;
 mod changes;
 mod eviction;
 mod follow;
+mod forecast;
 mod kinds;
 mod left_out;
 mod notifications;
@@ -24,12 +25,14 @@ mod streams;
 mod target;
 mod transfer;
 
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::Args;
+use serde_json::Value;
 
 use self::{
     address::Address,
+    forecast::Forecast,
     left_out::LeftOut,
     primaries::{Discovery, Primaries},
     report::Report,
@@ -37,17 +40,20 @@ use self::{
     target::Target,
     transfer::{Rules, Transfer},
 };
+use super::{
+    bulk::BulkOptions,
+    capacity::{Capacity, feature_level},
+};
 use crate::{
     api::redis::{database_of_keyspace, keyspace_of_database},
-    client::{Applied, Client},
+    client::{Applied, Client, Limits},
     cmd::{
         Failure, InKeyspace, Printer,
         databases::{find_keyspace, is_unused_database},
         output::{count, no_wildcard},
         positive_duration,
     },
-    state::DEFAULT_KEYSPACE_NAME,
-    state::ValueLimit,
+    state::{DEFAULT_KEYSPACE_NAME, ValueLimit},
 };
 
 pub use address::SourceAddress;
@@ -60,7 +66,8 @@ pub(crate) use slot_map::SlotMap;
 Copies strings, hashes, lists, sets, sorted sets and streams with their TTLs. A key that exists
 in Larder keeps its value, unless --replace is given. Keys that do not fit are skipped, and
 listed at the end; the exit code is then 3. The command is safe to interrupt and to repeat. It
-copies one database, unless --all is given, and names the other databases and the functions.
+copies one database, unless --all is given, and names the other databases and the functions. A
+keyspace that is full gets no further keys; the other databases are copied, and the exit code is 1.
 
 With --cluster, the address may be that of any node of a Redis Cluster. The command copies the keys
 of all primaries. It refuses a cluster with hash slots that have no primary, or are being migrated.
@@ -71,9 +78,9 @@ equal, and you can switch to Larder. While it follows, the command enables keysp
 (notify-keyspace-events) on the source.
 
 Examples:
-  larder import --dry-run redis://10.0.0.5         what does not fit?
-  larder import --follow redis://10.0.0.5          copy and follow
-  larder import --all redis://10.0.0.5             copy all databases
+  larder import --all --dry-run redis://10.0.0.5   what does not fit?
+  larder import --all --follow redis://10.0.0.5    copy all databases, and follow
+  larder import redis://10.0.0.5/3 --keyspace 3    copy one database
   larder import --verify redis://10.0.0.5          compare only
   larder import rediss://USER@cache.example:6380/0 with the password in LARDER_IMPORT_PASSWORD
   larder import --prefix user: --keyspace users redis://10.0.0.5")]
@@ -92,7 +99,7 @@ pub struct ImportArgs {
     pub verify: bool,
     /// Copy each database to the keyspace in which Redis clients look for it. --keyspace and the
     /// database of the address have no effect.
-    #[arg(long, conflicts_with = "follow")]
+    #[arg(long)]
     pub all: bool,
     /// Replace the values of keys that exist in Larder.
     #[arg(long)]
@@ -126,11 +133,13 @@ impl ImportArgs {
     }
 }
 
-/// What all steps of an import share.
+/// The import of one database into one keyspace.
 struct Job<'a> {
-    source: &'a Discovery,
+    source: Discovery,
     client: &'a Client,
-    keyspace: &'a str,
+    keyspace: String,
+    /// Whether the command has other jobs, or may have.
+    is_one_of_all: bool,
     prefix: &'a [u8],
     rules: Rules,
     evict: bool,
@@ -139,22 +148,54 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    fn target(&self) -> Target {
-        Target::new(self.client, self.keyspace, self.patience, (self.rules.replace, self.evict))
+    fn database(&self) -> u32 {
+        self.source.seed.address.database
     }
 
-    fn transfer<'a>(&'a self, primaries: Primaries, target: &'a mut Target) -> Transfer<'a> {
-        let Self { rules, prefix, printer, .. } = *self;
-        Transfer {
-            primaries,
-            target,
-            rules,
-            prefix,
-            printer,
-            progress: None,
-            report: Report::default(),
-        }
+    fn heading(&self) -> String {
+        format!("database {}, keyspace {}:", self.database(), self.keyspace)
     }
+
+    fn target(&self) -> Target {
+        let options = BulkOptions {
+            replace: self.rules.replace,
+            // The source has the value, and no application reads it here yet.
+            deletes_first: self.rules.follow,
+            evict: self.evict,
+            ..BulkOptions::new(self.patience)
+        };
+        Target::new(self.client, &self.keyspace, options)
+    }
+
+    fn transfer<'a>(
+        &'a self,
+        primaries: Primaries,
+        target: &'a mut Target,
+        forecast: Option<&'a mut Forecast>,
+    ) -> Transfer<'a> {
+        let Self { rules, prefix, printer, .. } = *self;
+        let (progress, report) = (None, Report::default());
+        Transfer { primaries, target, forecast, rules, prefix, printer, progress, report }
+    }
+
+    fn json(&self, report: &Report) -> Value {
+        let mut result = report.json();
+        result["database"] = self.database().into();
+        result["keyspace"] = self.keyspace.as_str().into();
+        result
+    }
+}
+
+/// What all jobs of an import share.
+struct Import<'a> {
+    client: &'a Client,
+    printer: Printer,
+    args: &'a ImportArgs,
+    address: Address,
+    rules: Rules,
+    left_out: LeftOut,
+    /// Only a dry run has one.
+    forecast: Option<Forecast>,
 }
 
 /// Runs `import`.
@@ -184,29 +225,76 @@ pub(crate) async fn run(
     }
     let mut left_out = LeftOut::ask(&mut links).await?;
     drop(links);
-    if args.all {
-        return copy_all(client, printer, &args, address, left_out).await;
-    }
-    let (database, keyspace) = (address.database, &args.keyspace.keyspace);
-    left_out.databases.remove(&database);
+    let databases = if args.all {
+        all_databases(client, printer, &args, &mut left_out).await?
+    } else {
+        left_out.databases.remove(&address.database);
+        BTreeSet::from([address.database])
+    };
     left_out.lines().iter().for_each(|line| printer.note(line));
-    if database > 0 && keyspace == DEFAULT_KEYSPACE_NAME {
-        printer.note(&format!(
-            "the keys of database {database} belong to the keyspace default here, which is \
-             database 0; for applications that SELECT {database}, add --keyspace {database}"
+    let database = address.database;
+    if !args.all && database > 0 && args.keyspace.keyspace == DEFAULT_KEYSPACE_NAME {
+        printer.warn(&format!(
+            "the keys of database {database} go to the keyspace default, which is database 0, and \
+             mix with its keys; for applications that SELECT {database}, add --keyspace \
+             {database}, or use --all"
         ));
     }
-    copy(client, printer, &args, (&source, keyspace), &left_out).await
+    let (limits, feature_level) =
+        (limits(client, args.dry_run).await?, feature_level(client).await);
+    let rules = Rules {
+        is_comparison: args.verify,
+        replace: args.replace || args.follow,
+        delete: args.delete,
+        follow: args.follow,
+        value_limit: limits.as_ref().map_or(ValueLimit::MOST, value_limit),
+        feature_level,
+    };
+    let forecast = limits.filter(|_| args.dry_run).map(|all| Forecast::new(all, feature_level));
+    let mut import = Import { client, printer, args: &args, address, rules, left_out, forecast };
+    let (mut failures, mut to_copy) = (Vec::new(), databases.clone());
+    if args.follow {
+        failures = import.follow(&databases).await?;
+        to_copy.clear();
+        if args.all {
+            // These have got their first keys meanwhile.
+            let now = LeftOut::ask(&mut source.connect().await?.links).await?.databases;
+            to_copy.extend(now.into_keys().filter(|database| !databases.contains(database)));
+        }
+    }
+    for database in to_copy {
+        failures.extend(own_failure(import.copy(database).await)?);
+    }
+    // A full keyspace decides the exit code.
+    failures.sort_by_key(is_full);
+    let Some(worst) = failures.pop() else { return Ok(()) };
+    failures.iter().for_each(|failure| printer.error(failure));
+    Err(worst)
 }
 
-/// Copies each database that has keys. One that does not fit does not stop the others.
-async fn copy_all(
+/// Whether a job has ended because its keyspace is full.
+fn is_full(failure: &Failure) -> bool {
+    matches!(failure, Failure::Stopped { cause, .. } if cause.is_no_room())
+}
+
+/// The failure of a job that does not stop the others.
+///
+/// # Errors
+/// Any other failure.
+fn own_failure(result: Result<(), Failure>) -> Result<Option<Failure>, Failure> {
+    match result {
+        Err(own) if is_full(&own) || matches!(own, Failure::Unmet { .. }) => Ok(Some(own)),
+        other => other.map(|()| None),
+    }
+}
+
+/// The databases that have keys. They are no longer left out.
+async fn all_databases(
     client: &Client,
     printer: Printer,
     args: &ImportArgs,
-    address: Address,
-    mut left_out: LeftOut,
-) -> Result<(), Failure> {
+    left_out: &mut LeftOut,
+) -> Result<BTreeSet<u32>, Failure> {
     if left_out.is_unknown {
         return Err(Failure::Source(
             "the source refuses INFO, which lists its databases; allow it (ACL SETUSER NAME \
@@ -214,17 +302,15 @@ async fn copy_all(
                 .into(),
         ));
     }
-    let mut databases = std::mem::take(&mut left_out.databases);
-    databases.entry(0).or_default();
+    let mut databases: BTreeSet<_> = std::mem::take(&mut left_out.databases).into_keys().collect();
+    databases.insert(0);
     let present = client.keyspaces().await?.keyspaces;
     if args.delete || args.verify {
         // The source does not list a database that has become empty.
         let with_keys = present.iter().filter(|keyspace| keyspace.keys > 0);
-        for database in with_keys.filter_map(|keyspace| database_of_keyspace(&keyspace.name)) {
-            databases.entry(database).or_default();
-        }
+        databases.extend(with_keys.filter_map(|keyspace| database_of_keyspace(&keyspace.name)));
     }
-    let names = databases.keys().map(|database| keyspace_of_database(*database));
+    let names = databases.iter().map(|database| keyspace_of_database(*database));
     let mut create = Vec::new();
     for name in names.filter(|name| present.iter().all(|keyspace| keyspace.name != *name)) {
         if !is_unused_database(client, &name, args.prefix.as_encoded_bytes()).await? {
@@ -242,28 +328,13 @@ async fn copy_all(
         }
         printer.note(&advice);
     }
-    left_out.lines().iter().for_each(|line| printer.note(line));
-    let mut result = Ok(());
-    for database in databases.into_keys() {
-        let keyspace = keyspace_of_database(database);
-        printer.note(&format!("database {database}, keyspace {keyspace}:"));
-        let source = args.discovery(Address { database, ..address.clone() })?;
-        match copy(client, printer, args, (&source, &keyspace), &left_out).await {
-            Err(unmet @ Failure::Unmet { .. }) => result = result.and(Err(unmet)),
-            other => other?,
-        }
-    }
-    result
+    Ok(databases)
 }
 
-/// The cluster's limit for values. Only a dry run depends on it: in a copy, the cluster itself
-/// refuses a value that is too large.
-async fn value_limit(client: &Client, is_dry_run: bool) -> Result<ValueLimit, Failure> {
+/// The cluster's limits. Only a dry run depends on them: in a copy, the cluster itself refuses a
+/// value that is too large.
+async fn limits(client: &Client, is_dry_run: bool) -> Result<Option<Limits>, Failure> {
     match client.limits().await {
-        Ok(limits) => {
-            let found = limits.fixed.into_iter().find(|(name, _)| name == "value_bytes");
-            Ok(found.map_or(ValueLimit::LEAST, |(_, bytes)| ValueLimit::new(bytes)))
-        }
         Err(cause) if is_dry_run => {
             let message = format!(
                 "cannot read the limit for values, which a dry run needs: {cause}; run the command \
@@ -271,127 +342,148 @@ async fn value_limit(client: &Client, is_dry_run: bool) -> Result<ValueLimit, Fa
             );
             Err(Failure::Stopped { cause, message })
         }
-        Err(_) => Ok(ValueLimit::MOST),
+        limits => Ok(limits.ok()),
     }
 }
 
-/// Copies one database to one keyspace.
-async fn copy(
-    client: &Client,
-    printer: Printer,
-    args: &ImportArgs,
-    (source, keyspace): (&Discovery, &str),
-    left_out: &LeftOut,
-) -> Result<(), Failure> {
-    let job = Job {
-        source,
-        client,
-        keyspace,
-        prefix: args.prefix.as_encoded_bytes(),
-        rules: Rules {
-            is_dry_run: args.dry_run,
-            is_comparison: args.verify,
-            replace: args.replace || args.follow,
-            delete: args.delete,
-            follow: args.follow,
-            value_limit: value_limit(client, args.dry_run).await?,
-        },
-        evict: args.evict,
-        patience: args.patience,
-        printer,
-    };
-    let warning = if args.verify { None } else { eviction_warning(&job, left_out).await };
-    warning.iter().for_each(|warning| printer.warn(warning));
-    let report = if args.follow {
-        follow::follow(&job).await?
-    } else {
-        let mut target = job.target();
-        let mut transfer = job.transfer(source.connect().await?, &mut target);
-        transfer.everything(None).await?;
-        transfer.report
-    };
-    let room = match if args.dry_run { room(client, keyspace).await } else { Ok(None) } {
-        // A dry run of all databases tells which sizes the missing keyspaces need.
-        Err(Failure::NotFound(_)) if args.all => None,
-        room => room?,
-    };
-    if printer.is_json() {
-        let mut result = report.json();
-        result["database"] = source.seed.address.database.into();
-        result["keyspace"] = keyspace.into();
-        result["left_out"] = left_out.json();
-        if let Some(warning) = warning {
-            result["eviction_warning"] = warning.into();
-        }
-        if let Some(room) = room {
-            result["room_bytes"] = room.into();
-        }
-        printer.json(&result)?;
+fn value_limit(limits: &Limits) -> ValueLimit {
+    let found = limits.fixed.iter().find(|(name, _)| name == "value_bytes");
+    found.map_or(ValueLimit::LEAST, |(_, bytes)| ValueLimit::new(*bytes))
+}
+
+impl<'a> Import<'a> {
+    fn job(&self, database: u32) -> Result<Job<'a>, Failure> {
+        let Self { client, printer, args, rules, .. } = *self;
+        Ok(Job {
+            source: args.discovery(Address { database, ..self.address.clone() })?,
+            client,
+            keyspace: match args.all {
+                true => keyspace_of_database(database),
+                false => args.keyspace.keyspace.clone(),
+            },
+            is_one_of_all: args.all,
+            prefix: args.prefix.as_encoded_bytes(),
+            rules,
+            evict: args.evict,
+            patience: args.patience,
+            printer,
+        })
     }
-    conclude(printer, job.rules, &report, room)
-}
 
-/// The copy itself reports a keyspace that is missing or unreachable.
-async fn eviction_warning(job: &Job<'_>, source: &LeftOut) -> Option<String> {
-    let keyspaces = job.client.keyspaces().await.ok()?.keyspaces;
-    let policy = find_keyspace(&keyspaces, job.keyspace)?.policy?;
-    source.policies.iter().find_map(|source| eviction::warning(source, job.keyspace, policy))
-}
-
-/// The bytes that the keyspace has left; `None` if it has no cap.
-async fn room(client: &Client, name: &str) -> Result<Option<u64>, Failure> {
-    let keyspaces = client.keyspaces().await?.keyspaces;
-    let Some(keyspace) = find_keyspace(&keyspaces, name) else {
-        return Err(Failure::NotFound(format!(
-            "there is no keyspace {name}; create it first: larder keyspace create {name} \
-             --max-memory SIZE"
-        )));
-    };
-    let cap = Some(keyspace.effective_cap_bytes).filter(|cap| *cap > 0);
-    Ok(cap.map(|cap| cap.saturating_sub(keyspace.bytes)))
-}
-
-/// Prints the result. Fails if the two sides are not as the user wants them.
-fn conclude(
-    printer: Printer,
-    rules: Rules,
-    report: &Report,
-    room: Option<u64>,
-) -> Result<(), Failure> {
-    report.lines().iter().for_each(|line| printer.note(line));
-    let keys = count(report.keys, "key");
-    if rules.is_dry_run {
-        printer.note(&format!("{keys} fit, and take {} bytes in Larder", report.bytes));
-    } else if rules.is_comparison {
-        printer.note(&format!("{} of {keys} are equal", report.same));
-    } else {
-        printer.note(&format!(
-            "copied {}, deleted {}, and found {} equal",
-            count(report.copied, "key"),
-            report.deleted,
-            report.same
-        ));
-    }
-    let difference = report.difference().filter(|_| rules.is_comparison);
-    let why = match room {
-        _ if rules.follow && report.changed.keys > 0 => {
-            "the source was written during the last comparison; stop its writers, then run the \
-             same command again"
-                .to_owned()
+    /// Copies, compares or counts one database.
+    async fn copy(&mut self, database: u32) -> Result<(), Failure> {
+        let job = self.job(database)?;
+        if job.is_one_of_all {
+            self.printer.note(&job.heading());
         }
-        Some(room) if room < report.bytes => format!(
-            "the keyspace has {room} bytes free; raise its max memory first: larder limits set, or \
-             larder keyspace set"
-        ),
-        _ => match difference {
-            Some(difference) => difference,
+        let warning = self.warn_of_evictions(&job).await;
+        let mut room = None;
+        if let Some(forecast) = &mut self.forecast {
+            let name = &job.keyspace;
+            let capacity = Capacity::of(self.client, name).await?;
+            // A dry run of all databases tells which sizes the missing keyspaces need.
+            if capacity.is_none() && !job.is_one_of_all {
+                return Err(Failure::NotFound(format!(
+                    "there is no keyspace {name}; create it first: larder keyspace create {name} \
+                     --max-memory SIZE"
+                )));
+            }
+            room = forecast.enter(capacity.unwrap_or_default());
+        }
+        let (primaries, mut target) = (job.source.connect().await?, job.target());
+        let mut transfer = job.transfer(primaries, &mut target, self.forecast.as_mut());
+        let full = own_failure(transfer.everything(None).await.map_err(Failure::from))?;
+        transfer.progress = None;
+        transfer.collect_results();
+        let report = transfer.report;
+        let concluded = self.conclude(&job, &report, warning, room);
+        full.map_or(concluded, Err)
+    }
+
+    /// Follows databases until Ctrl-C. Returns the failures that concern only one of them.
+    async fn follow(&self, databases: &BTreeSet<u32>) -> Result<Vec<Failure>, Failure> {
+        let (mut jobs, mut warnings) = (Vec::new(), Vec::new());
+        for database in databases {
+            let job = self.job(*database)?;
+            warnings.push(self.warn_of_evictions(&job).await);
+            jobs.push(job);
+        }
+        let (reports, mut failures) = (follow::follow(&jobs, self.printer).await?, Vec::new());
+        for ((job, warning), report) in jobs.iter().zip(warnings).zip(reports) {
+            if job.is_one_of_all && report.is_ok() {
+                self.printer.note(&job.heading());
+            }
+            let concluded = report.and_then(|report| self.conclude(job, &report, warning, None));
+            failures.extend(own_failure(concluded)?);
+        }
+        Ok(failures)
+    }
+
+    /// Returns the warning. The copy itself reports a keyspace that is missing or unreachable.
+    async fn warn_of_evictions(&self, job: &Job<'_>) -> Option<String> {
+        if self.rules.is_comparison {
+            return None;
+        }
+        let keyspaces = self.client.keyspaces().await.ok()?.keyspaces;
+        let policy = find_keyspace(&keyspaces, &job.keyspace)?.policy?;
+        let mut sources = self.left_out.policies.iter();
+        let warning =
+            sources.find_map(|source| eviction::warning(source, &job.keyspace, policy))?;
+        self.printer.warn(&warning);
+        Some(warning)
+    }
+
+    /// Prints the result. Fails if the two sides are not as the user wants them.
+    fn conclude(
+        &self,
+        job: &Job<'_>,
+        report: &Report,
+        warning: Option<String>,
+        room: Option<u64>,
+    ) -> Result<(), Failure> {
+        let Self { printer, rules, .. } = *self;
+        if printer.is_json() {
+            let mut result = job.json(report);
+            result["left_out"] = self.left_out.json();
+            if let Some(warning) = warning {
+                result["eviction_warning"] = warning.into();
+            }
+            if let Some(room) = room {
+                result["room_bytes"] = room.into();
+            }
+            printer.json(&result)?;
+        }
+        report.lines().iter().for_each(|line| printer.note(line));
+        let keys = count(report.keys, "key");
+        let shortage = self.forecast.as_ref().and_then(Forecast::shortage);
+        if self.forecast.is_some() {
+            let verdict = if shortage.is_some() { "would" } else { "fit, and" };
+            printer.note(&format!("{keys} {verdict} take {} bytes in Larder", report.bytes));
+        } else if rules.is_comparison {
+            printer.note(&format!("{} of {keys} are equal", report.same));
+        } else {
+            printer.note(&format!(
+                "copied {}, deleted {}, and found {} equal",
+                count(report.copied, "key"),
+                report.deleted,
+                report.same
+            ));
+        }
+        let why = match shortage.or_else(|| report.difference().filter(|_| rules.is_comparison)) {
+            _ if rules.follow && report.changed.keys > 0 => {
+                "the source was written during the last comparison; stop its writers, then run the \
+                 same command again"
+                    .to_owned()
+            }
+            Some(why) => why,
             None if report.unfit() > 0 => format!(
                 "Larder cannot hold {} of the source; see docs/redis.md, \"Before you move\"",
                 count(report.unfit(), "key")
             ),
             None => return Ok(()),
-        },
-    };
-    let applied = if report.copied + report.deleted > 0 { Applied::Yes } else { Applied::No };
-    Err(Failure::Unmet { message: why, applied })
+        };
+        let message = if job.is_one_of_all { format!("{} {why}", job.heading()) } else { why };
+        let applied = if report.copied + report.deleted > 0 { Applied::Yes } else { Applied::No };
+        Err(Failure::Unmet { message, applied })
+    }
 }

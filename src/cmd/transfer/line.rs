@@ -8,14 +8,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Number, Value};
 
-use super::bulk::{BulkKey, fitting, payload};
+use super::bulk_key::longest;
 use crate::{
     client::{AnyValue, Element, ElementsType},
     cmd::{
         flags::ttl_ms,
         output::{put_any, put_bytes},
     },
-    state::{EntryId, LARGEST_VALUE_BYTES, MAX_KEY_BYTES, StreamMetadata, compare_marks},
+    state::{
+        EntryId, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, MAX_KEY_BYTES, StreamMetadata,
+        compare_marks,
+    },
 };
 
 /// A parsed line.
@@ -25,13 +28,6 @@ pub(crate) struct Line {
     pub(crate) value: AnyValue,
     /// `None` means that the key does not expire.
     pub(crate) ttl: Option<Duration>,
-}
-
-impl Line {
-    /// The bytes of the key, and of the value or the fields.
-    pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + payload(&self.value)
-    }
 }
 
 #[derive(Deserialize)]
@@ -132,23 +128,33 @@ pub(crate) fn parse(line: &[u8]) -> Result<Line, String> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
         return Err(format!("the key has {} bytes; keys have 1 to {MAX_KEY_BYTES}", key.len()));
     }
-    if let AnyValue::String(value) = &value
-        && value.len() > LARGEST_VALUE_BYTES
-    {
-        let bytes = value.len();
-        return Err(format!(
-            "the value has {bytes} bytes; values have at most {LARGEST_VALUE_BYTES}"
-        ));
-    }
-    let checked = BulkKey { key, value, expires: None };
-    checked.check()?;
+    check(&value)?;
     if fields.ttl_ms == Some(0) {
         return Err(
             "ttl_ms is 0; give 1 or more, or leave it out for a key that does not expire".into()
         );
     }
-    let BulkKey { key, value, .. } = checked;
     Ok(Line { key, value, ttl: fields.ttl_ms.map(Duration::from_millis) })
+}
+
+/// Checks the limits that every cluster has for a value.
+fn check(value: &AnyValue) -> Result<(), String> {
+    let (what, is_empty) = match value {
+        AnyValue::String(value) if value.len() > LARGEST_VALUE_BYTES => {
+            let bytes = value.len();
+            return Err(format!(
+                "the value has {bytes} bytes; values have at most {LARGEST_VALUE_BYTES}"
+            ));
+        }
+        AnyValue::String(_) => return Ok(()),
+        AnyValue::Hash(hash) => ("field", hash.is_empty()),
+        AnyValue::Elements(_, all) => ("element", all.is_empty()),
+    };
+    match longest(value).element {
+        _ if is_empty => Err(format!("the key has no {what}; give it one, or leave it out")),
+        ..=LARGEST_ELEMENT_BYTES => Ok(()),
+        bytes => Err(format!("one {what} has {bytes} bytes; the limit is {LARGEST_VALUE_BYTES}")),
+    }
 }
 
 /// Turns `"score":12.5` into `"score":"12.5"`. The JSON parser may round the last digit of a number
@@ -193,7 +199,7 @@ fn field(field: HashField) -> Result<(Bytes, Bytes), String> {
 fn hash(fields: Vec<HashField>) -> Result<AnyValue, String> {
     if fields.iter().all(|field| field.ttl_ms.is_none()) {
         let fields = fields.into_iter().map(field).collect::<Result<_, _>>()?;
-        return Ok(fitting(AnyValue::Hash(fields)));
+        return Ok(AnyValue::Hash(fields));
     }
     let expiring = |one: HashField| {
         let ttl_ms = one.ttl_ms;

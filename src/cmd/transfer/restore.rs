@@ -12,7 +12,7 @@
 //! acknowledged keys.
 
 use std::{
-    collections::VecDeque, ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf, str::FromStr,
+    collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf, str::FromStr,
     sync::Arc, time::Duration,
 };
 
@@ -24,9 +24,10 @@ use tonic::Code;
 
 use super::{
     backup_source::Source,
-    bulk::{Bulk, BulkCounts, BulkKey, BulkOptions, RefusedKey, fitting},
+    bulk::{Bulk, BulkCounts, BulkOptions, FullKeyspace, RefusedKey},
+    bulk_key::{BulkKey, Expiry},
     checkpoint::{Checkpoint, FileIdentity, Position},
-    gathering::Gathering,
+    input_progress::{InputProgress, skipped_json},
     restore_settings,
 };
 use crate::{
@@ -34,7 +35,7 @@ use crate::{
     client::{AnyValue, Applied, Client, ClientError, Element, ElementsType, Header},
     cmd::{
         Failure, Printer,
-        output::{count, escaped, no_wildcard, shown},
+        output::{count, no_wildcard},
         positive_duration,
         progress::{Progress, Unit},
     },
@@ -42,22 +43,23 @@ use crate::{
     time::{Clock, SystemClock},
 };
 
-/// Requests in flight.
-const IN_FLIGHT: usize = 8;
-/// The shortest time between two writes of the checkpoint.
-const CHECKPOINT_PERIOD: Duration = Duration::from_secs(1);
+/// A key in flight keeps its whole part of the backup in memory. The restore waits for all keys in
+/// flight after skipping this many bytes, which the writer does not count.
+const SKIPPED_BYTES: usize = 8 * 1024 * 1024;
 
 /// Restore a backup into a running cluster.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 The cluster may be empty or in use. A key that exists keeps its value, unless --replace is given.
-Keys that are not in the backup always stay: the restore ends before a keyspace is so full that it
-would evict keys, unless --evict is given. Keys that have expired since the backup are not restored.
-A key that the cluster refuses is named and skipped; the exit code is then 3.
+Keys that are not in the backup always stay: a keyspace that would evict keys gets no further ones,
+unless --evict is given. The other keyspaces are restored, and the exit code is 1. A key that the
+cluster refuses is named and skipped; the exit code is then 3. Keys that have expired since the
+backup are not restored.
 
-Missing keyspaces are created with their settings, and existing ones keep theirs. An empty
-cluster also takes the total max memory and the eviction policy of the keyspace default. The
-cluster's revision is raised above that of the backup's cluster. LARDER_KEYSPACE has no effect.
+Missing keyspaces are created with their settings, and existing ones keep theirs. An empty cluster
+also takes the total max memory. An empty keyspace default takes the backup's eviction policy,
+unless that evicts more keys. Each setting that still differs is reported. The cluster's revision
+is raised above that of the backup's cluster. LARDER_KEYSPACE has no effect.
 
 A missing keyspace goes to the shard that it had. If that shard does not exist or has too little
 free memory, the keyspace goes to another one. A keyspace that was spread is spread again, if it
@@ -137,6 +139,7 @@ pub(crate) async fn run(
         raise_revision(client, &head).await?;
     }
     let now_ms = date(client).await?.max(head.date_ms);
+    let now = (Instant::now(), now_ms);
     restore_settings::apply(client, printer, &head, &targets, args.keyspace.is_empty()).await?;
     let checkpoint = source.file().map(|file| {
         // Progress with other options says nothing about this run.
@@ -147,44 +150,31 @@ pub(crate) async fn run(
             format!("{cluster_id}, restored with {options:?}"),
         )
     });
-    let start = resume(checkpoint.as_ref().filter(|_| !args.restart), printer);
-    let length = source.file().map(FileIdentity::length);
+    let resumed = checkpoint.as_ref().filter(|_| !args.restart).and_then(|it| it.resume(printer));
+    if let Some(position) = resumed {
+        printer.note(&format!("continuing after {}", count(position.offset, "byte")));
+    }
+    let start = resumed.unwrap_or_default();
+    let options =
+        BulkOptions { replace: args.replace, evict: args.evict, ..BulkOptions::new(args.patience) };
     let mut restore = Restore {
         args: &args,
         targets,
-        now: (Instant::now(), now_ms),
-        bulk: Bulk::new(
-            client,
-            BulkOptions {
-                replace: args.replace,
-                evict: args.evict,
-                patience: args.patience,
-                in_flight: IN_FLIGHT,
-            },
-        ),
+        now,
+        bulk: Bulk::new(client, options),
         expired: 0,
-        refused: Vec::new(),
-        sent: 0,
-        large: None,
-        ends: VecDeque::new(),
-        done: start,
-        checkpoint,
-        saved: Instant::now(),
-        progress: Progress::new(printer, Unit::Bytes, length, start.offset),
+        skipped_bytes: 0,
+        progress: InputProgress::new(printer, checkpoint, start),
     };
+    restore.bulk.mark(start);
     let written = restore.write_all(&mut source, start).await;
-    let counts = restore.counts();
-    restore.advance();
-    let Restore { checkpoint, done, progress, refused, .. } = restore;
-    drop(progress);
-    if let Some(checkpoint) = &checkpoint {
-        let kept = if written.is_ok() { checkpoint.remove() } else { checkpoint.write(done) };
-        if let Err(error) = kept {
-            printer.note(&format!("cannot update {}: {error}", checkpoint.path().display()));
-        }
-    }
+    let (counts, full) = (restore.counts(), restore.bulk.full().clone());
+    restore.progress.end(&mut restore.bulk, written.is_ok() && full.is_empty());
     written?;
-    report(printer, counts, &refused, client.keyspaces().await?.header.revision)
+    let advice = restore.progress.advice();
+    let summary = Summary { counts, refused: restore.progress.into_refused(), full };
+    summary.print(printer, client.keyspaces().await?.header.revision)?;
+    summary.conclude(advice)
 }
 
 /// Raises the revision of the cluster above those that clients of the lost cluster may remember.
@@ -257,23 +247,6 @@ async fn date(client: &Client) -> Result<i64, Failure> {
     }
 }
 
-/// Where an earlier run has stopped.
-fn resume(checkpoint: Option<&Checkpoint>, printer: Printer) -> Position {
-    let Some(checkpoint) = checkpoint else { return Position::default() };
-    match checkpoint.read() {
-        Ok(None) => Position::default(),
-        Ok(Some(position)) => {
-            printer.note(&format!("continuing after {}", count(position.offset, "byte")));
-            position
-        }
-        Err(why) => {
-            let path = checkpoint.path().display();
-            printer.note(&format!("ignoring {path}, because {why}; starting at the first key"));
-            Position::default()
-        }
-    }
-}
-
 /// The keys on their way into the cluster.
 struct Restore<'a> {
     args: &'a RestoreArgs,
@@ -283,107 +256,59 @@ struct Restore<'a> {
     bulk: Bulk,
     /// Keys that had expired before they were sent.
     expired: u64,
-    refused: Vec<RefusedKey>,
-    /// Keys that were given to `bulk`.
-    sent: u64,
-    /// A key that comes in parts.
-    large: Option<Gathering>,
-    /// Parts that are not done: how many keys must be acknowledged, and the position after them.
-    /// Positions count parts instead of lines.
-    ends: VecDeque<(u64, Position)>,
-    done: Position,
-    checkpoint: Option<Checkpoint>,
-    saved: Instant,
-    progress: Progress,
+    /// See [`SKIPPED_BYTES`].
+    skipped_bytes: usize,
+    progress: InputProgress,
 }
 
 impl Restore<'_> {
     /// Writes all keys after a position.
     async fn write_all(&mut self, source: &mut Source, start: Position) -> Result<(), Failure> {
         let mut parts = 0;
-        loop {
+        let ended = loop {
             let keys = match source.next() {
                 Ok(Some(BackupSection::Keys(keys))) => keys,
                 Ok(Some(BackupSection::Head(_))) => continue,
-                Ok(None) => break,
-                Err(broken) => {
-                    // What came before is intact.
-                    self.bulk.settle().await.map_err(|error| self.stopped(error))?;
-                    return Err(broken);
-                }
+                // What came before a damaged part is intact.
+                end => break end.map(drop),
             };
             parts += 1;
             if parts > start.lines {
-                self.write_part(source, &keys).await?;
-                let end = Position { lines: parts, offset: source.at() };
-                // A restore cannot continue in the middle of a key.
-                if self.large.is_none() {
-                    self.ends.push_back((self.sent, end));
-                }
-                self.advance();
-                self.save();
+                self.write_part(source, keys).await?;
+                let read = Position { lines: parts, offset: source.at() };
+                self.progress.advance(&mut self.bulk, read);
             }
-        }
-        self.bulk.settle().await.map_err(|error| self.stopped(error))
+        };
+        self.bulk.close().await.map_err(|error| self.stopped(error))?;
+        ended
     }
 
-    async fn write_part(&mut self, source: &Source, keys: &Keys) -> Result<(), Failure> {
+    async fn write_part(&mut self, source: &Source, keys: Keys) -> Result<(), Failure> {
         let Some(target) = self.targets.get(keys.keyspace).cloned() else {
             let why = "a part belongs to an unknown keyspace";
             return Err(source.broken(&BackupError::Damaged { at: source.at(), why }));
         };
         let Some(target) = target else { return Ok(()) };
-        for key in keys.read().map_err(|error| source.broken(&error))? {
-            if !key.key.starts_with(self.args.prefix.as_bytes()) {
-                continue;
-            }
+        let unpacked = keys.read().map_err(|error| source.broken(&error))?;
+        drop(keys);
+        for key in unpacked {
             let continues = matches!(key.value, BackupValue::Elements { continues: true, .. });
-            let Some(key) = self.current(key) else {
-                self.expired += u64::from(!continues);
-                continue;
-            };
-            self.sent += 1;
-            let written = if continues || self.large.is_some() {
-                self.write_large(&target, key, !continues).await
-            } else {
-                self.bulk.write(&target, key).await
-            };
-            written.map_err(|error| self.stopped(error))?;
+            let is_selected = key.key.starts_with(self.args.prefix.as_bytes());
+            let bytes = length(&key);
+            match is_selected.then(|| self.current(key)).flatten() {
+                Some(key) => {
+                    let written = self.bulk.write(&target, key, continues).await;
+                    written.map_err(|error| self.stopped(error))?;
+                }
+                None => {
+                    self.expired += u64::from(is_selected && !continues);
+                    self.skipped_bytes += bytes;
+                }
+            }
         }
-        Ok(())
-    }
-
-    /// Writes a part of a key with more elements than a request can have.
-    async fn write_large(
-        &mut self,
-        target: &Arc<str>,
-        key: BulkKey,
-        is_last: bool,
-    ) -> Result<(), ClientError> {
-        self.bulk.enter(target).await?;
-        let has_room = self.bulk.reserve(&key).await;
-        let client = self.bulk.client().clone();
-        let BulkKey { key, value, expires } = key;
-        let AnyValue::Elements(kind, elements) = value else { return Ok(()) };
-        let mut large = self.large.take().unwrap_or_else(|| Gathering::new(key, kind));
-        let added = match has_room {
-            Ok(()) => large.add(&client, elements).await,
-            refused => refused,
-        };
-        let written = match added {
-            Ok(()) if is_last => large.finish(&client, expires, self.args.replace).await.map(Some),
-            added => added.map(|()| None),
-        };
-        match written {
-            Ok(Some(version)) => self.bulk.wrote_apart(version),
-            Ok(None) => {
-                self.bulk.wrote_part();
-                self.large = Some(large);
-            }
-            Err(error) => {
-                large.give_up(&client).await;
-                return Err(error);
-            }
+        if self.skipped_bytes > SKIPPED_BYTES {
+            self.skipped_bytes = 0;
+            self.bulk.settle().await.map_err(|error| self.stopped(error))?;
         }
         Ok(())
     }
@@ -391,18 +316,18 @@ impl Restore<'_> {
     /// The key as it is to be written; `None` if it has expired since the backup.
     fn current(&self, BackupKey { key, value, expires }: BackupKey) -> Option<BulkKey> {
         let (now, now_ms) = self.now;
-        let expires = match expires {
-            None => None,
+        let expiry = match expires {
+            None => Expiry::Never,
             Some(at) => {
                 let left = u64::try_from(at.0 - now_ms).ok().filter(|left| *left > 0)?;
                 // Beyond the range of the clock, no key expires.
-                now.checked_add(Duration::from_millis(left))
+                now.checked_add(Duration::from_millis(left)).map_or(Expiry::Never, Expiry::At)
             }
         };
         let date_ms = now_ms.saturating_add(i64::try_from(now.elapsed().as_millis()).unwrap_or(0));
         let value = match value {
             BackupValue::String(value) => AnyValue::String(value),
-            BackupValue::Hash(hash) => fitting(AnyValue::Hash(hash)),
+            BackupValue::Hash(hash) => AnyValue::Hash(hash),
             BackupValue::Elements { value_type, elements, .. } => {
                 let kind = match value_type {
                     ValueType::SortedSet => ElementsType::SortedSet,
@@ -418,7 +343,7 @@ impl Restore<'_> {
                 AnyValue::Elements(kind, elements.into_iter().map(element).collect())
             }
         };
-        Some(BulkKey { key, value, expires })
+        Some(BulkKey { key, value, expiry })
     }
 
     fn counts(&self) -> BulkCounts {
@@ -426,48 +351,25 @@ impl Restore<'_> {
         BulkCounts { expired: counts.expired + self.expired, ..counts }
     }
 
-    /// Moves on to the last part whose keys are all acknowledged. The checkpoint stays before a
-    /// refused key, so that a run that continues reports it again.
-    fn advance(&mut self) {
-        for one in self.bulk.take_refused() {
-            let RefusedKey { keyspace, key, why } = &one;
-            self.progress
-                .note(&format!("skipped {} of the keyspace {keyspace}: {why}", shown(key)));
-            self.refused.push(one);
-        }
-        while let Some((keys, end)) = self.ends.front()
-            && self.refused.is_empty()
-            && *keys <= self.bulk.acknowledged()
-        {
-            self.done = *end;
-            self.ends.pop_front();
-        }
-        let counts = self.counts();
-        self.progress.set(self.done.offset, format!("{} restored", count(counts.written, "key")));
-    }
-
-    fn save(&mut self) {
-        if self.saved.elapsed() < CHECKPOINT_PERIOD {
-            return;
-        }
-        self.saved = Instant::now();
-        let Some(checkpoint) = &self.checkpoint else { return };
-        // Without a checkpoint the restore goes on; it only cannot resume.
-        if let Err(error) = checkpoint.write(self.done) {
-            self.progress.note(&format!("cannot write {}: {error}", checkpoint.path().display()));
-            self.checkpoint = None;
-        }
-    }
-
     fn stopped(&self, cause: ClientError) -> Failure {
-        let again = match self.checkpoint {
-            Some(_) => "run the same command to continue from there",
-            None => "run the same command again, which is safe",
-        };
-        let restored = count(self.counts().written, "key");
-        let message = format!("stopped after {restored} were restored: {cause}; {again}");
+        let (restored, advice) = (count(self.counts().written, "key"), self.progress.advice());
+        let message = format!("stopped after {restored} were restored: {cause}; {advice}");
         Failure::Stopped { cause, message }
     }
+}
+
+/// The bytes of a key and its value in the backup, without compression.
+fn length(BackupKey { key, value, .. }: &BackupKey) -> usize {
+    key.len()
+        + match value {
+            BackupValue::String(value) => value.len(),
+            BackupValue::Hash(hash) => {
+                hash.iter().map(|(name, value)| name.len() + value.len()).sum()
+            }
+            BackupValue::Elements { elements, .. } => {
+                elements.iter().map(|(element, _)| element.len()).sum()
+            }
+        }
 }
 
 /// A field of a hash, of which the backup has the date when it expires.
@@ -479,45 +381,63 @@ fn field(element: &Bytes, date_ms: i64) -> Element {
     Element { score: ttl_ms as f64, ..Element::field(name, value) }
 }
 
-fn report(
-    printer: Printer,
+/// What has become of the keys of a backup that was read to its end.
+struct Summary {
     counts: BulkCounts,
-    refused: &[RefusedKey],
-    revision: u64,
-) -> Result<(), Failure> {
-    let BulkCounts { written, kept, expired } = counts;
-    if printer.is_json() {
-        let skipped = refused.iter().map(|RefusedKey { keyspace, key, why }| {
-            json!({ "keyspace": &**keyspace, "key": escaped(key), "message": why })
-        });
-        printer.json(&json!({
-            "restored": written,
-            "kept": kept,
-            "expired": expired,
-            "skipped": skipped.collect::<Vec<_>>(),
-            "revision": revision,
-        }))?;
-    } else {
-        printer.note(&summary(counts));
-    }
-    if refused.is_empty() {
-        return Ok(());
-    }
-    let keys = count(refused.len() as u64, "key");
-    let message = format!("the cluster has refused {keys} of the backup; the others are restored");
-    Err(Failure::Unmet { message, applied: if written > 0 { Applied::Yes } else { Applied::No } })
+    refused: Vec<RefusedKey>,
+    full: BTreeMap<Arc<str>, FullKeyspace>,
 }
 
-fn summary(BulkCounts { written, kept, expired }: BulkCounts) -> String {
-    let mut text = format!("restored {}", count(written, "key"));
-    if kept > 0 {
-        let values = if kept == 1 { "its value" } else { "their values" };
-        text.push_str(&format!("; {} existed and kept {values}", count(kept, "key")));
+impl Summary {
+    fn print(&self, printer: Printer, revision: u64) -> Result<(), Failure> {
+        let BulkCounts { written, kept, expired } = self.counts;
+        if printer.is_json() {
+            let full = self.full.iter().map(
+                |(keyspace, full)| json!({ "keyspace": &**keyspace, "unwritten": full.unwritten }),
+            );
+            return printer.json(&json!({
+                "restored": written,
+                "kept": kept,
+                "expired": expired,
+                "skipped": skipped_json(&self.refused),
+                "full": full.collect::<Vec<_>>(),
+                "revision": revision,
+            }));
+        }
+        let mut text = format!("restored {}", count(written, "key"));
+        if kept > 0 {
+            let values = if kept == 1 { "its value" } else { "their values" };
+            text.push_str(&format!("; {} existed and kept {values}", count(kept, "key")));
+        }
+        if expired > 0 {
+            text.push_str(&format!("; {} expired since the backup", count(expired, "key")));
+        }
+        if !self.refused.is_empty() {
+            text.push_str(&format!("; {} skipped", count(self.refused.len() as u64, "key")));
+        }
+        for (keyspace, full) in &self.full {
+            let keys = count(full.unwritten, "key");
+            text.push_str(&format!("; {keys} left out of the full keyspace {keyspace}"));
+        }
+        printer.note(&text);
+        Ok(())
     }
-    if expired > 0 {
-        text.push_str(&format!("; {} expired since the backup", count(expired, "key")));
+
+    /// Fails unless the cluster has all keys.
+    fn conclude(self, advice: &str) -> Result<(), Failure> {
+        if let Some(FullKeyspace { cause, .. }) = self.full.into_values().next() {
+            let message = format!("the restore is not complete: {cause}; then {advice}");
+            return Err(Failure::Stopped { cause, message });
+        }
+        if self.refused.is_empty() {
+            return Ok(());
+        }
+        let keys = count(self.refused.len() as u64, "key");
+        let message =
+            format!("the cluster has refused {keys} of the backup; the others are restored");
+        let applied = if self.counts.written > 0 { Applied::Yes } else { Applied::No };
+        Err(Failure::Unmet { message, applied })
     }
-    text
 }
 
 #[cfg(test)]

@@ -10,15 +10,22 @@ use tonic::Code;
 use crate::{
     backup::{Head, KeyspaceHead},
     client::{
-        Applied, Client, ClientError, KeyspaceChange, KeyspaceOptions, Policy, Shard, SpreadOptions,
+        Applied, Client, ClientError, Keyspace, KeyspaceChange, KeyspaceOptions, Policy, Shard,
+        SpreadOptions,
     },
-    cmd::{Failure, PolicyName, Printer, admin::keyspace_spread, databases::is_unused_database},
+    cmd::{
+        Failure, PolicyName, Printer,
+        admin::keyspace_spread,
+        databases::{find_keyspace, is_unused_database, shares_default_memory},
+    },
+    service::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE},
     state::DEFAULT_KEYSPACE_NAME,
 };
 
-/// Creates the missing keyspaces with their settings. An empty cluster also takes the total cap and
-/// the policy of "default", if `whole` is set. With several shards, these keyspaces are spread if
-/// they were before, and so are empty ones, such as those that the setting `keyspaces` declares.
+/// Creates the missing keyspaces with their settings. An empty cluster also takes the total cap if
+/// `whole` is set, and an empty "default" takes a policy that evicts no more than its own. With
+/// several shards, the new keyspaces are spread if they were before, and so are empty ones, such as
+/// those that the setting `keyspaces` declares. Then each setting that differs is reported.
 ///
 /// # Errors
 /// If the cluster refuses a setting. Each error says what to do before the next attempt.
@@ -30,7 +37,12 @@ pub(crate) async fn apply(
     whole: bool,
 ) -> Result<(), Failure> {
     let existing = client.keyspaces().await?.keyspaces;
-    let is_empty = existing.iter().all(|keyspace| keyspace.keys == 0);
+    // Applications load their scripts as soon as they connect.
+    let has_data = |keyspace: &&Keyspace| {
+        keyspace.keys > 0 && ![SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE].contains(&&*keyspace.name)
+    };
+    let is_empty = !existing.iter().any(|keyspace| has_data(&keyspace));
+    let is_default_empty = !existing.iter().filter(has_data).any(shares_default_memory);
     let several = client.has_several_shards().await?;
     if whole && is_empty && head.cap_bytes > 0 && client.limits().await?.cap_bytes == 0 {
         let shards = if several { client.shards().await?.shards.len() } else { 1 };
@@ -50,7 +62,7 @@ pub(crate) async fn apply(
         if present.is_none() && is_database && is_unused_database(client, name, b"").await? {
             continue;
         }
-        let takes_default = whole && is_empty && **name == *DEFAULT_KEYSPACE_NAME;
+        let is_default = **name == *DEFAULT_KEYSPACE_NAME && saved.name == DEFAULT_KEYSPACE_NAME;
         let spreads = several && saved.spread_over > 1 && !present.is_some_and(|one| one.spread);
         if present.is_none() {
             let all = if several { client.shards().await?.shards } else { Vec::new() };
@@ -61,10 +73,19 @@ pub(crate) async fn apply(
             let shard = create(client, name, options, &shards).await?.filter(|_| several);
             let place = shard.map(|shard| format!(" on shard {shard}")).unwrap_or_default();
             printer.note(&format!("created the keyspace {name}{place}"));
-        } else if takes_default {
+        } else if is_default
+            && is_default_empty
+            && let Some(own) = present.and_then(|one| one.policy)
+            && may_replace(own, policy(saved)?)
+        {
             let change = KeyspaceChange { policy: Some(policy(saved)?), ..Default::default() };
             match client.set_keyspace(name, change).await {
-                Ok(_) => {}
+                Ok(_) => {
+                    printer.note(&format!(
+                        "set the policy of the keyspace {name} to {}",
+                        saved.policy
+                    ));
+                }
                 Err(declared) if declared.code() == Code::InvalidArgument => printer.warn(
                     &format!("the backup's policy {} is not restored: {declared}", saved.policy),
                 ),
@@ -74,7 +95,7 @@ pub(crate) async fn apply(
                 }
             }
         }
-        let is_new = present.is_none() || takes_default;
+        let is_new = present.is_none() || (is_default && whole && is_empty);
         let is_unused = is_new || (**name == saved.name && present.is_some_and(|it| it.keys == 0));
         let splits_multi = several && saved.spread_over > 1 && saved.split_multi;
         if is_unused && (spreads || splits_multi) {
@@ -90,7 +111,75 @@ pub(crate) async fn apply(
             ));
         }
     }
+    let present = client.keyspaces().await?.keyspaces;
+    let mut lines = differences(head, targets, &present, whole);
+    let cap_bytes = if whole { client.limits().await?.cap_bytes } else { head.cap_bytes };
+    if cap_bytes != head.cap_bytes {
+        lines.push(format!(
+            "the total max memory is {}, and {} in the backup; larder limits set changes it",
+            bytes_or_none(cap_bytes),
+            bytes_or_none(head.cap_bytes)
+        ));
+    }
+    lines.iter().for_each(|line| printer.warn(line));
     Ok(())
+}
+
+/// Whether the backup's policy may replace the cluster's. A restore never removes a protection.
+fn may_replace(own: Policy, saved: Policy) -> bool {
+    let evicted = |policy| match policy {
+        Policy::NoEviction => 0,
+        Policy::Volatile | Policy::VolatileTtl => 1,
+        Policy::AllKeys => 2,
+    };
+    saved != own && evicted(saved) <= evicted(own)
+}
+
+/// One line for each setting of a keyspace that is not as in the backup.
+fn differences(
+    head: &Head,
+    targets: &[Option<Arc<str>>],
+    present: &[Keyspace],
+    whole: bool,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (saved, target) in head.keyspaces.iter().zip(targets) {
+        let own = target.as_ref().and_then(|name| find_keyspace(present, name));
+        let Some(own) = own else { continue };
+        let name = &own.name;
+        if let Some(policy) = own.policy.filter(|policy| policy.as_str() != saved.policy) {
+            let owner = if shares_default_memory(&own) { DEFAULT_KEYSPACE_NAME } else { name };
+            let line = format!(
+                "the keyspace {owner} has the policy {policy}, and {0} in the backup; to take \
+                 that, run larder keyspace set {owner} --policy {0}",
+                saved.policy
+            );
+            // Several databases may have the policy of "default".
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+        if own.cap_bytes != saved.cap_bytes {
+            lines.push(format!(
+                "the max memory of the keyspace {name} is {}, and {} in the backup",
+                bytes_or_none(own.cap_bytes),
+                bytes_or_none(saved.cap_bytes)
+            ));
+        }
+    }
+    let has_all = whole && head.without_shards.is_empty() && head.of_node.is_none();
+    let is_saved = |name: &str| head.keyspaces.iter().any(|saved| saved.name == name);
+    for own in present.iter().filter(|own| has_all && own.cap_bytes > 0 && !is_saved(&own.name)) {
+        lines.push(format!(
+            "the keyspace {} is not in the backup, and reserves {} bytes of the total max memory",
+            own.name, own.cap_bytes
+        ));
+    }
+    lines
+}
+
+fn bytes_or_none(cap_bytes: u64) -> String {
+    if cap_bytes == 0 { "not set".to_owned() } else { format!("{cap_bytes} bytes") }
 }
 
 /// Spreads an empty keyspace. If the cluster refuses that, its keys may still fit on one shard.

@@ -13,10 +13,18 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::client::{BatchOutcome, Client, ClientError, Operation};
+use super::{
+    bulk_key::{BulkKey, Expiry, set, size},
+    long_ttl,
+};
+use crate::{
+    client::{BatchOutcome, Client, ClientError, Condition, Operation, SetOptions, Ttl},
+    state::ValueSize,
+};
 
 /// The pause before writes are sent again. The client itself has retried before.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -24,12 +32,37 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// The result of each operation of a batch.
 type Results = Vec<Result<BatchOutcome, ClientError>>;
 
+/// A key whose write has ended.
+pub(super) struct KeyResult {
+    pub(super) key: Bytes,
+    pub(super) size: ValueSize,
+    pub(super) outcome: KeyOutcome,
+}
+
+/// What has become of a key.
+pub(super) enum KeyOutcome {
+    /// It has this version.
+    Written(u64),
+    /// It existed, and has kept its value.
+    Kept,
+    /// It had expired before it was sent.
+    Expired,
+    /// See [`is_due_to_key`].
+    Refused(ClientError),
+}
+
+/// Whether an error says nothing about the writes of other keys: the key is invalid in this
+/// cluster, or there is no memory for it.
+pub(super) fn is_due_to_key(error: &ClientError) -> bool {
+    error.code() == Code::InvalidArgument || error.is_no_room()
+}
+
 /// The clients for one keyspace.
 #[derive(Clone)]
 pub(super) struct Sender {
     /// Writes exactly once.
     pub(super) once: Client,
-    plain: Client,
+    pub(super) plain: Client,
     keyspace: Arc<str>,
     patience: Duration,
     is_spread: Arc<AtomicBool>,
@@ -55,21 +88,60 @@ impl Sender {
         }
     }
 
-    /// The result of each write. Their keys must differ. One invalid operation makes a node refuse
-    /// its whole batch, so they are then sent one by one.
-    pub(super) async fn send_each(&self, writes: Vec<Operation>) -> Result<Results, ClientError> {
+    /// Writes different keys.
+    pub(super) async fn store(
+        &self,
+        keys: Vec<BulkKey>,
+        replace: bool,
+    ) -> Result<Vec<KeyResult>, ClientError> {
+        let condition = if replace { Condition::None } else { Condition::IfAbsent };
+        let now = Instant::now();
+        let (mut results, mut writes, mut sent) = (Vec::new(), Vec::new(), Vec::new());
+        for BulkKey { key, value, expiry } in keys {
+            let size = size(&value);
+            let Some(ttl) = first_ttl(expiry, now, replace) else {
+                results.push(KeyResult { key, size, outcome: KeyOutcome::Expired });
+                continue;
+            };
+            sent.push((key.clone(), size, expiry.ttl(now).unwrap_or_default()));
+            writes.push(set(key, value, SetOptions { condition, ttl, return_previous: false }));
+        }
+        for ((key, size, ttl), result) in sent.into_iter().zip(self.send_each(writes).await?) {
+            let outcome = match result {
+                Ok(BatchOutcome::Set(set)) => {
+                    long_ttl::extend(&self.once, &key, ttl).await?;
+                    KeyOutcome::Written(set.version)
+                }
+                Ok(other) => {
+                    return Err(ClientError::BadAnswer(format!("a Set was answered by {other:?}")));
+                }
+                Err(error) if error.is_condition_failed() => KeyOutcome::Kept,
+                Err(error) if is_due_to_key(&error) => KeyOutcome::Refused(error),
+                Err(error) => return Err(error),
+            };
+            results.push(KeyResult { key, size, outcome });
+        }
+        Ok(results)
+    }
+
+    /// The result of each write. One invalid operation makes a node refuse its whole batch, so they
+    /// are then sent one by one.
+    async fn send_each(&self, writes: Vec<Operation>) -> Result<Results, ClientError> {
         if writes.is_empty() {
             return Ok(Vec::new());
         }
         match self.send(&writes).await {
-            Err(error) if error.code() == Code::InvalidArgument => {}
+            Err(error) if is_due_to_key(&error) && writes.len() == 1 => {
+                return Ok(vec![Err(error)]);
+            }
+            Err(error) if is_due_to_key(&error) => {}
             results => return results,
         }
         let mut results = Vec::with_capacity(writes.len());
         for write in writes {
             match self.once.batch(vec![write]).await {
                 Ok(answer) => results.extend(answer.results),
-                Err(error) if error.code() == Code::InvalidArgument => results.push(Err(error)),
+                Err(error) if is_due_to_key(&error) => results.push(Err(error)),
                 Err(error) => return Err(error),
             }
         }
@@ -97,6 +169,15 @@ impl Sender {
         let shards = self.plain.shards().await;
         shards.is_ok_and(|all| all.spread.iter().any(|spread| spread.name == *self.keyspace))
     }
+}
+
+/// The TTL that the write of a key gives. `None` if the key has expired and is not needed.
+fn first_ttl(expiry: Expiry, now: Instant, replace: bool) -> Option<Ttl> {
+    const LEAST: Duration = Duration::from_millis(1);
+    let Some(left) = expiry.ttl(now) else { return Some(Ttl::Never) };
+    // A former value must not outlive the one that replaces it.
+    let left = if replace { left.max(LEAST) } else { left };
+    (left >= LEAST).then(|| Ttl::After(long_ttl::first(left)))
 }
 
 /// Sends writes without a session. Those that a retry may help are sent again until `patience`
@@ -131,4 +212,19 @@ async fn attempt(client: &Client, writes: Vec<Operation>) -> Result<Results, Cli
 
 fn may_be_sent_again(error: &ClientError) -> bool {
     error.is_outcome_unknown() || error.is_unavailable()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_expires_on_its_way_takes_the_former_value_with_it() {
+        let now = Instant::now();
+        let after = |ms| Some(Ttl::After(Duration::from_millis(ms)));
+        assert_eq!(first_ttl(Expiry::At(now), now, true), after(1));
+        assert_eq!(first_ttl(Expiry::At(now), now, false), None);
+        assert_eq!(first_ttl(Expiry::At(now + Duration::from_secs(3)), now, true), after(3000));
+        assert_eq!(first_ttl(Expiry::Never, now, false), Some(Ttl::Never));
+    }
 }

@@ -26,6 +26,7 @@ mod drain;
 mod merged;
 mod trees;
 mod usage;
+mod value_size;
 mod victims;
 
 use std::{borrow::Cow, ops::Bound, sync::Arc};
@@ -42,7 +43,7 @@ use super::{
 };
 use crate::time::UnixMillis;
 
-pub use defragment::Defragmentation;
+pub use {defragment::Defragmentation, value_size::ValueSize};
 pub(super) use {defragment::Moved, divided::Place, drain::Parts, trees::Trees};
 
 /// From this feature level on, small collections count as packed, and snapshots and the history

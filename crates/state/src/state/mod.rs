@@ -96,7 +96,7 @@ pub use fields::{Field, Fields};
 pub use footprint::Footprint;
 pub use garbage::Garbage;
 pub use history::{Cause, KeyChange, WatchedRange};
-pub use keyspace::{Defragmentation, ENTRY_OVERHEAD_BYTES, PACKED_LEVEL};
+pub use keyspace::{Defragmentation, ENTRY_OVERHEAD_BYTES, PACKED_LEVEL, ValueSize};
 pub use leases::{AllLeases, Lease, LeaseKind};
 pub use level::{FEATURE_LEVEL, first_release, highest_level};
 pub use limits::{

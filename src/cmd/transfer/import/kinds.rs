@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{report::Unfit, source::Reply, streams, transfer::is_same_time};
 use crate::{
     client::{AnyValue, Element, ElementsType, Hash},
-    cmd::transfer::bulk::{ELEMENT_OVERHEAD_BYTES, payload},
+    cmd::transfer::bulk_key::{ELEMENT_OVERHEAD_BYTES, memory_bytes},
     state::{LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Score},
 };
 
@@ -112,8 +112,12 @@ fn hash(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
         }
         hash.push((name, value));
     }
-    let value = AnyValue::Hash(hash);
-    if payload(&value) > MAX_ELEMENTS_BYTES { Err(Unfit::ManyParts("hash")) } else { Ok(value) }
+    let bytes: usize = hash.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > MAX_ELEMENTS_BYTES {
+        Err(Unfit::ManyParts("hash"))
+    } else {
+        Ok(AnyValue::Hash(hash))
+    }
 }
 
 fn sorted_set(reply: Vec<Reply>) -> Result<AnyValue, Unfit> {
@@ -136,16 +140,7 @@ fn elements(
         return Err(Unfit::Large);
     }
     let value = AnyValue::Elements(kind, elements);
-    if payload(&value) > MAX_ELEMENTS_BYTES { Err(Unfit::ManyParts(name)) } else { Ok(value) }
-}
-
-/// The bytes of a value.
-pub(super) fn bytes(value: &AnyValue) -> usize {
-    match value {
-        AnyValue::String(value) => value.len(),
-        AnyValue::Hash(hash) => hash.iter().map(|(name, value)| name.len() + value.len()).sum(),
-        AnyValue::Elements(_, elements) => elements.iter().map(|one| one.value.len()).sum(),
-    }
+    if memory_bytes(&value) > MAX_ELEMENTS_BYTES { Err(Unfit::ManyParts(name)) } else { Ok(value) }
 }
 
 /// Whether two values are the same. The order of fields and of members has no meaning.
@@ -156,6 +151,10 @@ pub(super) fn is_same(one: &AnyValue, other: &AnyValue) -> bool {
             AnyValue::Elements(ElementsType::Hash, one),
             AnyValue::Elements(ElementsType::Hash, other),
         ) => has_same_fields(one, other),
+        (
+            AnyValue::Elements(ElementsType::Stream, one),
+            AnyValue::Elements(ElementsType::Stream, other),
+        ) => streams::is_same(one, other),
         (AnyValue::Elements(kind, one), AnyValue::Elements(other_kind, other))
             if *kind != ElementsType::List =>
         {
@@ -196,7 +195,6 @@ fn members(elements: &[Element]) -> Vec<&Element> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::transfer::bulk::BulkKey;
 
     fn reply(texts: &[&'static str]) -> Vec<Reply> {
         let texts = texts.iter().map(|text| Reply::Text(Bytes::from(*text)));
@@ -238,8 +236,7 @@ mod tests {
             let texts = (0..count).flat_map(|n| [Bytes::from(n.to_string()), value.clone()]);
             texts.map(Reply::Text).collect()
         };
-        let value = hash(fields(20_000, 100)).unwrap();
-        assert_eq!(BulkKey { key: "key".into(), value, expires: None }.check(), Ok(()));
+        assert!(hash(fields(20_000, 100)).is_ok());
         assert_eq!(hash(fields(300, 1_000_000)), Err(Unfit::ManyParts("hash")));
         assert_eq!(hash(fields(1, LARGEST_ELEMENT_BYTES)), Err(Unfit::Large));
     }

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    kinds::{KEY, Kind, bytes},
+    kinds::{KEY, Kind},
     report::Unfit,
     source::{Link, Reply, Trouble},
 };
 use crate::{
     client::{AnyValue, Element, ElementsType},
-    cmd::transfer::bulk,
+    cmd::transfer::bulk_key::{longest, memory_bytes},
     state::MAX_KEY_BYTES,
     state::ValueLimit,
 };
@@ -42,15 +42,15 @@ pub(super) enum Found {
 impl Found {
     /// Makes it unfit if a value or an element exceeds the cluster's limit.
     pub(super) fn check(&mut self, limit: ValueLimit) {
-        if matches!(self, Self::Value(value, _) if limit.check(bulk::longest(value)).is_err()) {
+        if matches!(self, Self::Value(value, _) if limit.check(longest(value)).is_err()) {
             *self = Self::Unfit(Unfit::Large);
         }
     }
 
-    /// The bytes of the value.
+    /// The memory that the value takes in this process.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Value(value, _) => bytes(value),
+            Self::Value(value, _) => memory_bytes(value),
             Self::Missing | Self::Unfit(_) => 0,
         }
     }

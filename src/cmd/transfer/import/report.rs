@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::kinds::MAX_ELEMENTS_BYTES;
 use crate::{
     cmd::output::{count, escaped, shown},
-    state::{ENTRY_OVERHEAD_BYTES, MAX_KEY_BYTES},
+    state::MAX_KEY_BYTES,
 };
 
 /// The examples that are kept of each group of keys.
@@ -109,9 +109,9 @@ pub(super) struct Report {
 
 impl Report {
     /// Counts a key that fits.
-    pub(super) fn fits(&mut self, key: &[u8], value_bytes: usize) {
+    pub(super) fn fits(&mut self, counted_bytes: u64) {
         self.keys += 1;
-        self.bytes += (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
+        self.bytes += counted_bytes;
     }
 
     /// The number of keys that do not fit.
@@ -207,7 +207,7 @@ mod tests {
             report.unfit.entry(Unfit::Type("list".into())).or_default().add(key.as_bytes());
         }
         report.unfit.entry(Unfit::Large).or_default().add(b"\xff");
-        report.fits(b"key", 10);
+        report.fits(109);
         assert_eq!((report.unfit(), report.bytes), (5, 109));
         assert_eq!(
             report.lines(),

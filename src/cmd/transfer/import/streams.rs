@@ -111,3 +111,57 @@ pub(super) fn elements(reply: Vec<Reply>) -> Result<Vec<Element>, Unfit> {
     }
     Ok(elements)
 }
+
+/// Whether two streams have the same entries, counters, groups, consumers and pending entries. When
+/// a consumer was last seen is left out, because no command of Redis can set that time.
+pub(super) fn is_same(one: &[Element], other: &[Element]) -> bool {
+    counters(one) == counters(other) && contents(one).eq(contents(other))
+}
+
+/// The last ID and the removed entries. Without their mark, the last entry tells both.
+fn counters(stream: &[Element]) -> (EntryId, Removed) {
+    let first = stream.first().map_or(&[][..], |one| &one.value);
+    let last = stream.last().map(|one| EntryId::of(&one.value)).unwrap_or_default();
+    match StreamMetadata::of(first) {
+        Some(StreamMetadata::Last(marked)) => (marked.max(last), Removed::in_mark(first)),
+        _ => (last, Removed::default()),
+    }
+}
+
+/// The other marks, and the entries.
+fn contents(stream: &[Element]) -> impl Iterator<Item = Bytes> {
+    stream.iter().filter_map(|one| match StreamMetadata::of(&one.value) {
+        Some(StreamMetadata::Last(_)) => None,
+        Some(StreamMetadata::Consumer { group, name, .. }) => {
+            Some(StreamMetadata::Consumer { group, name, seen_ms: 0 }.element())
+        }
+        _ => Some(one.value.clone()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_differ_in_all_but_the_form_of_their_marks() {
+        let id = |ms| EntryId { ms, number: 0 };
+        let entry = |ms| id(ms).entry([(&b"f"[..], &b"v"[..])]);
+        let last = |ms| StreamMetadata::Last(id(ms)).element();
+        let consumer = |name: &'static str, seen_ms| {
+            StreamMetadata::Consumer { group: b"g", name: name.as_bytes(), seen_ms }.element()
+        };
+        let removed = Removed { count: 1, deleted: id(1) }.mark(id(2));
+        let stream = [consumer("c", 5), entry(2)].map(Element::new);
+        for (other, expected) in [
+            (vec![last(2), consumer("c", 9), entry(2)], true),
+            (vec![last(3), consumer("c", 5), entry(2)], false),
+            (vec![removed, consumer("c", 5), entry(2)], false),
+            (vec![consumer("d", 5), entry(2)], false),
+            (vec![consumer("c", 5), entry(1), entry(2)], false),
+        ] {
+            let other: Vec<_> = other.into_iter().map(Element::new).collect();
+            assert_eq!(is_same(&stream, &other), expected, "{other:?}");
+        }
+    }
+}

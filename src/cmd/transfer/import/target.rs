@@ -17,7 +17,10 @@ use crate::{
     },
     cmd::{
         Failure,
-        transfer::bulk::{Bulk, BulkCounts, BulkKey, BulkOptions, RefusedKey},
+        transfer::{
+            bulk::{Bulk, BulkCounts, BulkOptions, RefusedKey},
+            bulk_key::BulkKey,
+        },
     },
 };
 
@@ -46,18 +49,11 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Retries for as long as `patience` if the cluster does not accept a request.
-    pub(super) fn new(
-        client: &Client,
-        keyspace: &str,
-        patience: Duration,
-        (replace, evict): (bool, bool),
-    ) -> Self {
-        let options = BulkOptions { replace, evict, patience, in_flight: IN_FLIGHT };
+    pub(super) fn new(client: &Client, keyspace: &str, options: BulkOptions) -> Self {
         Self {
             client: client.keyspace(keyspace),
             keyspace: keyspace.into(),
-            patience,
+            patience: options.patience,
             bulk: Bulk::new(client, options),
             counted: BulkCounts::default(),
             deleted: 0,
@@ -137,15 +133,15 @@ impl Target {
         Ok(found)
     }
 
-    /// Writes keys. The answers may come later.
+    /// Writes keys. The answers may come later. Fails once the keyspace is full.
     pub(super) async fn write(&mut self, keys: Vec<BulkKey>) -> Result<(), Failure> {
         for key in keys {
             if let Some(written) = &mut self.written {
                 written.insert(xxh3_64(&key.key));
             }
-            self.bulk.write(&self.keyspace, key).await.map_err(stopped)?;
+            self.bulk.write(&self.keyspace, key, false).await.map_err(stopped)?;
         }
-        Ok(())
+        if self.bulk.full().is_empty() { Ok(()) } else { self.finish().await.map(drop) }
     }
 
     /// Deletes these versions of keys that [`Target::look`] has returned.
@@ -182,7 +178,15 @@ impl Target {
     /// Waits for all writes. Returns keys that must be looked at again.
     pub(super) async fn finish(&mut self) -> Result<Vec<Bytes>, Failure> {
         self.bulk.settle().await.map_err(stopped)?;
-        Ok(mem::take(&mut self.again))
+        match self.bulk.full().get(&self.keyspace) {
+            Some(full) => Err(stopped(full.cause.clone())),
+            None => Ok(mem::take(&mut self.again)),
+        }
+    }
+
+    /// See [`Bulk::forget_room`].
+    pub(super) fn forget_room(&mut self) {
+        self.bulk.forget_room();
     }
 
     /// What happened to keys since the last call, and how many were deleted.

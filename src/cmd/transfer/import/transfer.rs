@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{
     changes::Changes,
+    forecast::Forecast,
     kinds::is_same,
     primaries::Primaries,
     read::{Cursor, Found},
@@ -25,7 +26,7 @@ use crate::{
     cmd::{
         Printer,
         progress::{Progress, Unit},
-        transfer::bulk::BulkKey,
+        transfer::bulk_key::{BulkKey, Expiry, size},
     },
     state::ValueLimit,
 };
@@ -42,8 +43,6 @@ const TOLERANCE_PART: u32 = 50;
 /// What to do about differences.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules {
-    /// Read only the source.
-    pub(super) is_dry_run: bool,
     /// Change nothing.
     pub(super) is_comparison: bool,
     /// Replace other values in Larder.
@@ -54,6 +53,8 @@ pub(super) struct Rules {
     pub(super) follow: bool,
     /// The cluster's limit for values.
     pub(super) value_limit: ValueLimit,
+    /// The cluster's feature level, which decides how keys are counted.
+    pub(super) feature_level: u32,
 }
 
 /// Why a key is looked at.
@@ -73,6 +74,8 @@ enum Cause {
 pub(super) struct Transfer<'a> {
     pub(super) primaries: Primaries,
     pub(super) target: &'a mut Target,
+    /// A dry run reads only the source, and counts its keys here.
+    pub(super) forecast: Option<&'a mut Forecast>,
     pub(super) rules: Rules,
     pub(super) prefix: &'a [u8],
     pub(super) printer: Printer,
@@ -150,6 +153,12 @@ impl Transfer<'_> {
             }
             self.settle(again, Cause::Again).await?;
         }
+        self.collect_results();
+        Ok(())
+    }
+
+    /// Adds the answered writes to the report.
+    pub(super) fn collect_results(&mut self) {
         let (counts, deleted) = self.target.take_counts();
         self.report.copied += counts.written;
         self.report.kept.keys += counts.kept;
@@ -157,7 +166,6 @@ impl Transfer<'_> {
         for refused in self.target.take_refused() {
             self.report.unfit.entry(Unfit::Refused(refused.why)).or_default().add(&refused.key);
         }
-        Ok(())
     }
 
     /// Looks for keys that the source does not have.
@@ -194,7 +202,7 @@ impl Transfer<'_> {
                 if cause == Cause::Listed {
                     found.iter().for_each(|(key, found)| self.count(key, found));
                 }
-                if !self.rules.is_dry_run {
+                if self.forecast.is_none() {
                     self.settle_found(found, has_field_ttls, cause).await?;
                 }
             }
@@ -226,11 +234,18 @@ impl Transfer<'_> {
     }
 
     fn count(&mut self, key: &[u8], found: &Found) {
-        match found {
-            Found::Missing => {}
-            Found::Unfit(why) => self.report.unfit.entry(why.clone()).or_default().add(key),
-            Found::Value(..) => self.report.fits(key, found.bytes()),
-        }
+        let why = match found {
+            Found::Missing => return,
+            Found::Unfit(why) => why.clone(),
+            Found::Value(value, expires) => {
+                let size = size(value);
+                match self.forecast.as_mut().map(|all| all.add(key, size, expires.is_some())) {
+                    Some(Err(why)) => Unfit::Refused(why),
+                    _ => return self.report.fits(size.counted(key, self.rules.feature_level)),
+                }
+            }
+        };
+        self.report.unfit.entry(why).or_default().add(key);
     }
 
     /// Decides what to change. Counts the differences that stay.
@@ -274,7 +289,10 @@ impl Transfer<'_> {
                 }
                 None
             }
-            _ => Some(Change::Write(BulkKey { key: key.clone(), value, expires })),
+            _ => {
+                let expiry = expires.map_or(Expiry::Never, Expiry::At);
+                Some(Change::Write(BulkKey { key: key.clone(), value, expiry }))
+            }
         }
     }
 

@@ -2,7 +2,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::packed::{self, MAX_BYTES, MAX_COUNT};
+use super::{
+    expiring::Expiring,
+    packed::{self, MAX_BYTES, MAX_COUNT},
+};
 use crate::{
     state::{ValueType, map::Sum},
     time::UnixMillis,
@@ -108,6 +111,12 @@ impl Summary {
     pub(in crate::state) fn plus(self, count: u64, bytes: u64) -> Self {
         let counted = self.counted + bytes + count * element_bytes(self.value_type);
         Self { count: self.count + count, counted, ..self }
+    }
+
+    /// The same if one more field expires. The growth of the summary's encoding is counted, too.
+    pub(in crate::state) fn plus_deadline(self) -> Self {
+        let counted = self.counted + Expiring::growth(self.soonest.is_none());
+        Self { counted, soonest: self.soonest.or(Some(UnixMillis(0))), ..self }
     }
 
     /// The same without an element of so many bytes.

@@ -26,13 +26,17 @@ pub(super) struct Usage {
 impl Usage {
     pub(super) fn of(record: &Record) -> Self {
         let summary = record.summary();
-        let own = (record.key().len() + record.value().len()) as u64;
-        let indexes = INDEX_BYTES + record.deadline().map_or(0, |_| DEADLINE_INDEX_BYTES);
-        let tree = summary.filter(|_| record.has_tree()).map_or(0, allocated_by_tree);
+        let tree = summary.filter(|_| record.has_tree());
+        let allocated = allocated(record.requested_bytes(), record.deadline().is_some(), tree);
+        Self { allocated, ..Self::counted(record.key().len() + record.value().len(), summary) }
+    }
+
+    /// Only the counted bytes of a key. Its name and its record's value have `own` bytes.
+    pub(super) fn counted(own: usize, summary: Option<Summary>) -> Self {
         Self {
-            as_trees: ENTRY_OVERHEAD_BYTES + own + summary.map_or(0, |summary| summary.counted),
+            as_trees: ENTRY_OVERHEAD_BYTES + own as u64 + summary.map_or(0, |all| all.counted),
             saved: summary.map_or(0, |summary| summary.saved()),
-            allocated: size_class(record.requested_bytes() as u64) + indexes + tree,
+            allocated: 0,
         }
     }
 
@@ -47,6 +51,12 @@ impl Usage {
         self.saved -= other.saved;
         self.allocated -= other.allocated;
     }
+}
+
+/// About the memory of a key whose record requests this many bytes.
+pub(super) fn allocated(requested: usize, expires: bool, tree: Option<Summary>) -> u64 {
+    let indexes = INDEX_BYTES + if expires { DEADLINE_INDEX_BYTES } else { 0 };
+    size_class(requested as u64) + indexes + tree.map_or(0, allocated_by_tree)
 }
 
 /// It takes all elements to have the same size, because a summary tells no more.

@@ -241,7 +241,13 @@ impl Record {
     /// The size of the record as one allocation. The usable memory follows it, and must be the same
     /// as for the members of release 0.5, which share no value.
     pub(in crate::state) fn requested_bytes(&self) -> usize {
-        2 * size_of::<usize>() + size_of::<Head>() + self.parts().0.key_start() + self.own_bytes()
+        Self::requested_for(self.own_bytes(), self.parts().0.key_start() > 0)
+    }
+
+    /// The same for a record with these [own bytes](Self::own_bytes).
+    pub(in crate::state) fn requested_for(own_bytes: usize, expires: bool) -> usize {
+        let deadline = if expires { DEADLINE_BYTES } else { 0 };
+        2 * size_of::<usize>() + size_of::<Head>() + deadline + own_bytes
     }
 
     /// The same without packed elements.

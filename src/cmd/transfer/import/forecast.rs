@@ -1,0 +1,98 @@
+//! Whether the keys of a dry run would fit.
+//!
+//! Every key counts as a new one. Databases without a max memory of their own share that of
+//! "default", and a spread keyspace needs enough memory on each shard.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    client::Limits,
+    cluster::memory_budget::MemoryBudget,
+    cmd::transfer::capacity::{Capacity, Share},
+    state::{DEFAULT_KEYSPACE_NAME, LimitsInfo, ValueSize},
+};
+
+/// More than the outcomes of the import's own session take.
+const SESSION_BYTES: u64 = 256 * 1024;
+
+/// The keys of all databases so far.
+pub(super) struct Forecast {
+    limits: Limits,
+    feature_level: u32,
+    /// The keyspace of the next keys.
+    capacity: Capacity,
+    /// Their counted bytes by shard, and by the keyspace whose max memory applies.
+    planned: BTreeMap<String, BTreeMap<u32, u64>>,
+    /// Their counted and their allocated bytes, by shard.
+    usage: BTreeMap<u32, (u64, u64)>,
+}
+
+impl Forecast {
+    pub(super) fn new(limits: Limits, feature_level: u32) -> Self {
+        let (capacity, planned, usage) = Default::default();
+        Self { limits, feature_level, capacity, planned, usage }
+    }
+
+    /// Changes to the keyspace of the next keys. Returns the bytes that the earlier keys leave
+    /// free there; `None` if it has no cap.
+    pub(super) fn enter(&mut self, capacity: Capacity) -> Option<u64> {
+        self.capacity = capacity;
+        let left = |share| self.free(share).saturating_sub(self.needed(share));
+        self.capacity.shares.iter().map(left).reduce(|sum, bytes| sum + bytes)
+    }
+
+    /// Counts a key.
+    ///
+    /// # Errors
+    /// Why the key would not fit even if the keyspace were empty.
+    pub(super) fn add(&mut self, key: &[u8], size: ValueSize, expires: bool) -> Result<(), String> {
+        self.capacity.check(key, size, self.feature_level)?;
+        let Some(shard) = self.capacity.share(key).map(|share| share.shard) else { return Ok(()) };
+        let counted = size.counted(key, self.feature_level);
+        let planned = self.planned.entry(self.capacity.owner.clone()).or_default();
+        *planned.entry(shard).or_default() += counted;
+        let usage = self.usage.entry(shard).or_default();
+        *usage = (usage.0 + counted, usage.1 + size.allocated(key, expires));
+        Ok(())
+    }
+
+    /// What the keyspace lacks, and what to do; `None` if all keys so far fit.
+    pub(super) fn shortage(&self) -> Option<String> {
+        let Capacity { owner, shares, .. } = &self.capacity;
+        let share = shares.iter().find(|share| self.needed(share) > self.free(share))?;
+        let shard =
+            if shares.len() > 1 { format!(" on shard {}", share.shard) } else { String::new() };
+        Some(format!(
+            "the keyspace {owner} has {} bytes free{shard}, and the keys that share its max memory \
+             need {}; raise that first: larder limits set, or larder keyspace set",
+            self.free(share),
+            self.needed(share)
+        ))
+    }
+
+    fn needed(&self, share: &Share) -> u64 {
+        let planned = self.planned.get(&self.capacity.owner);
+        planned.and_then(|planned| planned.get(&share.shard)).copied().unwrap_or(0)
+    }
+
+    /// The allocator's rounding of the new keys may lower the usable memory, at the cost of
+    /// "default".
+    fn free(&self, share: &Share) -> u64 {
+        let memory = |name: &str| {
+            let part = self.limits.memory.iter().find(|(part, _)| part == name);
+            part.map_or(0, |(_, bytes)| *bytes)
+        };
+        if self.capacity.owner != DEFAULT_KEYSPACE_NAME || memory("limit") == 0 {
+            return share.free;
+        }
+        let (bytes, allocated) = self.usage.get(&share.shard).copied().unwrap_or_default();
+        let usage = LimitsInfo {
+            bytes,
+            allocated_bytes: allocated + memory("rounding"),
+            session_bytes: self.limits.session_bytes + SESSION_BYTES,
+            ..LimitsInfo::default()
+        };
+        let usable = MemoryBudget::of(memory("limit")).usable(self.feature_level, &usage);
+        share.free.saturating_sub(self.limits.effective_cap_bytes.saturating_sub(usable))
+    }
+}

@@ -1,0 +1,91 @@
+//! How far `restore` and `load` have got in their input: on the screen, and in the checkpoint.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{
+    bulk::{Bulk, RefusedKey},
+    checkpoint::{Checkpoint, Position},
+};
+use crate::cmd::{
+    Printer,
+    output::{count, escaped, shown},
+    progress::{Progress, Unit},
+};
+
+/// The shortest time between two writes of the checkpoint.
+const CHECKPOINT_PERIOD: Duration = Duration::from_secs(1);
+
+/// Follows a [`Bulk`] that writes the keys of a file or a pipe.
+pub(super) struct InputProgress {
+    /// `None` for a pipe, and if it cannot be written.
+    checkpoint: Option<Checkpoint>,
+    saved: Instant,
+    display: Progress,
+    refused: Vec<RefusedKey>,
+}
+
+impl InputProgress {
+    pub(super) fn new(printer: Printer, checkpoint: Option<Checkpoint>, start: Position) -> Self {
+        let length = checkpoint.as_ref().map(Checkpoint::file_length);
+        let display = Progress::new(printer, Unit::Bytes, length, start.offset);
+        Self { checkpoint, saved: Instant::now(), display, refused: Vec::new() }
+    }
+
+    /// Notes that all keys before a position were given to `bulk`.
+    pub(super) fn advance(&mut self, bulk: &mut Bulk, read: Position) {
+        bulk.mark(read);
+        self.name_refused(bulk);
+        self.display.set(read.offset, format!("{} written", count(bulk.counts().written, "key")));
+        if self.saved.elapsed() >= CHECKPOINT_PERIOD {
+            self.save(bulk.position());
+        }
+    }
+
+    /// Removes the checkpoint if the run is complete, and updates it otherwise.
+    pub(super) fn end(&mut self, bulk: &mut Bulk, is_complete: bool) {
+        self.name_refused(bulk);
+        self.save(if is_complete { Position::default() } else { bulk.position() });
+    }
+
+    /// What to do after a run that is not complete.
+    pub(super) fn advice(&self) -> &'static str {
+        match self.checkpoint {
+            Some(_) => "run the same command to continue from there",
+            None => "run the same command again, which is safe",
+        }
+    }
+
+    /// The refused keys. Ends the display.
+    pub(super) fn into_refused(self) -> Vec<RefusedKey> {
+        self.refused
+    }
+
+    fn name_refused(&mut self, bulk: &mut Bulk) {
+        for one in bulk.take_refused() {
+            let RefusedKey { keyspace, key, why, .. } = &one;
+            self.display.note(&format!("skipped {} of the keyspace {keyspace}: {why}", shown(key)));
+            self.refused.push(one);
+        }
+    }
+
+    fn save(&mut self, position: Position) {
+        self.saved = Instant::now();
+        let Some(checkpoint) = &self.checkpoint else { return };
+        let is_start = position == Position::default();
+        // Without a checkpoint the command goes on; it only cannot resume.
+        if let Err(error) = if is_start { checkpoint.remove() } else { checkpoint.write(position) }
+        {
+            self.display.note(&format!("cannot update {}: {error}", checkpoint.path().display()));
+            self.checkpoint = None;
+        }
+    }
+}
+
+/// The refused keys, for programs.
+pub(super) fn skipped_json(refused: &[RefusedKey]) -> Value {
+    let one = |RefusedKey { keyspace, key, why, .. }: &RefusedKey| json!({ "keyspace": &**keyspace, "key": escaped(key), "message": why });
+    refused.iter().map(one).collect()
+}

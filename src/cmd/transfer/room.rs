@@ -1,0 +1,191 @@
+//! Keeps the writes of [`Bulk`](super::bulk::Bulk) to one keyspace from evicting keys.
+//!
+//! Clients that fill the same keyspace meanwhile may still cause evictions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use tonic::Code;
+
+use super::{
+    bulk_key::{BulkKey, size},
+    capacity::{Capacity, feature_level},
+};
+use crate::{
+    client::{Applied, Client, ClientError, Consistency, ElementsType, Look, Part, Refusal},
+    state::ValueSize,
+};
+
+/// Keys that are read at once, if a keyspace is nearly full.
+const READS_IN_FLIGHT: usize = 32;
+
+/// What is known about the free memory of a keyspace.
+pub(super) struct Room {
+    client: Client,
+    keyspace: Arc<str>,
+    may_evict: bool,
+    level: Option<u32>,
+    /// The last answer of the cluster, less the writes that it was asked for.
+    capacity: Option<Capacity>,
+    /// The bytes that may be sent before the cluster is asked again. This is only half of the free
+    /// memory, because the allocator's rounding of new keys may lower the cap.
+    allowance: u64,
+}
+
+impl Room {
+    /// With `may_evict`, every write is admitted.
+    pub(super) fn new(client: &Client, keyspace: &Arc<str>, may_evict: bool) -> Self {
+        let (client, keyspace) = (client.keyspace(keyspace), Arc::clone(keyspace));
+        Self { client, keyspace, may_evict, level: None, capacity: None, allowance: 0 }
+    }
+
+    /// Makes the next write ask the cluster.
+    pub(super) fn forget(&mut self) {
+        self.allowance = 0;
+    }
+
+    /// The bytes that a key counts in this cluster.
+    pub(super) async fn counted(&mut self, key: &[u8], size: ValueSize) -> u64 {
+        size.counted(key, self.level().await)
+    }
+
+    /// Counts keys that certainly fit. Otherwise [`Self::admit`] decides.
+    pub(super) async fn spend(&mut self, keys: &[BulkKey]) -> bool {
+        if self.may_evict {
+            return true;
+        }
+        let level = self.level().await;
+        self.deduct(keys.iter().map(|one| size(&one.value).counted(&one.key, level)).sum())
+    }
+
+    /// Whether each key fits after those before it. No write may be in flight.
+    pub(super) async fn admit(
+        &mut self,
+        keys: &[BulkKey],
+        replace: bool,
+    ) -> Result<Vec<bool>, ClientError> {
+        let (level, mut capacity) = (self.level().await, self.ask().await?);
+        let sizes = || keys.iter().map(|one| (&one.key, size(&one.value).counted(&one.key, level)));
+        let mut if_new = capacity.clone();
+        if !capacity.evicts || sizes().all(|(key, bytes)| if_new.take(key, bytes, 0)) {
+            self.remember(if_new);
+            return Ok(vec![true; keys.len()]);
+        }
+        let client = &self.client;
+        let freed = sizes().map(|(key, bytes)| async move {
+            match replace {
+                true => stored_bytes(client, key, level).await,
+                // A key that keeps its value needs no memory.
+                false => exists(client, key).await.map(|exists| if exists { bytes } else { 0 }),
+            }
+        });
+        let freed: Vec<u64> = stream::iter(freed).buffered(READS_IN_FLIGHT).try_collect().await?;
+        let fits = sizes().zip(freed).map(|((key, bytes), freed)| capacity.take(key, bytes, freed));
+        let fits = fits.collect();
+        self.remember(capacity);
+        Ok(fits)
+    }
+
+    /// Counts the growth of a key. No write may be in flight.
+    ///
+    /// # Errors
+    /// NO_ROOM if it would evict keys.
+    pub(super) async fn reserve(&mut self, key: &[u8], growth: u64) -> Result<(), ClientError> {
+        if self.may_evict || self.deduct(growth) {
+            return Ok(());
+        }
+        let mut capacity = self.ask().await?;
+        let fits = !capacity.evicts || capacity.take(key, growth, 0);
+        self.remember(capacity);
+        if fits { Ok(()) } else { Err(self.no_room(key)) }
+    }
+
+    /// Whether a value fits only once the key's present value is gone.
+    pub(super) async fn fits_only_instead(
+        &mut self,
+        key: &Bytes,
+        size: ValueSize,
+    ) -> Result<bool, ClientError> {
+        let (level, mut capacity) = (self.level().await, self.ask().await?);
+        let needed = size.counted(key, level);
+        self.forget();
+        Ok(!capacity.take(key, needed, 0)
+            && capacity.take(key, needed, stored_bytes(&self.client, key, level).await?))
+    }
+
+    /// Why a key would not fit even if the keyspace were empty; `None` if it would.
+    pub(super) async fn excess(
+        &mut self,
+        key: &[u8],
+        size: ValueSize,
+    ) -> Result<Option<String>, ClientError> {
+        let level = self.level().await;
+        if self.capacity.is_none() {
+            self.capacity = Some(self.ask().await?);
+        }
+        Ok(self.capacity.as_ref().and_then(|capacity| capacity.check(key, size, level).err()))
+    }
+
+    /// The error for a key that finds the keyspace full.
+    pub(super) fn no_room(&self, key: &[u8]) -> ClientError {
+        let share = self.capacity.as_ref().and_then(|capacity| capacity.share(key));
+        let cap = share.map(|share| format!(" ({} bytes)", share.cap)).unwrap_or_default();
+        let evicts = self.capacity.as_ref().is_some_and(|capacity| capacity.evicts);
+        let (effect, flag) = match evicts && !self.may_evict {
+            true => (", and the next keys would evict others", ", or allow it with --evict"),
+            false => ("", ""),
+        };
+        ClientError::Refused(Box::new(Refusal {
+            code: Code::ResourceExhausted,
+            reason: "NO_ROOM".into(),
+            applied: Applied::No,
+            message: format!(
+                "the keyspace {:?} is full{cap}{effect}; give it more memory (larder keyspace set, \
+                 larder limits set) or more shards (larder keyspace spread){flag}",
+                self.keyspace
+            ),
+            leader: None,
+            retry_after: None,
+        }))
+    }
+
+    async fn level(&mut self) -> u32 {
+        match self.level {
+            Some(level) => level,
+            None => *self.level.insert(feature_level(&self.client).await),
+        }
+    }
+
+    /// If the keyspace is missing, the write says so.
+    async fn ask(&self) -> Result<Capacity, ClientError> {
+        Ok(Capacity::of(&self.client, &self.keyspace).await?.unwrap_or_default())
+    }
+
+    fn remember(&mut self, capacity: Capacity) {
+        // The next keys may all go to the fullest shard.
+        let least = capacity.shares.iter().map(|share| share.free / 2).min();
+        self.allowance = least.filter(|_| capacity.evicts).unwrap_or(u64::MAX);
+        self.capacity = Some(capacity);
+    }
+
+    fn deduct(&mut self, bytes: u64) -> bool {
+        let left = self.allowance.checked_sub(bytes);
+        self.allowance = left.unwrap_or(0);
+        left.is_some()
+    }
+}
+
+/// Whether a key exists. A count of elements tells that for every type, without the value.
+pub(super) async fn exists(client: &Client, key: &Bytes) -> Result<bool, ClientError> {
+    match client.look(key.clone(), ElementsType::List, Look::Count(Part::ALL)).await {
+        Err(error) if error.is_wrong_type() => Ok(true),
+        counted => Ok(counted?.number.is_some_and(|elements| elements > 0)),
+    }
+}
+
+/// The least bytes that a key counts now.
+async fn stored_bytes(client: &Client, key: &Bytes, level: u32) -> Result<u64, ClientError> {
+    let found = client.get_any(key.clone(), Consistency::default()).await?;
+    Ok(found.map_or(0, |found| size(&found.value).counted(key, level)))
+}
