@@ -10,6 +10,8 @@ from contextlib import ExitStack
 from functools import cache, partial
 from pathlib import Path
 
+import full
+import shortages
 from contents import Contents
 from installation import fast_directory
 from nodes import verdict
@@ -37,11 +39,15 @@ def with_redis(route: Callable, binary: str, setting: Setting) -> list[str]:
         return route(setting, redis)
 
 
-def passes(name: str, route: Callable, setting: Setting) -> bool:
+def take(route: Callable, setting: Setting) -> list[str]:
+    setting.target.clear()
+    return route(setting)
+
+
+def passes(name: str, check: Callable[[], list[str] | None]) -> bool:
     begun = time.monotonic()
     try:
-        setting.target.clear()
-        faults = route(setting)
+        faults = check() or []
         result = "FAILED" if faults else "ok"
     except Exception as error:
         faults, result = [f"{type(error).__name__}: {error}"], verdict(error)
@@ -81,7 +87,24 @@ def run(seed: int, routes: dict[str, tuple[Ends, Callable]], home: Path) -> list
         return Setting(larder, target(ends[1]), commands, expected, home)
 
     with ExitStack() as stack:
-        return [passes(name, route, setting(ends)) for name, (ends, route) in routes.items()]
+        return [
+            passes(name, partial(take, route, setting(ends)))
+            for name, (ends, route) in routes.items()
+        ]
+
+
+def all_checks(seeds: range, servers: list[str], is_long: bool) -> dict[str, Callable]:
+    """The checks that have installations of their own. Each takes the binary and a directory."""
+    found: dict[str, Callable] = {f"full:{n}": partial(full.round_trip, seed=n) for n in seeds}
+    for check in shortages.WITHIN_LARDER:
+        found[f"shortages:{check.__name__}"] = check
+    with_server = [shortages.follow, shortages.rounding] if is_long else [shortages.follow]
+    for check in with_server if servers else []:
+        found[f"shortages:{check.__name__}"] = partial(check, server=servers[0].partition("=")[2])
+    if is_long:
+        largest = partial(shortages.large_values, memory_mib=4096, strings=4)
+        found["shortages:largest_values"] = largest
+    return found
 
 
 def all_routes(servers: list[str]) -> dict[str, tuple[Ends, Callable]]:
@@ -107,7 +130,10 @@ def main() -> int:
     parser.add_argument("names", nargs="*")
     options = parser.parse_args()
     routes = all_routes(options.server)
+    seeds = range(options.seed, options.seed + (12 if options.long else 3))
+    checks = all_checks(seeds, options.server, options.long)
     if options.names:
+        checks = {name: one for name, one in checks.items() if name.startswith((*options.names,))}
         routes = {name: one for name, one in routes.items() if name.startswith((*options.names,))}
     elif not options.long:
         routes = {
@@ -115,12 +141,15 @@ def main() -> int:
             for name, (ends, route) in routes.items()
             if (not any(ends) and name != ONLY_SPREAD) or name.startswith(SHORT_SPREAD)
         }
-    if not routes:
+    if not routes and not checks:
         parser.error(f"no route begins with {' or '.join(options.names)}")
     results = []
     for seed in range(options.seed, options.seed + (10 if options.long else 1)):
         with tempfile.TemporaryDirectory(prefix="larder-roundtrip-", dir=fast_directory()) as home:
             results += run(seed, routes, Path(home))
+    for name, check in checks.items():
+        with tempfile.TemporaryDirectory(prefix="larder-roundtrip-", dir=fast_directory()) as home:
+            results.append(passes(name, partial(check, os.environ["LARDER_BIN"], Path(home))))
     passed, failed = results.count(True), results.count(False)
     print(f"\ntest result: {'FAILED' if failed else 'ok'}. {passed} passed; {failed} failed")
     return min(failed, 1)

@@ -181,6 +181,7 @@ def export_and_import(setting: Setting, redis: Redis) -> list[str]:
     faults = [f"the server replied {line}" for line in errors if b"'HPEXPIRE'" not in line]
     expected = readable_by(redis, setting.expected)
     faults += differences(expected, contents(redis))
+    setting.source.tool("import", "--all", "--verify", "--prefix", "stream", redis.url)
     said = json.loads(setting.target.tool("import", "--dry-run", redis.url, "--output", "json"))
     if [one["database"] for one in said["left_out"]["databases"]] != list(DATABASES[1:]):
         faults.append(f"import does not name the other databases: {said}")
