@@ -1,5 +1,6 @@
 """Requests through real nodes, and the spans that the OpenTelemetry Collector gets of them."""
 
+import base64
 import json
 import os
 import secrets
@@ -9,8 +10,11 @@ import subprocess
 import sys
 import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
+from socketserver import TCPServer
 
 import grpc
 from larder.v1 import cache_pb2, cache_pb2_grpc
@@ -249,6 +253,62 @@ def variables_are_read_as_specified(nodes: Nodes) -> None:
         assert spans["root"]["resource"]["team"] == "a,b"
 
 
+def credentials_are_sent_as_headers(nodes: Nodes) -> None:
+    """An empty variable hides no other, and the URL's user is no part of the host."""
+    basic = "Basic " + base64.b64encode(b"ada:s3cret@home").decode()
+    for protocol in ("grpc", "http/protobuf"):
+        seen = []
+        with receiver(nodes, protocol, seen) as address:
+            start_alone(
+                nodes,
+                EXPORTER_OTLP_ENDPOINT=f"http://ada:s3cret%40home@{address}",
+                EXPORTER_OTLP_PROTOCOL=protocol,
+                EXPORTER_OTLP_HEADERS="x-team=a%2Cb",
+                EXPORTER_OTLP_TRACES_HEADERS="",
+            )
+            call(nodes, 0, "Set", write())
+            eventually("an export", lambda seen=seen: bool(seen))
+            node = nodes.processes.pop(0)
+            node.terminate()
+            assert node.wait(30) == 0
+        headers = seen[0]
+        assert (headers.get("x-team"), headers.get("authorization")) == ("a,b", basic), headers
+        # gRPC does not show the authority to its handlers.
+        assert protocol == "grpc" or headers["host"] == address, headers
+    assert "s3cret" not in (nodes.home / "node-0.log").read_text()
+
+
+@contextmanager
+def receiver(nodes: Nodes, protocol: str, seen: list[dict]):
+    """Takes exports at the address that it yields, and adds their headers to `seen`."""
+
+    class Http(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["content-length"]))
+            seen.append({name.lower(): value for name, value in self.headers.items()})
+            self.send_response_only(200)
+            self.end_headers()
+
+    class Grpc(grpc.GenericRpcHandler):
+        def service(self, details):
+            seen.append(dict(details.invocation_metadata))
+            return grpc.unary_unary_rpc_method_handler(lambda *_: b"")
+
+    with ThreadPoolExecutor(2) as pool:
+        if protocol == "grpc":
+            server = grpc.server(pool, handlers=[Grpc()])
+            port, stop = server.add_insecure_port(f"{nodes.address}:0"), lambda: server.stop(None)
+            server.start()
+        else:
+            server = TCPServer((nodes.address, 0), Http)
+            port, stop = server.server_address[1], server.shutdown
+            pool.submit(server.serve_forever)
+        try:
+            yield f"{nodes.address}:{port}"
+        finally:
+            stop()
+
+
 def a_collector_that_hangs_costs_only_spans(nodes: Nodes) -> None:
     for protocol in ("grpc", "http/protobuf"):
         (log := nodes.home / "node-0.log").write_text("")
@@ -304,6 +364,7 @@ TESTS = [
     the_last_spans_arrive_over_tls,
     no_span_is_lost_after_the_collector_has_closed_its_connections,
     variables_are_read_as_specified,
+    credentials_are_sent_as_headers,
     a_collector_that_hangs_costs_only_spans,
     nothing_is_exported_unless_the_variables_say_so,
 ]

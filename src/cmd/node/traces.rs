@@ -17,7 +17,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Request, Response, Uri, client::conn::http1, header::HOST};
+use hyper::{HeaderMap, Request, Response, Uri, client::conn::http1, header::HOST};
 use hyper_util::rt::TokioIo;
 use opentelemetry::KeyValue;
 use opentelemetry_http::{HttpClient, HttpError};
@@ -29,7 +29,7 @@ use opentelemetry_sdk::{
     trace::{SdkTracerProvider, SpanData, SpanExporter},
 };
 use tokio::{runtime::Runtime, time::timeout};
-use tonic::transport::Endpoint;
+use tonic::{metadata::MetadataMap, transport::Endpoint};
 
 use self::variables::{is_true, is_wanted, otlp, variable};
 use crate::{
@@ -116,8 +116,17 @@ fn resource() -> Resource {
 /// Where the spans go.
 #[derive(Debug)]
 enum Collector {
-    Http(Connector),
-    Grpc(Connector, Uri),
+    Http(Target),
+    Grpc(Target),
+}
+
+/// An endpoint, with the headers of each request.
+#[derive(Debug, Clone)]
+struct Target {
+    connector: Connector,
+    /// The scheme, the host and the port. It has no credentials.
+    origin: Uri,
+    headers: HeaderMap,
 }
 
 impl Collector {
@@ -125,7 +134,7 @@ impl Collector {
         match otlp("PROTOCOL").map(|name| name.to_ascii_lowercase()).as_deref() {
             None | Some("http/protobuf") => {
                 let endpoint = otlp("ENDPOINT").unwrap_or_else(|| "http://localhost:4318".into());
-                Ok(Self::Http(connector(&endpoint, b"http/1.1")?.0))
+                Ok(Self::Http(target(&endpoint, b"http/1.1")?))
             }
             Some("grpc") => {
                 let endpoint = match otlp("ENDPOINT") {
@@ -134,8 +143,7 @@ impl Collector {
                     Some(address) if is_true(otlp("INSECURE")) => format!("http://{address}"),
                     Some(address) => format!("https://{address}"),
                 };
-                let (connector, uri) = connector(&endpoint, b"h2")?;
-                Ok(Self::Grpc(connector, uri))
+                Ok(Self::Grpc(target(&endpoint, b"h2")?))
             }
             Some(other) => {
                 Err(format!("OTEL_EXPORTER_OTLP_PROTOCOL is {other:?}; give http/protobuf or grpc"))
@@ -148,14 +156,16 @@ impl Collector {
     fn exporter(&self, limit: Duration) -> Result<opentelemetry_otlp::SpanExporter, String> {
         let builder = opentelemetry_otlp::SpanExporter::builder();
         let built = match self {
-            Self::Http(connector) => {
+            Self::Http(target) => {
                 let builder = builder.with_http().with_protocol(Protocol::HttpBinary);
-                builder.with_http_client(Http(connector.clone())).with_timeout(limit).build()
+                builder.with_http_client(target.clone()).with_timeout(limit).build()
             }
-            Self::Grpc(connector, uri) => {
-                let channel =
-                    Endpoint::from(uri.clone()).connect_with_connector_lazy(connector.clone());
-                builder.with_tonic().with_channel(channel).with_timeout(limit).build()
+            Self::Grpc(target) => {
+                let Target { connector, origin, headers } = target.clone();
+                let channel = Endpoint::from(origin).connect_with_connector_lazy(connector);
+                let builder =
+                    builder.with_tonic().with_metadata(MetadataMap::from_headers(headers));
+                builder.with_channel(channel).with_timeout(limit).build()
             }
         };
         built.map_err(|error| error.to_string())
@@ -163,7 +173,7 @@ impl Collector {
 }
 
 /// Connects to an endpoint. With TLS, it asks for the protocol `alpn`.
-fn connector(endpoint: &str, alpn: &[u8]) -> Result<(Connector, Uri), String> {
+fn target(endpoint: &str, alpn: &[u8]) -> Result<Target, String> {
     // The message leaves the text out, because it may have credentials.
     let invalid = || "OTEL_EXPORTER_OTLP_ENDPOINT is no URL such as http://collector:4318";
     let uri: Uri = endpoint.parse().map_err(|_| invalid())?;
@@ -179,21 +189,24 @@ fn connector(endpoint: &str, alpn: &[u8]) -> Result<(Connector, Uri), String> {
         Arc::make_mut(&mut tls.config).alpn_protocols = vec![alpn.to_vec()];
         connector = connector.with_tls(Some(DialTls::new(move || Ok(tls.clone()))));
     }
-    Ok((connector, uri))
+    let authority = uri.authority().map_or(host, |authority| authority.as_str());
+    let (user, address) = authority.rsplit_once('@').unzip();
+    let origin = format!("{scheme}://{}", address.unwrap_or(authority));
+    let origin = origin.parse().map_err(|_| invalid())?;
+    Ok(Target { connector, origin, headers: variables::headers(user) })
 }
 
 /// Sends each request over a new connection. There is one for hundreds of spans.
-#[derive(Debug)]
-struct Http(Connector);
-
 #[async_trait]
-impl HttpClient for Http {
+impl HttpClient for Target {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let (mut head, body) = request.into_parts();
-        let host = head.uri.authority().ok_or("the endpoint has no host")?.as_str().parse()?;
+        let host = self.origin.authority().ok_or("the endpoint has no host")?.as_str().parse()?;
+        head.headers.extend(self.headers.clone());
         head.headers.insert(HOST, host);
         head.uri = head.uri.path_and_query().map_or("/", |path| path.as_str()).parse()?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(self.0.open().await?)).await?;
+        let socket = TokioIo::new(self.connector.open().await?);
+        let (mut sender, connection) = http1::handshake(socket).await?;
         // It ends when the sender is dropped.
         tokio::spawn(connection);
         let response = sender.send_request(Request::from_parts(head, Full::new(body))).await?;

@@ -5,6 +5,8 @@
 
 use std::{env, time::Duration};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use opentelemetry::KeyValue;
 use opentelemetry_sdk::trace::Sampler;
 
@@ -103,15 +105,32 @@ pub(super) fn attribute_limit() -> u32 {
 }
 
 /// The items of a list such as `a=1,b=two%20words`. `None` stands for an invalid item.
-fn pairs(list: &str) -> impl Iterator<Item = Option<KeyValue>> {
+fn pairs(list: &str) -> impl Iterator<Item = Option<(String, String)>> {
     list.split_terminator(',').map(|item| {
         let (name, value) = item.split_once('=')?;
-        Some(KeyValue::new(percent_decoded(name.trim()), percent_decoded(value.trim())))
+        Some((percent_decoded(name.trim()), percent_decoded(value.trim())))
     })
 }
 
 pub(super) fn resource_attributes() -> Vec<KeyValue> {
-    pairs(&variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default()).flatten().collect()
+    let list = variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default();
+    pairs(&list).flatten().map(|(name, value)| KeyValue::new(name, value)).collect()
+}
+
+/// The headers of each export. The library reads them too, but takes an empty variable for a set
+/// one. `user` is the `name:password` of the endpoint's URL, for HTTP Basic authentication.
+pub(super) fn headers(user: Option<&str>) -> HeaderMap {
+    let basic = user.map(|user| {
+        let user = if user.contains(':') { user.to_owned() } else { format!("{user}:") };
+        (AUTHORIZATION.to_string(), format!("Basic {}", STANDARD.encode(percent_decoded(&user))))
+    });
+    let (list, mut headers) = (otlp("HEADERS").unwrap_or_default(), HeaderMap::new());
+    for (name, value) in basic.into_iter().chain(pairs(&list).flatten()) {
+        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value.parse()) {
+            headers.insert(name, value);
+        }
+    }
+    headers
 }
 
 /// A warning for each variable that is ignored. It has no value, which may be a secret.
