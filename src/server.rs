@@ -428,6 +428,9 @@ impl Server {
         };
         let shards = Shards::new(options, host.clone(), cache.clone());
         serving.spawn(shards.clone().run());
+        if shards.number() == 0 && config.settings.access_file.is_some() {
+            serving.spawn(shards.clone().warn_of_shared_databases(security.access.clone()));
+        }
         let routed = Routed::new(shards.clone());
         let heartbeat = Heartbeat::start();
         let view = NodeView::new(

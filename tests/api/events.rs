@@ -164,7 +164,7 @@ async fn every_administrative_command_is_recorded_with_its_sender() {
         "CreateKeyspace keyspace sessions: done",
         "SetKeyspace keyspace sessions: done",
         "FlushKeyspace keyspace sessions: done",
-        "DropKeyspace keyspace sessions: done",
+        "DropKeyspace keyspace sessions, at revision 1: done",
         "SetLimits to 1048576 bytes: done",
     ];
     assert_eq!(seen, want);

@@ -160,6 +160,9 @@ fn message(error: &Error) -> String {
         Error::Rejected(Rejection::AnswerTooLarge { .. }) => {
             format!("{error}; read a large value with its own Get, Look or Take, without a session")
         }
+        Error::Rejected(Rejection::NoKeyspace) => {
+            format!("{error} (for the Redis database 0, use \"default\")")
+        }
         _ => error.to_string(),
     }
 }

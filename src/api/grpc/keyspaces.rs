@@ -19,14 +19,14 @@ use crate::{
     memory::{self, Usage},
     proto::v1 as pb,
     service::{
-        BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS, Write,
+        BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS,
         record_command, wrong_answer,
     },
     state::{
         Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,
         MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_TTL_MS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
-        MAX_WATCHED_RANGES, Operation, Query, SESSION_IDLE_MS,
+        MAX_WATCHED_RANGES, Operation, Policy, Query, SESSION_IDLE_MS, database_id,
     },
 };
 
@@ -36,7 +36,14 @@ impl Api {
         request: pb::CreateKeyspaceRequest,
         ctx: Ctx,
     ) -> Result<pb::CreateKeyspaceResponse> {
-        let (shard, create) = (request.shard, convert::create_keyspace(request)?);
+        let begun = Instant::now();
+        let names_policy = request.policy != i32::from(pb::Policy::Unspecified);
+        let unnamed = match database_id(&request.name).filter(|_| !names_policy) {
+            Some(_) => self.frontend.policy_of_databases(ctx).await?,
+            None => Policy::default(),
+        };
+        let (shard, create) = (request.shard, convert::create_keyspace(request, unnamed)?);
+        let ctx = ctx.remaining(begun);
         let done = match shard {
             0 => self.frontend.command(create, ctx).await?,
             _ => self.installation()?.create_on(shard, create, ctx).await?,
@@ -92,8 +99,10 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::DropKeyspaceResponse> {
         let keyspace = KeyspaceName::try_from(request.name)?;
-        let write = Write { keyspace, session: None, operation: Operation::DropKeyspace };
-        let done = self.frontend.change_keyspace(write, ctx).await?;
+        let (subject, done) = self.frontend.drop_keyspace(&keyspace, ctx).await;
+        let method = Method::DropKeyspace.name();
+        record_command(method, subject, ctx, &done, &self.access, &*self.cluster);
+        let done = done?;
         Ok(pb::DropKeyspaceResponse { header: self.header(done.revision, done.clock) })
     }
 

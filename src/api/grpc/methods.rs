@@ -127,8 +127,8 @@ methods! {
             audited(Api::create_keyspace, |request| keyspace(&request.name));
         SetKeyspace: Admins, Request, Other,
             audited(Api::set_keyspace, |request| keyspace(&request.name));
-        DropKeyspace: Admins, Request, Other,
-            audited(Api::drop_keyspace, |request| keyspace(&request.name));
+        // It records itself, with its revision.
+        DropKeyspace: Admins, Request, Other, unary(Api::drop_keyspace);
         // A write to every key of the keyspace, which `Guard` checks. It records itself.
         FlushKeyspace: Clients, Request, Other, unary(Api::flush_keyspace);
         SampleKeys: Clients, Request, Other, unary(Api::sample_keys);

@@ -28,10 +28,15 @@ impl Api {
     ) -> Result<pb::ListShardsResponse> {
         let shards = self.installation()?;
         shards.ask_all(false, ctx).await;
-        let shown = |one: ShardStatus| shard(one.seen_by(|name| self.access.sees(ctx.role, name)));
+        let sees_keys = self.access.allows_all(ctx.role);
+        let shown = |one: ShardStatus| {
+            let one = one.seen_by(|name| self.access.sees(ctx.role, name));
+            shard(if sees_keys { one } else { one.without_keys() })
+        };
         // The progress first, so that the partitions are at least as far.
         let spread = shards.spread_progress().into_iter();
-        let spread = spread.filter(|one| self.access.sees(ctx.role, &one.name)).map(progress);
+        let spread = spread.filter(|one| self.access.sees(ctx.role, &one.name));
+        let spread = spread.map(|one| progress(if sees_keys { one } else { one.without_keys() }));
         let shards = shards.statuses().into_iter().map(shown).collect();
         Ok(pb::ListShardsResponse {
             header: self.current_header(),

@@ -77,7 +77,7 @@ struct MoveJson {
 
 /// A shard, with the keyspaces whose names the viewer `sees`.
 pub(super) fn shard_json(shard: ShardStatus, sees: impl Fn(&str) -> bool) -> ShardJson {
-    let shard = shard.seen_by(sees);
+    let shard = shard.seen_by(sees).without_keys();
     let keyspaces = shard.keyspaces.into_iter();
     let keyspaces =
         keyspaces.map(|PlacedKeyspace { info, moving, partitions, moves_left }| PlacedJson {

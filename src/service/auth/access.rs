@@ -449,6 +449,21 @@ impl Access {
         self.current().file.rights.keys().cloned().collect()
     }
 
+    /// The roles of the file that name any of these keyspaces for writing, each with those.
+    pub fn writers_of(&self, keyspaces: &[String]) -> Vec<(String, Vec<String>)> {
+        let rules = self.current();
+        let writers = rules.file.rights.iter().filter_map(|(role, rights)| {
+            let Rights::Data(grants) = rights else { return None };
+            let is_written = |name: &&String| {
+                let mut writes = grants.iter().filter(|grant| grant.right == Right::Write);
+                writes.any(|grant| grant.keyspace.as_ref() == Some(*name))
+            };
+            let written: Vec<_> = keyspaces.iter().filter(is_written).cloned().collect();
+            (!written.is_empty()).then(|| (role.clone(), written))
+        });
+        writers.collect()
+    }
+
     /// The roles of the file whose code this role can run without giving them anything: the role
     /// itself, and then those that may write all that it may use, or have the same rights.
     pub fn trusted_by(&self, role: RoleId) -> Vec<String> {

@@ -21,7 +21,8 @@ use crate::{
         request::{KeyspaceName, Write},
     },
     state::{
-        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, PartitionSet, is_database,
+        Applied, Command, DEFAULT_KEYSPACE_NAME, DROP_REVISION_LEVEL, Operation, Outcome,
+        PartitionSet, is_database,
     },
     time::UnixMillis,
 };
@@ -70,17 +71,51 @@ impl Frontend {
         };
         let (before, progress) = (owners(), Progress::default());
         let done = self.delete_pieces(keyspace, Bytes::new(), &progress, ctx).await;
-        let mut subject = format!("keyspace {}", keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME));
-        if progress.deleted.into_inner() > 0 {
-            for (shard, revision) in progress.began_at.into_inner() {
-                subject += &format!(", at revision {revision}");
-                subject.extend(self.shards().map(|_| format!(" of shard {shard}")));
-            }
-            if before.is_some() && before != owners() {
-                subject += ", while it moved between shards";
-            }
+        if progress.deleted.into_inner() == 0 {
+            return (self.subject(keyspace, BTreeMap::new()), done);
+        }
+        let mut subject = self.subject(keyspace, progress.began_at.into_inner());
+        if before.is_some() && before != owners() {
+            subject += ", while it moved between shards";
         }
         (subject, done)
+    }
+
+    /// Drops a keyspace. Also returns the subject of its event, as [`Self::flush`] does.
+    pub async fn drop_keyspace(
+        &self,
+        keyspace: &KeyspaceName,
+        ctx: Ctx,
+    ) -> (String, Result<Applied>) {
+        let begun = Instant::now();
+        // One shard commits the drop. The other owners of partitions learn of it at unknown
+        // revisions, so the event has their next ones.
+        let (first, mut revisions) = match self.shards().map(|all| (all, all.id_of(keyspace))) {
+            None => (Some(0), BTreeMap::new()),
+            Some((_, None)) => (None, BTreeMap::new()),
+            Some((shards, Some(id))) => {
+                (Some(shards.first_owner(id)), Box::pin(shards.next_revisions(id, ctx)).await)
+            }
+        };
+        let first = first.filter(|_| self.all_have_level(keyspace, DROP_REVISION_LEVEL));
+        let (operation, session) = (Operation::DropKeyspace, None);
+        let write = Write { keyspace: keyspace.clone(), session, operation };
+        let done = self.change_keyspace(write, ctx.remaining(begun)).await;
+        match (first, &done) {
+            (Some(first), Ok(applied)) => revisions.extend([(first, applied.revision)]),
+            _ => revisions.clear(),
+        }
+        (self.subject(keyspace, revisions), done)
+    }
+
+    /// The subject of an event, with a revision for each of some shards.
+    fn subject(&self, keyspace: &KeyspaceName, revisions: BTreeMap<u32, u64>) -> String {
+        let mut subject = format!("keyspace {}", keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME));
+        for (shard, revision) in revisions {
+            subject += &format!(", at revision {revision}");
+            subject.extend(self.shards().map(|_| format!(" of shard {shard}")));
+        }
+        subject
     }
 
     async fn delete_pieces(

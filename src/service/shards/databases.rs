@@ -1,12 +1,17 @@
 //! The numbered databases that need no creation. They are on shard 0, and in no table of shards, so
 //! the other shards know the used ones only from its reports.
 
+use tokio::time::Instant;
+
 use super::{Shards, reports::counts};
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::Report,
-    service::{Ctx, Frontend, KeyspaceName},
-    state::{DATABASES, Placement, Policy, ShardTable, database_id, database_number, is_database},
+    service::{Ctx, Frontend, KeyspaceName, wrong_answer},
+    state::{
+        DATABASES, Found, Placement, Policy, Query, ShardTable, database_id, database_number,
+        is_database,
+    },
 };
 
 const NAMES: [&str; DATABASES as usize] =
@@ -23,7 +28,7 @@ pub(super) fn reported<'a>(
             partition: None,
             name: NAMES[database_number(counts.id)? as usize],
             cap: 0,
-            policy: Policy::default(),
+            policy: table.default_policy(),
             shard: 0,
             wanted: None,
             frozen: None,
@@ -88,6 +93,20 @@ impl Shards {
 }
 
 impl Frontend {
+    /// The policy that the databases share with "default" at present.
+    ///
+    /// # Errors
+    /// As [`Frontend::query`], and `Unavailable` if shard 0 does not serve.
+    pub async fn policy_of_databases(&self, ctx: Ctx) -> Result<Policy> {
+        let begun = Instant::now();
+        if let Some(shards) = self.shards() {
+            Box::pin(shards.learn_from(0, ctx)).await?;
+        }
+        let listed = self.query(Query::Keyspaces, ctx.remaining(begun)).await?.found;
+        let Found::Keyspaces(all) = listed else { return Err(wrong_answer()) };
+        all.iter().find(|one| one.id == 0).map(|default| default.policy).ok_or_else(wrong_answer)
+    }
+
     /// The number of a keyspace that has settings of its own.
     ///
     /// # Errors
@@ -103,8 +122,8 @@ impl Frontend {
         }
         Err(Error::Invalid(format!(
             "the database {name} shares the max memory and the eviction policy of \"default\" on \
-             shard 0; first make it a keyspace of its own, which keeps its keys: `larder keyspace \
-             create {name} --max-memory SIZE`"
+             shard 0; first make it a keyspace of its own, which keeps its keys and its policy: \
+             `larder keyspace create {name} --max-memory SIZE`"
         )))
     }
 }

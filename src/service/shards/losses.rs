@@ -34,11 +34,12 @@ impl Shards {
         Ok(RecoveryPlan { outlook, silent })
     }
 
-    /// The keyspaces that begin empty when this shard learns a table.
+    /// The keyspaces that begin empty when this shard learns a table. While it waits for a shard,
+    /// it may also learn of them from one that it has heard before.
     pub(super) fn lost_by(&self, told: &ShardTable) -> Option<Outlook> {
         let machine = self.host.node()?.state().read();
-        let is_replacement = machine.shard_table()?.is_replacement(told);
-        is_replacement.then(|| machine.outlook(std::slice::from_ref(told)))
+        let waits = !machine.shard_table()?.unheard().is_empty();
+        waits.then(|| machine.outlook(std::slice::from_ref(told)))
     }
 
     /// Gives a cluster that replaces a lost one the max memory of another shard, before it serves.

@@ -24,6 +24,7 @@
 //! | `rebalance`, `active` | which partition moves next; how many shards have data, and drains |
 //! | `drain_capacity` | whether a drain would evict keys |
 //! | `databases` | the numbered databases, which no table lists |
+//! | `tenants` | warns of roles whose databases share their memory |
 //! | `declared`, `missing` | spreads declared keyspaces; those that are not as declared |
 //! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
 //! | `sessions` | sessions of shard 0 on the other shards |
@@ -76,6 +77,7 @@ mod spreading;
 mod status;
 mod takeover;
 mod target_disk;
+mod tenants;
 mod wire;
 
 use std::{

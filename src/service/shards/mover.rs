@@ -56,6 +56,8 @@ threshold! {
 const BLOCKING: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// Precedes the name of a key at the end of an [`Obstacle`], which other shards get as text.
+const KEY_FOLLOWS: &str = "; the key is ";
 
 /// What one move takes to another shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -373,16 +375,26 @@ impl Copying<'_> {
             FIRST_BATCH_BYTES
                 .note_if(|| bytes > batch_bytes && batch_bytes == FIRST_BATCH_BYTES.get());
             MAX_BATCH_BYTES.note_if(|| bytes > batch_bytes && batch_bytes >= MAX_BATCH_BYTES.get());
+            let large_key = batch.large_key();
             let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
             let ctx = if is_frozen { STEP } else { BATCH };
             let written = self.shards.write_on(self.target, command, Repeat::Safe, ctx);
-            self.revision = unless_in_the_way(&hold, written).await?.revision;
+            self.revision = match (unless_in_the_way(&hold, written).await, large_key) {
+                (Err(Error::Invalid(why)), Some(key)) => return Err(self.too_large(&key, &why)),
+                (written, _) => written?.revision,
+            };
             // A slow batch usually means a slow disk, which a rest does not help.
             rest = begun.elapsed().min(ROUND / 5).mul_f64(throttle.rest);
             self.shards.obstacles.lock().remove(&self.moved.keyspace);
         }
         self.run = making.await.ok().flatten();
         Ok(bytes)
+    }
+
+    /// The error for a key whose value the target has refused.
+    fn too_large(&self, key: &[u8], why: &str) -> Error {
+        let (target, key) = (self.target, key.escape_ascii());
+        Error::Invalid(format!("shard {target} refuses a stored key: {why}{KEY_FOLLOWS}\"{key}\""))
     }
 
     /// Checks that the copy may go on.
@@ -442,6 +454,11 @@ pub(super) fn obstacle(target: u32, error: Error) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// Removes the name of a key from the reason why a move waits.
+pub(super) fn hide_key(why: &mut String) {
+    why.truncate(why.find(KEY_FOLLOWS).unwrap_or(why.len()));
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use super::{
     Shards,
     keeper::{ROUND, STEP},
+    mover::hide_key,
     reports::counts,
     status::Reports,
 };
@@ -34,6 +35,15 @@ pub struct SpreadProgress {
     pub gathers_at: Option<u32>,
     /// Whether a MULTI in several slots is split, and not refused.
     pub splits_multi: bool,
+}
+
+impl SpreadProgress {
+    /// The same without the name of a key, which the reason for a stalled move may have.
+    #[must_use]
+    pub fn without_keys(mut self) -> Self {
+        self.waiting.iter_mut().for_each(hide_key);
+        self
+    }
 }
 
 impl Shards {

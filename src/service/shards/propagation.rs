@@ -4,9 +4,12 @@
 //! as informed only when its own confirmed table shows the change. If an owner is down before the
 //! commit, nothing is applied. If it fails later, the outcome is unknown.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -64,6 +67,21 @@ impl Shards {
             }
         }
         Ok(applied)
+    }
+
+    /// The next revision of each shard that has partitions of a keyspace. For a slow shard, the one
+    /// after its last report.
+    pub(crate) async fn next_revisions(&self, id: u32, ctx: Ctx) -> BTreeMap<u32, u64> {
+        let owners = |table: &ShardTable| table.partitions(id).map(|one| one.shard).collect();
+        let owners: BTreeSet<u32> = self.with_table(owners).unwrap_or_default();
+        let next = |shard| async move {
+            let revision = match self.fresh_report(shard, Ctx::within(ctx.timeout / 4)).await {
+                Ok(report) => report.revision,
+                Err(_) => self.heard.lock().get(&shard)?.report.revision,
+            };
+            Some((shard, revision + 1))
+        };
+        join_all(owners.into_iter().map(next)).await.into_iter().flatten().collect()
     }
 
     /// Waits until these shards, and all owners of partitions, have a committed change.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Shards, databases,
+    mover::hide_key,
     progress::misplaced,
     reports::{Heard, counts, limits_of},
 };
@@ -58,6 +59,14 @@ impl ShardStatus {
         if self.draining && self.keyspaces.len() < all && self.waiting.is_some() {
             self.waiting = Some("a keyspace cannot move; an administrator sees why".into());
         }
+        self
+    }
+
+    /// The same without the names of keys, which the reason for a stalled move may have.
+    #[must_use]
+    pub fn without_keys(mut self) -> Self {
+        let moves = self.keyspaces.iter_mut().filter_map(|one| one.moving.as_mut());
+        moves.filter_map(|moving| moving.waiting.as_mut()).for_each(hide_key);
         self
     }
 }
@@ -272,7 +281,7 @@ fn whole_keyspaces<'a>(
     table: &'a ShardTable,
     of_first: Option<&'a Report>,
 ) -> impl Iterator<Item = Placement<'a>> {
-    let (name, policy) = (DEFAULT_KEYSPACE_NAME, Default::default());
+    let (name, policy) = (DEFAULT_KEYSPACE_NAME, table.default_policy());
     let first = Placement {
         id: 0,
         partition: None,

@@ -104,6 +104,15 @@ pub struct Head {
     pub of_node: Option<NodeHead>,
 }
 
+impl Head {
+    /// Whether both backups are of one cluster, and none of its shards was replaced between them.
+    /// An installation keeps its id if a shard loses its data, but its revisions skip ahead.
+    pub fn is_of_same_cluster(&self, other: &Self) -> bool {
+        self.cluster_id == other.cluster_id
+            && self.revision.abs_diff(other.revision) < crate::state::LOST_SHARD_REVISIONS / 2
+    }
+}
+
 /// The node whose data a backup has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

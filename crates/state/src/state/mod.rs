@@ -107,12 +107,13 @@ pub use machine::Machine;
 pub use membership::{BootRecord, MemberNode, Membership, has_quorum, is_majority};
 pub use operation::Operation;
 pub use operations::{
-    Compare, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation, StringPart,
-    TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation, bytes_of_fields,
-    hash_of_key,
+    Compare, DROP_REVISION_LEVEL, HashEdit, HashedReadSet, PLACEHOLDER_CAP, Relocated, Relocation,
+    StringPart, TableChange, Test, TouchCondition, Ttl, TtlChange, Txn, TxnOperation,
+    bytes_of_fields, hash_of_key,
 };
 pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use partitions::*;
+pub(crate) use shards::LOST_SHARD_REVISIONS;
 pub use shards::{
     CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable,
     TOMBSTONE_LEVEL, layout,

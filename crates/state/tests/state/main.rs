@@ -29,6 +29,7 @@ mod patches;
 mod read_sets;
 mod relocate;
 mod repeatable;
+mod resident;
 mod scripts;
 mod shared_values;
 mod snapshot;

@@ -24,12 +24,13 @@ fn policy(policy: i32) -> Result<Option<Policy>> {
     })
 }
 
-/// The operation that creates a keyspace.
+/// The operation that creates a keyspace. It gets `unnamed` unless the request names a policy.
 pub(in crate::api::grpc) fn create_keyspace(
     request: pb::CreateKeyspaceRequest,
+    unnamed: Policy,
 ) -> Result<Operation> {
     validate_keyspace_name(&request.name)?;
-    let policy = policy(request.policy)?.unwrap_or_default();
+    let policy = policy(request.policy)?.unwrap_or(unnamed);
     Ok(Operation::CreateKeyspace { name: request.name, cap: request.cap_bytes, policy })
 }
 

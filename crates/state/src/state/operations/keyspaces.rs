@@ -40,6 +40,8 @@ const EVICT: u8 = 4;
 pub const PLACEHOLDER_CAP: u64 = 1;
 /// Below this feature level, such a keyspace needs a free byte.
 const PLACEHOLDER_LEVEL: u32 = 5;
+/// From this feature level on, each drop takes a revision, so that a backup can stop before it.
+pub const DROP_REVISION_LEVEL: u32 = 6;
 
 impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
     fn facts(&self) -> AloneFacts<'a> {
@@ -176,6 +178,7 @@ impl<'a> Alone<'a> for row::DropKeyspace<'a> {
         }
         let keyspace = machine.keyspaces.get_mut(&id).filter(|keyspace| !keyspace.dropped);
         keyspace.ok_or(Rejection::NoKeyspace)?.dropped = true;
+        machine.revision += u64::from(machine.feature_level >= DROP_REVISION_LEVEL);
         let changes = machine.history.forget_keyspace(id);
         machine.garbage.add(0, changes);
         hash.keyspace(id, b"dropped");

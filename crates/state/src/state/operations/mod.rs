@@ -42,7 +42,7 @@ use super::{
     map::Record,
 };
 use crate::error::{Rejection, Result};
-pub use keyspaces::PLACEHOLDER_CAP;
+pub use keyspaces::{DROP_REVISION_LEVEL, PLACEHOLDER_CAP};
 pub(super) use {overwrite::overwrite_part, txn::TXN_COST};
 
 /// An operation on one or two keys. Batches and transactions consist of such operations.

@@ -12,8 +12,11 @@ use crate::{
             wire::{Reader, Writer},
         },
         operation::row,
-        shards::codec::{
-            get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
+        shards::{
+            RESIDENT_LEVEL,
+            codec::{
+                get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
+            },
         },
         write_size::validate_payload,
     },
@@ -51,6 +54,7 @@ impl<'a> Alone<'a> for row::SetShards<'a> {
 impl<'a> Alone<'a> for row::Step<'a> {
     fn level_of_parts(&self) -> u32 {
         match self.step {
+            ShardStep::Learn(told) if told.has_resident() => RESIDENT_LEVEL,
             ShardStep::Learn(told) if told.has_tombstones() => TOMBSTONE_LEVEL,
             ShardStep::Served { .. } => TOMBSTONE_LEVEL,
             step if step.concerns_partitions() => SPREAD_LEVEL,

@@ -9,6 +9,7 @@
 //! | table with partitions | version (2), the same, and after a keyspace's policy: \[revision, splits multi, \[gathers at\]\]. With that, the rest of the keyspace comes 256 times. In the end: \[revision, active shards\], dividing (count; id, splits multi) |
 //! | table with tombstones | version (3), as version 2, then replaced clusters (count; id), pending drops (count; id, name, count, shards) |
 //! | table with takeover times | version (4), as version 3, then \[date of the recovery (signed)\], clusters that have served (count; shard, id, time (signed)) |
+//! | table with resident keyspaces | version (5), as version 4, then the policy of "default", and a bit for each used database |
 //! | addresses | count; shard, count of texts, texts |
 //! | step | 1 admit, 2 learn, 3 withdraw, 4 create, 5 want, 6 freeze, 7 decide, 8 drop copy, 9 adopt session, 10 forget sessions, 11 keep sessions, 12 divide, 13 set spread, 14 set active, 16 begin table, 17 served; then the fields of [`ShardStep`] in their order. For a partition, 15 and its number come first |
 //! | batch | the fields of [`CopyBatch`] in their order, but the partition first |
@@ -25,6 +26,7 @@ use bytes::Bytes;
 use super::{
     copy::{CopyBatch, CopyEnd, KeyHead, Piece},
     partitions_at,
+    resident::Resident,
     rules::{Freeze, Number, Owner, Partition, Progress, Row, Sender, Table},
     steps::ShardStep,
     table::{Listed, ShardTable, SpreadSettings, part},
@@ -56,6 +58,7 @@ const WITH_PARTITIONS: u8 = 2;
 /// The same holds for the later versions.
 const WITH_TOMBSTONES: u8 = 3;
 const WITH_TAKEOVER: u8 = 4;
+const WITH_RESIDENT: u8 = 5;
 /// The next byte is the partition of the step that follows.
 const OF_PARTITION: u8 = 15;
 /// The longest DNS name with a port.
@@ -148,6 +151,7 @@ pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32,
 
 fn version_of(table: &ShardTable) -> u8 {
     match (table.has_tombstones(), table.concerns_partitions()) {
+        _ if table.has_resident() => WITH_RESIDENT,
         _ if !table.takeover.is_empty() => WITH_TAKEOVER,
         (true, _) => WITH_TOMBSTONES,
         (false, true) => WITH_PARTITIONS,
@@ -217,6 +221,10 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
             out.signed(at.0);
         });
     }
+    if version >= WITH_RESIDENT {
+        put_policy(&mut out, table.resident.policy);
+        out.varint(table.resident.databases.into());
+    }
     out.finish()
 }
 
@@ -225,7 +233,7 @@ pub fn encode_table(table: &ShardTable) -> Bytes {
 /// # Errors
 /// If the bytes are not exactly one table of a known version.
 pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
-    let version = bytes.first().copied().unwrap_or(VERSION).clamp(VERSION, WITH_TAKEOVER);
+    let version = bytes.first().copied().unwrap_or(VERSION).clamp(VERSION, WITH_RESIDENT);
     let has_partitions = version >= WITH_PARTITIONS;
     let reader = &mut Reader::new("table of shards", bytes);
     reader.version(version)?;
@@ -240,6 +248,7 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
         dividing: BTreeMap::new(),
         drops: BTreeMap::new(),
         takeover: TakeoverTimes::default(),
+        resident: Resident::default(),
         active: None,
     };
     table.rules.clusters = get_by_shard(reader, Reader::array)?;
@@ -279,6 +288,9 @@ pub fn decode_table(bytes: Bytes) -> Read<ShardTable> {
     if version >= WITH_TAKEOVER {
         table.takeover = get_takeover(reader)?;
     }
+    if version >= WITH_RESIDENT {
+        table.resident = get_resident(reader)?;
+    }
     require(reader, version == version_of(&table), "it does not need its version")?;
     require(reader, reader.left() == 0, "bytes follow its end").map(|()| table)
 }
@@ -304,6 +316,13 @@ fn get_takeover(reader: &mut Reader) -> Read<TakeoverTimes> {
     })?;
     require(reader, served.is_sorted_by(|one, next| one.0 < next.0), "a cluster is out of order")?;
     Ok(TakeoverTimes { recovered_at, served_at: served.into_iter().collect() })
+}
+
+fn get_resident(reader: &mut Reader) -> Read<Resident> {
+    let policy = get_policy(reader)?;
+    let databases = u16::try_from(reader.varint()?).ok().filter(|bits| bits.is_multiple_of(2));
+    let databases = databases.ok_or_else(|| reader.inconsistent("there is no such database"))?;
+    Ok(Resident { policy, databases })
 }
 
 fn get_spread(reader: &mut Reader) -> Read<SpreadSettings> {

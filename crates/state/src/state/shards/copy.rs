@@ -92,21 +92,32 @@ pub(super) struct KeyHead {
 impl CopyBatch {
     /// The longest value and element in it. A target refuses what it would refuse from a client.
     pub(in crate::state) fn longest(&self) -> Longest {
-        Longest::of(self.pieces.iter().map(|piece| match piece {
-            Piece::Value(_, value) => Longest::value(value.len()),
-            // As it is stored, an element has a few bytes more than it had in its write.
-            Piece::Elements(_, _, edits) => {
-                let stored = edits.iter().map(|edit| edit.bytes().len()).max().unwrap_or(0);
-                Longest::element(stored.saturating_sub(ONE_ELEMENT_BYTES - MAX_VALUE_BYTES))
-            }
-            Piece::Gone(_) | Piece::Claim(..) | Piece::Session(..) | Piece::Outcome(..) => {
-                Longest::default()
-            }
-        }))
+        Longest::of(self.pieces.iter().filter_map(Piece::longest).map(|(_, longest)| longest))
+    }
+
+    /// The key with a value or an element that the smallest nodes refuse. Such a key ends its
+    /// batch, so there is at most one.
+    pub fn large_key(&self) -> Option<Bytes> {
+        let mut keys = self.pieces.iter().filter_map(Piece::longest);
+        keys.find(|(_, longest)| longest.is_large()).map(|(key, _)| key.clone())
     }
 }
 
 impl Piece {
+    /// The key that it stores, with its value or its longest element.
+    fn longest(&self) -> Option<(&Bytes, Longest)> {
+        match self {
+            Self::Value(head, value) => Some((&head.key, Longest::value(value.len()))),
+            // As it is stored, an element has a few bytes more than it had in its write.
+            Self::Elements(head, _, edits) => {
+                let stored = edits.iter().map(|edit| edit.bytes().len()).max().unwrap_or(0);
+                let written = stored.saturating_sub(ONE_ELEMENT_BYTES - MAX_VALUE_BYTES);
+                Some((&head.key, Longest::element(written)))
+            }
+            Self::Gone(_) | Self::Claim(..) | Self::Session(..) | Self::Outcome(..) => None,
+        }
+    }
+
     /// About its size in the log.
     pub(super) fn bytes(&self) -> usize {
         const BESIDES: usize = 24;

@@ -8,6 +8,7 @@
 //! | `rules` | who has a keyspace, and how that changes. `tests/models/shard` explores this file |
 //! | `table` | what a shard knows, and tells the others |
 //! | `tombstones` | what must not come back |
+//! | `resident` | what the other shards keep of "default" and the numbered databases |
 //! | `takeover` | the times that decide whether a recovered cluster may serve |
 //! | `placement` | whether this shard serves a request |
 //! | `spread`, `layout` | how a keyspace gets partitions; where each should be |
@@ -31,6 +32,7 @@ mod difference;
 mod layout;
 mod outlook;
 mod placement;
+mod resident;
 mod rules;
 mod spread;
 mod steps;
@@ -43,6 +45,8 @@ pub use difference::{CopyRun, Departing};
 pub use layout::layout;
 pub use outlook::Outlook;
 pub use placement::PartitionMap;
+pub(super) use resident::RESIDENT_LEVEL;
+pub(crate) use rules::LOST_REVISIONS as LOST_SHARD_REVISIONS;
 pub use steps::ShardStep;
 pub use table::{Placement, ShardTable};
 pub use tombstones::TOMBSTONE_LEVEL;
@@ -70,6 +74,9 @@ impl Machine {
     pub fn told(&self) -> Option<ShardTable> {
         let mut table = self.shard_table()?.clone();
         table.revision = self.revision;
+        if table.shard() == 0 && self.feature_level >= RESIDENT_LEVEL {
+            table.resident = self.resident();
+        }
         // The table has the settings with which a keyspace came, and the owner may change them.
         for (id, listed) in &mut table.listed {
             if let Some(keyspace) = self.visible(*id) {

@@ -66,8 +66,11 @@ impl Machine {
                 }
             }
         }
+        let mut lost_databases = BTreeSet::new();
         if is_new && table.installation.is_some_and(|first| first != me.cluster) {
             kept.remove(&0);
+            let known = told.iter().filter(|_| me.shard == 0);
+            lost_databases.extend(known.flat_map(|told| told.resident.database_names()));
         }
         let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
         let (mut outlook, mut heirs) = (Outlook::default(), BTreeSet::new());
@@ -92,6 +95,8 @@ impl Machine {
                 outlook.empty_partitions.extend(partitions);
             }
         }
+        // A keyspace that has adopted a database is judged above.
+        outlook.empty.extend(lost_databases.into_iter().filter(|name| table.id_of(name).is_none()));
         outlook
     }
 }

@@ -9,9 +9,10 @@ use std::{
 };
 
 use super::{
-    TOMBSTONE_LEVEL,
+    RESIDENT_LEVEL, TOMBSTONE_LEVEL,
     codec::encode_table,
     partitions_at,
+    resident::Resident,
     rules::{
         self, Answer, Freeze, News, Number, Owner, Partition, Proposal, Records, Row, Sender, Table,
     },
@@ -22,7 +23,7 @@ use crate::{
     error::{Bounded, Rejection},
     planted::{self, Bug},
     state::{
-        MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
+        DROP_REVISION_LEVEL, MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
         hash::EntryHash,
         history::History,
         is_database,
@@ -248,6 +249,9 @@ impl ShardTable {
                 self.listed.insert(id, Listed { wanted, ..theirs.clone() });
             }
         }
+        if self.lacks_resident_of(told) {
+            self.resident = told.resident;
+        }
         self.active = self.active.max(told.active);
         self.next_keyspace = self.next_keyspace.max(told.next_keyspace);
         self.installation = self.installation.or(told.installation);
@@ -319,6 +323,7 @@ impl Machine {
             dividing: BTreeMap::new(),
             drops: BTreeMap::new(),
             takeover: TakeoverTimes::default(),
+            resident: Resident::default(),
             active: None,
             next_keyspace: self.next_keyspace,
             revision: 0,
@@ -493,6 +498,8 @@ impl Machine {
                     return Ok(Outcome::Done);
                 }
                 changed = table.learn(told, &mut revision)?;
+                let drops = self.partition_maps.keys().any(|id| table.has_dropped(*id));
+                revision += u64::from(drops && self.feature_level >= DROP_REVISION_LEVEL);
                 for id in told.spread_keyspaces() {
                     if table.is_spread(id) && self.partition_map(id).is_none() {
                         self.note_spread(&mut table, id);
@@ -584,6 +591,12 @@ impl Machine {
         }
         for (of, records) in changed {
             self.settle(&mut table, of, records);
+        }
+        if let ShardStep::Learn(told) = step
+            && hears_of_a_loss
+            && self.feature_level >= RESIDENT_LEVEL
+        {
+            self.keep_stricter_policies(&mut table, told);
         }
         table.spread_keyspaces().for_each(|id| self.discard_if_unused(&table, id));
         self.keep_table(table, hash);

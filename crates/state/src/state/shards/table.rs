@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     layout,
+    resident::Resident,
     rules::{Access, ClusterId, Number, Owner, Partition, Row, Table},
     takeover::TakeoverTimes,
     tombstones::PendingDrop,
@@ -29,6 +30,8 @@ pub struct ShardTable {
     /// The dropped keyspaces that other shards may still serve, by id.
     pub(super) drops: BTreeMap<u32, PendingDrop>,
     pub(super) takeover: TakeoverTimes,
+    /// As shard 0 has last told them. Shard 0 itself sets this only in the table that it tells.
+    pub(super) resident: Resident,
     /// The revision at which shard 0 has last said how many shards are active, and that number.
     pub(super) active: Option<(u64, u32)>,
     /// This shard has seen all lower ids.
@@ -358,6 +361,7 @@ impl ShardTable {
         self.next_keyspace < told.next_keyspace
             || self.active < told.active
             || self.lacks_tombstones_of(told)
+            || self.lacks_resident_of(told)
             || told.is_spread(0) && !self.is_spread(0)
             || self.listed.keys().any(differs)
             || self.rules.rows.iter().any(is_later)

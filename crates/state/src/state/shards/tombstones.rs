@@ -8,7 +8,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{rules::LOST_REVISIONS, table::ShardTable, takeover::TakeoverTimes};
+use super::{
+    RESIDENT_LEVEL, resident::Resident, rules::LOST_REVISIONS, table::ShardTable,
+    takeover::TakeoverTimes,
+};
 use crate::planted::{self, Bug};
 
 /// The feature level from which a table has tombstones.
@@ -72,6 +75,9 @@ impl ShardTable {
             self.rules.replaced.clear();
             self.drops.clear();
             self.takeover = TakeoverTimes::default();
+        }
+        if level < RESIDENT_LEVEL {
+            self.resident = Resident::default();
         }
         self
     }

@@ -1,0 +1,81 @@
+//! What the other shards keep of "default" and the numbered databases, and the policies with which
+//! a shard begins again.
+//!
+//! These keyspaces reside on shard 0 and have no rows. Shard 0 therefore tells their policy, and
+//! which databases are used, and the other shards keep that in their tables. A cluster that
+//! replaces a lost one hears all shards, and some may have missed a change. Of the policies that it
+//! hears for one of its keyspaces, it takes the one that evicts least.
+
+use super::table::ShardTable;
+use crate::state::{DATABASES, Machine, Policy, database_number};
+
+/// The feature level from which a table has the [`Resident`] keyspaces.
+pub(in crate::state) const RESIDENT_LEVEL: u32 = 6;
+
+/// "default" and the numbered databases. The default value is that of a new cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Resident {
+    /// The eviction policy that they share.
+    pub(super) policy: Policy,
+    /// One bit for the number of each used database.
+    pub(super) databases: u16,
+}
+
+impl Resident {
+    /// The names of the used databases.
+    pub(super) fn database_names(self) -> impl Iterator<Item = String> {
+        let used = (1..DATABASES).filter(move |number| self.databases & (1 << number) != 0);
+        used.map(|number| number.to_string())
+    }
+}
+
+/// The policy that may evict fewer keys, or else `own`.
+fn stricter(own: Policy, told: Policy) -> Policy {
+    std::cmp::min_by_key(own, told, |policy| match policy {
+        Policy::NoEviction => 0,
+        Policy::Volatile | Policy::VolatileTtl => 1,
+        Policy::AllKeys => 2,
+    })
+}
+
+impl ShardTable {
+    /// On other shards than shard 0, the last known policy of "default" and the numbered databases.
+    pub fn default_policy(&self) -> Policy {
+        self.resident.policy
+    }
+
+    /// Whether it has anything that needs [`RESIDENT_LEVEL`].
+    pub(in crate::state) fn has_resident(&self) -> bool {
+        self.resident != Resident::default()
+    }
+
+    /// Whether shard 0 tells other resident keyspaces than this shard keeps. A cluster that waits
+    /// has yet to take over what the other shards keep.
+    pub(super) fn lacks_resident_of(&self, told: &Self) -> bool {
+        told.shard() == 0 && told.unheard().is_empty() && self.resident != told.resident
+    }
+}
+
+impl Machine {
+    /// The resident keyspaces as shard 0 has them now.
+    pub(super) fn resident(&self) -> Resident {
+        let used = self.used_databases().filter_map(|(id, _)| database_number(*id));
+        Resident {
+            policy: self.keyspaces.get(&0).map(|default| default.policy).unwrap_or_default(),
+            databases: used.fold(0, |all, number| all | (1 << number)),
+        }
+    }
+
+    /// Takes over the stricter policies that another shard knows for the keyspaces of this one. The
+    /// settings of a spread keyspace have a revision instead, and the latest ones count.
+    pub(super) fn keep_stricter_policies(&mut self, table: &mut ShardTable, told: &ShardTable) {
+        let listed = told.listed.iter().map(|(id, listed)| (*id, listed.policy));
+        for (id, policy) in listed.chain([(0, told.resident.policy)]) {
+            let Some(own) = self.keyspaces.get_mut(&id).filter(|_| table.has(id, None)) else {
+                continue;
+            };
+            own.policy = stricter(own.policy, policy);
+            table.listed.entry(id).and_modify(|listed| listed.policy = own.policy);
+        }
+    }
+}
