@@ -161,8 +161,11 @@ impl ClientError {
             && refusal.reason == "NO_KEYSPACE"
             && !keyspace.is_empty()
         {
-            refusal.message =
-                format!("there is no keyspace {keyspace:?}; create it first, or use another");
+            let advice = match keyspace {
+                "0" => "the Redis database 0 is the keyspace \"default\", so use that name",
+                _ => "create it first, or use another",
+            };
+            refusal.message = format!("there is no keyspace {keyspace:?}; {advice}");
         }
         self
     }

@@ -109,7 +109,7 @@ async fn loses_all_volumes(lost: u32) {
 }
 
 /// Checks that the events and the log of a shard name exactly these keyspaces as lost.
-async fn assert_losses_are_told(all: &Installation, shard: u32, names: &[&str]) {
+pub async fn assert_losses_are_told(all: &Installation, shard: u32, names: &[&str]) {
     converges("the events of the losses", PATIENCE, async || {
         let events = text(&cli(all.node(shard), &["events"]).await.stdout);
         let told = events.lines().filter_map(|line| line.split_once(" begins empty"));

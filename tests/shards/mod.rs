@@ -36,6 +36,7 @@ mod pacing;
 mod planted;
 pub mod promises;
 mod propagation;
+mod protection;
 mod reads;
 mod redis;
 mod redis_applications;

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
-    check_deep,
+    check_deep, keyspace_warnings,
     shards::{missing_keyspaces, problem},
     status::{has_several_shards, hung_disk, name_of},
     upgrade,
@@ -34,7 +34,7 @@ leader. Then writes a random key below larder-check/, reads it from every member
 Repeats failed checks until --timeout; the exit code is 1 if a check still fails. `helm test`
 runs this command. With several shards, each shard must be reachable and have its own leader.
 A declared keyspace that does not exist fails the check, and so does a stalled drain.
-Read replicas are listed, but fail no check.
+Read replicas are listed, but fail no check. Neither does a warning about a keyspace's settings.
 
 --deep compares the contents of the members instead, read replicas included, and writes nothing.
 The exit code is 0 if all members of each shard are reachable and equal. Members of a release before
@@ -113,6 +113,10 @@ pub(crate) async fn run(
     let failing: Vec<_> =
         findings.iter().filter(|finding| !finding.holds).map(|finding| finding.name).collect();
     if failing.is_empty() {
+        // A node waits for the counts of members that are down, such as read replicas.
+        let listed = client.with_timeout(2 * REQUEST_TIMEOUT).keyspaces().await;
+        let keyspaces = listed.iter().flat_map(|listed| &listed.keyspaces);
+        keyspaces.flat_map(keyspace_warnings::of_existing).for_each(|it| printer.warn(&it));
         return Ok(());
     }
     Err(Failure::Unhealthy(format!(

@@ -3,11 +3,15 @@
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 
-use super::{keyspace_move, keyspace_spread};
+use super::{
+    keyspace_move, keyspace_spread,
+    keyspace_warnings::{evicts_after_drop, missing_unit, named_zero},
+};
 use crate::{
     client::{Client, ClientError, Header, KeyspaceChange, KeyspaceOptions, Limits, Policy},
     cmd::{
         Failure, MoveArgs, Printer, SpreadArgs,
+        databases::find_keyspace,
         output::{count, table},
         progress::size_cell,
     },
@@ -20,8 +24,8 @@ use crate::{
 #[command(after_help = "\
 Each keyspace has its own keys, max memory, eviction policy and statistics. A full keyspace does
 not evict keys of another. \"default\" always exists. The Redis databases 1 to 15 share its max
-memory and policy, until you create a keyspace with their number, which keeps their keys. Commands
-that read and write keys take --keyspace NAME.
+memory and policy, until you create a keyspace with their number, which keeps their keys and their
+policy. Database 0 is \"default\". Commands that read and write keys take --keyspace NAME.
 
 Examples:
   larder keyspace create sessions --max-memory 64MiB --policy volatile
@@ -78,9 +82,10 @@ Examples:
         /// The max memory: 1048576, 64MiB, 2GiB; 0 means no limit.
         #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
         max_memory: ByteSize,
-        /// The eviction policy: which keys to evict when the keyspace is full.
-        #[arg(long, value_enum, value_name = "POLICY", default_value = "allkeys")]
-        policy: PolicyName,
+        /// The eviction policy: which keys to evict when the keyspace is full [default: allkeys;
+        /// the databases 1 to 15 keep their policy].
+        #[arg(long, value_enum, value_name = "POLICY")]
+        policy: Option<PolicyName>,
         /// The shard to create it on; see larder shards.
         #[arg(long, value_name = "N", default_value = "0")]
         shard: u32,
@@ -191,14 +196,20 @@ pub(crate) async fn keyspace(
         KeyspaceVerb::Move(args) => keyspace_move::run(client, printer, args).await,
         KeyspaceVerb::Spread(args) => keyspace_spread::run(client, printer, args).await,
         KeyspaceVerb::Create { name, max_memory, policy, shard, evict } => {
-            let options = KeyspaceOptions { cap_bytes: max_memory.0, policy: policy.into() };
+            let policy = match policy {
+                Some(named) => named.into(),
+                None => unnamed_policy(client, &name).await?,
+            };
+            let options = KeyspaceOptions { cap_bytes: max_memory.0, policy };
             let created = match client.create_keyspace_on(&name, options, shard).await {
                 Err(error) if evict && options.cap_bytes > 0 && eviction_helps(&error, shard) => {
                     create_by_eviction(client, &name, options, shard).await
                 }
                 created => known(created, LIST),
             };
-            done(printer, "created", &name, created?.revision)
+            done(printer, "created", &name, created?.revision)?;
+            warn_of_settings(printer, &name, Some(max_memory), Some(policy));
+            Ok(())
         }
         KeyspaceVerb::Set { name, max_memory, policy, evict } => {
             let change = KeyspaceChange {
@@ -207,11 +218,19 @@ pub(crate) async fn keyspace(
                 evict,
             };
             let header = known(client.set_keyspace(&name, change).await, LIST)?;
-            done(printer, "changed", &name, header.revision)
+            done(printer, "changed", &name, header.revision)?;
+            warn_of_settings(printer, &name, max_memory, policy.map(Policy::from));
+            Ok(())
         }
         KeyspaceVerb::Drop { name } => {
+            let before = match database_id(&name) {
+                Some(_) => client.keyspaces().await?.keyspaces,
+                None => Vec::new(),
+            };
             let header = known(client.drop_keyspace(&name).await, LIST)?;
-            done(printer, "dropped", &name, header.revision)
+            done(printer, "dropped", &name, header.revision)?;
+            evicts_after_drop(&name, &before).iter().for_each(|warning| printer.warn(warning));
+            Ok(())
         }
         KeyspaceVerb::Flush { name } => {
             let flushed = known(client.flush_keyspace(&name).await, LIST)?;
@@ -226,6 +245,29 @@ pub(crate) async fn keyspace(
             Ok(())
         }
     }
+}
+
+/// The policy of a new keyspace for which none is named. The library always sends one.
+async fn unnamed_policy(client: &Client, name: &str) -> Result<Policy, Failure> {
+    if database_id(name).is_none() {
+        return Ok(Policy::default());
+    }
+    let database = find_keyspace(&client.keyspaces().await?.keyspaces, name);
+    database.and_then(|database| database.policy).ok_or_else(|| {
+        Failure::Usage(format!(
+            "the policy of the database {name} is unknown; name it with --policy"
+        ))
+    })
+}
+
+fn warn_of_settings(
+    printer: Printer,
+    name: &str,
+    max_memory: Option<ByteSize>,
+    policy: Option<Policy>,
+) {
+    let tiny = max_memory.and_then(|size| missing_unit(&format!("the keyspace {name}"), size));
+    named_zero(name, policy).iter().chain(&tiny).for_each(|warning| printer.warn(warning));
 }
 
 /// Whether an eviction may free the memory for a refused keyspace. Shard 0 reports
@@ -385,6 +427,7 @@ pub(crate) async fn limits(
         LimitsVerb::Get => get(client, printer).await,
         LimitsVerb::Set { max_memory, evict } => {
             let header = known(client.set_limits(max_memory.0, evict).await, "larder limits get")?;
+            missing_unit("the cache", max_memory).iter().for_each(|warning| printer.warn(warning));
             if printer.is_json() {
                 return printer
                     .json(&json!({ "cap_bytes": max_memory.0, "revision": header.revision }));

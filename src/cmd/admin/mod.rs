@@ -7,6 +7,7 @@ pub(super) mod events_of_shards;
 pub(super) mod keyspace;
 pub(super) mod keyspace_move;
 pub(super) mod keyspace_spread;
+mod keyspace_warnings;
 pub(super) mod member;
 pub(super) mod recover;
 pub(super) mod session;

@@ -10,9 +10,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::{
-    backup_dir,
-    backup_source::Source,
-    backup_target::{Target, keep_newest},
+    backup_dir, backup_retention, backup_source::Source, backup_target::Target,
     checkpoint::FileIdentity,
 };
 use crate::{
@@ -40,10 +38,11 @@ LARDER_KEYSPACE has no effect. With several shards, it has all of them, each at 
 time.
 
 The file appears only once it is complete. In a directory, it gets the time as its name, and
---keep removes the oldest ones. `larder restore` reads it.
+--keep removes the oldest ones. It spares the last backup of up to three earlier clusters, which
+may be the only copy of lost data. `larder restore` reads the file.
 
-To undo a flush, take its revision from `larder events`. FLUSHALL has one event for each database:
-take the lowest revision.
+To undo a flush or a drop, take its revision from `larder events`. FLUSHALL has one event for each
+database: take the lowest revision.
 
 Examples:
   larder backup monday.backup
@@ -182,13 +181,13 @@ fn finish(
 ) -> Result<(), Failure> {
     let path = target.finish()?;
     warn_of_gaps(printer, head);
-    let removed = match args.keep {
-        Some(keep) => keep_newest(&args.file, usize::try_from(keep).unwrap_or(usize::MAX))?,
-        None => 0,
-    };
     let Some(path) = path else {
         printer.note(&describe(head, end));
         return Ok(());
+    };
+    let removed = match args.keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX)) {
+        Some(keep) => backup_retention::remove_old(printer, &args.file, &path, keep)?,
+        None => 0,
     };
     if printer.is_json() {
         return printer.json(&with_gaps(

@@ -135,32 +135,24 @@ impl Drop for Target {
     }
 }
 
-/// Removes all but the newest backups of a directory, and what interrupted ones have left.
+/// The backups of a directory that are named by their time, the oldest first. Removes what
+/// interrupted ones have left.
 ///
 /// # Errors
-/// If a file cannot be removed.
-pub(crate) fn keep_newest(directory: &Path, keep: usize) -> Result<usize, Failure> {
-    let failed = |error| Failure::Io {
-        what: format!("cannot remove old backups from {}", directory.display()),
-        error,
-    };
-    let mut names = Vec::new();
-    for entry in fs::read_dir(directory).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name();
+/// If the directory cannot be read, or such a file cannot be removed.
+pub(super) fn finished_backups(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
         let Some(name) = name.to_str() else { continue };
         if is_named_by_time(name) {
-            names.push(name.to_owned());
+            paths.push(directory.join(name));
         } else if name.strip_suffix(UNFINISHED).is_some_and(is_named_by_time) {
-            remove_abandoned(&directory.join(name)).map_err(failed)?;
+            remove_abandoned(&directory.join(name))?;
         }
     }
-    // The names sort by time.
-    names.sort();
-    let old = names.len().saturating_sub(keep);
-    for name in &names[..old] {
-        fs::remove_file(directory.join(name)).map_err(failed)?;
-    }
-    Ok(old)
+    paths.sort();
+    Ok(paths)
 }
 
 /// The result of syncing a directory. Windows shares cannot do that, but have the file.
@@ -283,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn only_old_backups_are_removed() {
+    fn only_files_that_are_named_by_their_time_count_as_backups() {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str| fs::write(directory.path().join(name), "").unwrap();
         let backups: Vec<_> =
@@ -293,8 +285,9 @@ mod tests {
         write(&format!("{}{UNFINISHED}", backups[0]));
         let others = ["larder-mine.backup", "larder-1970-01-01T00-00-00Z.backup.gz", "notes"];
         others.iter().for_each(|name| write(name));
-        assert_eq!(keep_newest(directory.path(), 2).unwrap(), 2);
-        let mut left: Vec<&str> = backups[2..].iter().map(String::as_str).chain(others).collect();
+        let paths: Vec<_> = backups.iter().map(|name| directory.path().join(name)).collect();
+        assert_eq!(finished_backups(directory.path()).unwrap(), paths);
+        let mut left: Vec<&str> = backups.iter().map(String::as_str).chain(others).collect();
         left.sort_unstable();
         assert_eq!(names(directory.path()), left);
     }

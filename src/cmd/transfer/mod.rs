@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 mod backup_dir;
+mod backup_retention;
 pub(super) mod backup_source;
 pub(super) mod backup_target;
 pub(super) mod bulk;
