@@ -383,10 +383,13 @@ impl<'a> Import<'a> {
             let capacity = Capacity::of(self.client, name).await?;
             // A dry run of all databases tells which sizes the missing keyspaces need.
             if capacity.is_none() && !job.is_one_of_all {
-                return Err(Failure::NotFound(format!(
-                    "there is no keyspace {name}; create it first: larder keyspace create {name} \
-                     --max-memory SIZE"
-                )));
+                let advice = match name == "0" {
+                    true => "the Redis database 0 is the keyspace \"default\"".to_owned(),
+                    false => {
+                        format!("create it first: larder keyspace create {name} --max-memory SIZE")
+                    }
+                };
+                return Err(Failure::NotFound(format!("there is no keyspace {name}; {advice}")));
             }
             room = forecast.enter(capacity.unwrap_or_default());
         }

@@ -263,17 +263,17 @@ async fn create(
             Err(error) if error.applied() == Applied::No && !error.is_unavailable() => {
                 refusal.get_or_insert(error);
             }
-            Err(error) => return Err(not_created(name, error)),
+            Err(error) => return Err(not_created(name, options.policy, error)),
         }
     }
     let none = || ClientError::BadAnswer("the node lists no shard".into());
-    Err(not_created(name, refusal.unwrap_or_else(none)))
+    Err(not_created(name, options.policy, refusal.unwrap_or_else(none)))
 }
 
-fn not_created(name: &str, cause: ClientError) -> Failure {
+fn not_created(name: &str, policy: Policy, cause: ClientError) -> Failure {
     let again = format!(
         "create it with settings that fit this cluster (larder keyspace create {name} \
-         --max-memory SIZE), and run the same command again"
+         --max-memory SIZE --policy {policy}), and run the same command again"
     );
     stopped(&format!("cannot create the keyspace {name}"), cause, &again)
 }
