@@ -375,7 +375,7 @@ backup:
       memory: 64Mi
     limits:
       # Memory limit of a backup or a restore. The default rises with the nodes' largest value
-      # (`value_bytes`), to 320Mi for nodes of 4Gi or more.
+      # (`value_bytes`), to 448Mi for nodes of 4Gi or more.
       memory: 128Mi
   # Priority class of the backup pods.
   priorityClassName: ""

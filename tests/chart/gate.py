@@ -759,11 +759,11 @@ def sizes_that_do_not_fit_and_the_keyspace_0_get_a_warning():
 def the_memory_of_backups_follows_the_largest_value():
     for limit, own, wanted in (
         ("128Mi", {}, "128Mi"),
-        ("1Gi", {}, "128Mi"),
-        ("1.5Gi", {}, "160Mi"),
-        ("2G", {}, "184Mi"),
-        ("4Gi", {"requests": {"memory": "256Mi"}}, "320Mi"),
-        ("1Ti", {}, "320Mi"),
+        ("1Gi", {}, "160Mi"),
+        ("1.5Gi", {}, "208Mi"),
+        ("2G", {}, "243Mi"),
+        ("4Gi", {"requests": {"memory": "256Mi"}}, "448Mi"),
+        ("1Ti", {}, "448Mi"),
         ("4Gi", {"limits": {"memory": "100Mi"}}, "100Mi"),
     ):
         backup = {"schedule": "@daily", "resources": own}

@@ -1314,7 +1314,7 @@ def backup_resources(values):
         return resources
     number, unit = re.fullmatch(r"(.*)([MG]i)", values["resources"]["limits"]["memory"]).groups()
     value_mib = min(float(number) * {"Mi": 1, "Gi": 1024}[unit] / 64, 64)
-    memory = f"{max(128, math.ceil(64 + 4 * value_mib))}Mi"
+    memory = f"{max(128, math.ceil(64 + 6 * value_mib))}Mi"
     return resources | {"limits": resources["limits"] | {"memory": memory}}
 
 

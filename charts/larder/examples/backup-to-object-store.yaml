@@ -63,7 +63,7 @@ spec:
                   memory: 64Mi
                 limits:
                   # Enough for the largest values of any node.
-                  memory: 320Mi
+                  memory: 448Mi
               securityContext: &restricted
                 allowPrivilegeEscalation: false
                 capabilities:

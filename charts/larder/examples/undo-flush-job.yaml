@@ -88,7 +88,7 @@ spec:
               memory: 64Mi
             limits:
               # Enough for the largest values of any node.
-              memory: 320Mi
+              memory: 448Mi
           securityContext: *restricted
       volumes:
         - name: data

@@ -22,7 +22,7 @@
 {{- define "larder.backupMemory" -}}
 {{- $limit := include "larder.quantity" .resources.limits.memory | float64 -}}
 {{- $valueMi := divf $limit 1048576 64 | minf 64 -}}
-{{- mulf $valueMi 4 | ceil | add 64 | max 128 }}Mi
+{{- mulf $valueMi 6 | ceil | add 64 | max 128 }}Mi
 {{- end -}}
 
 {{/* One line for each size that does not fit. They are no errors, because a release with little
