@@ -5,7 +5,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from nodes import eventually
+from nodes import converges, eventually
 from servers import Redis, Server, run
 from tools import MIB, Cluster, assert_equal
 
@@ -137,6 +137,22 @@ def full_keyspace(binary: str, home: Path) -> None:
             assert target.keyspaces()["3"]["keys"] == 3000
 
 
+def expired_field(binary: str, home: Path) -> None:
+    """A field of a hash that needs several requests expires between the backup and the restore."""
+    file, count = home / "fields.backup", 5000
+    with Cluster(binary, home / "cluster") as cluster:
+        for first in range(0, count, 500):
+            fields = (word for n in range(first, first + 500) for word in (f"{n:04}", "v" * 1000))
+            cluster.write({0: [["HSET", "hash", *fields]]})
+        cluster.write({0: [["SET", "later", "v"], ["HEXPIRE", "hash", 3, "FIELDS", 1, "0000"]]})
+        cluster.tool("backup", file)
+        client = cluster.connect()
+        eventually("the end of the field's TTL", lambda: client.call("HLEN", "hash") < count)
+        cluster.clear()
+        assert cluster.json("restore", file)["restored"] == 2
+        converges("the restored fields", lambda: client.call("HLEN", "hash") == count - 1)
+
+
 def policies(binary: str, home: Path) -> None:
     """A restore brings `noeviction` back or says that it is missing, and never removes it."""
     files = {policy: home / f"{policy}.backup" for policy in ("allkeys", "noeviction")}
@@ -213,4 +229,4 @@ def follow(binary: str, home: Path, server: str) -> None:
             assert read(1, "DBSIZE") == 2
 
 
-WITHIN_LARDER = [large_values, refused_keys, full_keyspace, policies]
+WITHIN_LARDER = [large_values, refused_keys, full_keyspace, expired_field, policies]

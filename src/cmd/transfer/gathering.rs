@@ -34,6 +34,9 @@ const PATIENCE: Duration = Duration::from_secs(60 * 60);
 /// Send the next elements at this size. One more still fits below the limits of a request.
 const REQUEST_BYTES: usize = 1024 * 1024;
 
+/// A TTL may end this much earlier in the cluster than by the clock of this process.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+
 /// Elements on their way to their key.
 pub(super) struct Gathering {
     /// Writes exactly once.
@@ -52,6 +55,8 @@ pub(super) struct Gathering {
     /// The counted bytes of `key`.
     reserved: u64,
     written: usize,
+    /// When the written fields of a hash expire, if that may be before the end.
+    field_expiries: Vec<Instant>,
     /// Once this is known, no further element is written.
     outcome: Option<KeyOutcome>,
 }
@@ -67,6 +72,20 @@ fn temporary_key(target: &[u8]) -> Bytes {
     let wanted = slot(target);
     let tag = tags().find(|tag| slot(tag) == wanted).unwrap_or_default();
     format!("larder-restore:{{{}}}{:016x}", tag.escape_ascii(), xxh3_64(target)).into()
+}
+
+/// The TTL of a hash's field, if it may end while the hash gathers.
+fn short_ttl(kind: ElementsType, element: &Element) -> Option<Duration> {
+    let ttl = Duration::try_from_secs_f64(element.score / 1000.0).ok()?;
+    (kind == ElementsType::Hash && !ttl.is_zero() && ttl < PATIENCE).then_some(ttl)
+}
+
+fn elements_missing() -> ClientError {
+    ClientError::Invalid(
+        "other keys have evicted elements of a large key, or it has an element twice; give the \
+         keyspace more memory, or correct the input"
+            .into(),
+    )
 }
 
 impl Gathering {
@@ -103,6 +122,7 @@ impl Gathering {
             size: empty_size(kind),
             reserved: 0,
             written: 0,
+            field_expiries: Vec::new(),
             outcome: (exists && !options.replace).then_some(KeyOutcome::Kept),
         })
     }
@@ -131,13 +151,23 @@ impl Gathering {
         let last = elements.pop();
         self.add(room, elements).await?;
         self.size = grown(self.size, self.kind, last.as_slice());
-        let outcome = match self.outcome.take() {
+        let mut outcome = match self.outcome.take() {
             Some(outcome) => outcome,
             None => match self.rename(room, last).await {
                 Ok(outcome) => outcome,
                 Err(error) => self.give_up(error).await?,
             },
         };
+        if self.needs_both
+            && matches!(&outcome, KeyOutcome::Refused(error) if error.is_no_room())
+            && room.excess(&self.target, self.size).await?.is_none()
+        {
+            outcome = KeyOutcome::Refused(ClientError::Invalid(
+                "the key keeps its value, because a large collection needs memory beside the one \
+                 that it replaces; delete the key, or give the keyspace more memory"
+                    .into(),
+            ));
+        }
         Ok(KeyResult { key: self.target.clone(), size: self.size, outcome })
     }
 
@@ -159,6 +189,9 @@ impl Gathering {
     async fn send(&mut self, elements: Vec<Element>) -> Result<(), ClientError> {
         let (key, is_first) = (self.key.clone(), self.written == 0);
         self.written += elements.len();
+        let (kind, now) = (self.kind, Instant::now());
+        let ttls = elements.iter().filter_map(|element| short_ttl(kind, element));
+        self.field_expiries.extend(ttls.map(|ttl| now + ttl));
         if is_first {
             let options = SetOptions { ttl: PATIENCE.into(), ..SetOptions::default() };
             self.client.set_elements(key, self.kind, elements, options).await?;
@@ -177,7 +210,9 @@ impl Gathering {
         let counted = room.counted(&self.target, self.size).await;
         room.reserve(&self.key, counted.saturating_sub(self.reserved)).await?;
         self.make_sure_of_all().await?;
-        let ttl = self.expiry.ttl(Instant::now());
+        let begun = Instant::now();
+        let ttl = self.expiry.ttl(begun);
+        let last_ttl = last.as_ref().and_then(|element| short_ttl(self.kind, element));
         let change = match ttl {
             None => TtlChange::Remove,
             Some(left) => TtlChange::Set(long_ttl::first(left).max(Duration::from_millis(1))),
@@ -189,14 +224,18 @@ impl Gathering {
         if let Some(version) = self.client.rename_and_add(keys, self.options.replace, last).await? {
             return Ok(KeyOutcome::Written(version));
         }
-        if ttl.is_some() && !exists(&self.client, &self.key).await? {
+        if !exists(&self.client, &self.key).await? {
+            let has_passed = |ttl: Duration| ttl <= begun.elapsed() + CLOCK_TOLERANCE;
+            let has_no_fields = self.expired_fields() == self.written;
+            if !(ttl.is_some_and(has_passed) || has_no_fields && last_ttl.is_some_and(has_passed)) {
+                return Err(elements_missing());
+            }
             // A former value must not outlive the one that replaces it.
             if self.options.replace {
                 self.client.delete(self.target.clone()).await?;
             }
             return Ok(KeyOutcome::Expired);
         }
-        self.make_sure_of_all().await?;
         self.client.delete(self.key.clone()).await?;
         Ok(KeyOutcome::Kept)
     }
@@ -205,12 +244,17 @@ impl Gathering {
     async fn make_sure_of_all(&self) -> Result<(), ClientError> {
         let all = Look::Count(Part::ALL);
         let found = self.client.look(self.key.clone(), self.kind, all).await?.number;
-        if found == i64::try_from(self.written).ok() {
-            return Ok(());
+        let expected = self.written - self.expired_fields()..=self.written;
+        match usize::try_from(found.unwrap_or(0)) {
+            Ok(found) if expected.contains(&found) => Ok(()),
+            _ => Err(elements_missing()),
         }
-        Err(ClientError::Broken(
-            "other keys have evicted elements of a large key; give the keyspace more memory".into(),
-        ))
+    }
+
+    /// How many of the written fields may have expired.
+    fn expired_fields(&self) -> usize {
+        let now = Instant::now() + CLOCK_TOLERANCE;
+        self.field_expiries.iter().filter(|at| **at <= now).count()
     }
 
     /// Deletes what was written, which would take memory until it expires.
@@ -220,12 +264,6 @@ impl Gathering {
     async fn give_up(&self, error: ClientError) -> Result<KeyOutcome, ClientError> {
         // The first error says more than a second one.
         let _ = self.client.delete(self.key.clone()).await;
-        if error.is_no_room() && self.needs_both {
-            return Ok(KeyOutcome::Refused(ClientError::Invalid(
-                "the key keeps its value, because a large collection needs memory beside the one                  that it replaces; delete the key, or give the keyspace more memory"
-                    .into(),
-            )));
-        }
         if is_due_to_key(&error) { Ok(KeyOutcome::Refused(error)) } else { Err(error) }
     }
 }

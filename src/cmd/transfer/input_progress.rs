@@ -86,6 +86,9 @@ impl InputProgress {
 
 /// The refused keys, for programs.
 pub(super) fn skipped_json(refused: &[RefusedKey]) -> Value {
-    let one = |RefusedKey { keyspace, key, why, .. }: &RefusedKey| json!({ "keyspace": &**keyspace, "key": escaped(key), "message": why });
+    let one = |refused: &RefusedKey| {
+        let RefusedKey { keyspace, key, why, .. } = refused;
+        json!({ "keyspace": &**keyspace, "key": escaped(key), "message": why })
+    };
     refused.iter().map(one).collect()
 }

@@ -19,6 +19,8 @@ use crate::{
 
 /// Keys that are read at once, if a keyspace is nearly full.
 const READS_IN_FLIGHT: usize = 32;
+/// The same for whole values, each of which may have the largest size.
+const VALUES_IN_FLIGHT: usize = 2;
 
 /// What is known about the free memory of a keyspace.
 pub(super) struct Room {
@@ -80,7 +82,8 @@ impl Room {
                 false => exists(client, key).await.map(|exists| if exists { bytes } else { 0 }),
             }
         });
-        let freed: Vec<u64> = stream::iter(freed).buffered(READS_IN_FLIGHT).try_collect().await?;
+        let at_once = if replace { VALUES_IN_FLIGHT } else { READS_IN_FLIGHT };
+        let freed: Vec<u64> = stream::iter(freed).buffered(at_once).try_collect().await?;
         let fits = sizes().zip(freed).map(|((key, bytes), freed)| capacity.take(key, bytes, freed));
         let fits = fits.collect();
         self.remember(capacity);
