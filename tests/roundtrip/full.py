@@ -58,9 +58,12 @@ class Plan:
             case "list":
                 yield ["RPUSH", key, *names]
             case "stream":
+                # Alone, the commands of a consumer group may exceed the max memory.
+                yield ["MULTI"]
                 yield from (["XADD", key, "1-*", "f", name] for name in names[:5])
                 yield ["XGROUP", "CREATE", key, "g", "0"]
                 yield ["XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", key, ">"]
+                yield ["EXEC"]
         if kind == "expiring-hash":
             yield ["HPEXPIRE", key, DAY_MS, "FIELDS", 1, names[0]]
         if choose.random() < 0.3:

@@ -45,7 +45,9 @@ def large_values(binary: str, home: Path, memory_mib: int = 512, strings: int = 
         assert cluster.json("restore", file)["restored"] == len(kinds)
         cluster.tool("restore", file, "--replace", "--prefix", "string")
         cluster.tool("limits", "set", "--max-memory", 0)
-        cluster.tool("import", cluster.url, "--keyspace", 1)
+        # As a source, Larder does not return its largest values within a transaction.
+        if cluster.value_bytes < 64 * MIB:
+            cluster.tool("import", cluster.url, "--keyspace", 1)
         cluster.clear()
         cluster.tool("load", "-", stdin=lines)
         client = cluster.connect()
