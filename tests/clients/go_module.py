@@ -88,7 +88,8 @@ def check_page(home: Path, env: dict[str, str]) -> None:
     application = home / "application"
     from_git, from_clone, get_otel = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     git = publish(home)
-    shutil.copytree(ROOT / "tests/surface/go", application / "surface")
+    module_files = shutil.ignore_patterns("go.*")
+    shutil.copytree(ROOT / "tests/surface/go", application / "surface", ignore=module_files)
     run(f"go mod init application\n{from_git}", application, git)
     check_surface(application, git)
     for number, (code, _) in enumerate(examples):
