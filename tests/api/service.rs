@@ -210,7 +210,8 @@ async fn every_error_has_its_code_reason_and_whether_it_was_applied() {
         let status = server.cache_client().set(set("k")).await.unwrap_err();
         assert_eq!(verdict(&status), (code, error.reason().into(), applied.into()));
         let advice = status.message().strip_prefix(&error.to_string()).unwrap();
-        assert_eq!(advice.is_empty(), error.reason() != "ANSWER_TOO_LARGE", "{advice}");
+        let has_advice = matches!(error.reason(), "ANSWER_TOO_LARGE" | "NO_KEYSPACE");
+        assert_eq!(!advice.is_empty(), has_advice, "{advice}");
         let details = status.get_error_details();
         let metadata = &details.error_info().unwrap().metadata;
         assert_eq!(metadata.get("leader").map(String::as_str), leader, "{error:?}");
