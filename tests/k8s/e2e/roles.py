@@ -98,6 +98,7 @@ def application(run: Run, secret: str, *words: str, refused: bool = False) -> st
     pod = example(run, "client-pod.yaml", secret)
     name = pod["metadata"]["name"] = f"application-{secrets.token_hex(3)}"
     del pod["spec"]["initContainers"]
+    pod["spec"]["restartPolicy"] = "Never"
     pod["spec"]["containers"][0]["args"] = words
     run.kube.apply(pod)
     run.afterwards(run.kube, "delete", "pod", name)
