@@ -122,20 +122,25 @@ def full_keyspace(binary: str, home: Path) -> None:
         lines.write_bytes(source.tool("dump").output)
     for policy in "allkeys", "noeviction":
         with Cluster(binary, home / policy) as target:
-            target.tool("keyspace", "create", 1, "--max-memory", "1MiB", "--policy", policy)
+            # The keyspace 1 comes before it in the backup, so there is always a checkpoint.
+            target.tool("keyspace", "create", 2, "--max-memory", "1MiB", "--policy", policy)
             report, stored = target.json("restore", file, code=1), target.keyspaces()
-            assert [stored[name]["keys"] for name in ("2", "default")] == [3000, 3000], stored
-            unwritten = 3000 - stored["1"]["keys"]
-            assert report["full"] == [{"keyspace": "1", "unwritten": unwritten}], report
-            assert stored["1"]["evictions"] == 0 and stored["1"]["bytes"] > MIB - 1000, stored
-            target.tool("keyspace", "set", 1, "--max-memory", "2MiB")
-            assert "continuing after" in target.tool("restore", file).said
+            assert [stored[name]["keys"] for name in ("1", "default")] == [3000, 3000], stored
+            unwritten = 3000 - stored["2"]["keys"]
+            assert report["full"] == [{"keyspace": "2", "unwritten": unwritten}], report
+            assert stored["2"]["evictions"] == 0 and stored["2"]["bytes"] > MIB - 1000, stored
+            target.tool("keyspace", "set", 2, "--max-memory", "2MiB")
+            said = target.tool("restore", file).said
+            assert "continuing after" in said, said
             assert_equal(expected, target.keys(), policy)
 
             target.tool("keyspace", "create", 3, "--max-memory", "1MiB", "--policy", "noeviction")
-            assert "is full" in target.tool("load", lines, "--keyspace", 3, code=1).said
+            # If a later batch overtook the first one, the next run would begin at the start.
+            said = target.tool("load", lines, "--keyspace", 3, "--in-flight", 1, code=1).said
+            assert "is full" in said, said
             target.tool("keyspace", "set", 3, "--max-memory", "2MiB")
-            assert "continuing after" in target.tool("load", lines, "--keyspace", 3).said
+            said = target.tool("load", lines, "--keyspace", 3).said
+            assert "continuing after" in said, said
             assert target.keyspaces()["3"]["keys"] == 3000
 
 
