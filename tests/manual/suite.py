@@ -33,7 +33,7 @@ PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
 
 #: Lines that need Kubernetes, Docker, systemd or a compiler, and the part that covers them.
 ELSEWHERE = {
-    r"helm |kubectl |ssh -L": "chart and k8s",
+    r"helm |(sed .* )?kubectl |ssh -L": "chart and k8s",
     r"docker ": "image",
     r"sudo |systemctl ": "packages",
     r'(\w+=(\w+|"[^"]*") )?(cargo |tests/|benches/)': "the test run itself",
@@ -42,7 +42,7 @@ ELSEWHERE = {
 #: Lines that another test reads from this page, and runs.
 ELSEWHERE_ON_PAGE = {
     "recipes": r"python examples/recipes/\w+\.py$",  # tests/recipes/recipes.py
-    "go": r"go mod (edit|tidy)",  # tests/clients/go_module.py
+    "go": r"go (get|mod edit|mod tidy)",  # tests/clients/go_module.py
 }
 #: What a reader replaces.
 PLACEHOLDERS = {
@@ -227,10 +227,12 @@ VALUES = {
     r"--expect-shards N": "--expect-shards 2",
     r"(member \w+|transfer-leader) (NAME|\{name\})": r"\1 2 --shard 0",
     r"--tls-name NAME": "--tls-name cache",
-    r"keyspace create \{name\}": "keyspace create another",
+    r"keyspace create (\{name\}|NAME)": "keyspace create {new}",
+    r"\{DEFAULT_KEYSPACE_NAME\}": "default",
+    r"--policy \{\}": "--policy allkeys",
     r"\$?\{name\}|NAME": "jobs",
     r"\bN\b": "1",
-    r"limits set --max-memory SIZE": "limits set --max-memory 128MiB",
+    r"limits set --max-memory SIZE": "limits set --max-memory 256MiB",
     r"SIZE": "16MiB",
     r"POLICY": "volatile",
     r"HOST \.\.\.": "a.example",
@@ -272,6 +274,7 @@ def quoted_commands_work(home: Path) -> None:
         for number, command in enumerate(commands):
             for placeholder, value in VALUES.items():
                 command = re.sub(placeholder, value, command)
+            command = command.replace("{new}", f"new{number}")
             (folder := home / str(number)).mkdir()
             done = run([LARDER, *shlex.split(command)[1:]], folder)
             said = next((said for words, said in REFUSED.items() if words in command), None)
