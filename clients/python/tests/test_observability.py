@@ -9,7 +9,7 @@ from opentelemetry import propagate
 from opentelemetry.instrumentation.grpc import GrpcInstrumentorClient, aio_client_interceptors
 from opentelemetry.sdk.trace import TracerProvider
 from relay import Relay
-from support import raises
+from support import command, raises
 
 import larder
 
@@ -109,9 +109,11 @@ async def test_the_error_of_an_interceptor_reaches_the_caller(nodes, cache):
 
 def test_failures_that_no_caller_sees_are_logged(nodes, cache):
     cache.set("logged:refresh", "valid", ttl=1800)
+    command(nodes, "keyspace", "create", "small", "--max-memory", "16KiB")
+    large = bytes(20_000)
     with logged() as messages, socket.socket() as unused:
         assert cache.get_or_load("logged:refresh", lambda: 1 / 0, refresh=3600) == b"valid"
-        assert cache.get_or_load("logged:store", lambda: "x", ttl=-1) == b"x"
+        assert cache.keyspace("small").get_or_load("logged:store", lambda: large) == large
         unused.bind(("127.0.0.1", 0))
         with larder.connect(f"127.0.0.1:{unused.getsockname()[1]}", timeout=0.1) as client:
             assert client.cached("logged:down", fail_open=True)(lambda: 7)() == 7
