@@ -172,7 +172,16 @@ def full_nodes(nodes: Nodes) -> None:
     converges("a transaction to find memory", lambda: any(outcomes) or many_writes(nodes, 0))
     client = connect(nodes, 0)
     assert client.info("stats")["evicted_keys"] > 0
-    store(client)
+    # SIEVE may evict one new key for the next. From then on, a missing key is a lost one.
+    for _ in range(3):
+        larder(nodes, "keyspace", "set", "default", "--policy", "allkeys")
+        client.delete("string", "hash", "list", "set", "stream")
+        store(client)
+        larder(nodes, "keyspace", "set", "default", "--policy", "noeviction")
+        if has_all(client):
+            break
+        print("a new key was evicted; writing all again")
+    assert has_all(client)
     for ordinal, process in nodes.processes.items():
         status = Path(f"/proc/{process.pid}/status").read_text()
         peak = int(re.search(r"VmHWM:\s*(\d+)", status)[1]) // 1024
