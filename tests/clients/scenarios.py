@@ -134,7 +134,7 @@ def waiter_gives_up(stage: Stage) -> None:
     """A place that stays in the queue would get the lock, and keep it for an hour."""
     waiters = stage.start(stage.nodes.variables)
     stage.each(lambda driver, key: driver.ok("lock", key, HOUR_MS, 0))
-    stage.expect(f"lock @ {HOUR_MS} 2000", "error NO HELD", waiters)
+    stage.expect(f"lock @ {HOUR_MS} 300", "error NO HELD", waiters)
     stage.expect(f"lock-cancel @ {HOUR_MS} 500", "ok", waiters)
     stage.expect("unlock @", "ok")
     stage.each(lambda driver, key: driver.ok("lock", key, HOUR_MS, 30_000))
@@ -356,7 +356,6 @@ LONG_ONLY = [
     deadlines.short_deadlines_after_outage,
     cancellation.cancel_in_new_client,
     cancellation.deadline_in_all_calls,
-    streams.many_watches,
 ]
 
 
