@@ -73,10 +73,11 @@ def beside_redis(larder: tuple, other: tuple, commands: int, seed: int) -> None:
             connection.ask("CONFIG", "SET", "notify-keyspace-events", "KEA")
         for connection in listeners:
             connection.ask("PSUBSCRIBE", "__key*__:*")
-        # A node notifies after it has replied, so events of the flush may still come.
+        # A node notifies after it has replied, so events of the flush may still come, also for
+        # this key.
         for client, listener in zip(clients, listeners):
             client.ask("SET", "begun", "1")
-            while not listener.reply().endswith(b"$5\r\nbegun\r\n"):
+            while not listener.reply().endswith(b":set\r\n$5\r\nbegun\r\n"):
                 pass
         for _ in range(commands):
             seconds = str(chance.randint(100, 1_000_000))
