@@ -32,6 +32,7 @@ OTHER_METHODS = {
         "Client.close_session": CLOSES,
         "Client.get_or_claim": "hands its lease to the caller; a part of the call `get_or_load`",
         "Client.pipeline": "a bidirectional stream without a session or a lease",
+        "Client.rename_and_add": "hidden; the call `rename_if` runs it",
         "Pipeline.finish": "a part of a pipeline",
         "Lock.lost": "makes no RPC",
         "Lock.unlock": IN_LOCK,
