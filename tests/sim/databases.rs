@@ -8,21 +8,36 @@ use larder::proto::v1 as pb;
 use rand::random;
 
 use super::{
-    judges::{ATTEMPT, Step},
+    judges::{ATTEMPT, FULL, Step},
     pick,
+    rig::CAP_BYTES,
 };
 use crate::{
     harness::{Rpc, within},
     shards::support::{HOUR_MS, ensure, set},
 };
 
-const CAP_BYTES: u64 = 1 << 20;
+const MIB: u64 = 1 << 20;
+/// The max memory of the other keyspaces. The group gets the rest of the total.
+const CAPS: [(&str, u64); 3] = [("1", 9 * MIB), ("2", 3 * MIB), (FULL, CAP_BYTES.end)];
+const TOTAL_BYTES: u64 = 16 * MIB;
+const GROUP_BYTES: u64 = TOTAL_BYTES - CAPS[0].1 - CAPS[1].1 - CAPS[2].1;
 const GROUP: [&str; 3] = ["default", "14", "15"];
 
+/// Sets the limits, and fills the group.
 pub async fn prepare(admin: &Rpc) {
-    let (cap_bytes, policy) = (Some(CAP_BYTES), pb::Policy::Volatile.into());
-    let request = pb::SetKeyspaceRequest { name: GROUP[0].into(), cap_bytes, policy, evict: true };
-    admin.call(request).await.unwrap();
+    let change = |name: &str| pb::SetKeyspaceRequest { name: name.into(), ..Default::default() };
+    for (name, cap_bytes) in CAPS {
+        let request = pb::SetKeyspaceRequest { cap_bytes: Some(cap_bytes), ..change(name) };
+        admin.call(request).await.unwrap();
+    }
+    let policy = pb::Policy::Volatile.into();
+    admin.call(pb::SetKeyspaceRequest { policy, ..change(GROUP[0]) }).await.unwrap();
+    admin.call(pb::SetLimitsRequest { cap_bytes: TOTAL_BYTES, evict: false }).await.unwrap();
+    for number in 0..GROUP_BYTES / 100_000 {
+        let request = set(GROUP[1], format!("first-{number}"), "x".repeat(100_000));
+        admin.call(pb::SetRequest { ttl_ms: Some(HOUR_MS), ..request }).await.unwrap();
+    }
 }
 
 /// A refused write gives no verdict, which fails the run once the faults have ended.
@@ -33,5 +48,5 @@ pub async fn judge(client: &Rpc, value: Bytes) -> Step {
     let listed = client.send(within(ATTEMPT, pb::ListKeyspacesRequest {})).await.ok()?;
     let members = listed.keyspaces.iter().filter(|one| GROUP.contains(&one.name.as_str()));
     let bytes: u64 = members.map(|one| one.bytes).sum();
-    Some(ensure(bytes <= CAP_BYTES, format!("the databases have {bytes} of {CAP_BYTES} bytes")))
+    Some(ensure(bytes <= GROUP_BYTES, format!("the databases have {bytes} of {GROUP_BYTES} bytes")))
 }

@@ -146,8 +146,20 @@ impl Plan {
         let is_free = count == 1
             && plan.databases == 3
             && !plan.judges.iter().any(|one| matches!(one, Judge::Adoption | Judge::Backups));
-        plan.judges.extend((random_ratio(1, 2) && is_free).then_some(Judge::Databases));
+        if random_ratio(1, 2) && is_free {
+            plan.limit_memory();
+        }
         plan
+    }
+
+    /// Adds [`Judge::Databases`], which needs a small total max memory that never changes. Under
+    /// it, no large value and no new keyspace fits.
+    fn limit_memory(&mut self) {
+        self.judges.retain(|one| !matches!(one, Judge::Drop | Judge::Transactions | Judge::Values));
+        self.judges.push(Judge::Databases);
+        self.operations
+            .retain(|one| !matches!(one, Operation::ChangeLimits | Operation::ChangeMaxMemory));
+        self.traps.retain(|one| *one != Milestone::LastPiece);
     }
 
     /// Whether a trap can provoke the milestone at little cost.
