@@ -25,6 +25,7 @@ async fn the_members_of_busy_shards_are_equal() {
     let (code, text) = check_within("5s", &cluster.nodes[leader]).await;
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains("2 members have the digest") && text.contains("unreachable"), "{text}");
+    assert!(text.contains("not all members were compared") && !text.contains("differ"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +56,7 @@ async fn one_altered_value_raises_the_alarm_until_its_member_is_replaced() {
 
     let (code, text) = check_deep(&cluster.nodes[leader]).await;
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("the members differ"), "{text}");
+    assert!(text.contains("the members differ; follow"), "{text}");
     assert!(text.contains(&format!("node {odd} has the digest")), "{text}");
     let event = alarm(&cluster, leader).await;
     assert_eq!((&event["member"], &event["evidence"]), (&odd.to_string().into(), &"digest".into()));

@@ -92,15 +92,9 @@ pub(crate) async fn run(
     };
     let client = Client::new(global.endpoints.0.clone(), options.clone())?;
     if args.deep {
-        let findings = check_deep::compare(&client, global.timeout).await;
+        let (findings, conclusion) = check_deep::compare(&client, global.timeout).await;
         report(printer, &findings)?;
-        return findings.iter().all(|finding| finding.holds).then_some(()).ok_or_else(|| {
-            Failure::Unhealthy(
-                "the members differ, or were not compared; see the lines above, and \
-                 LarderMembersDiffer in docs/runbook.md"
-                    .into(),
-            )
-        });
+        return conclusion;
     }
     let findings = loop {
         let findings = look(&client, &options, args).await;

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, Digest, Endpoint, EndpointStatus, NodeStatus},
-    cmd::output::count,
+    cmd::{Failure, output::count},
 };
 
 /// The members get their requests within so many milliseconds of their status.
@@ -34,9 +34,12 @@ enum Verdict {
     Open(String),
 }
 
-/// Compares the reachable members of each shard. Returns a finding for each shard, and one for the
-/// nodes that were left out.
-pub(super) async fn compare(client: &Client, timeout: Duration) -> Vec<Finding> {
+/// Compares the reachable members of each shard. Returns a finding for each shard, one for the
+/// nodes that were left out, and the result of the command.
+pub(super) async fn compare(
+    client: &Client,
+    timeout: Duration,
+) -> (Vec<Finding>, Result<(), Failure>) {
     let deadline = Instant::now() + timeout;
     let mut all = client.status_all().await;
     while !is_complete(&all) && Instant::now() + PAUSE < deadline {
@@ -58,20 +61,38 @@ pub(super) async fn compare(client: &Client, timeout: Duration) -> Vec<Finding> 
         }
     }
     if shards.is_empty() {
-        return vec![Finding::of("contents", Err(skipped.join("; ")))];
+        return (vec![Finding::of("contents", Err(skipped.join("; ")))], Err(incomplete()));
     }
     let compared = shards.iter().map(|((shard, _), members)| async move {
         let members: Vec<_> = members.iter().map(|((name, _), at)| (*name, at)).collect();
         let named = |text| if several { format!("shard {shard}: {text}") } else { text };
-        let found = compare_shard(client, &members, timeout, deadline).await;
-        Finding::of("contents", found.map(named).map_err(named))
+        let verdict = compare_shard(client, &members, timeout, deadline).await;
+        let found = match &verdict {
+            Verdict::Equal(text) => Ok(text.clone()),
+            Verdict::Different(text) | Verdict::Open(text) => Err(text.clone()),
+        };
+        (Finding::of("contents", found.map(named).map_err(named)), verdict)
     });
-    let mut findings = join_all(compared).await;
+    let (mut findings, verdicts): (Vec<_>, Vec<_>) = join_all(compared).await.into_iter().unzip();
     if !skipped.is_empty() {
         let text = skipped.join("; ");
         findings.push(Finding::of("skipped", if is_complete(&all) { Ok(text) } else { Err(text) }));
     }
-    findings
+    let conclusion = if verdicts.iter().any(|one| matches!(one, Verdict::Different(_))) {
+        let why = "the members differ; follow LarderMembersDiffer in docs/runbook.md";
+        Err(Failure::Unhealthy(why.into()))
+    } else if is_complete(&all) && verdicts.iter().all(|one| matches!(one, Verdict::Equal(_))) {
+        Ok(())
+    } else {
+        Err(incomplete())
+    };
+    (findings, conclusion)
+}
+
+fn incomplete() -> Failure {
+    Failure::Unhealthy(
+        "not all members were compared; remove the causes in the lines above, and try again".into(),
+    )
 }
 
 /// Whether all nodes are reachable, and some of them are members.
@@ -94,7 +115,7 @@ async fn compare_shard(
     members: &[(&str, &Endpoint)],
     timeout: Duration,
     deadline: Instant,
-) -> Result<String, String> {
+) -> Verdict {
     let (patient, mut attempts) = (&client.with_timeout(timeout.max(DIGEST_TIMEOUT)), 0);
     loop {
         let statuses = join_all(members.iter().map(|(_, endpoint)| client.status(endpoint))).await;
@@ -107,15 +128,13 @@ async fn compare_shard(
         let digests = join_all(digests).await;
         let mut errors = digests.iter().filter_map(|(_, digest)| digest.as_ref().err());
         if let Some(error) = errors.find(|error| error.code() == Code::PermissionDenied) {
-            return Err(error.to_string());
+            return Verdict::Open(error.to_string());
         }
         match judge(&digests) {
-            Verdict::Equal(text) => return Ok(text),
-            Verdict::Different(text) => return Err(text),
-            Verdict::Open(text) if attempts >= LEAST_ATTEMPTS && Instant::now() >= deadline => {
-                return Err(text);
+            Verdict::Open(_) if attempts < LEAST_ATTEMPTS || Instant::now() < deadline => {
+                sleep(PAUSE).await;
             }
-            Verdict::Open(_) => sleep(PAUSE).await,
+            verdict => return verdict,
         }
     }
 }
