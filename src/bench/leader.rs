@@ -58,13 +58,14 @@ impl Scout {
         keys: Option<ClientKeys>,
         keyspace: &str,
     ) -> Result<Vec<Self>> {
-        // Report an unreachable cluster at once to the person at the terminal.
-        let options =
-            Options { keys, timeout: ANSWER_TIMEOUT, wait_for_ready: false, ..Options::default() };
+        // A NetworkPolicy admits the pod of a Job only after a moment.
+        let first = Options { keys, timeout: FIRST_LEADER, ..Options::default() };
+        let options = Options { timeout: ANSWER_TIMEOUT, wait_for_ready: false, ..first.clone() };
+        let first = Client::new(given.clone(), first).map_err(error)?;
         let client = Client::new(given.clone(), options).map_err(error)?;
         let mut shard = 0;
         if !keyspace.is_empty() {
-            let all = client.with_timeout(FIRST_LEADER).keyspaces().await.map_err(error)?.keyspaces;
+            let all = first.keyspaces().await.map_err(error)?.keyspaces;
             let missing = || {
                 Error::Invalid(format!(
                     "there is no keyspace {keyspace:?} that this client may use; see `larder \
@@ -77,8 +78,8 @@ impl Scout {
         }
         let name = if keyspace.is_empty() { DEFAULT_KEYSPACE_NAME } else { keyspace };
         let mut owners = Vec::new();
-        if client.with_timeout(FIRST_LEADER).has_several_shards().await.map_err(error)? {
-            for shard in client.with_timeout(FIRST_LEADER).shards().await.map_err(error)?.shards {
+        if first.has_several_shards().await.map_err(error)? {
+            for shard in first.shards().await.map_err(error)?.shards {
                 let placed = shard.keyspaces.into_iter().find(|placed| placed.name == name);
                 owners.extend(placed.map(|it| (shard.number, it.partitions.into_iter().collect())));
             }
