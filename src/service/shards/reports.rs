@@ -7,7 +7,8 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    Repeat, Shards, drain_capacity::draining_bytes, outages::Outage, unreadable, wire::decode,
+    Repeat, Shards, drain_capacity::draining_bytes, mover::at_level, outages::Outage, unreadable,
+    wire::decode,
 };
 use crate::{
     error::{Error, Result},
@@ -117,7 +118,7 @@ impl Shards {
             bytes: info.bytes,
             evictions: info.evictions,
             expirations: info.expirations,
-            waiting: obstacles.get(&info.id).map(|it| it.why.clone()).unwrap_or_default(),
+            waiting: obstacles.get(&info.id).map(|it| at_level(&it.why, level)).unwrap_or_default(),
             is_stalled: obstacles.get(&info.id).is_some_and(|it| it.is_stalled),
             ..pb::Keyspace::default()
         });
