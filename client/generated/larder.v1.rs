@@ -3728,7 +3728,7 @@ pub struct CreateKeyspaceRequest {
     /// In bytes. 0: none, which is allowed only while there is no cap on all keyspaces.
     #[prost(uint64, tag = "2")]
     pub cap_bytes: u64,
-    /// Unspecified: ALL_KEYS.
+    /// Unspecified: ALL_KEYS, but a numbered database keeps the policy that it has from "default".
     #[prost(enumeration = "Policy", tag = "3")]
     pub policy: i32,
     /// The shard on which it begins: see shard.proto.

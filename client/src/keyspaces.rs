@@ -11,7 +11,8 @@ use crate::proto::v1 as pb;
 pub struct KeyspaceOptions {
     /// The cap in bytes. 0 means none, which requires that there is no total cap.
     pub cap_bytes: u64,
-    /// What to do at the cap.
+    /// What to do at the cap. The default evicts all keys, also in a numbered database that had
+    /// another policy.
     pub policy: Policy,
 }
 
