@@ -2,6 +2,7 @@
 //!
 //! A schedule goes on after a cluster has lost its data, and soon all recent backups are of the new
 //! cluster. The last backup of an earlier cluster may be the only copy of its data, so it stays.
+//! An empty backup never displaces one with keys.
 
 use std::{
     fs, io,
@@ -46,8 +47,8 @@ pub(super) fn remove_old(
     for (index, (path, _)) in backups.iter().enumerate().skip(keep) {
         if spared.contains(&index) {
             printer.warn(&format!(
-                "kept {}, the last backup before the cluster or a shard was replaced; restore it \
-                 if keys are missing, or else delete it",
+                "kept {}, the last backup before the cluster was emptied, or it or a shard was \
+                 replaced; restore it if keys are missing, or else delete it",
                 path.display()
             ));
         } else {
@@ -64,7 +65,7 @@ fn last_of_earlier_clusters(heads: &[Option<&Head>], keep: usize) -> Vec<usize> 
     let is_last = |index: &usize| {
         heads[*index].is_some_and(|head| {
             let mut newer = heads[..*index].iter().flatten();
-            head.keys > 0 && !newer.any(|newer| newer.is_of_same_cluster(head))
+            head.keys > 0 && !newer.any(|newer| newer.keys > 0 && newer.is_of_same_cluster(head))
         })
     };
     (keep..heads.len()).filter(is_last).take(EARLIER_CLUSTERS).collect()
@@ -94,6 +95,8 @@ mod tests {
         assert_eq!(left_after("AAAAA"), [3, 4]);
         assert_eq!(left_after("AAAbbBBB"), [2, 6, 7]);
         assert_eq!(left_after("AAbcdefgg"), [1, 7, 8], "empty clusters displace nothing");
+        assert_eq!(left_after("AAaaa"), [1, 3, 4], "a flush");
+        assert_eq!(left_after("AAabb"), [1, 3, 4], "a flush, and a new cluster");
         assert_eq!(left_after("ABCDEFF"), [2, 3, 4, 5, 6], "the bound");
         assert_eq!(left_after("ABABAAA"), [3, 5, 6], "two clusters share the directory");
     }
