@@ -159,6 +159,15 @@ def expired_field(binary: str, home: Path) -> None:
         assert cluster.json("restore", file)["restored"] == 2
         converges("the restored fields", lambda: client.call("HLEN", "hash") == count - 1)
 
+        # Only the last field is left.
+        names = [f"{n:04}" for n in range(1, count - 1)]
+        client.call("HEXPIRE", "hash", 5, "FIELDS", len(names), *names)
+        cluster.tool("backup", file)
+        eventually("the end of the fields' TTLs", lambda: client.call("HLEN", "hash") == 1)
+        cluster.clear()
+        assert cluster.json("restore", file)["restored"] == 2
+        converges("the last field", lambda: client.call("HKEYS", "hash") == [b"%d" % (count - 1)])
+
 
 def policies(binary: str, home: Path) -> None:
     """A restore brings `noeviction` back or says that it is missing, and never removes it."""
@@ -187,6 +196,46 @@ def policies(binary: str, home: Path) -> None:
         assert said.count("set default --policy noeviction") == 1, said
         for part in "set jobs --policy noeviction", "jobs is 2097152 bytes", "total max memory is":
             assert part in said, said
+
+
+def dropped_database(binary: str, home: Path) -> None:
+    """Clients go on writing to a database whose keyspace was dropped. The restore creates it."""
+    file = home / "dropped.backup"
+    with Cluster(binary, home / "cluster") as cluster:
+
+        def restore(default: str, own: str, keys: int = 1) -> tuple[str, dict]:
+            cluster.tool("keyspace", "set", "default", "--policy", default)
+            cluster.tool("keyspace", "create", 1, "--max-memory", "1MiB", "--policy", own)
+            cluster.write({1: [["SET", "saved", "v"]]})
+            cluster.tool("backup", file)
+            cluster.tool("keyspace", "drop", 1)
+            cluster.write({1: small_keys(keys)})
+            said, found = cluster.tool("restore", file).said, cluster.keyspaces()["1"]
+            assert found["keys"] == keys + 1 and "set default" not in said, said
+            return said, found
+
+        _, found = restore("allkeys", "noeviction")
+        assert (found["cap_bytes"], found["policy"]) == (MIB, "noeviction"), found
+        cluster.tool("keyspace", "drop", 1)
+        said, found = restore("noeviction", "allkeys")
+        assert found["policy"] == "noeviction" and "set 1 --policy allkeys" in said, said
+        cluster.tool("keyspace", "drop", 1)
+        said, _ = restore("allkeys", "noeviction", keys=3000)
+        assert f"create 1 --max-memory {MIB} --policy noeviction" in said, said
+
+
+def directory(binary: str, home: Path) -> None:
+    """After a disaster, no Job is left whose log has the name of the last good backup."""
+    backups = home / "backups"
+    backups.mkdir()
+    with Cluster(binary, home / "cluster") as cluster:
+        assert "without backups" in cluster.tool("restore", backups, code=1).said
+        cluster.write({0: small_keys(3)})
+        file = cluster.json("backup", backups)["file"]
+        (backups / "notes").write_text("no backup")
+        for command in ["restore"], ["backup", "--show"]:
+            said = cluster.tool(*command, backups, code=1).said
+            assert f"{file}: 3 keys" in said and "notes" not in said, said
 
 
 def follow(binary: str, home: Path, server: str) -> None:
@@ -236,4 +285,12 @@ def follow(binary: str, home: Path, server: str) -> None:
             assert read(1, "DBSIZE") == 2
 
 
-WITHIN_LARDER = [large_values, refused_keys, full_keyspace, expired_field, policies]
+WITHIN_LARDER = [
+    large_values,
+    refused_keys,
+    full_keyspace,
+    expired_field,
+    policies,
+    dropped_database,
+    directory,
+]

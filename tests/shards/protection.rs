@@ -178,6 +178,23 @@ async fn a_schedule_keeps_the_last_backup_before_each_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_checkpoint_outlasts_the_loss_of_a_shard() {
+    let (mut all, home) = (two_shards().await, tempfile::tempdir().unwrap());
+    let file = home.path().join("lines");
+    // The invalid line leaves a checkpoint.
+    fs::write(&file, "{\"key\": \"a\", \"value\": \"1\"}\ninvalid\n").unwrap();
+    let load = ["load", file.to_str().unwrap(), "--keyspace", "1"];
+    cli_refuses(all.node(0), &load, "line 2").await;
+    cli_refuses(all.node(0), &load, "continuing after").await;
+    all.shards[1].kill_all();
+    all.shards[1].nodes[0].wipe();
+    all.start_all().await;
+    assert!(contents(&all.at(0), "1").await.is_empty());
+    cli_refuses(all.node(0), &load, "starting at the beginning").await;
+    assert_eq!(contents(&all.at(0), "1").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_drop_can_be_undone_with_the_revisions_of_its_event() {
     let all = two_shards().await;
     all.create("wide", 0).await;

@@ -1,15 +1,15 @@
 //! Reads a backup from a file or from standard input.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
-use super::checkpoint::FileIdentity;
+use super::{backup_target::UNFINISHED, checkpoint::FileIdentity};
 use crate::{
     backup::{BackupError, BackupSection, Decoder, End, Head},
-    cmd::Failure,
+    cmd::{Failure, output::count},
 };
 
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -30,13 +30,16 @@ impl Source {
     /// Opens a file, or standard input for `-`.
     ///
     /// # Errors
-    /// If the file cannot be opened.
+    /// If the file cannot be opened. For a directory, the error lists its backups.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let name = path.display().to_string();
         if path == Path::new("-") {
             return Ok(Self::new(Box::new(io::stdin()), "standard input".into(), None));
         }
         let failed = |error| Failure::Io { what: format!("cannot read {name}"), error };
+        if path.is_dir() {
+            return Err(failed(directory_error(path)));
+        }
         let opened = File::open(path).map_err(failed)?;
         if !opened.metadata().map_err(failed)?.is_file() {
             return Ok(Self::new(Box::new(opened), name, None));
@@ -110,4 +113,25 @@ impl Source {
     pub(crate) fn broken(&self, error: &BackupError) -> Failure {
         Failure::Input(format!("{}: {error}", self.name))
     }
+}
+
+/// Says which backups a directory has. The image has no shell that could list a volume.
+fn directory_error(directory: &Path) -> io::Error {
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries.flatten(),
+        Err(error) => return error,
+    };
+    let files = entries.map(|entry| entry.path()).filter(|path| path.is_file());
+    let finished = files.filter(|path| !path.to_string_lossy().ends_with(UNFINISHED));
+    let describe = |path: PathBuf| {
+        let Head { keys, cluster_id, .. } = Source::open(&path).ok()?.head().ok()?;
+        Some(format!("\n  {}: {} of cluster {cluster_id}", path.display(), count(keys, "key")))
+    };
+    let mut lines: Vec<_> = finished.filter_map(describe).collect();
+    lines.sort();
+    let why = match lines.is_empty() {
+        true => "it is a directory without backups; name a backup file".to_owned(),
+        false => format!("it is a directory; name one of its backups:{}", lines.concat()),
+    };
+    io::Error::new(io::ErrorKind::IsADirectory, why)
 }

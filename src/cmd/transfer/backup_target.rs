@@ -22,7 +22,7 @@ use crate::{
 /// What the names of backups in a directory begin and end with.
 const NAME: (&str, &str) = ("larder-", ".backup");
 /// What an unfinished file is called, after the name of the finished one.
-const UNFINISHED: &str = ".unfinished";
+pub(super) const UNFINISHED: &str = ".unfinished";
 
 /// An open target.
 pub(crate) enum Target {

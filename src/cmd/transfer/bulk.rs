@@ -209,8 +209,8 @@ impl Bulk {
         if let Some(full) = self.full.get_mut(keyspace) {
             full.unwritten += u64::from(!continues);
         } else if is_large {
-            let client = self.sender.once.clone();
-            let gathering = Gathering::begin(client, &mut self.room, &key, self.options).await?;
+            let sender = self.sender.clone();
+            let gathering = Gathering::begin(sender, &mut self.room, &key, self.options).await?;
             self.gather(Box::new(gathering), key.value, continues).await?;
         } else if continues {
             self.partial = Some(PartialKey::Small(key));

@@ -15,7 +15,11 @@ use std::{
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::cmd::Printer;
+use crate::{
+    client::{Client, ClientError, Header},
+    cmd::Printer,
+    state::LOST_SHARD_REVISIONS,
+};
 
 /// Bytes at the beginning of a file that identify it.
 const BEGINNING_BYTES: u64 = 64 * 1024;
@@ -57,6 +61,18 @@ pub(crate) struct Checkpoint {
     path: PathBuf,
     cluster_id: String,
     file: FileIdentity,
+}
+
+/// Identifies the cluster. Its id outlasts the loss of a shard, and the written keys do not.
+///
+/// # Errors
+/// If no node replies.
+pub(crate) async fn cluster_identity(client: &Client) -> Result<String, ClientError> {
+    let Header { cluster_id, revision, .. } = client.members().await?.header;
+    Ok(match revision / LOST_SHARD_REVISIONS {
+        0 => cluster_id,
+        losses => format!("{cluster_id}, generation {losses}"),
+    })
 }
 
 impl FileIdentity {

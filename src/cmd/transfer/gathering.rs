@@ -18,12 +18,11 @@ use super::{
     bulk_key::{BulkKey, Expiry, element_bytes, empty_size, grown, size},
     long_ttl,
     room::{Room, exists},
-    sending::{KeyOutcome, KeyResult, is_due_to_key},
+    sending::{KeyOutcome, KeyResult, Sender, is_due_to_key},
 };
 use crate::{
     client::{
-        AnyValue, Client, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions,
-        TtlChange,
+        AnyValue, ClientError, Edit, Element, ElementsType, Look, Part, SetOptions, TtlChange,
     },
     state::{MAX_HASH_FIELDS, ValueSize, slot},
 };
@@ -39,8 +38,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// Elements on their way to their key.
 pub(super) struct Gathering {
-    /// Writes exactly once.
-    client: Client,
+    sender: Sender,
     options: BulkOptions,
     /// The key of these elements in the end.
     target: Bytes,
@@ -92,7 +90,7 @@ impl Gathering {
     /// Prepares for a key, and writes no element yet. With [`BulkOptions::deletes_first`], `first`
     /// must have all elements.
     pub(super) async fn begin(
-        client: Client,
+        sender: Sender,
         room: &mut Room,
         first: &BulkKey,
         options: BulkOptions,
@@ -100,11 +98,12 @@ impl Gathering {
         let AnyValue::Elements(kind, _) = first.value else {
             return Err(ClientError::Invalid("only a collection is written in parts".into()));
         };
+        let client = &sender.once;
         // The name may share its buffer with a large element.
         let (target, key) = (Bytes::copy_from_slice(&first.key), temporary_key(&first.key));
         // What an interrupted run has left takes the memory that this one needs.
         client.delete(key.clone()).await?;
-        let exists = exists(&client, &target).await?;
+        let exists = exists(client, &target).await?;
         if exists
             && options.deletes_first
             && room.fits_only_instead(&target, size(&first.value)).await?
@@ -112,7 +111,7 @@ impl Gathering {
             client.delete(target.clone()).await?;
         }
         Ok(Self {
-            client,
+            sender,
             options,
             target,
             expiry: first.expiry,
@@ -194,10 +193,10 @@ impl Gathering {
         self.field_expiries.extend(ttls.map(|ttl| now + ttl));
         if is_first {
             let options = SetOptions { ttl: PATIENCE.into(), ..SetOptions::default() };
-            self.client.set_elements(key, self.kind, elements, options).await?;
+            self.sender.once.set_elements(key, self.kind, elements, options).await?;
         } else {
-            self.client.edit(key.clone(), self.kind, Edit::Add(elements)).await?;
-            self.client.touch(key, PATIENCE).await?;
+            self.sender.once.edit(key.clone(), self.kind, Edit::Add(elements)).await?;
+            self.sender.once.touch(key, PATIENCE).await?;
         }
         Ok(())
     }
@@ -212,38 +211,49 @@ impl Gathering {
         self.make_sure_of_all().await?;
         let begun = Instant::now();
         let ttl = self.expiry.ttl(begun);
-        let last_ttl = last.as_ref().and_then(|element| short_ttl(self.kind, element));
         let change = match ttl {
             None => TtlChange::Remove,
             Some(left) => TtlChange::Set(long_ttl::first(left).max(Duration::from_millis(1))),
         };
-        self.client.touch(self.key.clone(), change).await?;
-        long_ttl::extend(&self.client, &self.key, ttl.unwrap_or_default()).await?;
+        self.sender.once.touch(self.key.clone(), change).await?;
+        long_ttl::extend(&self.sender.once, &self.key, ttl.unwrap_or_default()).await?;
         let keys = (self.key.clone(), self.target.clone());
-        let last = last.map(|element| (self.kind, element));
-        if let Some(version) = self.client.rename_and_add(keys, self.options.replace, last).await? {
+        let added = last.clone().map(|element| (self.kind, element));
+        if let Some(version) =
+            self.sender.once.rename_and_add(keys, self.options.replace, added).await?
+        {
             return Ok(KeyOutcome::Written(version));
         }
-        if !exists(&self.client, &self.key).await? {
+        if !exists(&self.sender.once, &self.key).await? {
             let has_passed = |ttl: Duration| ttl <= begun.elapsed() + CLOCK_TOLERANCE;
-            let has_no_fields = self.expired_fields() == self.written;
-            if !(ttl.is_some_and(has_passed) || has_no_fields && last_ttl.is_some_and(has_passed)) {
-                return Err(elements_missing());
+            if !ttl.is_some_and(has_passed) {
+                return match last.filter(|_| self.expired_fields() == self.written) {
+                    Some(last) => self.write_alone(last).await,
+                    None => Err(elements_missing()),
+                };
             }
             // A former value must not outlive the one that replaces it.
             if self.options.replace {
-                self.client.delete(self.target.clone()).await?;
+                self.sender.once.delete(self.target.clone()).await?;
             }
             return Ok(KeyOutcome::Expired);
         }
-        self.client.delete(self.key.clone()).await?;
+        self.sender.once.delete(self.key.clone()).await?;
         Ok(KeyOutcome::Kept)
+    }
+
+    /// Writes the last field of a hash whose other fields have all expired.
+    async fn write_alone(&self, last: Element) -> Result<KeyOutcome, ClientError> {
+        let value = AnyValue::Elements(self.kind, vec![last]);
+        let key = BulkKey { key: self.target.clone(), value, expiry: self.expiry };
+        let mut results = self.sender.store(vec![key], self.options.replace).await?;
+        results.pop().map(|result| result.outcome).ok_or_else(elements_missing)
     }
 
     /// Fails if elements were evicted meanwhile.
     async fn make_sure_of_all(&self) -> Result<(), ClientError> {
         let all = Look::Count(Part::ALL);
-        let found = self.client.look(self.key.clone(), self.kind, all).await?.number;
+        let found = self.sender.once.look(self.key.clone(), self.kind, all).await?.number;
         let expected = self.written - self.expired_fields()..=self.written;
         match usize::try_from(found.unwrap_or(0)) {
             Ok(found) if expected.contains(&found) => Ok(()),
@@ -263,7 +273,7 @@ impl Gathering {
     /// The same error, unless it is due to this key.
     async fn give_up(&self, error: ClientError) -> Result<KeyOutcome, ClientError> {
         // The first error says more than a second one.
-        let _ = self.client.delete(self.key.clone()).await;
+        let _ = self.sender.once.delete(self.key.clone()).await;
         if is_due_to_key(&error) { Ok(KeyOutcome::Refused(error)) } else { Err(error) }
     }
 }

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{
     bulk::{Bulk, BulkOptions},
     bulk_key::{BulkKey, Expiry},
-    checkpoint::{Checkpoint, FileIdentity, Position},
+    checkpoint::{Checkpoint, FileIdentity, Position, cluster_identity},
     input_progress::{InputProgress, skipped_json},
     line::{self, Line},
     lines::Lines,
@@ -85,7 +85,7 @@ pub struct LoadArgs {
 /// Runs `load`.
 pub(crate) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Result<(), Failure> {
     let client = &args.keyspace.of(client);
-    let mut cluster_id = client.members().await?.header.cluster_id;
+    let mut cluster_id = cluster_identity(client).await?;
     // Progress in one keyspace says nothing about another.
     if args.keyspace.keyspace != DEFAULT_KEYSPACE_NAME {
         cluster_id = format!("{cluster_id}, keyspace {}", args.keyspace.keyspace);

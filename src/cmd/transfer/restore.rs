@@ -26,7 +26,7 @@ use super::{
     backup_source::Source,
     bulk::{Bulk, BulkCounts, BulkOptions, FullKeyspace, RefusedKey},
     bulk_key::{BulkKey, Expiry},
-    checkpoint::{Checkpoint, FileIdentity, Position},
+    checkpoint::{Checkpoint, FileIdentity, Position, cluster_identity},
     input_progress::{InputProgress, skipped_json},
     restore_settings,
 };
@@ -134,10 +134,10 @@ pub(crate) async fn run(
     let head = source.head()?;
     super::backup::warn_of_gaps(printer, &head);
     let targets = targets(&head, &args.keyspace)?;
-    let cluster_id = client.members().await?.header.cluster_id;
     if !args.lower_revision {
         raise_revision(client, &head).await?;
     }
+    let cluster_id = cluster_identity(client).await?;
     let now_ms = date(client).await?.max(head.date_ms);
     let now = (Instant::now(), now_ms);
     restore_settings::apply(client, printer, &head, &targets, args.keyspace.is_empty()).await?;

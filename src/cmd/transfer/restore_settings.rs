@@ -73,6 +73,8 @@ pub(crate) async fn apply(
             let shard = create(client, name, options, &shards).await?.filter(|_| several);
             let place = shard.map(|shard| format!(" on shard {shard}")).unwrap_or_default();
             printer.note(&format!("created the keyspace {name}{place}"));
+        } else if let Some(database) = present.filter(|own| lacks_own_keyspace(own, saved)) {
+            adopt(client, printer, database, saved).await?;
         } else if is_default
             && is_default_empty
             && let Some(own) = present.and_then(|one| one.policy)
@@ -125,6 +127,34 @@ pub(crate) async fn apply(
     Ok(())
 }
 
+/// Whether a numbered database was a keyspace with settings of its own, and now has those of
+/// "default". Any write of a client brings that about after a drop or a loss.
+fn lacks_own_keyspace(own: &Keyspace, saved: &KeyspaceHead) -> bool {
+    let was_created = !saved.database && saved.name != DEFAULT_KEYSPACE_NAME;
+    was_created && own.name != DEFAULT_KEYSPACE_NAME && shares_default_memory(own)
+}
+
+/// Creates the keyspace of a used database, unless that would evict its keys. After a refusal,
+/// [`differences`] says what to do.
+async fn adopt(
+    client: &Client,
+    printer: Printer,
+    database: &Keyspace,
+    saved: &KeyspaceHead,
+) -> Result<(), Failure> {
+    let (name, cap_bytes, wanted) = (&database.name, cap_of(saved, 1), policy(saved)?);
+    if cap_bytes > 0 && database.bytes > cap_bytes {
+        return Ok(());
+    }
+    let policy = database.policy.filter(|own| !may_replace(*own, wanted)).unwrap_or(wanted);
+    match client.create_keyspace(name, KeyspaceOptions { cap_bytes, policy }).await {
+        Ok(_) => printer.note(&format!("created the keyspace {name}")),
+        Err(error) if error.applied() == Applied::No && !error.is_unavailable() => {}
+        Err(error) => return Err(not_created(name, policy, error)),
+    }
+    Ok(())
+}
+
 /// Whether the backup's policy may replace the cluster's. A restore never removes a protection.
 fn may_replace(own: Policy, saved: Policy) -> bool {
     let evicted = |policy| match policy {
@@ -147,8 +177,18 @@ fn differences(
         let own = target.as_ref().and_then(|name| find_keyspace(present, name));
         let Some(own) = own else { continue };
         let name = &own.name;
+        if lacks_own_keyspace(&own, saved) && saved.cap_bytes > 0 {
+            lines.push(format!(
+                "the database {name} has the policy and the memory of default, and was a keyspace \
+                 in the backup; to take that, run larder keyspace create {name} --max-memory {} \
+                 --policy {}",
+                saved.cap_bytes, saved.policy
+            ));
+            continue;
+        }
         if let Some(policy) = own.policy.filter(|policy| policy.as_str() != saved.policy) {
-            let owner = if shares_default_memory(&own) { DEFAULT_KEYSPACE_NAME } else { name };
+            let is_shared = shares_default_memory(&own) && !lacks_own_keyspace(&own, saved);
+            let owner = if is_shared { DEFAULT_KEYSPACE_NAME } else { name };
             let line = format!(
                 "the keyspace {owner} has the policy {policy}, and {0} in the backup; to take \
                  that, run larder keyspace set {owner} --policy {0}",

@@ -113,7 +113,7 @@ pub use operations::{
 };
 pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use partitions::*;
-pub(crate) use shards::LOST_SHARD_REVISIONS;
+pub use shards::LOST_SHARD_REVISIONS;
 pub use shards::{
     CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable,
     TOMBSTONE_LEVEL, layout,

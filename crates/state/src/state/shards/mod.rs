@@ -46,7 +46,7 @@ pub use layout::layout;
 pub use outlook::Outlook;
 pub use placement::PartitionMap;
 pub(super) use resident::RESIDENT_LEVEL;
-pub(crate) use rules::LOST_REVISIONS as LOST_SHARD_REVISIONS;
+pub use rules::LOST_REVISIONS as LOST_SHARD_REVISIONS;
 pub use steps::ShardStep;
 pub use table::{Placement, ShardTable};
 pub use tombstones::TOMBSTONE_LEVEL;

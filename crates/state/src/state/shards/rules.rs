@@ -55,7 +55,7 @@ pub(crate) type ClusterId = [u8; 16];
 /// A single cluster skips 2^32 after a recovery, because its survivor was hardly behind. Here the
 /// other shards only know the revision of the last move. At 100,000 changes per second, 2^40 last
 /// for four months.
-pub(crate) const LOST_REVISIONS: u64 = 1 << 40;
+pub const LOST_REVISIONS: u64 = 1 << 40;
 
 /// What a row of the table is about: a whole keyspace, or a partition of a spread one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
