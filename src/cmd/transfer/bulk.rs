@@ -25,7 +25,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::{
     bulk_key::{BulkKey, fitting, is_large, memory_bytes, size},
-    checkpoint::Position,
+    checkpoint::{LastKeys, Position},
     gathering::Gathering,
     room::Room,
     sending::{KeyOutcome, KeyResult, Sender},
@@ -145,6 +145,7 @@ pub(crate) struct Bulk {
     refused: Vec<RefusedKey>,
     full: BTreeMap<Arc<str>, FullKeyspace>,
     versions: Versions,
+    last_keys: LastKeys,
 }
 
 impl Bulk {
@@ -168,6 +169,7 @@ impl Bulk {
             refused: Vec::new(),
             full: BTreeMap::new(),
             versions: Versions::default(),
+            last_keys: LastKeys::new(),
         }
     }
 
@@ -253,6 +255,11 @@ impl Bulk {
     pub(crate) fn position(&self) -> Position {
         let oldest = self.flights.values().next().map(|flight| flight.begin);
         [self.gap, oldest, self.batch.begin].into_iter().flatten().fold(self.mark, Ord::min)
+    }
+
+    /// The last key that each keyspace has got or kept.
+    pub(crate) fn last_keys(&self) -> &LastKeys {
+        &self.last_keys
     }
 
     /// What has happened to the keys so far.
@@ -394,6 +401,9 @@ impl Bulk {
     /// Counts what has become of a key, which follows the position `begin`.
     async fn record(&mut self, result: KeyResult, begin: Position) -> Result<(), ClientError> {
         let KeyResult { key, size, outcome } = result;
+        if matches!(outcome, KeyOutcome::Written(_) | KeyOutcome::Kept) {
+            self.last_keys.insert(self.keyspace.to_string(), key.to_vec());
+        }
         match outcome {
             KeyOutcome::Written(version) => {
                 self.counts.written += 1;

@@ -1,11 +1,12 @@
 //! The progress of a `load` or `restore`, stored in `FILE.larder-progress` beside the file.
 //!
 //! A checkpoint is valid only for the same file (length, modification time, beginning) and the same
-//! cluster. Otherwise the command starts from the beginning. That is safe too: setting a key to its
-//! current value changes only the version. The file is replaced by a rename, so it is never half
-//! written.
+//! cluster, and only while each keyspace has the last key that was written to it. Otherwise the
+//! command starts from the beginning. That is safe too: setting a key to its current value changes
+//! only the version. The file is replaced by a rename, so it is never half written.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
     path::{Path, PathBuf},
@@ -14,7 +15,9 @@ use std::{
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
+use tonic::Code;
 
+use super::room::exists;
 use crate::{
     client::{Client, ClientError, Header},
     cmd::Printer,
@@ -24,8 +27,8 @@ use crate::{
 /// Bytes at the beginning of a file that identify it.
 const BEGINNING_BYTES: u64 = 64 * 1024;
 
-/// The most bytes to read from a checkpoint.
-const MAX_BYTES: u64 = 16 * 1024;
+/// The most bytes to read from a checkpoint. It has a key for each keyspace.
+const MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The format version.
 const VERSION: u32 = 1;
@@ -47,12 +50,17 @@ pub(crate) struct Position {
     pub(crate) offset: u64,
 }
 
+/// A written key for each keyspace, by its name. A flush or a drop removes that key, too.
+pub(crate) type LastKeys = BTreeMap<String, Vec<u8>>;
+
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     version: u32,
     cluster_id: String,
     file: FileIdentity,
     position: Position,
+    #[serde(default)]
+    last_keys: LastKeys,
 }
 
 /// The checkpoint of one file.
@@ -61,6 +69,8 @@ pub(crate) struct Checkpoint {
     path: PathBuf,
     cluster_id: String,
     file: FileIdentity,
+    /// Those of the earlier runs that this one continues.
+    last_keys: LastKeys,
 }
 
 /// Identifies the cluster. Its id outlasts the loss of a shard, and the written keys do not.
@@ -73,6 +83,22 @@ pub(crate) async fn cluster_identity(client: &Client) -> Result<String, ClientEr
         0 => cluster_id,
         losses => format!("{cluster_id}, generation {losses}"),
     })
+}
+
+/// The first keyspace that lacks its key.
+async fn emptied(client: &Client, keys: &LastKeys) -> Result<Option<String>, ClientError> {
+    for (keyspace, key) in keys {
+        let is_gone = match exists(&client.keyspace(keyspace), &key.clone().into()).await {
+            Err(error) if error.is_no_keyspace() => true,
+            // The writes will say so, if they are denied too.
+            Err(error) if error.code() == Code::PermissionDenied => false,
+            exists => !exists?,
+        };
+        if is_gone {
+            return Ok(Some(keyspace.clone()));
+        }
+    }
+    Ok(None)
 }
 
 impl FileIdentity {
@@ -100,7 +126,7 @@ impl Checkpoint {
     pub(crate) fn new(of: &Path, file: FileIdentity, cluster_id: String) -> Self {
         let mut path = of.as_os_str().to_owned();
         path.push(".larder-progress");
-        Self { path: path.into(), cluster_id, file }
+        Self { path: path.into(), cluster_id, file, last_keys: LastKeys::new() }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -112,15 +138,31 @@ impl Checkpoint {
     }
 
     /// Where an earlier run has stopped. Says why if the checkpoint is not valid.
-    pub(crate) fn resume(&self, printer: Printer) -> Option<Position> {
-        self.read().unwrap_or_else(|why| {
-            let path = self.path.display();
-            printer.note(&format!("ignoring {path}, because {why}; starting at the beginning"));
-            None
-        })
+    ///
+    /// # Errors
+    /// If no node replies.
+    pub(crate) async fn resume(
+        &mut self,
+        client: &Client,
+        printer: Printer,
+    ) -> Result<Option<Position>, ClientError> {
+        let why = match self.read() {
+            Ok(None) => return Ok(None),
+            Ok(Some(record)) => match emptied(client, &record.last_keys).await? {
+                Some(keyspace) => format!("the keyspace {keyspace} has lost keys of that run"),
+                None => {
+                    self.last_keys = record.last_keys;
+                    return Ok(Some(record.position));
+                }
+            },
+            Err(why) => why,
+        };
+        let path = self.path.display();
+        printer.note(&format!("ignoring {path}, because {why}; starting at the beginning"));
+        Ok(None)
     }
 
-    fn read(&self) -> Result<Option<Position>, String> {
+    fn read(&self) -> Result<Option<Record>, String> {
         let file = match File::open(&self.path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -144,15 +186,16 @@ impl Checkpoint {
         if record.file != self.file || record.position.offset > self.file.length {
             return Err("the file has changed since".into());
         }
-        Ok(Some(record.position))
+        Ok(Some(record))
     }
 
-    pub(crate) fn write(&self, position: Position) -> io::Result<()> {
+    pub(crate) fn write(&self, position: Position, last_keys: &LastKeys) -> io::Result<()> {
         let record = Record {
             version: VERSION,
             cluster_id: self.cluster_id.clone(),
             file: self.file.clone(),
             position,
+            last_keys: self.last_keys.clone().into_iter().chain(last_keys.clone()).collect(),
         };
         let mut new = self.path.clone().into_os_string();
         new.push(".new");

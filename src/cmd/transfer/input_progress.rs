@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     bulk::{Bulk, RefusedKey},
-    checkpoint::{Checkpoint, Position},
+    checkpoint::{Checkpoint, LastKeys, Position},
 };
 use crate::cmd::{
     Printer,
@@ -40,14 +40,15 @@ impl InputProgress {
         self.name_refused(bulk);
         self.display.set(read.offset, format!("{} written", count(bulk.counts().written, "key")));
         if self.saved.elapsed() >= CHECKPOINT_PERIOD {
-            self.save(bulk.position());
+            self.save(bulk.position(), bulk.last_keys());
         }
     }
 
     /// Removes the checkpoint if the run is complete, and updates it otherwise.
     pub(super) fn end(&mut self, bulk: &mut Bulk, is_complete: bool) {
         self.name_refused(bulk);
-        self.save(if is_complete { Position::default() } else { bulk.position() });
+        let position = if is_complete { Position::default() } else { bulk.position() };
+        self.save(position, bulk.last_keys());
     }
 
     /// What to do after a run that is not complete.
@@ -71,13 +72,14 @@ impl InputProgress {
         }
     }
 
-    fn save(&mut self, position: Position) {
+    fn save(&mut self, position: Position, last_keys: &LastKeys) {
         self.saved = Instant::now();
         let Some(checkpoint) = &self.checkpoint else { return };
         let is_start = position == Position::default();
+        let saved =
+            if is_start { checkpoint.remove() } else { checkpoint.write(position, last_keys) };
         // Without a checkpoint the command goes on; it only cannot resume.
-        if let Err(error) = if is_start { checkpoint.remove() } else { checkpoint.write(position) }
-        {
+        if let Err(error) = saved {
             self.display.note(&format!("cannot update {}: {error}", checkpoint.path().display()));
             self.checkpoint = None;
         }

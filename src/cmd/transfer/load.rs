@@ -91,8 +91,11 @@ pub(crate) async fn run(client: &Client, printer: Printer, args: LoadArgs) -> Re
         cluster_id = format!("{cluster_id}, keyspace {}", args.keyspace.keyspace);
     }
     let evictions_before = evictions(client, &args.keyspace.keyspace).await;
-    let (input, checkpoint) = open(&args.file, cluster_id)?;
-    let resumed = checkpoint.as_ref().filter(|_| !args.restart).and_then(|it| it.resume(printer));
+    let (input, mut checkpoint) = open(&args.file, cluster_id)?;
+    let resumed = match &mut checkpoint {
+        Some(checkpoint) if !args.restart => checkpoint.resume(client, printer).await?,
+        _ => None,
+    };
     if let Some(position) = resumed {
         printer.note(&format!("continuing after line {}", position.lines));
     }

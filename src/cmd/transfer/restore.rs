@@ -141,7 +141,7 @@ pub(crate) async fn run(
     let now_ms = date(client).await?.max(head.date_ms);
     let now = (Instant::now(), now_ms);
     restore_settings::apply(client, printer, &head, &targets, args.keyspace.is_empty()).await?;
-    let checkpoint = source.file().map(|file| {
+    let mut checkpoint = source.file().map(|file| {
         // Progress with other options says nothing about this run.
         let options = (&args.keyspace, &args.prefix, args.replace);
         Checkpoint::new(
@@ -150,7 +150,10 @@ pub(crate) async fn run(
             format!("{cluster_id}, restored with {options:?}"),
         )
     });
-    let resumed = checkpoint.as_ref().filter(|_| !args.restart).and_then(|it| it.resume(printer));
+    let resumed = match &mut checkpoint {
+        Some(checkpoint) if !args.restart => checkpoint.resume(client, printer).await?,
+        _ => None,
+    };
     if let Some(position) = resumed {
         printer.note(&format!("continuing after {}", count(position.offset, "byte")));
     }
