@@ -11,6 +11,7 @@ use std::{mem, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tonic::Code;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -78,6 +79,14 @@ fn short_ttl(kind: ElementsType, element: &Element) -> Option<Duration> {
     (kind == ElementsType::Hash && !ttl.is_zero() && ttl < PATIENCE).then_some(ttl)
 }
 
+fn prefix_denied() -> ClientError {
+    ClientError::Invalid(
+        "a large collection is written under the prefix larder-restore: first, and the role may \
+         not write there; grant it that prefix, or use another role"
+            .into(),
+    )
+}
+
 fn elements_missing() -> ClientError {
     ClientError::Invalid(
         "other keys have evicted elements of a large key, or it has an element twice; give the \
@@ -102,9 +111,17 @@ impl Gathering {
         // The name may share its buffer with a large element.
         let (target, key) = (Bytes::copy_from_slice(&first.key), temporary_key(&first.key));
         // What an interrupted run has left takes the memory that this one needs.
-        client.delete(key.clone()).await?;
+        let is_denied = match client.delete(key.clone()).await {
+            Err(error) if error.code() == Code::PermissionDenied => true,
+            deleted => deleted.map(|_| false)?,
+        };
         let exists = exists(client, &target).await?;
+        let outcome = match exists && !options.replace {
+            true => Some(KeyOutcome::Kept),
+            false => is_denied.then(|| KeyOutcome::Refused(prefix_denied())),
+        };
         if exists
+            && !is_denied
             && options.deletes_first
             && room.fits_only_instead(&target, size(&first.value)).await?
         {
@@ -122,7 +139,7 @@ impl Gathering {
             reserved: 0,
             written: 0,
             field_expiries: Vec::new(),
-            outcome: (exists && !options.replace).then_some(KeyOutcome::Kept),
+            outcome,
         })
     }
 
