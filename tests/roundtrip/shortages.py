@@ -198,6 +198,51 @@ def policies(binary: str, home: Path) -> None:
             assert part in said, said
 
 
+def emptied_keyspace(binary: str, home: Path) -> None:
+    """A checkpoint does not outlast the keys that it has passed."""
+    file, lines = home / "keys.backup", home / "lines"
+    with Cluster(binary, home / "cluster") as cluster:
+        cluster.write({1: small_keys(3000), 2: small_keys(3000)})
+        expected = cluster.keys()
+        cluster.tool("backup", file)
+        lines.write_bytes(cluster.tool("dump", "--keyspace", 2).output)
+        cluster.clear()
+        cluster.tool("keyspace", "create", 2, "--max-memory", "1MiB", "--policy", "noeviction")
+        for command in ("restore", file), ("load", lines, "--keyspace", 2, "--in-flight", 1):
+            cluster.tool("keyspace", "flush", 2)
+            cluster.tool("keyspace", "set", 2, "--max-memory", "1MiB")
+            cluster.tool(*command, code=1)
+            cluster.tool("keyspace", "flush", 2)
+            cluster.tool("keyspace", "set", 2, "--max-memory", "2MiB")
+            assert "starting at the beginning" in cluster.tool(*command).said
+            assert_equal(expected, cluster.keys(), command[0])
+
+
+def last_good_backup(binary: str, home: Path) -> None:
+    """Neither a damaged backup, nor an empty one, nor one of a few keys displaces it."""
+    backups = home / "backups"
+    backups.mkdir()
+
+    def back_up(cluster: Cluster, keep: int) -> Path:
+        made = Path(cluster.json("backup", backups, "--keep", keep)["file"])
+        return made.rename(backups / f"larder-2020-01-{next(days):02}T00-00-00Z.backup")
+
+    days = iter(range(1, 29))
+    with Cluster(binary, home / "first") as cluster:
+        cluster.write({0: small_keys(3)})
+        good, damaged = back_up(cluster, 2), back_up(cluster, 2)
+        damaged.write_bytes(damaged.read_bytes()[:-20])
+        cluster.clear()
+        cluster.write({0: [["SCRIPT", "LOAD", "return 1"]]})
+        newest = back_up(cluster, 1)
+        assert sorted(backups.iterdir()) == [good, newest]
+    for number in range(5):
+        with Cluster(binary, home / f"later-{number}") as cluster:
+            cluster.write({0: small_keys(1)})
+            back_up(cluster, 1)
+    assert good.exists() and len(list(backups.iterdir())) == 4
+
+
 def dropped_database(binary: str, home: Path) -> None:
     """Clients go on writing to a database whose keyspace was dropped. The restore creates it."""
     file = home / "dropped.backup"
@@ -291,6 +336,8 @@ WITHIN_LARDER = [
     full_keyspace,
     expired_field,
     policies,
+    emptied_keyspace,
+    last_good_backup,
     dropped_database,
     directory,
 ]

@@ -2,17 +2,19 @@
 //!
 //! A schedule goes on after a cluster has lost its data, and soon all recent backups are of the new
 //! cluster. The last backup of an earlier cluster may be the only copy of its data, so it stays.
-//! An empty backup never displaces one with keys.
+//! An empty or damaged backup never displaces one with keys.
 
 use std::{
+    cmp::Reverse,
     fs, io,
     path::{Path, PathBuf},
 };
 
 use super::{backup_source::Source, backup_target::finished_backups};
 use crate::{
-    backup::Head,
+    backup::{BackupSection, Head, KeyspaceHead},
     cmd::{Failure, Printer},
+    service::{FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE},
 };
 
 /// The most backups of earlier clusters that stay in addition to the newest ones.
@@ -37,38 +39,71 @@ pub(super) fn remove_old(
     paths.sort_by_key(|path| path == made);
     let mut backups: Vec<(PathBuf, Option<Head>)> = Vec::new();
     for path in paths.into_iter().rev() {
-        match Source::open(&path).and_then(|mut source| source.head()) {
+        let newest = backups.first().and_then(|(_, head)| head.as_ref());
+        let is_trusted = |head: &Head| path == made || newest.is_some_and(|it| succeeds(it, head));
+        match usable_head(&path, is_trusted) {
             Err(unread @ Failure::Io { .. }) => printer.warn(&format!("{unread}; the file stays")),
             head => backups.push((path, head.ok())),
         }
     }
     let heads: Vec<_> = backups.iter().map(|(_, head)| head.as_ref()).collect();
-    let (spared, mut removed) = (last_of_earlier_clusters(&heads, keep), 0);
+    let (last, mut removed) = (last_of_earlier_clusters(&heads, keep), 0);
     for (index, (path, _)) in backups.iter().enumerate().skip(keep) {
-        if spared.contains(&index) {
-            printer.warn(&format!(
-                "kept {}, the last backup before the cluster was emptied, or it or a shard was \
-                 replaced; restore it if keys are missing, or else delete it",
-                path.display()
-            ));
-        } else {
-            fs::remove_file(path).map_err(failed)?;
-            removed += 1;
+        let what = format!(
+            "{}, the last backup before the cluster was emptied, or it or a shard was replaced",
+            path.display()
+        );
+        match last.iter().position(|one| *one == index) {
+            Some(..EARLIER_CLUSTERS) => {
+                printer.warn(&format!(
+                    "kept {what}; restore it if keys are missing, or else delete it"
+                ));
+                continue;
+            }
+            Some(_) => printer.warn(&format!(
+                "removing {what}; only the {EARLIER_CLUSTERS} such backups with the most keys stay"
+            )),
+            None => {}
         }
+        fs::remove_file(path).map_err(failed)?;
+        removed += 1;
     }
     Ok(removed)
 }
 
-/// The indexes of the backups that stay although they are not among the first `keep`. `heads` begin
-/// with the newest backup, and a damaged one has none.
+/// The head of a backup, without keys if it has only scripts and functions. The whole file is
+/// verified, unless it `is_trusted`: it is new, or a newer one succeeds it.
+fn usable_head(path: &Path, is_trusted: impl Fn(&Head) -> bool) -> Result<Head, Failure> {
+    let mut source = Source::open(path)?;
+    let head = source.head()?;
+    let (is_trusted, mut has_data) = (is_trusted(&head), false);
+    while !(is_trusted && has_data)
+        && let Some(BackupSection::Keys(keys)) = source.next()?
+    {
+        // Applications load their scripts as soon as they connect.
+        let is_data =
+            |of: &KeyspaceHead| ![SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE].contains(&&*of.name);
+        has_data |= head.keyspaces.get(keys.keyspace).is_some_and(is_data);
+    }
+    Ok(if has_data { head } else { Head { keys: 0, ..head } })
+}
+
+/// Whether a newer backup makes an older one unnecessary.
+fn succeeds(newer: &Head, older: &Head) -> bool {
+    newer.keys > 0 && newer.is_of_same_cluster(older)
+}
+
+/// The indexes after the first `keep` of the backups that have keys and no successor, those with
+/// the most keys first. `heads` begin with the newest backup, and a damaged one has none.
 fn last_of_earlier_clusters(heads: &[Option<&Head>], keep: usize) -> Vec<usize> {
     let is_last = |index: &usize| {
         heads[*index].is_some_and(|head| {
-            let mut newer = heads[..*index].iter().flatten();
-            head.keys > 0 && !newer.any(|newer| newer.keys > 0 && newer.is_of_same_cluster(head))
+            head.keys > 0 && !heads[..*index].iter().flatten().any(|newer| succeeds(newer, head))
         })
     };
-    (keep..heads.len()).filter(is_last).take(EARLIER_CLUSTERS).collect()
+    let mut last: Vec<_> = (keep..heads.len()).filter(is_last).collect();
+    last.sort_by_key(|index| Reverse(heads[*index].map(|head| head.keys)));
+    last
 }
 
 #[cfg(test)]
@@ -83,7 +118,8 @@ mod tests {
             let (cluster_id, keys) =
                 (letter.to_lowercase().collect(), letter.is_uppercase().into());
             left.insert(0, Head { cluster_id, revision, keys, ..Head::default() });
-            let spared = last_of_earlier_clusters(&Vec::from_iter(left.iter().map(Some)), 2);
+            let mut spared = last_of_earlier_clusters(&Vec::from_iter(left.iter().map(Some)), 2);
+            spared.truncate(EARLIER_CLUSTERS);
             let stays = |(index, _): &(usize, Head)| *index < 2 || spared.contains(index);
             left = left.into_iter().enumerate().filter(stays).map(|(_, head)| head).collect();
         }
