@@ -1,4 +1,4 @@
-"""Runs the Python code of docs/guide.md against one node, with stubs from the guide's command.
+"""Runs the Python code of docs/stubs.md against one node, with stubs from the guide's command.
 
 Then tests the guide's functions for sessions and locks. tests/proxies/suite.py tests its watch.
 """
@@ -29,7 +29,7 @@ LONG_TTL = 600_000  # ms; no lock expires during the test
 
 
 def blocks(language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs/guide.md").read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs/stubs.md").read_text(), re.DOTALL)
 
 
 def generate_stubs(home: Path) -> None:

@@ -1,4 +1,4 @@
-"""Tests the retry policy of docs/guide.md with a directory's counter program, while nodes die.
+"""Tests the retry policy of docs/stubs.md with a directory's counter program, while nodes die.
 
     retries.py DIRECTORY           runs the second block of commands in the directory's README.md
     retries.py DIRECTORY --planted passes only if retries of all writes are found to be wrong
@@ -52,7 +52,7 @@ ALLOWED = {
 
 def guide_policy(directory: Path) -> dict:
     """Returns the guide's retry policy. Fails if the examples have a different one."""
-    guide = (TESTS.parent / "docs/guide.md").read_text()
+    guide = (TESTS.parent / "docs/stubs.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", guide, re.DOTALL)
     (configs,) = (block for block in blocks if "retryPolicy" in block)
     names: dict = {}
@@ -60,7 +60,7 @@ def guide_policy(directory: Path) -> dict:
     for name, file in ("retry_reads", "retry-reads.json"), ("retry_all", "retry-all.json"):
         found = json.loads((directory.parent / file).read_text())
         expected = names[name] | names["failover"]
-        assert found == expected, f"{file} differs from `{name} | failover` in docs/guide.md"
+        assert found == expected, f"{file} differs from `{name} | failover` in docs/stubs.md"
     return names["retries"]
 
 

@@ -29,7 +29,7 @@ ENV |= {"LARDER_BENCH_DURATION": "300ms", "LARDER_BENCH_WARM_UP": "0s", "no_prox
 # pip finds all dependencies in this Python's packages. It reads the second variable inverted.
 ENV |= {"PIP_NO_INDEX": "1", "PIP_NO_BUILD_ISOLATION": "0", "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
 ENV |= {"PYTHON": sys.executable, "PACKAGES": sysconfig.get_path("purelib"), "CLONE": str(ROOT)}
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted(ROOT.glob("docs/*.md"))]
 
 #: Lines that need Kubernetes, Docker, systemd or a compiler, and the part that covers them.
 ELSEWHERE = {

@@ -1,4 +1,4 @@
-//! The Rust examples of docs/guide.md, as they stand there. They compile, and run in their order.
+//! The Rust examples of docs/rust.md, as they stand there. They compile, and run in their order.
 
 use std::error::Error;
 
@@ -6,7 +6,7 @@ use larder_client::Client;
 
 use crate::harness::{Cluster, Node, Options};
 
-const GUIDE: &str = include_str!("../../docs/guide.md");
+const GUIDE: &str = include_str!("../../docs/rust.md");
 const THIS: &str = include_str!("guide.rs");
 
 type Done = Result<(), Box<dyn Error>>;

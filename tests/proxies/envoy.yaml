@@ -1,4 +1,4 @@
-# Envoy in front of the gRPC ports of three nodes. docs/proxies.md explains the settings.
+# Envoy in front of the gRPC ports of three nodes. docs/stubs.md explains the settings.
 
 static_resources:
   listeners:

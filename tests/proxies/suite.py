@@ -1,4 +1,4 @@
-"""Calls three nodes through real proxies that have the settings of docs/proxies.md.
+"""Calls three nodes through real proxies that have the settings of docs/stubs.md.
 
     suite.py [--long] [PROXY | PROXY::CASE]...
 
@@ -70,14 +70,14 @@ class Case:
 
 def manual(case: Case) -> None:
     """Each block of the proxy's section is in its configuration, apart from the indentation."""
-    sections = (DOCS / "proxies.md").read_text().split("\n## ")
+    sections = (DOCS / "stubs.md").read_text().split("\n### ")
     (section,) = (text for text in sections if text.lower().startswith(f"[{case.proxy}]"))
     blocks = re.findall(r"```\w*\n(.*?)\n```", section, re.DOTALL)
     assert blocks, "the section shows no settings"
     for block in blocks:
         indented = (textwrap.indent(block, " " * depth) for depth in range(40))
         found = any(f"\n{text}\n" in configuration(case.proxy) for text in indented)
-        assert found, f"{FILES[case.proxy]} lack this block of docs/proxies.md:\n{block}"
+        assert found, f"{FILES[case.proxy]} lack this block of docs/stubs.md:\n{block}"
 
 
 def large_value(case: Case) -> None:
@@ -138,7 +138,7 @@ def many_watches(case: Case, channels: int = 1) -> None:
 
 def guide_resumes(case: Case) -> None:
     """The guide's function `follow` yields each change once, while the proxy ends its streams."""
-    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "guide.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "stubs.md").read_text(), re.DOTALL)
     (example,) = (block for block in blocks if "def follow" in block)
     with (
         ThreadPoolExecutor() as background,

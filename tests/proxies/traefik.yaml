@@ -1,5 +1,5 @@
 # Traefik in front of the gRPC ports of three nodes: the static configuration. Start Traefik in this
-# directory. docs/proxies.md explains the settings.
+# directory. docs/stubs.md explains the settings.
 
 global:
   checkNewVersion: false

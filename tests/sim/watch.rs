@@ -19,7 +19,7 @@ use crate::{
 
 const KEYSPACE: &str = "1";
 const KEY: &str = "watched";
-/// The codes after which docs/guide.md resumes a watch.
+/// The codes after which docs/stubs.md resumes a watch.
 const RESUMABLE: [Code; 5] =
     [Code::Unavailable, Code::Unknown, Code::Internal, Code::Cancelled, Code::DeadlineExceeded];
 /// In this time, the clients of a run write far less than the history holds.

@@ -232,7 +232,7 @@ class Drill:
                 pipeline.execute()
             url = f"redis://127.0.0.1:{sources[0].get_connection_kwargs()['port']}"
             dry_run, follow = (
-                commands(block("redis.md", flag))[-1].replace("redis://10.0.0.5", url)
+                commands(block("migrating.md", flag))[-1].replace("redis://10.0.0.5", url)
                 for flag in ("--dry-run", "--follow")
             )
             self.type(dry_run)
