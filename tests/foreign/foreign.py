@@ -1,11 +1,12 @@
-"""Larder through Python's grpcio with generated code, and with a real data set.
+"""Larder through Python's grpcio with generated code, and with a data set.
 
-The data set is the package list of a Debian machine, with one key per package. The test writes it
-through one node, and kills the leader once a third is acknowledged and writes are in flight.
+The data set is a generated list of packages, with one key per package. The test writes it through
+one node, and kills the leader once a third is acknowledged and writes are in flight.
 Another node must return every acknowledged value byte for byte.
 """
 
 import os
+import random
 import sys
 import threading
 import time
@@ -33,7 +34,7 @@ from nodes import Nodes, converges, eventually, verdict
 DEADLINE = 5  # seconds for a call
 WRITERS = 16  # writes in flight
 MAX_TTL_MS = 3_162_240_000_000  # `ttl_ms` in docs/limits.md
-HERE = Path(__file__).parent
+PACKAGES = 1000
 
 
 class Client:
@@ -81,20 +82,14 @@ def leader_of(nodes: Nodes) -> int:
 
 
 def packages() -> dict[bytes, bytes]:
-    """The dpkg status database: the text of each package by its name and architecture."""
-    here = Path("/var/lib/dpkg/status")
-    source = here if here.is_file() and here.stat().st_size > 50_000 else HERE / "dpkg-status"
+    """The text of each package by its name: UTF-8 of 300 bytes to 20 kB, the same in every run."""
+    rng = random.Random(0)
     found = {}
-    for stanza in source.read_bytes().split(b"\n\n"):
-        fields = dict(
-            line.split(b": ", 1)
-            for line in stanza.split(b"\n")
-            if b": " in line and line[:1].isalpha()
-        )
-        if b"Package" in fields:
-            found[b"dpkg/" + fields[b"Package"] + b":" + fields.get(b"Architecture", b"")] = stanza
-    assert len(found) >= 3 * WRITERS, f"{source} has too few packages: {len(found)}"
-    print(f"{len(found)} packages of {source}")
+    for number in range(PACKAGES):
+        name = f"package-{number}"
+        length = min(int(300 * rng.paretovariate(1.2)), 15_000)
+        description = "".join(rng.choices("abcdefghijklmnopqrstuvwxyzé→   \n", k=length))
+        found[f"packages/{name}".encode()] = f"Name: {name}\nDescription: {description}".encode()
     return found
 
 
