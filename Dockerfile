@@ -2,8 +2,8 @@
 #
 #   docker build --tag larder .
 #
-# Builds from a clone on amd64 and arm64. `tests/k8s/image` builds the same image without Docker: it
-# reads the last stage of this file.
+# Builds from a clone on amd64 and arm64. `tests/deploy/k8s/image` builds the same image without
+# Docker: it reads the last stage of this file.
 #
 # The binary is the one of a release (packages/binary). `--build-arg BINARY=quick` compiles once
 # instead of twice, and the nodes are slower.
@@ -48,7 +48,7 @@ COPY client client
 COPY crates crates
 COPY src src
 COPY packages/binary packages/load packages/
-COPY tests/static-binary tests/
+COPY tests/tools/static-binary tests/tools/
 RUN mkdir -p /image/data \
     && strip -o /image/larder "$(packages/binary)"
 

@@ -78,7 +78,7 @@ def conditions(options: argparse.Namespace, *more: str) -> str:
 
 
 def valkey() -> str:
-    return os.environ.get("VALKEY") or output(ROOT / "tests/newer-redis", "valkey")
+    return os.environ.get("VALKEY") or output(ROOT / "tests/tools/newer-redis", "valkey")
 
 
 def compare(options: argparse.Namespace) -> None:

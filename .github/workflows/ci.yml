@@ -85,4 +85,4 @@ jobs:
         run: sudo sysctl fs.inotify.max_user_watches=1048576 fs.inotify.max_user_instances=8192
 
       - name: Run the steps
-        run: tests/k8s/kind
+        run: tests/deploy/k8s/kind

@@ -1,4 +1,4 @@
-# Made from values.yaml by tests/chart/values_table.py --write.
+# Made from values.yaml by tests/deploy/chart/values_table.py --write.
 mode: statefulset
 replicas: 3
 shards: 1

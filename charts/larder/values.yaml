@@ -1,5 +1,5 @@
 # All values of the chart. Null, or nothing after the colon, means the default. The table in
-# README.md and defaults.yaml are generated from this file: tests/chart/values_table.py --write.
+# tests/deploy/chart/values_table.py --write generates README.md and defaults.yaml from this file.
 
 # How the nodes run: `statefulset`, or `daemonset` for one node on each labelled host (Kubernetes
 # node), with that host's disk and network.

@@ -1,6 +1,6 @@
 package larder_test
 
-// These tests cover what only the Go client has. tests/clients/scenarios.py covers failures.
+// These tests cover what only the Go client has. tests/compat/clients/scenarios.py covers failures.
 
 import (
 	"context"
@@ -20,7 +20,7 @@ import (
 
 func connect(t *testing.T, config larder.Config) *larder.Client {
 	if os.Getenv("LARDER_ENDPOINTS") == "" {
-		t.Skip("needs an empty cluster in LARDER_ENDPOINTS; run tests/clients/run go")
+		t.Skip("needs an empty cluster in LARDER_ENDPOINTS; run tests/compat/clients/run go")
 	}
 	config.Timeout = time.Minute
 	client := must(config.Connect())
@@ -247,11 +247,11 @@ func TestADurationWithoutAUnitIsRefused(t *testing.T) {
 	must(client.Set(ctx, key, nil, larder.TTL(time.Millisecond)))
 }
 
-// fixture returns an environment variable that tests/clients/go_module.py sets.
+// fixture returns an environment variable that tests/compat/clients/go_module.py sets.
 func fixture(t *testing.T, name string) string {
 	value := os.Getenv(name)
 	if value == "" {
-		t.Skipf("needs %s; run tests/clients/run go", name)
+		t.Skipf("needs %s; run tests/compat/clients/run go", name)
 	}
 	return value
 }

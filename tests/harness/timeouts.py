@@ -2,7 +2,8 @@
 
 tests/run retries a failed test only if its result line is `test PART::NAME ... FAILED (TEST
 TIMEOUT)`. A program with several tests prints that line with `verdict`. A program that is one test
-ends with EXIT_CODE, and its shell script prints the line with `report_failure` of tests/results.
+ends with EXIT_CODE, and its shell script prints the line with `report_failure` of
+tests/tools/results.
 """
 
 import subprocess

@@ -16,10 +16,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 /// The interval between two checks of a condition.
 const POLL: Duration = Duration::from_millis(20);
 
-/// The beginning of the panic message of a timeout. `tests/results` looks for it.
+/// The beginning of the panic message of a timeout. `tests/tools/results` looks for it.
 const TIMEOUT: &str = "TEST TIMEOUT:";
 
-/// The beginning of a line that forbids a retry. `tests/results` looks for it.
+/// The beginning of a line that forbids a retry. `tests/tools/results` looks for it.
 const VIOLATION: &str = "TEST VIOLATION:";
 
 /// Polls `condition` until it returns `Ok`. After `deadline`, fails as a timeout.

@@ -1,11 +1,11 @@
 //! The load harness: the seed determines the load, latencies are those of a waiting client, and the
 //! reports add up.
 
-#[path = "../benches/compare/bars.rs"]
+#[path = "../../benches/compare/bars.rs"]
 mod bars;
-#[path = "../benches/compare/http.rs"]
+#[path = "../../benches/compare/http.rs"]
 mod http;
-#[path = "../benches/compare/ratio.rs"]
+#[path = "../../benches/compare/ratio.rs"]
 mod ratio;
 
 use std::{

@@ -294,7 +294,7 @@ fn violations(sources: &[Source]) -> Vec<String> {
         if layer(&module).is_none() {
             wrong.push(source.violation(
                 0,
-                &format!("module `{module}` has no layer; give it one in tests/layers.rs"),
+                &format!("module `{module}` has no layer; give it one in tests/quick/layers.rs"),
             ));
             continue;
         }
@@ -610,11 +610,15 @@ fn pages_name_files_and_functions_that_exist() {
     let wrong: Vec<String> = files_of("", is_page).iter().flat_map(missing_code).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
-    let planted = "`nowhere`\n(`tests/layers.rs`), `missing_code` (`tests/layers.rs`), `src/no.rs`";
+    let planted = "`nowhere`\n(`tests/quick/layers.rs`), \
+        `missing_code` (`tests/quick/layers.rs`), `src/no.rs`";
     let found = missing_code(&Source::new("page.md", planted));
     assert_eq!(
         found,
-        ["page.md: there is no `fn nowhere` in tests/layers.rs", "page.md: there is no src/no.rs"]
+        [
+            "page.md: there is no `fn nowhere` in tests/quick/layers.rs",
+            "page.md: there is no src/no.rs"
+        ]
     );
 }
 

@@ -1,4 +1,4 @@
-//! The judges of safety, beside the clients of `tests/shards`. Each step uses a random node.
+//! The judges of safety, beside the clients of `tests/system/shards`. Each step uses a random node.
 
 use std::{
     cell::{Cell, RefCell},

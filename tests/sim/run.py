@@ -46,7 +46,7 @@ def parse() -> argparse.Namespace:
         "fail if a fault, an operation or a slow path never occurred",
     )
     add("--twice", action="store_true", help="run each seed twice, and compare the traces")
-    add("--test", metavar="REGEX", nargs="+", help="run the tests of tests/system.rs that begin so")
+    add("--test", metavar="REGEX", nargs="+", help="run the tests of tests/system that begin so")
     add(
         "--optimized",
         action="store_true",

@@ -2,15 +2,15 @@
 
 #![allow(dead_code, reason = "those tests use the rest")]
 
-#[path = "../shards/clients.rs"]
+#[path = "../system/shards/clients.rs"]
 pub mod clients;
-#[path = "../shards/pacing.rs"]
+#[path = "../system/shards/pacing.rs"]
 pub mod pacing;
-#[path = "../shards/promises.rs"]
+#[path = "../system/shards/promises.rs"]
 pub mod promises;
-#[path = "../shards/resp.rs"]
+#[path = "../system/shards/resp.rs"]
 pub mod resp;
-#[path = "../shards/support.rs"]
+#[path = "../system/shards/support.rs"]
 pub mod support;
-#[path = "../shards/witnesses.rs"]
+#[path = "../system/shards/witnesses.rs"]
 pub mod witnesses;

@@ -1,4 +1,4 @@
-"""Builds the simulator, and runs the random run or one test of tests/system.rs in it."""
+"""Builds the simulator, and runs the random run or one test of tests/system in it."""
 
 import json
 import os
@@ -106,7 +106,7 @@ class Simulator:
             self.cpus.put(cpu)
 
     def test_names(self) -> list[str]:
-        """The tests of tests/system.rs, without the ignored ones."""
+        """The tests of tests/system, without the ignored ones."""
 
         def listed(*flags: str) -> set[str]:
             text = subprocess.check_output([self.tests, "--list", *flags], text=True)

@@ -16,6 +16,7 @@ mod cluster;
 mod faults;
 mod hostile;
 mod pods;
+#[path = "../releases/mod.rs"]
 mod releases;
 mod shards;
 

@@ -16,7 +16,8 @@ import traceback
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path += [str(HERE.parents[2] / "tests" / name) for name in ("foreign", "redis", "clients")]
+SUITES = HERE.parents[2] / "tests/compat"
+sys.path += [str(SUITES / name) for name in ("foreign", "redis", "clients")]
 
 from nodes import Nodes, run_test, verdict  # noqa: E402
 from timeouts import TimedOut  # noqa: E402

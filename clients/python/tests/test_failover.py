@@ -1,6 +1,6 @@
 """Calls with a long deadline whose connection goes silent or is slow.
 
-tests/clients/deadlines.py tests short deadlines.
+tests/compat/clients/deadlines.py tests short deadlines.
 """
 
 import asyncio

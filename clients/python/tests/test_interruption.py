@@ -1,6 +1,6 @@
 """Ctrl-C, anyio's cancellation, and the end of an event loop.
 
-tests/clients/cancellation.py cancels asyncio's tasks at each RPC.
+tests/compat/clients/cancellation.py cancels asyncio's tasks at each RPC.
 """
 
 import asyncio

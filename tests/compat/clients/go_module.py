@@ -3,8 +3,8 @@
     go_module.py [--long]
 
 Installs the module from a git URL and from a clone with the commands of docs/go.md, and compares
-the output of that page's examples. Compiles tests/surface/go against it. Then runs the module's own
-tests, with the race detector. --long also measures the cost of a Get.
+the output of that page's examples. Compiles tests/quick/surface/go against it. Then runs the
+module's own tests, with the race detector. --long also measures the cost of a Get.
 """
 
 import os
@@ -16,8 +16,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/foreign"))
+ROOT = Path(__file__).resolve().parents[3]
+sys.path.insert(0, str(ROOT / "tests/compat/foreign"))
 
 from nodes import Nodes, run_test  # noqa: E402
 
@@ -89,7 +89,7 @@ def check_page(home: Path, env: dict[str, str]) -> None:
     from_git, from_clone, get_otel = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     git = publish(home)
     module_files = shutil.ignore_patterns("go.*")
-    shutil.copytree(ROOT / "tests/surface/go", application / "surface", ignore=module_files)
+    shutil.copytree(ROOT / "tests/quick/surface/go", application / "surface", ignore=module_files)
     run(f"go mod init application\n{from_git}", application, git)
     check_surface(application, git)
     for number, (code, _) in enumerate(examples):

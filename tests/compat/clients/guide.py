@@ -1,6 +1,7 @@
 """Runs the Python code of docs/guide.md against one node, with stubs from the guide's command.
 
-Then tests the guide's functions for sessions and locks. tests/proxies/suite.py tests its watch.
+Then tests the guide's functions for sessions and locks. tests/compat/proxies/suite.py tests its
+watch.
 """
 
 import io
@@ -19,8 +20,8 @@ from unittest.mock import patch
 
 import grpc
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/foreign"))
+ROOT = Path(__file__).resolve().parents[3]
+sys.path.insert(0, str(ROOT / "tests/compat/foreign"))
 
 from nodes import Nodes, eventually, run_test  # noqa: E402
 

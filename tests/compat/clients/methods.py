@@ -12,7 +12,7 @@ from stage import Stage
 
 import larder
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 IN_LOCK = "a part of the call `lock`"
 CLOSES = "ends the client; close_with_lock tests it"

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "clients/python/src"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "clients/python/src"))
 
 from python_calls import (  # noqa: E402
     BLOCKING,

@@ -27,8 +27,8 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(TESTS / name) for name in ("foreign", "harness", "redis")]
+TESTS = Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(TESTS / name) for name in ("compat/foreign", "harness", "compat/redis")]
 
 from nodes import Nodes  # noqa: E402
 from service import leader  # noqa: E402

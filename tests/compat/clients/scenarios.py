@@ -11,7 +11,7 @@ keys. The NAME of a driver is python, asyncio, go or rust.
 
 To run one scenario for one driver, set $LARDER_BIN, and use a Python with requirements.txt:
 
-    cd tests/clients
+    cd tests/compat/clients
     python scenarios.py --only locks "python=python python_driver.py blocking"
     python scenarios.py --only locks "asyncio=python python_driver.py asyncio"
     go build -C go_driver -o /tmp/go-driver && python scenarios.py --only locks go=/tmp/go-driver
@@ -31,8 +31,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(TESTS / name) for name in ("foreign", "harness", "redis")]
+TESTS = Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(TESTS / name) for name in ("compat/foreign", "harness", "compat/redis")]
 sys.path.append(str(TESTS.parent / "clients/python/src"))
 # gRPC reads these when it is imported. No child of this process uses its connections.
 os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="ERROR")

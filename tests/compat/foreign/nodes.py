@@ -7,7 +7,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 
 from timeouts import converges, eventually, exit_with, is_timeout, run_test, verdict  # noqa: E402
 

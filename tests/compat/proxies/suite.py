@@ -27,7 +27,7 @@ from larder.v1.cache_pb2_grpc import CacheStub
 from nodes import Nodes, eventually, verdict
 from proxies import FILES, HERE, WATCH_TIMEOUT, configuration, running
 
-DOCS = HERE.parents[1] / "docs"
+DOCS = HERE.parents[2] / "docs"
 MIB = 1024 * 1024
 # Values of 1 MB. All of them are several times what the buffers on the way to a client hold.
 SCANNED = [b"scan/%02d" % number for number in range(48)]

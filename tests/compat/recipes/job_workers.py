@@ -11,7 +11,7 @@ from pathlib import Path
 
 import grpc
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 sys.path += [str(ROOT / "examples/recipes"), str(ROOT / "tests/harness")]
 
 import job_queue  # noqa: E402

@@ -16,8 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT / "tests/foreign"), str(ROOT / "tests/redis")]
+ROOT = Path(__file__).resolve().parents[3]
+sys.path[:0] = [str(ROOT / "tests/compat/foreign"), str(ROOT / "tests/compat/redis")]
 
 from nodes import Nodes, run_test, verdict  # noqa: E402
 from service import leader  # noqa: E402
@@ -69,7 +69,7 @@ def matches_page(recipe: Recipe, case: str, endpoints: list[str]) -> bool:
 
 def run_job_workers(nodes: Nodes, endpoints: list[str]) -> None:
     execute([nodes.binary, "keyspace", "flush", "jobs"], endpoints)
-    sys.stdout.write(execute([sys.executable, "tests/recipes/job_workers.py"], endpoints))
+    sys.stdout.write(execute([sys.executable, "tests/compat/recipes/job_workers.py"], endpoints))
 
 
 def main() -> None:

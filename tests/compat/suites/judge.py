@@ -13,7 +13,7 @@ import tomllib
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "harness"))
+sys.path.insert(0, str(HERE.parents[1] / "harness"))
 
 from timeouts import EXIT_CODE, TimedOut, run_test  # noqa: E402
 

@@ -93,7 +93,7 @@ def rq(folder: Path, home: Path) -> Results:
 def main() -> None:
     name, folder, server, home = sys.argv[1:]
     # The suites flush whatever listens on the port of Redis.
-    assert os.getppid() == 1, "this is no namespace of judge.py; use tests/suites/run"
+    assert os.getppid() == 1, "this is no namespace of judge.py; use tests/compat/suites/run"
     suite = {"asynq": asynq, "centrifuge": centrifuge, "rq": rq}[name]
     with SERVERS[server](Path(home)):
         results = suite(Path(folder), Path(home))

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests of charts/larder, run by tests/chart/run. rules.py has the rules for rendered objects."""
+"""Tests of charts/larder, started by `run`. rules.py has the rules for rendered objects."""
 
 import base64
 import copy
@@ -489,7 +489,7 @@ def checkov_finds_only_what_is_allowed():
         for where in entry["where"]
     }
     hit = {(check, where) for check, where, _ in found}
-    listed = "tests/chart/checkov.yaml"
+    listed = "tests/deploy/chart/checkov.yaml"
     problems = [
         f"{check} on {where}: {what}; mend it, or allow it with a reason in {listed}"
         for check, where, what in sorted(found)
@@ -625,7 +625,7 @@ def the_most_shards_fit_the_longest_name():
 
 @test
 def fewer_shards_are_drained_before_they_are_removed():
-    """A value stands in for the cluster's answer. tests/k8s has a real cluster."""
+    """A value stands in for the cluster's answer. tests/deploy/k8s has a real cluster."""
     chart = WORK / "noted"
     shutil.copytree(CHART, chart)
     path = chart / "templates/_helpers.tpl"
@@ -806,13 +806,13 @@ def what_cannot_change_never_does():
     }.items():
         for found in (workload(values), workload(laid_over(others, values), chart=newer)):
             report(
-                f"{name}: {path} is not what tests/chart/frozen.yaml says"
+                f"{name}: {path} is not what tests/deploy/chart/frozen.yaml says"
                 for path in differences(golden[name], frozen(found))
             )
     grown = by_name(template(laid_over(others, {"shards": 2}), chart=newer))
     for name, found in (("statefulset", "larder"), ("shard1", "larder-shard1")):
         report(
-            f"{found} of two shards: {path} is not what tests/chart/frozen.yaml says"
+            f"{found} of two shards: {path} is not what tests/deploy/chart/frozen.yaml says"
             for path in differences(golden[name], frozen(grown[f"StatefulSet {found}"]))
         )
     broken = workload({})
@@ -890,7 +890,7 @@ def examples():
 
 @test
 def the_example_pods_work_with_production():
-    """tests/k8s runs them. This finds what keeps a new example from the nodes."""
+    """tests/deploy/k8s runs them. This finds what keeps a new example from the nodes."""
     values = read(EXAMPLES / "production.yaml")
     made = render(values, template(values))
     sources = made.get("NetworkPolicy", RELEASE)["spec"]["ingress"][1]["from"]
@@ -1468,11 +1468,12 @@ def the_readme_has_the_table_of_values():
     if values_table.with_table(readme, values_table.table(made)) != readme:
         raise Failed(
             "the table in charts/larder/README.md is outdated: "
-            "run tests/chart/values_table.py --write"
+            "run tests/deploy/chart/values_table.py --write"
         )
     if read(CHART / "defaults.yaml") != defaults():
         raise Failed(
-            "charts/larder/defaults.yaml is outdated: run tests/chart/values_table.py --write"
+            "charts/larder/defaults.yaml is outdated: "
+            "run tests/deploy/chart/values_table.py --write"
         )
     # The table's parser and helm must read the same defaults.
     for path, default, _ in made:

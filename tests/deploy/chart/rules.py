@@ -22,7 +22,7 @@ try:
 except ModuleNotFoundError:  # Python before 3.11
     import tomli as tomllib
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+REPOSITORY = Path(__file__).resolve().parents[3]
 BINARY = "/usr/local/bin/larder"
 PORTS = {"client": 7400, "peer": 7401, "http": 7402, "redis": 6379, "redis-cluster": 6380}
 

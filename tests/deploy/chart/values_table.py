@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Generates the table of values in the chart's README, and defaults.yaml, from values.yaml.
 
-    tests/chart/values_table.py            prints the table
-    tests/chart/values_table.py --write    writes it into README.md, and writes defaults.yaml
+    tests/deploy/chart/values_table.py            prints the table
+    tests/deploy/chart/values_table.py --write    writes it into README.md, and writes defaults.yaml
 
 Templates cannot read values.yaml, so defaults.yaml has the same values for them, without comments.
 A key with a value on its line is documented by the comment lines directly above it. A missing
@@ -13,8 +13,8 @@ import re
 import sys
 from pathlib import Path
 
-CHART = Path(__file__).resolve().parents[2] / "charts/larder"
-BEGIN = "<!-- values: begin (made by tests/chart/values_table.py --write) -->\n"
+CHART = Path(__file__).resolve().parents[3] / "charts/larder"
+BEGIN = "<!-- values: begin (made by tests/deploy/chart/values_table.py --write) -->\n"
 END = "<!-- values: end -->\n"
 LINE = re.compile(r"(?P<indent> *)(?P<key>[A-Za-z0-9_]+):(?: (?P<value>\S.*))?")
 
@@ -65,7 +65,7 @@ def with_table(readme, made):
 def without_comments(text):
     """defaults.yaml."""
     lines = [line for line in text.splitlines() if line and not line.lstrip().startswith("#")]
-    made = "# Made from values.yaml by tests/chart/values_table.py --write."
+    made = "# Made from values.yaml by tests/deploy/chart/values_table.py --write."
     return "\n".join([made, *lines, ""])
 
 

@@ -3,7 +3,7 @@
 The stage is read from the Dockerfile, so both images are the same. Instructions that this program
 does not know are an error. All times in the archive are 0, so the same binary gives the same bytes.
 
-`tests/k8s/image` builds the binary.
+`tests/deploy/k8s/image` builds the binary.
 """
 
 import argparse
@@ -17,7 +17,7 @@ import sys
 import tarfile
 from pathlib import Path
 
-DOCKERFILE = Path(__file__).parents[2] / "Dockerfile"
+DOCKERFILE = Path(__file__).parents[3] / "Dockerfile"
 ELF_MACHINES = {62: "amd64", 183: "arm64"}
 PT_INTERP = 3
 
@@ -35,7 +35,9 @@ def architecture(binary: bytes) -> str:
     size, count = struct.unpack_from("<HH", binary, 54)
     kinds = [struct.unpack_from("<I", binary, offset + size * i)[0] for i in range(count)]
     if not kinds or PT_INTERP in kinds:
-        raise ValueError("not static: it needs a dynamic loader; build it with tests/static-binary")
+        raise ValueError(
+            "not static: it needs a dynamic loader; build it with tests/tools/static-binary"
+        )
     if machine not in ELF_MACHINES:
         raise ValueError(
             f"for the ELF machine {machine}; images are made for {', '.join(ELF_MACHINES.values())}"
@@ -148,7 +150,7 @@ def archive(binary: bytes, name: str, dockerfile: str) -> bytes:
                 "type": "layers",
                 "diff_ids": ["sha256:" + hashlib.sha256(layer).hexdigest()],
             },
-            "history": [{"created_by": "tests/k8s/image"}],
+            "history": [{"created_by": "tests/deploy/k8s/image"}],
         },
         sort_keys=True,
     ).encode()

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from ruamel.yaml import YAML
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 PACKAGE = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
 
@@ -47,7 +47,7 @@ def make(
 ) -> subprocess.CompletedProcess:
     (folder / "larder").write_bytes(binary)
     return run(
-        ROOT / "tests/k8s/image",
+        ROOT / "tests/deploy/k8s/image",
         "--binary",
         folder / "larder",
         "--out",
@@ -124,7 +124,7 @@ def dockerfile_is_sound(folder: Path) -> None:
 
 
 def dockerfile_builds_as_the_script_does(_: Path) -> None:
-    script = (ROOT / "tests/static-binary").read_text()
+    script = (ROOT / "tests/tools/static-binary").read_text()
     for part in (
         "cargo rustc --release --locked --bin larder ",
         "-- -C target-feature=+crt-static",
@@ -227,22 +227,22 @@ def end_to_end_run_renders_every_step(_: Path) -> None:
     """The dry run renders every step's values, helm refuses the bad ones, and the client finds the
     planted errors.
     """
-    done = run(ROOT / "tests/k8s/run", "--dry-run")
+    done = run(ROOT / "tests/deploy/k8s/run", "--dry-run")
     assert done.returncode == 0, done.stdout + done.stderr
-    listed = run(ROOT / "tests/k8s/run", "--list").stdout.splitlines()
+    listed = run(ROOT / "tests/deploy/k8s/run", "--list").stdout.splitlines()
     assert len(listed) >= 20, listed
     missing = [
         line for line in listed if f"test k8s::dry::{line.split()[0]} ... ok" not in done.stdout
     ]
     assert not missing, missing
     assert done.stdout.count("test k8s::planted::") == 4, done.stdout
-    wrong = run(ROOT / "tests/k8s/run", "--dry-run", "--only", "no-such-step")
+    wrong = run(ROOT / "tests/deploy/k8s/run", "--dry-run", "--only", "no-such-step")
     assert wrong.returncode == 2 and "--list names them" in wrong.stderr, wrong.stderr
-    wrong = run(ROOT / "tests/k8s/run", "--list", "--earlier-image", "larder:no-commit")
+    wrong = run(ROOT / "tests/deploy/k8s/run", "--list", "--earlier-image", "larder:no-commit")
     assert wrong.returncode == 2 and "6a37dd9=NAME:TAG" in wrong.stderr, wrong.stderr
     assert (
         run(
-            ROOT / "tests/k8s/run", "--dry-run", "--only", "install", "--image", "no-tag"
+            ROOT / "tests/deploy/k8s/run", "--dry-run", "--only", "install", "--image", "no-tag"
         ).returncode
         == 2
     )
@@ -250,7 +250,7 @@ def end_to_end_run_renders_every_step(_: Path) -> None:
 
 def end_to_end_run_says_that_there_is_no_cluster(folder: Path) -> None:
     empty = {"KUBECONFIG": str(folder / "none"), "PATH": os.environ["PATH"]}
-    done = run(ROOT / "tests/k8s/run", "--only", "install", env={**os.environ, **empty})
+    done = run(ROOT / "tests/deploy/k8s/run", "--only", "install", env={**os.environ, **empty})
     assert done.returncode == 2 and "no cluster answers" in done.stderr, (
         done.returncode,
         done.stderr,

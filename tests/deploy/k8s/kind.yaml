@@ -1,5 +1,5 @@
-# The cluster of tests/k8s/kind. The control plane is tainted, and the chart's examples need three
-# Kubernetes nodes.
+# The cluster of tests/deploy/k8s/kind. The control plane is tainted, and the chart's examples need
+# three Kubernetes nodes.
 apiVersion: kind.x-k8s.io/v1alpha4
 kind: Cluster
 nodes:

@@ -13,7 +13,7 @@ import sys
 import textwrap
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "tests/harness"))
 
 from timeouts import converges, eventually, run_test  # noqa: E402
@@ -141,7 +141,8 @@ def security(reader: Reader) -> None:
     reader.restart_one_by_one("--keys-dir keys")
     reader.types("get greeting")
 
-    # A restart loads new credentials at once. tests/cluster waits for the nodes to reload them.
+    # A restart loads new credentials at once. tests/system/cluster waits for the nodes to reload
+    # them.
     reader.do("mkdir old app && cp keys/ca.crt keys/token old")
     reader.do("".join(re.findall(r"(?ms)^ *```sh\n( *sed .*?)^ *```", reader.text)))
     reader.do("cp keys/ca.crt keys/token app")

@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "tests/harness"))
 
 from procedures import PROCEDURES  # noqa: E402
@@ -41,8 +41,8 @@ ELSEWHERE = {
 }
 #: Lines that another test reads from this page, and runs.
 ELSEWHERE_ON_PAGE = {
-    "recipes": r"python examples/recipes/\w+\.py$",  # tests/recipes/recipes.py
-    "go": r"go (get|mod edit|mod tidy)",  # tests/clients/go_module.py
+    "recipes": r"python examples/recipes/\w+\.py$",  # tests/compat/recipes/recipes.py
+    "go": r"go (get|mod edit|mod tidy)",  # tests/compat/clients/go_module.py
 }
 #: What a reader replaces.
 PLACEHOLDERS = {
@@ -213,7 +213,7 @@ def page_works(page: Path, home: Path) -> None:
 
 def steps_work(page: str, home: Path) -> None:
     isolated = ["unshare", "--net", "bash", "-ec", 'ip link set lo up; exec "$@"', "bash"]
-    command = [*isolated, sys.executable, ROOT / "tests/manual/procedures.py", page]
+    command = [*isolated, sys.executable, ROOT / "tests/deploy/manual/procedures.py", page]
     env = ENV | {"LARDER_BIN": LARDER}
     done = subprocess.run(command, cwd=home, env=env, capture_output=True, text=True)
     if done.returncode != 0:

@@ -23,11 +23,11 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 
 import timeouts  # noqa: E402
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 BINARY = Path(os.environ.pop("LARDER_BIN"))
 # The command line would warn of these variables, which it does not know.
 for variable in [name for name in os.environ if name.startswith("LARDER_")]:
@@ -483,7 +483,9 @@ def verdict(test, place) -> str:
 
 def main() -> int:
     if os.getpid() != 1:
-        sys.exit("Run tests/packages/check: these tests mount over /run and need its namespaces.")
+        sys.exit(
+            "Run tests/deploy/packages/check: these tests mount over /run and need its namespaces."
+        )
     verdicts, start = [], time.monotonic()
 
     def report(test, place) -> None:

@@ -10,7 +10,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
+sys.path.insert(0, str(Path(__file__).parents[2] / "compat/foreign"))
 
 from browser import Browser  # noqa: E402
 from nodes import Nodes, converges, eventually, run_test  # noqa: E402

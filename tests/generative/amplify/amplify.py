@@ -35,7 +35,7 @@ FOLLOWER_SAMPLE, FOLLOWER_KINDS = 20, ("string", "list")
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tests/amplify/run")
+    parser = argparse.ArgumentParser(prog="tests/generative/amplify/run")
     parser.add_argument("--short", action="store_true", help="the default")
     parser.add_argument("--long", action="store_true", help="run all cases")
     parser.add_argument("--spread", action="store_true", help="only in a spread keyspace")
@@ -109,7 +109,8 @@ def main() -> int:
     for name in options.rows:
         if not any(f"{row}.".startswith(f"{name}.") for row in [*report.rows, *report.skipped]):
             report.fail(
-                name, "[no row] the server has no such row. See the head of tests/amplify/run."
+                name,
+                "[no row] the server has no such row. See tests/generative/amplify/run.",
             )
     return 0 if report.finish() else 1
 

@@ -10,7 +10,7 @@ from exceptions import SKIPPED
 from fixtures import LARGE_KEY, LIBRARY, SCRIPT, SCRIPT_SHA1
 from resp import Client
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 Arguments = tuple[bytes, ...]
 #: Commands without keys have neither the flag `write` nor `readonly`. In these groups, some write.
 WRITING_GROUPS = ("generic", "scripting")
@@ -105,9 +105,9 @@ def special_values(client: Client, payload: bytes) -> dict[bytes, str]:
 
 
 def examples(row: Row, words: list[bytes]) -> list[Arguments]:
-    """The arguments of a row in tests/api/redis, as they are and with `1` for all but keywords."""
+    """A row's arguments in tests/quick/api/redis, unchanged and with `1` for all but keywords."""
     found = []
-    for path in sorted((ROOT / "tests/api/redis").glob("*.txt")):
+    for path in sorted((ROOT / "tests/quick/api/redis").glob("*.txt")):
         for line in path.read_bytes().splitlines():
             head, *tokens = line.split() or [b""]
             name, rest = tokens[: len(row.words)], tokens[len(row.words) :]

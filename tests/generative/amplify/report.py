@@ -1,4 +1,4 @@
-"""The bars, the findings, and the result lines that tests/results reads."""
+"""The bars, the findings, and the result lines that tests/tools/results reads."""
 
 import time
 from collections import Counter
@@ -66,7 +66,8 @@ class Report:
             self.fail(
                 row,
                 "[no shape] discovery found no arguments that the server accepts. Add an example "
-                "to tests/api/redis, or the row with a reason to tests/amplify/exceptions.py.",
+                "to tests/quick/api/redis, or the row with a reason to "
+                "tests/generative/amplify/exceptions.py.",
             )
 
     def fail(self, row: str, text: str) -> None:

@@ -1,4 +1,4 @@
-"""The calls of tests/amplify that use data, with arguments whose effect does not depend on time."""
+"""The calls of ../amplify that use data, with arguments whose effect does not depend on time."""
 
 import re
 import zlib

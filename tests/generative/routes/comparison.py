@@ -84,7 +84,7 @@ def select(options: argparse.Namespace, home: Path) -> tuple[list[Case], dict[st
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tests/routes/run")
+    parser = argparse.ArgumentParser(prog="tests/generative/routes/run")
     for name in "--larder", "--redis":
         parser.add_argument(name, required=True, help=argparse.SUPPRESS)
     for name in "--short", "--long", "--verbose":

@@ -4,7 +4,8 @@
 //! optimized.
 //!
 //! The model may admit a recovered cluster at any time. Nodes also refuse one whose predecessor has
-//! served again, until an operator repeats the recovery: `tests/shards/takeover.rs` tests that.
+//! served again, until an operator repeats the recovery: `tests/system/shards/takeover.rs` tests
+//! that.
 //!
 //! The last test plants one bug for each rule, and expects the checker to find the failure that
 //! this rule prevents.

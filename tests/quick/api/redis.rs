@@ -147,7 +147,7 @@ async fn run(name: &str, script: &str) {
 
 #[tokio::test]
 async fn replies_are_those_of_the_scripts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/redis");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/quick/api/redis");
     let mut count = 0;
     for file in fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();

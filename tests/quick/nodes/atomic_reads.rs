@@ -1,7 +1,7 @@
 //! All reads of a command or a transaction see one state, even with the least thresholds.
-//! `tests/shards/atomic_reads` judges every command, large reads and spread keyspaces.
+//! `tests/system/shards/atomic_reads` judges every command, large reads and spread keyspaces.
 
-#[path = "../shards/atomic_reads/judge.rs"]
+#[path = "../../system/shards/atomic_reads/judge.rs"]
 mod judge;
 
 use self::judge::{Client, pair};

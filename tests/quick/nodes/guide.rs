@@ -6,7 +6,7 @@ use larder_client::Client;
 
 use crate::harness::{Cluster, Node, Options};
 
-const GUIDE: &str = include_str!("../../docs/guide.md");
+const GUIDE: &str = include_str!("../../../docs/guide.md");
 const THIS: &str = include_str!("guide.rs");
 
 type Done = Result<(), Box<dyn Error>>;
@@ -270,6 +270,6 @@ fn the_guide_shows_the_examples_as_they_run() {
         let indented =
             |line: &str| if line.is_empty() { "\n".into() } else { format!("    {line}\n") };
         let code: String = example.lines().map(indented).collect();
-        assert!(THIS.contains(&code), "tests/nodes/guide.rs does not have:\n{code}");
+        assert!(THIS.contains(&code), "tests/quick/nodes/guide.rs does not have:\n{code}");
     }
 }

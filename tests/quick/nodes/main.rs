@@ -1,5 +1,5 @@
 //! The tests with real nodes that `cargo test` runs. Each takes seconds, needs nothing but the
-//! build, and passes on a busy machine. Tests that measure or take long are in `tests/system.rs`.
+//! build, and passes on a busy machine. Tests that measure or take long are in `tests/system`.
 
 #![allow(
     clippy::unwrap_used,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-const SCHEMA: &str = include_str!("../../charts/larder/values.schema.json");
+const SCHEMA: &str = include_str!("../../../charts/larder/values.schema.json");
 
 pub fn lines() -> Vec<String> {
     let schema: Value = serde_json::from_str(SCHEMA).unwrap();

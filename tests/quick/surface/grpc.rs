@@ -63,7 +63,7 @@ fn numbers(values: &EnumDescriptorProto, lines: &mut Vec<String>) {
     lines.extend(values.value.iter().map(|v| format!("{of}.{} = {}", v.name(), v.number())));
 }
 
-const PEER_PROTOCOL: &str = include_str!("../../proto/larder/raft/v1/raft.proto");
+const PEER_PROTOCOL: &str = include_str!("../../../proto/larder/raft/v1/raft.proto");
 
 /// The protocol between nodes, whose descriptors are not public. Nodes of two releases speak it
 /// during an upgrade.

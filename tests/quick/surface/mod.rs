@@ -72,7 +72,7 @@ fn all_that_a_release_offered_is_still_there() {
     assert!(
         missing.is_empty(),
         "an earlier release has this, and this code has not:\n\n{}\n\nWithout it:\n\n{}\n\nLet the \
-         old name, value or number work beside the new one. Nothing leaves tests/surface/\
+         old name, value or number work beside the new one. Nothing leaves tests/quick/surface/\
          released.txt, unless no program could use it.",
         missing.join("\n"),
         breaks.collect::<Vec<_>>().join("\n")

@@ -171,7 +171,7 @@ async fn a_token_that_is_commented_out_is_refused() {
 /// Runs the commands of "Rotate credentials" in docs/security.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_rotated_as_the_manual_says() {
-    let page = include_str!("../../docs/security.md");
+    let page = include_str!("../../../docs/security.md");
     let section = page.split("\n## ").find(|part| part.starts_with("Rotate credentials")).unwrap();
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     let steps: Vec<&str> = blocks.collect();

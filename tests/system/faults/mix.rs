@@ -241,14 +241,15 @@ async fn with_read_leases(strikes: &[Strike]) {
     println!("{}", mix.finish());
 }
 
-/// Reads a number that `tests/faults/long` sets.
+/// Reads a number that `tests/system/faults/long` sets.
 fn setting(name: &str) -> u64 {
-    let text = std::env::var(name).unwrap_or_else(|_| panic!("tests/faults/long sets {name}"));
+    let text =
+        std::env::var(name).unwrap_or_else(|_| panic!("tests/system/faults/long sets {name}"));
     text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "tests/faults/long runs it"]
+#[ignore = "tests/system/faults/long runs it"]
 async fn a_random_mix() {
     let (minutes, seed) = (setting("LONG_MINUTES"), setting("LONG_SEED"));
     let args: &[&str] = if seed % 4 < 2 { &[] } else { &[READ_LEASES] };

@@ -2,8 +2,8 @@
 //! that fail or hang, and wrong clocks.
 //!
 //! Each scenario also shows that it can fail. It runs again on a cluster with a bug, which it must
-//! find (`larder::planted`). `tests/faults/long` runs the random mix of all faults for as long as
-//! you want.
+//! find (`larder::planted`). `tests/system/faults/long` runs the random mix of all faults for as
+//! long as you want.
 
 mod dates;
 mod fault;

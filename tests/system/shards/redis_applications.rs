@@ -1,4 +1,5 @@
-//! What the test suites of libraries expect of Redis. `tests/redis/spread.py` has the cluster port.
+//! What the test suites of libraries expect of Redis. `tests/compat/redis/spread.py` has the
+//! cluster port.
 
 use std::collections::HashMap;
 

@@ -13,4 +13,4 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
-replace larder.example/larder => ../../../clients/go
+replace larder.example/larder => ../../../../clients/go

@@ -158,7 +158,7 @@ def behind_one_address(nodes: Nodes) -> None:
     address = f"redis://{nodes.address}:{Service(nodes).port}"
     balanced.registered_script(address)
     balanced.django_set_many(address)
-    if shutil.which("sidekiq"):  # Otherwise tests/redis/run reports it as skipped.
+    if shutil.which("sidekiq"):  # Otherwise tests/compat/redis/run reports it as skipped.
         balanced.sidekiq_schedule(address)
 
 

@@ -1,4 +1,4 @@
-"""The command line of `tests/k8s/run`."""
+"""The command line of `tests/deploy/k8s/run`."""
 
 import argparse
 import re
@@ -27,13 +27,13 @@ from .kube import Failed, command
 from .load import Load
 from .run import STEPS, Run
 
-CHART = Path(__file__).parents[3] / "charts" / "larder"
+CHART = Path(__file__).parents[4] / "charts" / "larder"
 IMAGE = r".+:[A-Za-z0-9_][A-Za-z0-9_.-]*"
 
 
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="tests/k8s/run",
+        prog="tests/deploy/k8s/run",
         description="Tests Larder's chart and image on the cluster of KUBECONFIG, under load and "
         "with faults. Needs kubectl; installs helm and Python packages if they are missing. "
         "Creates its own namespaces and removes them. The step `drain` marks all machines "
@@ -170,7 +170,7 @@ def main() -> int:
     try:
         nodes = command("kubectl", "get", "nodes", "--output", "name", timeout=30).stdout.split()
     except (Failed, FileNotFoundError) as error:
-        print(f"tests/k8s/run: no cluster answers: {error}; set KUBECONFIG", file=sys.stderr)
+        print(f"tests/deploy/k8s/run: no cluster answers: {error}; set KUBECONFIG", file=sys.stderr)
         return 2
     print(
         f"{len(chosen.steps)} steps with {chosen.image} on {len(nodes)} nodes, "
@@ -180,7 +180,7 @@ def main() -> int:
     try:
         return 1 if run.all(chosen.steps) else 0
     except KeyboardInterrupt:
-        print("tests/k8s/run: stopped", file=sys.stderr)
+        print("tests/deploy/k8s/run: stopped", file=sys.stderr)
         return 130
     except Exception:
         # Exit code 1 says that all steps ran.

@@ -18,7 +18,7 @@ import grpc
 import redis
 from larder.v1 import cache_pb2, cache_pb2_grpc
 
-MANUAL = Path(__file__).parents[3] / "docs" / "failures.md"
+MANUAL = Path(__file__).parents[4] / "docs" / "failures.md"
 DEADLINE = 2.0  # seconds for a gRPC call
 PAUSE = 0.05  # seconds between two writes
 ATTEMPTS = 100  # connections until one must have reached the pod

@@ -25,7 +25,7 @@ from .production import Production, values
 from .run import Run, step
 from .watch import Direct
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = Path(__file__).parents[4] / "docs"
 SIZES = [
     "resources.requests.memory=512Mi",
     "resources.limits.memory=512Mi",

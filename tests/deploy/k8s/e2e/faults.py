@@ -142,7 +142,7 @@ def upgrade_with_one_down(run: Run) -> None:
     fleet.whole(3, {name: before[name] for name in (lost, replaced)})
 
 
-# `tests/host` does this without a cluster.
+# `tests/system/host` does this without a cluster.
 @step(
     "power-cut-of-all",
     "all machines lose power at once, and start again",

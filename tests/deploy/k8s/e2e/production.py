@@ -216,7 +216,7 @@ class Production:
         converges("a follower to answer a read from its lease", answered_locally, 30)
 
     def monitoring_selects_all_nodes(self) -> None:
-        """Follows the PodMonitor as the operator would. tests/chart evaluates the alerts."""
+        """Follows the PodMonitor as the operator would. tests/deploy/chart evaluates the alerts."""
         spec = self.kube.get("podmonitor", self.run.RELEASE)["spec"]
         terms = [f"{name}={value}" for name, value in spec["selector"]["matchLabels"].items()]
         for each in spec["selector"].get("matchExpressions", []):

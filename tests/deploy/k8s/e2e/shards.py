@@ -19,8 +19,8 @@ from .sidekiq import Sidekiq
 from .steps import delete_pods
 from .watch import Direct, Pod
 
-REPOSITORY = Path(__file__).parents[3]
-# The commit of the last release without shards. tests/k8s/ci reads this line.
+REPOSITORY = Path(__file__).parents[4]
+# The commit of the last release without shards. tests/deploy/k8s/ci reads this line.
 EARLIER = "a3b6188"
 KEYSPACE = str(DATABASE)
 # Six pods fit on four machines only if each shard has its own anti-affinity.

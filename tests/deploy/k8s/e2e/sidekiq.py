@@ -1,4 +1,4 @@
-"""Sidekiq itself in Redis database 1, with the jobs of tests/redis/queues."""
+"""Sidekiq itself in Redis database 1, with the jobs of tests/compat/redis/queues."""
 
 import os
 import shutil
@@ -13,7 +13,7 @@ from .jobs import DATABASE
 from .kube import Failed, Skipped, converges, eventually
 from .watch import Pod
 
-JOBS = Path(__file__).parents[2] / "redis" / "queues"
+JOBS = Path(__file__).parents[3] / "compat" / "redis" / "queues"
 PATIENCE = 120  # seconds
 
 

@@ -15,7 +15,7 @@ from .run import Run, step
 from .shards import SETTINGS, Installation, install_earlier
 from .watch import Pod
 
-# The commit of the last release without spread keyspaces. tests/k8s/ci reads this line.
+# The commit of the last release without spread keyspaces. tests/deploy/k8s/ci reads this line.
 EARLIER = "6a37dd9"
 KEYSPACE = "default"
 PARTITIONS = 256

@@ -1,8 +1,8 @@
 // Package surface uses every exported name of the released Go client, with its exact type.
 //
 // If it no longer compiles, neither do the programs of users. Lines may be added, but none may be
-// changed or removed. tests/clients/go_module.py compiles it. The stubs in larderpb follow from the
-// proto files, which released.txt covers.
+// changed or removed. tests/compat/clients/go_module.py compiles it. The stubs in larderpb follow
+// from the proto files, which released.txt covers.
 package surface
 
 import (
