@@ -8,8 +8,9 @@ import time
 from pathlib import Path
 from typing import Self
 
-from nodes import eventually
-from resp import Client
+from harness.nodes import environment_without, loopback_address
+from harness.resp import Client
+from harness.timeouts import eventually
 
 MEMORY_LIMIT = "512Mi"
 PORTS = ("client", "peer", "http", "redis", "redis-cluster")
@@ -36,6 +37,11 @@ class Node:
         self.name = f"shard-{shard}-node-{ordinal}"
         self.process: subprocess.Popen | None = None
 
+    @property
+    def pid(self) -> int:
+        assert self.process, "the node has not been started"
+        return self.process.pid
+
     def address(self, port: str = "redis") -> tuple[str, int]:
         return self.host, self.ports[port]
 
@@ -44,20 +50,20 @@ class Node:
 
     def cpu_ms(self) -> float:
         """The CPU time of all threads. The clock is that of clock_getcpuclockid(3)."""
-        return time.clock_gettime(~self.process.pid << 3 | 2) * 1000
+        return time.clock_gettime(~self.pid << 3 | 2) * 1000
 
     def peak_mb(self) -> float:
         """The most resident memory since `reset_peak`, or 0 if the process has ended."""
-        status = Path(f"/proc/{self.process.pid}/status").read_bytes()
+        status = Path(f"/proc/{self.pid}/status").read_bytes()
         fields = status.partition(b"VmHWM:")[2].split(maxsplit=1)
         return int(fields[0]) * 1024 / 1e6 if fields else 0
 
     def reset_peak(self) -> None:
-        Path(f"/proc/{self.process.pid}/clear_refs").write_bytes(b"5")
+        Path(f"/proc/{self.pid}/clear_refs").write_bytes(b"5")
 
     def is_running(self) -> bool:
         """Whether a thread has a CPU, waits for one, or waits for the disk."""
-        for task in Path(f"/proc/{self.process.pid}/task").iterdir():
+        for task in Path(f"/proc/{self.pid}/task").iterdir():
             try:
                 if (task / "stat").read_bytes().rpartition(b") ")[2][:1] in b"RD":
                     return True
@@ -81,8 +87,7 @@ class Installation:
 
     def __init__(self, binary: str, home: Path, sizes: list[int]):
         self.binary, self.home, self.sizes = binary, home, sizes
-        pid = os.getpid()
-        host = f"127.{1 + (pid >> 8) % 250}.{pid % 256}.252"
+        host = loopback_address(252)
         listeners = [socket.create_server((host, 0)) for _ in range(sum(sizes) * len(PORTS))]
         ports = iter([listener.getsockname()[1] for listener in listeners])
         for listener in listeners:
@@ -94,7 +99,7 @@ class Installation:
         ]
         self.owner, self.other = self.nodes[0], self.nodes[-1]
         self.detour = "another shard" if len(sizes) > 1 else "a follower"
-        self.env = {k: v for k, v in os.environ.items() if not k.startswith(("LARDER_", "MALLOC_"))}
+        self.env = environment_without("LARDER_", "MALLOC_")
 
     def start(self) -> None:
         """Starts all nodes without data, and creates the keyspaces."""

@@ -2,16 +2,22 @@
 
 import os
 import subprocess
-import sys
 import urllib.error
 import urllib.request
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
+from harness.timeouts import eventually, is_timeout
 
-from timeouts import converges, eventually, exit_with, is_timeout, run_test, verdict  # noqa: E402
 
-__all__ = ["Nodes", "converges", "eventually", "exit_with", "run_test", "verdict"]
+def loopback_address(last_byte: int) -> str:
+    """An address that depends on the process ID, so that tests can run side by side."""
+    pid = os.getpid()
+    return f"127.{1 + (pid >> 8) % 250}.{pid % 256}.{last_byte}"
+
+
+def environment_without(*prefixes: str) -> dict[str, str]:
+    """This process's environment, without the variables whose names have these prefixes."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
 
 
 class Nodes:
@@ -19,8 +25,7 @@ class Nodes:
 
     def __init__(self, binary: str, home: Path):
         self.binary, self.home = binary, home
-        pid = os.getpid()
-        self.address = f"127.{1 + (pid >> 8) % 250}.{pid % 256}.251"
+        self.address = loopback_address(251)
         self.peers = ",".join(
             f"{ordinal}={self.address}:{self.port(ordinal, 1)}" for ordinal in range(3)
         )
@@ -37,7 +42,7 @@ class Nodes:
         return f"{self.address}:{self.port(ordinal, 0)}"
 
     def start(self, ordinal: int) -> None:
-        env = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
+        env = environment_without("LARDER_")
         settings = {
             "NAME": ordinal,
             "PEERS": self.peers,

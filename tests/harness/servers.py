@@ -5,9 +5,9 @@ import subprocess
 from pathlib import Path
 from typing import Self
 
-from installation import Installation
-from nodes import eventually
-from resp import Client, ReplyError
+from harness.installation import Installation
+from harness.resp import Client, ReplyError
+from harness.timeouts import eventually
 
 #: The databases with data, and the one to which MOVE and COPY go. Larder has 1 and 5 on shard 1.
 DATABASES, SPARE = (0, 1, 3), 5
@@ -83,7 +83,12 @@ class Larder(Installation, Server):
         for node in self.nodes:
             self.spawn(node)
         for database in DATABASES:
-            eventually("the nodes", lambda n=database: self.write({n: [["DBSIZE"]]}) is None)
+            eventually("the nodes", lambda n=database: self.serves(n))
+
+    def serves(self, database: int) -> bool:
+        """Returns True, or raises the error of the attempt."""
+        self.write({database: [["DBSIZE"]]})
+        return True
 
 
 class Redis(Server):

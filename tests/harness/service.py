@@ -5,7 +5,8 @@ import threading
 import urllib.request
 from itertools import count
 
-from nodes import Nodes, eventually
+from harness.nodes import Nodes
+from harness.timeouts import eventually
 
 
 class Service:

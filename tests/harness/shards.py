@@ -1,6 +1,5 @@
 """Several shards, and a rebalance and a failover under the clients of a spread keyspace."""
 
-import os
 import re
 import subprocess
 from binascii import crc_hqx
@@ -8,9 +7,9 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from wire import Connection
-
-from nodes import Nodes, converges, eventually
+from harness.nodes import Nodes, environment_without
+from harness.resp import Connection
+from harness.timeouts import converges, eventually
 
 LIMIT = 120.0  # seconds for each step
 WRITES = 20  # that show that a client uses a node
@@ -29,7 +28,7 @@ def shard_of(key: bytes) -> int:
     return next(at for at, own in enumerate(RANGES) if any(a <= slot <= b for a, b in own))
 
 
-class Installation(Nodes):
+class Shards(Nodes):
     """Shards with these numbers of nodes. The ordinals of all nodes count from 0."""
 
     def __init__(self, binary: str, home: Path, sizes: list[int]):
@@ -50,7 +49,7 @@ class Installation(Nodes):
 
     def larder(self, *arguments: str) -> str:
         command = [self.binary, "--endpoints", self.endpoint(0), *arguments]
-        env = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
+        env = environment_without("LARDER_")
         done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, env=env)
         assert done.returncode == 0, f"{arguments}: {done.stdout} {done.stderr}"
         return done.stdout
@@ -94,7 +93,7 @@ class Installation(Nodes):
             write()
             for ordinal in monitors:
                 self.ask(ordinal, "ECHO", "the end")
-            found = {ordinal: [] for ordinal in monitors}
+            found: dict[int, list[bytes]] = {ordinal: [] for ordinal in monitors}
             for ordinal, monitor in monitors.items():
                 while b'"the end"' not in (line := monitor.reply()):
                     found[ordinal] += re.findall(rb'(?i)\] "set" "([^"]*)"', line)

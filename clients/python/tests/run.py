@@ -15,14 +15,12 @@ import tempfile
 import traceback
 from pathlib import Path
 
+from harness.nodes import Nodes
+from harness.timeouts import TimedOut, run_test, verdict
+
+import larder
+
 HERE = Path(__file__).resolve().parent
-SUITES = HERE.parents[2] / "tests/compat"
-sys.path += [str(SUITES / name) for name in ("foreign", "redis", "clients")]
-
-from nodes import Nodes, run_test, verdict  # noqa: E402
-from timeouts import TimedOut  # noqa: E402
-
-import larder  # noqa: E402
 
 # Seconds. The host may be very busy.
 TIMEOUT = 60

@@ -7,7 +7,7 @@ import textwrap
 from contextlib import closing, contextmanager
 from types import SimpleNamespace
 
-from wire import Connection
+from harness.resp import Connection
 
 
 @contextmanager

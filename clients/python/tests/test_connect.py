@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 from unittest.mock import patch
 
-from nodes import Nodes
+from harness.nodes import Nodes
 from support import command, raises
 
 import larder

@@ -4,7 +4,7 @@ import asyncio
 import re
 from datetime import timedelta
 
-from nodes import eventually
+from harness.timeouts import eventually
 from support import command, raises
 
 import larder

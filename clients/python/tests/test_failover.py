@@ -6,7 +6,7 @@ tests/compat/clients/deadlines.py tests short deadlines.
 import asyncio
 from contextlib import closing
 
-from relay import Relay
+from harness.relay import Relay
 
 import larder
 

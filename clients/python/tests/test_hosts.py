@@ -13,9 +13,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import celery
-from nodes import eventually
+from harness.timeouts import TimedOut, eventually
 from support import assert_lock_is_freed, raises
-from timeouts import TimedOut
 
 import larder
 

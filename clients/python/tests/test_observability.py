@@ -8,7 +8,7 @@ import grpc
 from opentelemetry import propagate
 from opentelemetry.instrumentation.grpc import GrpcInstrumentorClient, aio_client_interceptors
 from opentelemetry.sdk.trace import TracerProvider
-from relay import Relay
+from harness.relay import Relay
 from support import command, raises
 
 import larder

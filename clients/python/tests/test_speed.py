@@ -7,7 +7,7 @@ import statistics
 from time import perf_counter
 
 import grpc
-from service import leader
+from harness.service import leader
 
 import larder
 from larder.v1 import cache_pb2, cache_pb2_grpc

@@ -5,8 +5,8 @@ import threading
 from contextlib import closing, suppress
 
 import grpc
-from nodes import eventually
-from relay import Relay
+from harness.relay import Relay
+from harness.timeouts import eventually
 from support import raises
 
 import larder

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 
 import grpc
 from driver import PENDING, Call, Driver
+from harness.timeouts import eventually
 from proxy import Hooks, Refusal, Rpc
 from stage import LIMIT, Stage, on_time, with_attempts
-from timeouts import eventually
 
 AT_ONCE = 1.0  # seconds
 DEADLINE_MS = 150

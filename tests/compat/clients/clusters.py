@@ -11,15 +11,16 @@ from contextlib import contextmanager
 from itertools import permutations
 from pathlib import Path
 
-from nodes import Nodes, eventually
-from relay import Relay
-from wire import Connection
+from harness.nodes import Nodes
+from harness.relay import Relay
+from harness.resp import Connection
+from harness.timeouts import eventually
 
 ROLE_TOKEN = "the-token-of-the-role-shop"
 OLD_ROLE_TOKEN = "the-old-token-of-the-role-shop"
 
 
-class Installation(Nodes):
+class Fixture(Nodes):
     """Nodes, with the environment variables that lead a client to them."""
 
     variables: dict[str, str]
@@ -46,7 +47,7 @@ class Installation(Nodes):
         eventually("the timer", lambda: self.redis("EXISTS", "timer") == b":0\r\n", 90)
 
 
-class SingleNode(Installation):
+class SingleNode(Fixture):
     """One node, for the faults of an application. Its largest value has 4 MiB."""
 
     def begin(self) -> None:
@@ -61,7 +62,7 @@ class SingleNode(Installation):
         self.wait_ready()
 
 
-class Cluster(Installation):
+class Cluster(Fixture):
     """Three nodes, with a relay between each pair of them and in front of each."""
 
     def begin(self) -> None:
@@ -126,7 +127,7 @@ class Cluster(Installation):
         self.wait_ready()
 
 
-class SecureShards(Installation):
+class SecureShards(Fixture):
     """Two shards of one node each, with TLS. The clients' role may write the keyspace `shop`."""
 
     def begin(self) -> None:

@@ -12,11 +12,11 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from driver import PENDING, Driver
+from harness.relay import Relay
+from harness.timeouts import eventually
 from observer import HOUR_MS
 from proxy import Stall
-from relay import Relay
 from stage import ATTEMPTS, LIMIT, Late, Stage, on_time, with_attempts
-from timeouts import eventually
 
 SHORT_DEADLINE_MS = 100
 BUSY_DEADLINE_MS = 1000  # the most on a host where a healthy node misses the short deadline

@@ -19,12 +19,10 @@ import time
 from functools import partial
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(TESTS / name) for name in ("foreign", "redis")]
-
-from nodes import Nodes, exit_with  # noqa: E402
-from relay import Relay  # noqa: E402
-from service import leader  # noqa: E402
+from harness.nodes import Nodes
+from harness.relay import Relay
+from harness.service import leader
+from harness.timeouts import exit_with
 
 LIMIT = 600.0  # seconds for installing packages, generating code, and the program
 RESULT = "sold 5000 tickets; the watch saw each of them once"

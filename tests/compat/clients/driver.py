@@ -100,7 +100,7 @@ import subprocess
 import threading
 from contextlib import suppress
 
-from timeouts import TimedOut, eventually
+from harness.timeouts import TimedOut, eventually
 
 TIMEOUT_MS = 60_000  # of a call that must succeed
 REPLY_LIMIT = 150.0  # seconds

@@ -16,11 +16,10 @@ import sys
 import tempfile
 from pathlib import Path
 
+from harness.nodes import Nodes
+from harness.timeouts import run_test
+
 ROOT = Path(__file__).resolve().parents[3]
-sys.path.insert(0, str(ROOT / "tests/compat/foreign"))
-
-from nodes import Nodes, run_test  # noqa: E402
-
 LIMIT = 600.0  # seconds for a command
 MAX_LINES = 35  # of the program with the four tasks
 OTELGRPC = "go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc"

@@ -20,11 +20,10 @@ from unittest.mock import patch
 
 import grpc
 
+from harness.nodes import Nodes
+from harness.timeouts import eventually, run_test
+
 ROOT = Path(__file__).resolve().parents[3]
-sys.path.insert(0, str(ROOT / "tests/compat/foreign"))
-
-from nodes import Nodes, eventually, run_test  # noqa: E402
-
 DEV_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420"
 LONG_TTL = 600_000  # ms; no lock expires during the test
 

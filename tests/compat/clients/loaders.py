@@ -8,10 +8,10 @@ import time
 
 import grpc
 from driver import PENDING, Call, Driver
+from harness.timeouts import TimedOut
 from observer import HOUR_MS
 from proxy import Hooks, Refusal, Refuse, Rpc
 from stage import LIMIT, Stage, on_time, with_attempts
-from timeouts import TimedOut
 
 
 def begin_loader(driver: Driver, key: str, lease_ms: int = HOUR_MS, **options) -> Call:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 import grpc
-from timeouts import eventually
+from harness.timeouts import eventually
 
 from larder.v1 import cache_pb2 as pb
 from larder.v1 import cache_pb2_grpc, lock_pb2, lock_pb2_grpc

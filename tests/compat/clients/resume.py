@@ -23,11 +23,9 @@ from pathlib import Path
 
 import grpc
 
-TESTS = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "proxies")]
-
-from nodes import Nodes, eventually, run_test  # noqa: E402
-from proxies import WATCH_TIMEOUT, watch_calls, running  # noqa: E402
+from compat.proxies.proxies import WATCH_TIMEOUT, running, watch_calls
+from harness.nodes import Nodes
+from harness.timeouts import eventually, run_test
 
 RESULT = "sold 5000 tickets; the watch saw each of them once"
 LIMIT = 120.0  # seconds for each step of a program

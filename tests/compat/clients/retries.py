@@ -27,14 +27,12 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(TESTS / name) for name in ("compat/foreign", "harness", "compat/redis")]
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import leader
+from harness.timeouts import TimedOut, converges, eventually, exit_with
 
-from nodes import Nodes  # noqa: E402
-from service import leader  # noqa: E402
-from timeouts import TimedOut, converges, eventually, exit_with  # noqa: E402
-from wire import Connection  # noqa: E402
-
+ROOT = Path(__file__).resolve().parents[3]
 BUILD_LIMIT = 600.0  # seconds for compiling and starting the program
 REPLY_LIMIT = 60.0  # seconds for one command, above all deadlines of the programs together
 TRIES = 10  # how often a fault is repeated until it has the intended effect
@@ -52,7 +50,7 @@ ALLOWED = {
 
 def guide_policy(directory: Path) -> dict:
     """Returns the guide's retry policy. Fails if the examples have a different one."""
-    guide = (TESTS.parent / "docs/guide.md").read_text()
+    guide = (ROOT / "docs/guide.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", guide, re.DOTALL)
     (configs,) = (block for block in blocks if "retryPolicy" in block)
     names: dict = {}

@@ -11,7 +11,7 @@ keys. The NAME of a driver is python, asyncio, go or rust.
 
 To run one scenario for one driver, set $LARDER_BIN, and use a Python with requirements.txt:
 
-    cd tests/compat/clients
+    export PYTHONPATH=$PWD/tests && cd tests/compat/clients
     python scenarios.py --only locks "python=python python_driver.py blocking"
     python scenarios.py --only locks "asyncio=python python_driver.py asyncio"
     go build -C go_driver -o /tmp/go-driver && python scenarios.py --only locks go=/tmp/go-driver
@@ -31,9 +31,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(TESTS / name) for name in ("compat/foreign", "harness", "compat/redis")]
-sys.path.append(str(TESTS.parent / "clients/python/src"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "clients/python/src"))
 # gRPC reads these when it is imported. No child of this process uses its connections.
 os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="ERROR")
 
@@ -46,16 +44,16 @@ import streams  # noqa: E402
 from clusters import (  # noqa: E402
     ROLE_TOKEN,
     Cluster,
-    Installation,
+    Fixture,
     SecureShards,
     SingleNode,
     stopped,
 )
 from driver import Driver  # noqa: E402
+from harness.relay import Relay  # noqa: E402
+from harness.timeouts import EXIT_CODE, eventually, is_timeout, verdict  # noqa: E402
 from observer import HOUR_MS  # noqa: E402
-from relay import Relay  # noqa: E402
 from stage import LIMIT, Stage, await_changes, await_loss  # noqa: E402
-from timeouts import EXIT_CODE, eventually, is_timeout, verdict  # noqa: E402
 
 
 def await_increments(driver: Driver, _key: str, count: int = 100) -> None:
@@ -298,7 +296,7 @@ def spread_keyspace(stage: Stage) -> None:
     stage.each(lambda driver, key: stop_counting(driver, f"{key}counter"))
 
 
-SCENARIOS: dict[type[Installation], list[Callable[[Stage], None]]] = {
+SCENARIOS: dict[type[Fixture], list[Callable[[Stage], None]]] = {
     Cluster: [
         operations,
         large_value,
@@ -359,7 +357,7 @@ LONG_ONLY = [
 ]
 
 
-def run(scenario: Callable, nodes: Installation, commands: dict[str, str]) -> Exception | None:
+def run(scenario: Callable, nodes: Fixture, commands: dict[str, str]) -> Exception | None:
     begun, name = time.monotonic(), scenario.__name__
     try:
         with ExitStack() as stack:

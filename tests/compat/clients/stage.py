@@ -5,11 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import cached_property
 
-from clusters import Installation, SecureShards
+from clusters import Fixture, SecureShards
 from driver import Driver
+from harness.timeouts import TimedOut, eventually, is_timeout
 from observer import Observer
 from proxy import Proxy
-from timeouts import TimedOut, eventually, is_timeout
 
 LIMIT = 90.0  # seconds for each condition
 ATTEMPTS = 5  # of a step that a busy host can delay
@@ -18,7 +18,7 @@ ATTEMPTS = 5  # of a step that a busy host can delay
 class Stage:
     """What a scenario works with: the nodes, and a connected driver for each library."""
 
-    def __init__(self, name: str, nodes: Installation, commands: dict[str, str], stack: ExitStack):
+    def __init__(self, name: str, nodes: Fixture, commands: dict[str, str], stack: ExitStack):
         self.name, self.nodes, self.commands, self.stack = name, nodes, commands, stack
         self.keyspace = "shop" if isinstance(nodes, SecureShards) else "default"
         self.proxies: dict[str, Proxy] = {}

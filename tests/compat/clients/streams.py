@@ -6,9 +6,9 @@ from pathlib import Path
 import grpc
 from clusters import OLD_ROLE_TOKEN, ROLE_TOKEN, replace
 from driver import Driver
+from harness.timeouts import eventually
 from observer import TIMEOUT, Observer
 from stage import LIMIT, Stage, await_changes
-from timeouts import eventually
 
 from larder.v1 import cache_pb2 as pb
 

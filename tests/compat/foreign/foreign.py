@@ -29,7 +29,8 @@ from larder.v1 import (
     keyspace_pb2_grpc,
 )
 
-from nodes import Nodes, converges, eventually, verdict
+from harness.nodes import Nodes
+from harness.timeouts import converges, eventually, verdict
 
 DEADLINE = 5  # seconds for a call
 WRITERS = 16  # writes in flight

@@ -5,18 +5,16 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from harness.nodes import Nodes
+from harness.timeouts import eventually
+
 HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parent / "foreign"))
-
-from nodes import Nodes, eventually  # noqa: E402
-
 FILES = {
     "nginx": ["nginx.conf"],
     "haproxy": ["haproxy.cfg"],

@@ -24,7 +24,8 @@ from pathlib import Path
 import grpc
 from larder.v1 import cache_pb2 as pb
 from larder.v1.cache_pb2_grpc import CacheStub
-from nodes import Nodes, eventually, verdict
+from harness.nodes import Nodes
+from harness.timeouts import eventually, verdict
 from proxies import FILES, HERE, WATCH_TIMEOUT, configuration, running
 
 DOCS = HERE.parents[2] / "docs"

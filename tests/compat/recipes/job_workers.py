@@ -12,10 +12,10 @@ from pathlib import Path
 import grpc
 
 ROOT = Path(__file__).resolve().parents[3]
-sys.path += [str(ROOT / "examples/recipes"), str(ROOT / "tests/harness")]
+sys.path.append(str(ROOT / "examples/recipes"))
 
 import job_queue  # noqa: E402
-from timeouts import eventually, run_test  # noqa: E402
+from harness.timeouts import eventually, run_test  # noqa: E402
 
 import larder  # noqa: E402
 

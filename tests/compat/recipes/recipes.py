@@ -16,13 +16,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import EXIT_CODE, TimedOut, run_test, verdict
+
 ROOT = Path(__file__).resolve().parents[3]
-sys.path[:0] = [str(ROOT / "tests/compat/foreign"), str(ROOT / "tests/compat/redis")]
-
-from nodes import Nodes, run_test, verdict  # noqa: E402
-from service import leader  # noqa: E402
-from timeouts import EXIT_CODE, TimedOut  # noqa: E402
-
 LIMIT = 120.0  # seconds for one command
 SECTION = re.compile(
     r"```python\n(.*?)```\s+```sh\nlarder (.*?)\npython (\S+)\n```\s+```text\n(.*?)```", re.DOTALL

@@ -6,8 +6,9 @@ import threading
 import redis
 from redis.cache import CacheConfig, CacheEntryStatus, CacheKey
 
-from nodes import Nodes, converges, eventually
-from service import leader
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import converges, eventually
 
 KEYS = [f"count:{number}" for number in range(20)]
 READS = 2000  # of each reader

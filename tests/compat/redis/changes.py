@@ -7,9 +7,9 @@ import uuid
 
 import redis
 
-from nodes import Nodes
-from service import leader
-from timeouts import TimedOut
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import TimedOut
 
 ROUNDS = int(os.environ.get("REDIS_CHANGE_ROUNDS", "2"))
 WRITERS = 12

@@ -6,9 +6,10 @@ import time
 
 import redis
 
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.timeouts import converges
 from hostile import MIB, memory
-from nodes import Nodes, converges
-from wire import Connection
 
 NAMES = ["a", "b", "news:1", "a b"]
 PATTERNS = ["*", "a*", "?", "news:[0-9]", "\\a"]

@@ -2,8 +2,9 @@
 
 import redis
 
-from nodes import Nodes, converges
-from service import leader
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import converges
 
 
 def run(nodes: Nodes) -> None:

@@ -7,7 +7,7 @@ import random
 import re
 import time
 
-from wire import Connection
+from harness.resp import Connection
 
 KEYS = ["a", "b", "c", "d", "e:1", "e:2"]
 VALUES = [

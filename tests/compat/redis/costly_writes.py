@@ -4,17 +4,15 @@ import os
 import random
 import re
 import shutil
-import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
-
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import converges, eventually, run_test
 from large_values import LIMIT, MIB, VALUE, connect, larder, refusal
-from nodes import Nodes, converges, eventually, run_test
-from service import leader
 
 SET_BITS = """
 local before = 0

@@ -4,7 +4,8 @@ import subprocess
 
 import redis
 
-from nodes import Nodes, converges
+from harness.nodes import Nodes
+from harness.timeouts import converges
 
 
 def run(nodes: Nodes) -> None:

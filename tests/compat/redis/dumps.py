@@ -1,6 +1,6 @@
 """DUMP and RESTORE: values go from Redis to Larder and back, whatever form Redis has given them."""
 
-from wire import Connection
+from harness.resp import Connection
 
 # How each type is read as a whole.
 READS = [

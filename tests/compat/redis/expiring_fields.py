@@ -11,8 +11,9 @@ from pathlib import Path
 import compare
 import dumps
 from dumps import bulk
-from nodes import Nodes, eventually
-from wire import Connection, request
+from harness.nodes import Nodes
+from harness.resp import Connection, request
+from harness.timeouts import eventually
 
 PORT = 6381
 SECONDS = 5000

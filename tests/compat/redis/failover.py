@@ -4,8 +4,8 @@ import threading
 
 import redis
 
-from nodes import Nodes
-from service import Service, leader
+from harness.nodes import Nodes
+from harness.service import Service, leader
 
 WRITERS = 8
 WRITES = 150  # of each writer

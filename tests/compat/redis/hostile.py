@@ -4,7 +4,7 @@ import socket
 import time
 from pathlib import Path
 
-from wire import Connection, request
+from harness.resp import Connection, request
 
 MIB = 1 << 20
 

@@ -11,14 +11,13 @@ import threading
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
+import redis
+from redis.crc import key_slot
 
-import redis  # noqa: E402
-from redis.crc import key_slot  # noqa: E402
-
-from sharded import Installation  # noqa: E402
-from nodes import Nodes, converges, eventually, run_test  # noqa: E402
-from real_cluster import SLOTS, TLS_OFFSET, RealCluster  # noqa: E402
+from harness.nodes import Nodes
+from harness.shards import Shards
+from harness.timeouts import converges, eventually, run_test
+from real_cluster import SLOTS, TLS_OFFSET, RealCluster
 
 KEYS = int(os.environ.get("REDIS_IMPORT_KEYS", "30000"))
 CLUSTER_KEYS = KEYS // 10
@@ -386,7 +385,7 @@ def authority(home: Path) -> Path:
     return path
 
 
-def cluster_import(nodes: Installation, source: RealCluster, certificate: Path) -> None:
+def cluster_import(nodes: Shards, source: RealCluster, certificate: Path) -> None:
     """One command takes all primaries, from the address of any node."""
     theirs = redis.RedisCluster(source.address, source.ports[0], password=PASSWORD)
     urls = [f"redis://:{PASSWORD}@{source.address}:{port}" for port in source.ports]
@@ -415,7 +414,7 @@ def cluster_import(nodes: Installation, source: RealCluster, certificate: Path) 
     same_as_cluster(source.nodes[:3], nodes)
 
 
-def cluster_bench(nodes: Installation, source: RealCluster) -> None:
+def cluster_bench(nodes: Shards, source: RealCluster) -> None:
     """`larder bench` loads all primaries of a Redis Cluster, and leaves no key."""
     url = f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}"
     load = "--workload mixed --keys 100 --clients 2 --warm-up 0s --duration 2s --timeout 1m"
@@ -424,7 +423,7 @@ def cluster_bench(nodes: Installation, source: RealCluster) -> None:
     assert not any(node.keys("bench~*") for node in source.nodes)
 
 
-def cluster_refused(nodes: Installation, source: RealCluster) -> None:
+def cluster_refused(nodes: Shards, source: RealCluster) -> None:
     """An import that would miss keys writes none."""
     url, last = f"redis://:{PASSWORD}@{source.address}:{source.ports[0]}", source.nodes[2]
     source.nodes[0].set("b", "new")
@@ -447,7 +446,7 @@ def cluster_refused(nodes: Installation, source: RealCluster) -> None:
     assert "copied 1 key," in larder(nodes, "import", "--cluster", url)
 
 
-def cluster_follow(nodes: Installation, source: RealCluster) -> None:
+def cluster_follow(nodes: Shards, source: RealCluster) -> None:
     """The import follows all primaries, also after the one that it was given has failed over."""
     first, spare = source.nodes[0], source.nodes[3]
     spare.execute_command("CLUSTER REPLICATE", source.id(0))
@@ -491,7 +490,7 @@ def same_as_cluster(primaries: list[redis.Redis], nodes: Nodes) -> int:
 def cluster(home: Path) -> None:
     """A Redis Cluster of three primaries goes into a keyspace that is spread over two shards."""
     (folder := home / "cluster").mkdir()
-    with Installation(os.environ["LARDER_BIN"], folder, [1, 1]) as nodes:
+    with Shards(os.environ["LARDER_BIN"], folder, [1, 1]) as nodes:
         tls = certified(nodes.address, folder)
         with RealCluster(nodes.address, folder, 3, spare=1, password=PASSWORD, tls=tls) as source:
             try:

@@ -1,15 +1,13 @@
 """Scripts that need much of their deadline, so that a busy machine is too slow for them."""
 
 import os
-import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
+from harness.nodes import Nodes
+from harness.timeouts import run_test
 
-from nodes import Nodes, run_test  # noqa: E402
-
-import changes  # noqa: E402
+import changes
 
 
 def main() -> None:

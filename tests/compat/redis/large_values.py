@@ -13,12 +13,11 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
+from redis import Redis, ResponseError
 
-from redis import Redis, ResponseError  # noqa: E402
-
-from nodes import Nodes, converges, run_test  # noqa: E402
-from service import leader  # noqa: E402
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import converges, run_test
 
 MIB = 1 << 20
 LIMIT = 8 * MIB

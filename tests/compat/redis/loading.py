@@ -6,9 +6,10 @@ import signal
 import subprocess
 import time
 
-from nodes import Nodes, eventually
-from service import leader
-from wire import Connection
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import leader
+from harness.timeouts import eventually
 
 OK = b"+OK\r\n"
 KEYS = 50_000

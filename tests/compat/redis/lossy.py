@@ -9,8 +9,8 @@ from collections import Counter
 
 import redis
 
-from nodes import Nodes
-from service import Service, leader
+from harness.nodes import Nodes
+from harness.service import Service, leader
 
 WRITERS = 8
 WRITES = 300  # of each writer

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import redis
 
-from nodes import eventually
+from harness.timeouts import eventually
 
 SLOTS = 16384
 FIRST_PORT = 6391

@@ -2,8 +2,8 @@
 
 import subprocess
 
-from nodes import Nodes
-from wire import Connection
+from harness.nodes import Nodes
+from harness.resp import Connection
 
 
 def run(nodes: Nodes) -> None:

@@ -7,18 +7,15 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+import redis
+import spread_compare
+from real_cluster import SLOTS, RealCluster
+from redis.crc import key_slot
+from harness.resp import Connection
+from harness.shards import LIMIT, RANGES, Shards
+from harness.timeouts import converges, eventually, run_test
+
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "foreign"))
-
-import redis  # noqa: E402
-import spread_compare  # noqa: E402
-from real_cluster import SLOTS, RealCluster  # noqa: E402
-from redis.crc import key_slot  # noqa: E402
-from sharded import LIMIT, RANGES, Installation  # noqa: E402
-from wire import Connection  # noqa: E402
-
-from nodes import converges, eventually, run_test  # noqa: E402
-
 SEQUENCES = int(os.environ.get("REDIS_SPREAD_SEQUENCES", "40"))
 FIRST_SEED = int(os.environ.get("REDIS_SEED", "0"))
 PROGRAMS = HERE / "libraries" / "python"
@@ -35,12 +32,12 @@ def start(stack: ExitStack, command: list, output: Path, **env: str) -> subproce
     return process
 
 
-def benchmark(nodes: Installation, *more: str) -> list:
+def benchmark(nodes: Shards, *more: str) -> list:
     where = ["-h", nodes.address, "-p", str(nodes.port(0, 4))]
     return ["redis-benchmark", "--cluster", *where, "-t", "set", "-c", "3", "-r", "1000", *more]
 
 
-def rebalance_and_failover(nodes: Installation, home: Path, stack: ExitStack) -> None:
+def rebalance_and_failover(nodes: Shards, home: Path, stack: ExitStack) -> None:
     """redis-py and redis-benchmark follow the slots while they move, and after a leader's death."""
     said = home / "redis-py"
     command = [sys.executable, PROGRAMS / "redis_cluster.py"]
@@ -70,7 +67,7 @@ def rebalance_and_failover(nodes: Installation, home: Path, stack: ExitStack) ->
     )
 
 
-def detours_are_noticed(nodes: Installation) -> None:
+def detours_are_noticed(nodes: Shards) -> None:
     """The check of the clients fails for one SET that is redirected, or that a proxy takes."""
     leaders = nodes.leaders()
     follower = next(one for one in nodes.processes if one not in leaders)
@@ -86,7 +83,7 @@ def detours_are_noticed(nodes: Installation) -> None:
         assert not passes(detour), detour
 
 
-def topology(nodes: Installation) -> None:
+def topology(nodes: Shards) -> None:
     """All nodes show the slots of each shard, its leader first, then its other running nodes."""
     expected = set()
     for shard, leader, ranges in zip(nodes.shards, nodes.leaders(), RANGES, strict=True):
@@ -117,7 +114,7 @@ def topology(nodes: Installation) -> None:
     assert len(ids) == len(nodes.shards), ids
 
 
-def redirects(nodes: Installation) -> None:
+def redirects(nodes: Shards) -> None:
     """Only the leader of a key's shard runs a command, and the replies of a pipeline keep order."""
     leaders = nodes.leaders()
     assert nodes.ask(0, "FLUSHDB") == b"+OK\r\n"
@@ -164,7 +161,7 @@ def redirects(nodes: Installation) -> None:
     assert node.ask("CLUSTER", "GETKEYSINSLOT", key_slot(b"b"), 9) == b"*1\r\n$1\r\nb\r\n"
 
 
-def commands_for_all_nodes(nodes: Installation) -> None:
+def commands_for_all_nodes(nodes: Shards) -> None:
     """Libraries add up the counts of all nodes, and change functions on every primary."""
 
     def counts(name: str, kind: int) -> list[int]:
@@ -193,7 +190,7 @@ def commands_for_all_nodes(nodes: Installation) -> None:
     assert client.fcall("everywhere", 1, KEYS[0]) == 7
 
 
-def notifications(nodes: Installation) -> None:
+def notifications(nodes: Shards) -> None:
     """A subscriber hears of the keys of its node's shard, or on the usual port of all keys."""
     leader = nodes.leaders()[1]
     usual, of_cluster = (Connection(nodes.address, nodes.port(leader, kind)) for kind in (3, 4))
@@ -212,7 +209,7 @@ def notifications(nodes: Installation) -> None:
     of_cluster.close()
 
 
-def beside_redis(nodes: Installation, home: Path, stack: ExitStack, cluster: RealCluster) -> None:
+def beside_redis(nodes: Shards, home: Path, stack: ExitStack, cluster: RealCluster) -> None:
     address = (nodes.address, 6379)
     settings = ["--bind", address[0], "--port", str(address[1]), "--save", "", "--dir", home]
     start(stack, ["redis-server", *settings], home / "redis")
@@ -222,7 +219,7 @@ def beside_redis(nodes: Installation, home: Path, stack: ExitStack, cluster: Rea
     spread_compare.run(ours, address, theirs, range(FIRST_SEED, FIRST_SEED + SEQUENCES))
 
 
-def django(nodes: Installation) -> None:
+def django(nodes: Shards) -> None:
     """Django's `set_many` is a MULTI across slots."""
     nodes.larder("keyspace", "spread", "default", "--split-multi")
     assert nodes.ask(0, "SET", "leader-killed", "yes", kind=3) == b"+OK\r\n"
@@ -237,7 +234,7 @@ def django(nodes: Installation) -> None:
 def main() -> None:
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="larder-spread-")))
-        nodes = stack.enter_context(Installation(os.environ["LARDER_BIN"], home, [1, 1, 3]))
+        nodes = stack.enter_context(Shards(os.environ["LARDER_BIN"], home, [1, 1, 3]))
         cluster = stack.enter_context(RealCluster(nodes.address, home, 1))
         try:
             nodes.start_all()

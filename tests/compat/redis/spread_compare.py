@@ -5,7 +5,7 @@ import time
 from collections import Counter
 
 import compare
-from wire import Connection
+from harness.resp import Connection
 
 # Redis Cluster refuses these across slots, and Larder does not.
 SPLIT = {"MGET", "EXISTS", "TOUCH", "MSET", "DEL", "UNLINK"}

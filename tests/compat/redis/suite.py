@@ -6,25 +6,24 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
+import redis
 
-import redis  # noqa: E402
-
-import caching  # noqa: E402
-import changes  # noqa: E402
-import channels  # noqa: E402
-import cluster  # noqa: E402
-import compare  # noqa: E402
-import databases  # noqa: E402
-import dumps  # noqa: E402
-import expiring_fields  # noqa: E402
-import failover  # noqa: E402
-import hostile  # noqa: E402
-import loading  # noqa: E402
-import lossy  # noqa: E402
-import shared_memory  # noqa: E402
-from nodes import Nodes, eventually, run_test  # noqa: E402
-from wire import Connection  # noqa: E402
+import caching
+import changes
+import channels
+import cluster
+import compare
+import databases
+import dumps
+import expiring_fields
+import failover
+import hostile
+import loading
+import lossy
+import shared_memory
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.timeouts import eventually, run_test
 
 SEQUENCES = int(os.environ.get("REDIS_SEQUENCES", "250"))
 FIRST_SEED = int(os.environ.get("REDIS_SEED", "0"))

@@ -9,11 +9,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
-
-import compare  # noqa: E402
-from nodes import Nodes, eventually, run_test  # noqa: E402
-from wire import Connection  # noqa: E402
+import compare
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.timeouts import eventually, run_test
 
 SEEDS = [int(seed) for seed in os.environ.get("REDIS_THRESHOLD_SEEDS", "0 1").split()]
 SEQUENCES = int(os.environ.get("REDIS_THRESHOLD_SEQUENCES", "8"))

@@ -15,13 +15,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "foreign"))
+from redis import Redis
 
-from redis import Redis  # noqa: E402
-
-from nodes import Nodes, eventually, exit_with, is_timeout, run_test  # noqa: E402
-from sharded import Installation  # noqa: E402
-from wire import Connection  # noqa: E402
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.shards import Shards
+from harness.timeouts import eventually, exit_with, is_timeout, run_test
 
 OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 NO_TTL = -1
@@ -197,7 +196,7 @@ def function_without_a_quorum(nodes: Nodes) -> None:
     nodes.wait_ready()
 
 
-def function_without_shard_0(nodes: Installation) -> None:
+def function_without_shard_0(nodes: Shards) -> None:
     """Shard 0 has the libraries, and shard 1 has the keys."""
     nodes.larder("keyspace", "create", "20", "--shard", "1")
     client = client_of(nodes, 3, 20)
@@ -247,7 +246,7 @@ def main() -> None:
         if chosen := [test for test in tests if test.__name__ in names]:
             with tempfile.TemporaryDirectory(prefix="larder-transactions-") as home:
                 where = os.environ["LARDER_BIN"], Path(home)
-                with Installation(*where, shards) if shards else Nodes(*where) as nodes:
+                with Shards(*where, shards) if shards else Nodes(*where) as nodes:
                     failures += failures_of(chosen, nodes)
     if failures:
         lines = (line for error in failures for line in traceback.format_exception(error))

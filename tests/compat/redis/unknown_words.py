@@ -4,10 +4,10 @@ import os
 import tempfile
 from pathlib import Path
 
-from nodes import run_test
+from harness.resp import Client, ReplyError
+from harness.servers import Larder, Redis
+from harness.timeouts import run_test
 from redis_rows import examples, rows
-from resp import Client, ReplyError
-from servers import Larder, Redis
 
 WORD = b"nosuchword"
 #: The errors of Redis that are about the words of a command.

@@ -2,19 +2,17 @@
 
 import os
 import re
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "foreign"))
-
 import redis
+from harness.nodes import Nodes
+from harness.service import leader
+from harness.timeouts import converges, run_test
 from large_values import LIMIT, VALUE, connect
-from nodes import Nodes, converges, run_test
-from service import leader
 
 MEMORY_MIB = 512
 CLIENTS = 6

@@ -12,11 +12,9 @@ import time
 import tomllib
 from pathlib import Path
 
+from harness.timeouts import EXIT_CODE, TimedOut, run_test
+
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1] / "harness"))
-
-from timeouts import EXIT_CODE, TimedOut, run_test  # noqa: E402
-
 LIMIT = 1800  # seconds for a suite
 ONLY = os.environ.get("SUITES_ONLY", "")
 # A test that fails on both servers shows nothing, so a broken set-up must not pass.

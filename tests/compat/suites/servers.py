@@ -7,12 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
-
-from nodes import Nodes, eventually  # noqa: E402
-from service import leader  # noqa: E402
-from wire import Connection  # noqa: E402
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import leader
+from harness.timeouts import eventually
 
 HOST = "127.0.0.1"
 PORT = 6379

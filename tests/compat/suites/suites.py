@@ -13,10 +13,8 @@ import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "foreign"))
-
-from nodes import run_test  # noqa: E402
-from servers import SERVERS  # noqa: E402
+from harness.timeouts import run_test
+from servers import SERVERS
 
 ONLY = os.environ.get("SUITES_ONLY", "")
 GO_TEST_SECONDS = 180

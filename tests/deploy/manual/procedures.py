@@ -13,11 +13,9 @@ import sys
 import textwrap
 from pathlib import Path
 
+from harness.timeouts import converges, eventually, run_test
+
 ROOT = Path(__file__).resolve().parents[3]
-sys.path.append(str(ROOT / "tests/harness"))
-
-from timeouts import converges, eventually, run_test  # noqa: E402
-
 LARDER = os.environ["LARDER_BIN"]
 HOSTS = "abcd"
 SECONDS = 60

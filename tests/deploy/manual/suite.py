@@ -17,12 +17,10 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+from harness.timeouts import EXIT_CODE, TimedOut, converges, verdict
+from procedures import PROCEDURES
+
 ROOT = Path(__file__).resolve().parents[3]
-sys.path.append(str(ROOT / "tests/harness"))
-
-from procedures import PROCEDURES  # noqa: E402
-from timeouts import EXIT_CODE, TimedOut, converges, verdict  # noqa: E402
-
 LARDER = os.environ["LARDER_BIN"]
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}
 ENV |= {"LARDER_BENCH_DURATION": "300ms", "LARDER_BENCH_WARM_UP": "0s", "no_proxy": "*"}

@@ -10,7 +10,8 @@ import urllib.request
 from pathlib import Path
 
 import yaml
-from nodes import Nodes, converges, eventually, run_test
+from harness.nodes import Nodes
+from harness.timeouts import converges, eventually, run_test
 
 WORK = Path(sys.argv[1])
 PODS = ["larder-0", "larder-1", "larder-shard1-0"]

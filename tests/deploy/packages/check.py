@@ -23,9 +23,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
-
-import timeouts  # noqa: E402
+from harness import timeouts
 
 ROOT = Path(__file__).parents[3]
 BINARY = Path(os.environ.pop("LARDER_BIN"))

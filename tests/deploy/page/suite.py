@@ -10,10 +10,9 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "compat/foreign"))
-
-from browser import Browser  # noqa: E402
-from nodes import Nodes, converges, eventually, run_test  # noqa: E402
+from browser import Browser
+from harness.nodes import Nodes
+from harness.timeouts import converges, eventually, run_test
 
 # The settings of this test are not for `larder`.
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("LARDER_")}

@@ -18,8 +18,8 @@ from socketserver import TCPServer
 
 import grpc
 from larder.v1 import cache_pb2, cache_pb2_grpc
-from nodes import Nodes, converges, eventually, verdict
-from timeouts import TimedOut
+from harness.nodes import Nodes
+from harness.timeouts import TimedOut, converges, eventually, verdict
 
 KEY, VALUE = "the-key-of-somebody", "the-value-of-somebody"
 WRITE = {"proposal queue", "disk", "quorum", "apply"}

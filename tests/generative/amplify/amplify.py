@@ -23,7 +23,7 @@ import spread_cases
 from case import Case
 from exceptions import ONLY_SPREAD
 from fixtures import KINDS
-from installation import Installation, fast_directory
+from harness.installation import Installation, fast_directory
 from plan import Plan, sampled
 from report import Report
 from sized_cases import SizedCase

@@ -2,12 +2,12 @@
 
 import time
 
-from installation import Installation, Node
+from harness.installation import Installation, Node
+from harness.resp import request
 from measure import Probe, measure
 from report import TIME_BARS_MS, Report
 from sweep import RUNS
 from traffic import BUFFER, Traffic, connect
-from wire import request
 
 ROW = "busy-scripts"
 CLIENTS, SECONDS = 200, 1.5

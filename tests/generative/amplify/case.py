@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from installation import Node
+from harness.installation import Node
 from traffic import Traffic
 
 #: The clients that send a request at once and do not read the replies.

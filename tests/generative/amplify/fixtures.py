@@ -12,7 +12,7 @@ import hashlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from resp import Client, ReplyError
+from harness.resp import Client, ReplyError
 
 KEY, MISSING_KEY, LARGE_KEY = b"1", b"2", b"3"
 MB = 1_000_000

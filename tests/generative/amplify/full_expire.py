@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 
 from full_node import LIMIT_MIB, FullNode
-from nodes import eventually
+from harness.timeouts import eventually
 from redis_rows import ROOT
 from report import Report
 from sized_calls import FAR_FUTURE, Call, Slot

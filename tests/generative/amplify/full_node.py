@@ -11,9 +11,9 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from fixtures import LIBRARY, SCRIPT
-from installation import Installation
-from nodes import eventually
-from resp import Client, ReplyError
+from harness.installation import Installation
+from harness.resp import Client, ReplyError
+from harness.timeouts import eventually
 from sized_values import CREATE, SMALL, Size, numbered
 
 LIMIT_MIB = 512

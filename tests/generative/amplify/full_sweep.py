@@ -20,12 +20,11 @@ import prompt_clients
 import sized_calls
 from exceptions import ONLY_SPREAD, SKIPPED
 from full_node import LIMIT_MIB, FullNode
-from nodes import eventually
+from harness.resp import ReplyError
+from harness.timeouts import TimedOut, eventually
 from report import Report
-from resp import ReplyError
 from sized_cases import ALL_KEYS, ALL_KEYS_AND_WRITE, ALONE, CROWD_AND_WRITE, SizedCase, cases
 from sized_values import LARGEST, MEDIUM, NUMEROUS, SIZES, SMALL
-from timeouts import TimedOut
 
 #: The row under which a failed restart is reported.
 REPLAY_ROW = "replay"

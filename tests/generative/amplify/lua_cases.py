@@ -7,9 +7,8 @@ import itertools
 from collections.abc import Callable, Iterator
 
 from case import MIDDLE_SIZE, Case
-from resp import Client
+from harness.resp import Client, request
 from traffic import RedisTraffic
-from wire import request
 
 WALK = """
 local names, seen = {}, {}

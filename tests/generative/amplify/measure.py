@@ -10,11 +10,10 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from installation import PROBE_DATABASE, Installation, Node
-from nodes import eventually
-from resp import Client
+from harness.installation import PROBE_DATABASE, Installation, Node
+from harness.resp import Client, request
+from harness.timeouts import eventually
 from traffic import BUFFER, Traffic, connect
-from wire import request
 
 #: The probes have their own address, because quotas count by client address.
 PROBE_SOURCE = "127.0.0.2"

@@ -11,9 +11,9 @@ import redis_shapes
 from case import Case
 from exceptions import REFUSED, SKIPPED
 from fixtures import ALL_TINY, KEYSPACE, KINDS, STRING, Kind, source
+from harness.resp import Client
 from redis_cases import RedisCases
 from redis_trials import Trials
-from resp import Client
 from sweep import Sweep
 from traffic import channel
 

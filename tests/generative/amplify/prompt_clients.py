@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 import grpc
 from google.protobuf import message_factory
 from grpc_shapes import inner_error
-from installation import Node
+from harness.installation import Node
+from harness.resp import request
 from sized_cases import SizedCase
 from traffic import END, END_REPLY, channel, connect, start_call
-from wire import request
 
 #: A request may wait 60 s for memory.
 SILENCE_SECONDS = 70

@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 import payloads
 from case import MIDDLE_SIZE, Case
 from fixtures import KEYSPACE, LARGE_VALUE, LIBRARY, MISSING_KEY, SCRIPT, Kind
+from harness.resp import request
 from redis_rows import Row
 from redis_shapes import COUNTS, Repeat, Shape, put
 from traffic import RedisTraffic
-from wire import request
 
 LARGE_COUNTS = dict(zip(COUNTS, (b"1000000", b"-100000"), strict=True))
 EXTREME_NUMBERS = [8_000_000, -8_000_000, 4_000_000_000, 2**63 - 1, -(2**63) + 1]

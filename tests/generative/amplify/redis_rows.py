@@ -8,7 +8,7 @@ from pathlib import Path
 
 from exceptions import SKIPPED
 from fixtures import LARGE_KEY, LIBRARY, SCRIPT, SCRIPT_SHA1
-from resp import Client
+from harness.resp import Client
 
 ROOT = Path(__file__).resolve().parents[3]
 Arguments = tuple[bytes, ...]

@@ -6,11 +6,10 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from fixtures import Store, source
-from installation import Node
+from harness.installation import Node
+from harness.resp import Client, request
 from redis_rows import Arguments, Row
-from resp import Client
 from traffic import END, END_REPLY
-from wire import request
 
 #: Runs commands on a fresh copy of a fixture each. In a script, no command blocks. The outcomes
 #: return as an error, which discards the writes. ARGV has the fixture, whether the row writes, and

@@ -17,10 +17,10 @@ import redis_shapes
 from exceptions import REFUSED
 from fixtures import KEY, KEYSPACE, MISSING_KEY, STRING, Store, source
 from grpc_shapes import Method
-from installation import Node
+from harness.installation import Node
+from harness.resp import Client
 from redis_shapes import Repeat, Shape, put
 from redis_trials import Trials
-from resp import Client
 from sized_values import ALL_SMALL, Size, numbered
 from traffic import channel
 

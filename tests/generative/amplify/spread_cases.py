@@ -13,12 +13,12 @@ from dataclasses import replace
 from case import Case
 from exceptions import ONLY_SPREAD, is_write
 from fixtures import ALL_TINY, KEYSPACE, KINDS, LARGE_VALUE, STRING, TINY, Commands, Kind, keys
-from installation import SPREAD
+from harness.installation import SPREAD
+from harness.resp import Client
+from harness.shards import slot_of
 from measure import Figures, measure
 from plan import Plan
 from report import TIME_BARS_MS
-from resp import Client
-from sharded import slot_of
 from sweep import RUNS, Sweep
 from traffic import Traffic
 

@@ -13,10 +13,10 @@ from dataclasses import replace
 from case import FULL_SIZE, MIDDLE_SIZE, STALLED_CLIENTS, Case
 from exceptions import ATOMIC_WRITE_MS, is_write
 from fixtures import KEYSPACE, MB, Kind, Store
-from installation import CPUS, Installation
+from harness.installation import CPUS, Installation
+from harness.resp import ReplyError
 from measure import Figures, create_probes, measure
 from report import MEMORY_BAR_MB, TIME_BARS_MS, Report
-from resp import ReplyError
 
 #: The growth of memory, and the wait of a probe, from which a case may grow beyond its target.
 NOTABLE_MB, NOTABLE_MS = 24, 15

@@ -5,7 +5,7 @@ import struct
 import threading
 
 import grpc
-from wire import request
+from harness.resp import request
 
 #: RESET leaves any mode of a connection, so the echo marks the end of all replies.
 END = request("RESET") + request("ECHO", "end of the case")

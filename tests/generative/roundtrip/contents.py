@@ -3,7 +3,7 @@
 import reprlib
 from dataclasses import dataclass
 
-from resp import Client, ReplyError
+from harness.resp import Client, ReplyError
 
 #: Tools carry a TTL, not a date, so a deadline moves by the time between export and import.
 TOLERANCE_MS = 120_000

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from nodes import eventually
-from resp import Client, ReplyError
+from harness.resp import Client, ReplyError
+from harness.timeouts import eventually
 from tools import MIB, Cluster, assert_equal
 
 POLICIES = "noeviction", "allkeys", "volatile", "volatile-ttl"

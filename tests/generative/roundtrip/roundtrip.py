@@ -13,10 +13,10 @@ from pathlib import Path
 import full
 import shortages
 from contents import Contents
-from installation import fast_directory
-from nodes import verdict
+from harness.installation import fast_directory
+from harness.servers import Larder, Redis
+from harness.timeouts import verdict
 from routes import WITH_REDIS, WITH_SPREAD, WITHIN_LARDER, Setting, contents
-from servers import Larder, Redis
 from values import Values
 
 SHOWN_FAULTS = 12

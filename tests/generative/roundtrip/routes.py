@@ -9,9 +9,9 @@ from functools import cache
 from pathlib import Path
 
 from contents import FUNCTIONS, Contents, describe, differences, read
-from resp import ReplyError
-from servers import DATABASES, SPARE, Larder, Redis, Server
-from sharded import slot_of
+from harness.resp import ReplyError
+from harness.servers import DATABASES, SPARE, Larder, Redis, Server
+from harness.shards import slot_of
 
 #: A command may have so many bytes, and a transaction about as many on a node of 512 MiB. RESTORE,
 #: MOVE and COPY with DB refuse a larger value.

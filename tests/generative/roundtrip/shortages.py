@@ -5,8 +5,8 @@ import signal
 import subprocess
 from pathlib import Path
 
-from nodes import converges, eventually
-from servers import Redis, Server, run
+from harness.servers import Redis, Server, run
+from harness.timeouts import converges, eventually
 from tools import MIB, Cluster, assert_equal
 
 

@@ -6,8 +6,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from installation import Installation
-from servers import Server
+from harness.installation import Installation
+from harness.servers import Server
 
 MIB = 1 << 20
 #: Prints the peak memory of a command. A child of the test itself would inherit the test's peak.

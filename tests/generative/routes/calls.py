@@ -8,9 +8,9 @@ from pathlib import Path
 import redis_rows
 import sized_calls
 from differences import NOT_SENT
-from installation import Installation
+from harness.installation import Installation
+from harness.resp import Client
 from redis_shapes import put
-from resp import Client
 from sized_calls import Call
 
 GROUPS_WITHOUT_DATA = ("cluster", "connection", "pubsub", "scripting", "server", "transactions")

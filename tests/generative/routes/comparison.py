@@ -14,12 +14,12 @@ from pathlib import Path
 import grpc
 from calls import discover
 from findings import Failure, Finding, report
-from installation import fast_directory
+from harness.installation import fast_directory
+from harness.resp import ReplyError
+from harness.servers import Redis
 from loads import LOADS
 from pairs import Case, plan
 from places import PLACES, ROUTES_OFF, Topology
-from resp import ReplyError
-from servers import Redis
 from sized_calls import Call
 from trial import PASSING, Inconclusive, Trial
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from functools import cache
 
-from resp import ReplyError
+from harness.resp import ReplyError
 
 #: Transactions and scripts refuse these commands, or they use no data.
 NOT_SENT = re.compile(r"flush(all|db)|move|.*\.help")

@@ -5,8 +5,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from resp import Client, ReplyError
-from wire import request
+from harness.resp import Client, ReplyError, request
 
 #: ARGV has each command after its length.
 SCRIPT = b"""

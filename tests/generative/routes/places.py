@@ -7,10 +7,10 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from installation import Installation, Node
-from nodes import eventually
-from relay import Relay
-from resp import Client
+from harness.installation import Installation, Node
+from harness.relay import Relay
+from harness.resp import Client
+from harness.timeouts import eventually
 from sized_cases import METHODS
 from traffic import channel
 

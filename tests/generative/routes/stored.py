@@ -2,7 +2,7 @@
 
 from differences import in_pairs
 from forms import exchange
-from resp import Client
+from harness.resp import Client
 
 #: Of more keys or fields, an even sample is read.
 SAMPLE = 150

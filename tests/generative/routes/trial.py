@@ -14,10 +14,10 @@ import forms
 from differences import LIST_SEARCHES, MOST_SEARCHES, OWN_LIMITS, comparable, for_redis, through_lua
 from findings import Finding, first_difference
 from forms import FORMS, Outcome, exchange
+from harness.resp import Client, ReplyError
 from loads import KEY_BYTES, LOADS, MARGIN, REPLY_BYTES, VALUE_BYTES, WRITE_BYTES, WRITE_COUNT, Work
 from pairs import Case
 from places import Topology
-from resp import Client, ReplyError
 from sized_calls import Call
 from stored import contents, sample
 

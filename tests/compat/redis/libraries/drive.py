@@ -21,16 +21,13 @@ import tempfile
 import time
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
-
-from nodes import Nodes, eventually, exit_with  # noqa: E402
-from partition import Network, assert_is_down  # noqa: E402
-from restart import restart_under, start_with_data  # noqa: E402
-from service import Service, leader  # noqa: E402
-from sharded import Installation  # noqa: E402
-from timeouts import TimedOut  # noqa: E402
-from wire import Connection  # noqa: E402
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import Service, leader
+from harness.shards import Shards
+from harness.timeouts import TimedOut, eventually, exit_with
+from partition import Network, assert_is_down
+from restart import restart_under, start_with_data
 
 LIMIT = 120.0  # seconds for each step of a program
 
@@ -73,7 +70,7 @@ def run(name: str, command: list[str], nodes: Nodes, output: Path, followers: bo
         led = leader(nodes)
         if followers and led != service.without:
             raise TimedOut("another node leads; start again")
-        if isinstance(nodes, Installation):
+        if isinstance(nodes, Shards):
             nodes.larder("keyspace", "spread", "default")
             nodes.wait_for_straight_writes()
             nodes.fail_over()
@@ -101,7 +98,7 @@ def main(*arguments: str) -> None:
     with tempfile.TemporaryDirectory(prefix="larder-library-") as home:
         output = Path(home) / "output"
         where, is_spread = (os.environ["LARDER_BIN"], Path(home)), name.endswith("-spread")
-        with Installation(*where, [1, 1, 3]) if is_spread else Nodes(*where) as nodes:
+        with Shards(*where, [1, 1, 3]) if is_spread else Nodes(*where) as nodes:
             try:
                 result = run(name, command, nodes, output, followers)
             except (AssertionError, subprocess.TimeoutExpired) as error:

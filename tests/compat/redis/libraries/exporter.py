@@ -11,11 +11,9 @@ import tempfile
 import urllib.request
 from pathlib import Path
 
-TESTS = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(TESTS / "foreign"), str(TESTS / "redis")]
-
-from nodes import Nodes, eventually  # noqa: E402
-from wire import Connection  # noqa: E402
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.timeouts import eventually
 
 
 def scrape(binary: str, nodes: Nodes) -> dict[str, float]:

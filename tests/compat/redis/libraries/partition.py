@@ -4,8 +4,9 @@ import socket
 import threading
 from contextlib import suppress
 
-from nodes import Nodes, converges
-from wire import Connection
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.timeouts import converges
 
 
 class Network:

@@ -9,9 +9,10 @@ import threading
 from collections.abc import Callable
 from contextlib import closing
 
-from nodes import Nodes, eventually
-from service import Service, leader
-from wire import Connection
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import Service, leader
+from harness.timeouts import eventually
 
 KEYS = 50_000  # that the node must load; they are in database 2
 REQUESTS = 50  # of the program after the restart

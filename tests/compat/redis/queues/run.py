@@ -23,14 +23,13 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from compat.redis.libraries.restart import restart_under, start_with_data
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import Service, leader
+from harness.timeouts import converges, eventually, exit_with
+
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parents[1] / "foreign"), str(HERE.parent)]
-
-from libraries.restart import restart_under, start_with_data  # noqa: E402
-from nodes import Nodes, converges, eventually, exit_with  # noqa: E402
-from service import Service, leader  # noqa: E402
-from wire import Connection  # noqa: E402
-
 ROUNDS = int(os.environ.get("REDIS_QUEUE_ROUNDS", "3"))
 MORE = 100  # jobs before and after each fault
 PATIENCE = 120.0  # seconds

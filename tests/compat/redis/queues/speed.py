@@ -14,13 +14,12 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import leader
+from harness.timeouts import eventually
+
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parents[1] / "foreign"), str(HERE.parent)]
-
-from nodes import Nodes, eventually  # noqa: E402
-from service import leader  # noqa: E402
-from wire import Connection  # noqa: E402
-
 PYTHON = sys.executable
 CELERY = [PYTHON, "-m", "celery", "-A", "load_jobs", "worker", "--pool", "solo", "-l", "error"]
 SIDEKIQ = ["sidekiq", "-r", "./load_jobs.rb", "-c", "10"]

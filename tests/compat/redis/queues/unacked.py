@@ -9,18 +9,14 @@ Each of them must succeed, and no job may be lost.
 """
 
 import os
-import sys
 import tempfile
 import threading
 import time
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parents[1] / "foreign"), str(HERE.parent)]
-
-from nodes import Nodes  # noqa: E402
-from service import leader  # noqa: E402
-from wire import Connection  # noqa: E402
+from harness.nodes import Nodes
+from harness.resp import Connection
+from harness.service import leader
 
 WAITING = 10_000
 JOB = "x" * 1000

@@ -8,7 +8,7 @@ from pathlib import Path
 from django.core.cache.backends.redis import RedisCache
 from redis import Redis
 
-from nodes import converges
+from harness.timeouts import converges
 
 NODES = 3
 

@@ -24,19 +24,18 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+import rq
+from django.conf import settings
+from django.core.cache import cache
+from django.http import HttpResponse
+from redis import Redis
+
+import balanced
+from harness.nodes import Nodes
+from harness.service import Service, leader
+from harness.timeouts import converges, eventually, run_test
+
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parents[1] / "foreign"), str(HERE.parent)]
-
-import rq  # noqa: E402
-from django.conf import settings  # noqa: E402
-from django.core.cache import cache  # noqa: E402
-from django.http import HttpResponse  # noqa: E402
-from redis import Redis  # noqa: E402
-
-import balanced  # noqa: E402
-from nodes import Nodes, converges, eventually, run_test  # noqa: E402
-from service import Service, leader  # noqa: E402
-
 SIZE = 5_000_000  # bytes of the page and of the result
 JOBS = 20_000  # of RQ
 # By the name of the test: the memory of a node in MiB, and the jobs that BullMQ drains.
