@@ -1,12 +1,12 @@
 """Calls with a long deadline whose connection goes silent or is slow.
 
-tests/clients/deadlines.py tests short deadlines.
+tests/compat/clients/deadlines.py tests short deadlines.
 """
 
 import asyncio
 from contextlib import closing
 
-from relay import Relay
+from harness.relay import Relay
 
 import larder
 

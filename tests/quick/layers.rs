@@ -1,0 +1,851 @@
+//! Checks that the compiler does not make: the layers of `src/lib.rs`, tests without `sleep`, the
+//! slow paths of thresholds, and the width of comments and documentation.
+//!
+//! The check of the layers reads `src` and `crates` without comments and literals. It resolves
+//! every path that starts at `crate::`, or gets there through `super::`, including grouped imports.
+//! Paths that macros generate are not seen.
+//!
+//! Each check has a test with planted violations, to show that it can fail.
+
+use std::{
+    cell::OnceCell,
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+
+/// Each module's layer. A module imports only from lower layers, except for [`PAIRS`]. `client` and
+/// `text` belong to the client's crate.
+const LAYERS: &[(&str, u8)] = &[
+    ("error", 0),
+    ("time", 0),
+    ("text", 0),
+    ("table", 0),
+    ("memory", 0),
+    ("observe", 0),
+    ("planted", 0),
+    ("shortcuts", 0),
+    ("threshold", 0),
+    ("proto", 0),
+    ("fuzz", 0),
+    ("state", 1),
+    ("store", 1),
+    ("accounts", 1),
+    ("net", 1),
+    ("history", 1),
+    ("credentials", 1),
+    ("backup", 2),
+    ("raft", 2),
+    ("service", 3),
+    ("cluster", 3),
+    ("kubernetes", 3),
+    ("api", 4),
+    ("client", 4),
+    ("config", 5),
+    ("server", 5),
+    ("bench", 5),
+    ("cmd", 6),
+    ("main", 6),
+    ("fuzzer", 6),
+];
+
+/// Allowed imports within a layer, as (importing module, imported module).
+const PAIRS: &[(&str, &str)] = &[
+    ("observe", "error"),
+    ("observe", "time"),
+    ("time", "error"),
+    // The history checks the free space on the disk.
+    ("history", "store"),
+    // The table of accounts has the state's limit on apply, and the sizes for connections.
+    ("accounts", "state"),
+    ("net", "accounts"),
+    // Credentials become the TLS settings of connections.
+    ("credentials", "net"),
+    // Bootstrap and the reconciler read the number of replicas and the bootstrap record.
+    ("cluster", "kubernetes"),
+    // Only the composition root reads the configuration.
+    ("server", "config"),
+    ("main", "cmd"),
+];
+
+/// Paths that only these modules may name.
+const ONLY_IN: &[(&[&str], &[&str])] = &[
+    (&["crate", "proto", "raft"], &["raft"]),
+    (&["crate", "proto", "v1"], &["api", "bench"]),
+    (&["crate", "config"], &["server", "cmd"]),
+];
+
+/// Crates that only these modules may name.
+const CRATES: &[(&str, &[&str])] = &[
+    // Everything else names `crate::client`.
+    (
+        "larder_client",
+        &["error", "history", "credentials", "net", "proto", "raft", "service", "state"],
+    ),
+    ("openraft", &["raft"]),
+    ("sled", &["history"]),
+    ("tokio_rustls", &["credentials", "kubernetes", "net"]),
+];
+
+/// Paths that the pure state may not name: time, files, sockets, threads, runtimes, randomness.
+const BANNED_IN_STATE: &[&[&str]] = &[
+    &["std", "time"],
+    &["std", "fs"],
+    &["std", "net"],
+    &["std", "thread"],
+    &["std", "env"],
+    &["std", "process"],
+    &["tokio"],
+    &["tonic"],
+    &["prost"],
+    &["openraft"],
+    &["sled"],
+    &["rand"],
+    &["uuid", "Uuid", "new_v4"],
+];
+/// Words that the pure state may not use, whatever their path.
+const BANNED_WORDS_IN_STATE: &[&str] = &["Instant", "SystemTime", "async", "await", "f32", "f64"];
+/// Scores are floats. IEEE 754 fixes the results of what this file does with them.
+const FLOATS_IN_STATE: (&str, &str) = ("crates/state/src/state/elements/score.rs", "f64");
+/// Unordered collections need a comment in the pure state that says why their order has no effect.
+const UNORDERED: &[&str] = &["HashMap", "HashSet", "RandomState"];
+const UNORDERED_PERMIT: &str = "lookup only:";
+
+/// A file, as the checks see it.
+struct Source {
+    /// Relative to the repository's root.
+    path: PathBuf,
+    text: String,
+    /// The code of a Rust file.
+    tokens: OnceCell<Vec<Token>>,
+}
+
+impl Source {
+    fn new(path: impl Into<PathBuf>, text: impl Into<String>) -> Self {
+        Self { path: path.into(), text: text.into(), tokens: OnceCell::new() }
+    }
+
+    fn tokens(&self) -> &[Token] {
+        self.tokens.get_or_init(|| {
+            let mut tokens = Vec::new();
+            add_tokens(self.text.parse().unwrap(), &mut tokens);
+            tokens
+        })
+    }
+
+    /// The path below the `src` of the server or of one of its `crates`.
+    fn within_crate(&self) -> Option<&Path> {
+        let mut parts = self.path.components();
+        if self.path.starts_with("crates") {
+            parts.nth(1);
+        }
+        parts.as_path().strip_prefix("src").ok()
+    }
+
+    /// The file's top-level module, or `None` for `lib.rs` and files outside `src`.
+    fn module(&self) -> Option<String> {
+        let first = self.within_crate()?.components().next()?.as_os_str().to_str()?;
+        let name = first.strip_suffix(".rs").unwrap_or(first);
+        (name != "lib").then(|| name.to_owned())
+    }
+
+    /// The depth of the file's module: 1 for `src/a.rs` and `src/a/mod.rs`.
+    fn depth(&self) -> usize {
+        let parts = self.within_crate().map_or(0, |path| path.components().count());
+        if self.path.ends_with("mod.rs") { parts - 1 } else { parts }
+    }
+
+    fn violation(&self, line: usize, what: &str) -> String {
+        format!("{}:{}: {what}", self.path.display(), line + 1)
+    }
+}
+
+/// A word or a punctuation mark, with its line.
+struct Token {
+    text: String,
+    line: usize,
+}
+
+/// Adds what is in `stream`, without comments and literals.
+fn add_tokens(stream: TokenStream, found: &mut Vec<Token>) {
+    for tree in stream {
+        let line = tree.span().start().line - 1;
+        match tree {
+            TokenTree::Group(group) => {
+                let (opening, closing) = match group.delimiter() {
+                    Delimiter::Parenthesis => ("(", ")"),
+                    Delimiter::Brace => ("{", "}"),
+                    Delimiter::Bracket => ("[", "]"),
+                    Delimiter::None => ("", ""),
+                };
+                found.push(Token { text: opening.to_owned(), line });
+                add_tokens(group.stream(), found);
+                let line = group.span_close().start().line - 1;
+                found.push(Token { text: closing.to_owned(), line });
+            }
+            TokenTree::Punct(mark) => match found.last_mut() {
+                Some(last) if mark.as_char() == ':' && last.text == ":" => last.text.push(':'),
+                _ => found.push(Token { text: mark.to_string(), line }),
+            },
+            TokenTree::Ident(word) => {
+                let text = word.to_string();
+                found.push(Token { text: text.trim_start_matches("r#").to_owned(), line });
+            }
+            TokenTree::Literal(_) => {}
+        }
+    }
+}
+
+fn is_word(token: &str) -> bool {
+    token.starts_with(|c: char| c.is_alphabetic() || c == '_')
+}
+
+/// A path in the code. A `super` that reaches the crate's root is replaced by `crate`.
+struct Named {
+    path: Vec<String>,
+    line: usize,
+}
+
+/// All paths of a file: each complete `a::b::c`, and each branch of a `use` tree.
+fn paths(source: &Source) -> Vec<Named> {
+    let tokens = source.tokens();
+    let text = |i: usize| tokens.get(i).map_or("", |t| t.text.as_str());
+    let (mut found, mut braces, mut depth) = (Vec::new(), Vec::new(), source.depth());
+    let mut i = 0;
+    while i < tokens.len() {
+        match text(i) {
+            "{" => {
+                let opens_module = i >= 2 && text(i - 2) == "mod";
+                depth += usize::from(opens_module);
+                braces.push(opens_module);
+                i += 1;
+            }
+            "}" => {
+                depth -= usize::from(braces.pop().unwrap_or(false));
+                i += 1;
+            }
+            t if is_word(t) => {
+                let start = found.len();
+                i = tree(tokens, i, &[], &mut found);
+                for named in &mut found[start..] {
+                    rooted(named, depth);
+                }
+            }
+            _ => i += 1,
+        }
+    }
+    found
+}
+
+/// Reads the path or `use` tree that begins at token `i`, and returns the index after it.
+fn tree(tokens: &[Token], mut i: usize, prefix: &[String], found: &mut Vec<Named>) -> usize {
+    let text = |i: usize| tokens.get(i).map_or("", |t| t.text.as_str());
+    let mut path = prefix.to_vec();
+    let line = tokens[i].line;
+    while is_word(text(i)) {
+        path.push(text(i).to_owned());
+        i += 1;
+        if text(i) != "::" {
+            break;
+        }
+        i += 1;
+        if text(i) == "{" {
+            i += 1;
+            while i < tokens.len() && text(i) != "}" {
+                i = if is_word(text(i)) { tree(tokens, i, &path, found) } else { i + 1 };
+                // The new name in `self as name` is not a path.
+                if text(i) == "as" {
+                    i += 2;
+                }
+            }
+            return i + 1;
+        }
+    }
+    found.push(Named { path, line });
+    i
+}
+
+/// Replaces the `super`s of a path that reach the root by `crate`, and removes a final `self`.
+fn rooted(named: &mut Named, depth: usize) {
+    let climbs = named.path.iter().take_while(|s| *s == "super").count();
+    if climbs > 0 && climbs >= depth {
+        named.path.splice(..climbs, ["crate".to_owned()]);
+    }
+    if named.path.len() > 1 && named.path.last().is_some_and(|s| s == "self") {
+        named.path.pop();
+    }
+}
+
+fn starts_with(path: &[String], prefix: &[&str]) -> bool {
+    path.len() >= prefix.len() && path.iter().zip(prefix).all(|(a, b)| a == b)
+}
+
+fn layer(module: &str) -> Option<u8> {
+    LAYERS.iter().find(|(name, _)| *name == module).map(|(_, layer)| *layer)
+}
+
+/// All violations of the layers in these files.
+fn violations(sources: &[Source]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for source in sources {
+        let Some(module) = source.module() else { continue };
+        if layer(&module).is_none() {
+            wrong.push(source.violation(
+                0,
+                &format!("module `{module}` has no layer; give it one in tests/quick/layers.rs"),
+            ));
+            continue;
+        }
+        for named in paths(source) {
+            wrong.extend(
+                bad_path(&module, &named.path).map(|what| source.violation(named.line, &what)),
+            );
+        }
+        if module == "state" {
+            wrong.extend(impurities(source));
+        }
+    }
+    wrong.extend(sled_in_one_file(sources));
+    wrong
+}
+
+/// Why this module may not name this path, or `None` if it may.
+fn bad_path(module: &str, path: &[String]) -> Option<String> {
+    let shown = path.join("::");
+    for (prefix, allowed) in ONLY_IN {
+        if starts_with(path, prefix) && prefix.get(1) != Some(&module) && !allowed.contains(&module)
+        {
+            return Some(format!("`{shown}` in `{module}`: only {allowed:?} may name it"));
+        }
+    }
+    for (name, allowed) in CRATES {
+        if path.len() > 1 && path[0] == *name && !allowed.contains(&module) {
+            return Some(format!(
+                "`{shown}` in `{module}`: only {allowed:?} may name the crate {name}"
+            ));
+        }
+    }
+    let is_impure = |name: &String| name != "terms" && name != "slots";
+    if module == "state" && path[0] == "larder_client" && path.get(1).is_some_and(is_impure) {
+        return Some(format!(
+            "`{shown}` in `state`: only `terms` and `slots` of the client's crate are pure"
+        ));
+    }
+    if module == "state" && BANNED_IN_STATE.iter().any(|banned| starts_with(path, banned)) {
+        return Some(format!("`{shown}` in `state`, which is pure"));
+    }
+    // The binary names the library `larder`, not `crate`.
+    let inside = ["crate", "larder_base", "larder_state", "larder_store"].contains(&&*path[0])
+        || (module == "main" && path[0] == "larder");
+    let target = path.get(1).filter(|_| inside)?;
+    if target == "proto" && path.len() == 2 && module != "proto" {
+        return Some(
+            "`crate::proto` as a whole; name `crate::proto::v1` or `crate::proto::raft`".to_owned(),
+        );
+    }
+    // A name without a layer is a macro or an attribute of the crate.
+    let (above, below) = (layer(module)?, layer(target)?);
+    let allowed = below < above || target == module || PAIRS.contains(&(module, target.as_str()));
+    (!allowed).then(|| {
+        format!(
+            "`{shown}` in `{module}` (layer {above}): `{target}` is layer {below}, not a lower one"
+        )
+    })
+}
+
+/// Words that make the state impure.
+fn impurities(source: &Source) -> Vec<String> {
+    let written: Vec<&str> = source.text.lines().collect();
+    let permitted = |line: usize| {
+        let here = written[line].contains(UNORDERED_PERMIT);
+        here || line.checked_sub(1).is_some_and(|above| written[above].contains(UNORDERED_PERMIT))
+    };
+    let mut wrong = Vec::new();
+    for token in source.tokens() {
+        let text = token.text.as_str();
+        let is_score = source.path == Path::new(FLOATS_IN_STATE.0) && text == FLOATS_IN_STATE.1;
+        if BANNED_WORDS_IN_STATE.contains(&text) && !is_score {
+            wrong
+                .push(source.violation(token.line, &format!("`{text}` in `state`, which is pure")));
+        }
+        if UNORDERED.contains(&text) && !permitted(token.line) {
+            let ask = format!(
+                "`{text}` in `state`: add `// {UNORDERED_PERMIT} why`, or use an ordered collection"
+            );
+            wrong.push(source.violation(token.line, &ask));
+        }
+    }
+    wrong
+}
+
+/// Only one file may name sled, so that it can be replaced.
+fn sled_in_one_file(sources: &[Source]) -> Vec<String> {
+    let names_it = |s: &&Source| {
+        s.module().is_some() && paths(s).iter().any(|n| n.path.len() > 1 && n.path[0] == "sled")
+    };
+    let files: BTreeSet<_> =
+        sources.iter().filter(names_it).map(|s| s.path.display().to_string()).collect();
+    if files.len() > 1 {
+        vec![format!("sled is named in {files:?}; only one file may")]
+    } else {
+        Vec::new()
+    }
+}
+
+/// Finds tests that sleep. They waste time on a fast machine, and fail on a slow one.
+fn sleeps(source: &Source, only_tests: bool) -> Vec<String> {
+    if !source.text.contains("sleep") {
+        return Vec::new();
+    }
+    let tokens = source.tokens();
+    let text = |i: usize| tokens.get(i).map_or("", |t| t.text.as_str());
+    let first_test = (0..tokens.len())
+        .find(|&i| text(i) == "cfg" && text(i + 1) == "(" && text(i + 2) == "test");
+    let from = match (only_tests, first_test) {
+        (true, None) => return Vec::new(),
+        (true, Some(i)) => i,
+        (false, _) => 0,
+    };
+    (from..tokens.len())
+        .filter(|&i| matches!(text(i), "sleep" | "sleep_until") && text(i + 1) == "(")
+        .map(|i| source.violation(tokens[i].line, "tests wait for conditions: do not `sleep`"))
+        .collect()
+}
+
+/// The longest line of a comment or a Markdown page, in characters.
+const WIDTH: usize = 100;
+
+/// Comment and Markdown lines past [`WIDTH`].
+///
+/// Tables, links, code blocks, generated parts and lines without a space to break at may be longer.
+fn long_lines(source: &Source) -> Vec<String> {
+    let kind = source.path.extension().and_then(|e| e.to_str()).unwrap_or_default();
+    let (mut wrong, mut docstring, mut code_block, mut generated) =
+        (Vec::new(), false, false, false);
+    for (number, line) in source.text.lines().enumerate() {
+        let trimmed = line.trim();
+        let quoted = kind == "py" && trimmed.starts_with("\"\"\"");
+        let content = match kind {
+            "md" => Some(trimmed),
+            "rs" | "proto" => {
+                trimmed.strip_prefix("//").map(|rest| rest.trim_start_matches(['/', '!']))
+            }
+            "py" if docstring || quoted => Some(trimmed),
+            _ => trimmed.strip_prefix('#'),
+        };
+        if kind == "py" {
+            let ends = trimmed.ends_with("\"\"\"") && (docstring || trimmed.len() > 3);
+            docstring = (docstring || quoted) && !ends;
+        }
+        let Some(content) = content.map(str::trim) else {
+            code_block = false;
+            continue;
+        };
+        code_block ^= content.starts_with("```");
+        if content.starts_with("<!--") {
+            generated = content.contains("begin") || content.contains("written by");
+        }
+        let exempt = code_block
+            || generated
+            || content.starts_with('|')
+            || ["](", "://"].iter().any(|link| content.contains(link))
+            || !content.contains(' ');
+        if line.chars().count() > WIDTH && !exempt {
+            wrong.push(source.violation(number, &format!("longer than {WIDTH} columns")));
+        }
+    }
+    wrong
+}
+
+/// Collects the files below `dir` that `wanted` accepts, without hidden, build and generated ones.
+fn collect(dir: &Path, root: &Path, wanted: fn(&Path) -> bool, found: &mut Vec<Source>) {
+    let mut entries: Vec<_> =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    entries.sort();
+    for path in entries {
+        let name = path.file_name().unwrap().to_string_lossy();
+        let is_made = ["target", "proto/generated", "client/generated"]
+            .iter()
+            .any(|made| path == root.join(made));
+        if name.starts_with('.') || is_made {
+            continue;
+        }
+        if path.is_dir() {
+            collect(&path, root, wanted, found);
+        } else if wanted(&path) {
+            let text = fs::read_to_string(&path).unwrap();
+            found.push(Source::new(path.strip_prefix(root).unwrap(), text));
+        }
+    }
+}
+
+fn files_of(folder: &str, wanted: fn(&Path) -> bool) -> Vec<Source> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut found = Vec::new();
+    collect(&root.join(folder), root, wanted, &mut found);
+    assert!(!found.is_empty(), "no file to check in {folder}");
+    found
+}
+
+fn rust_files(folders: &[&str]) -> Vec<Source> {
+    folders.iter().flat_map(|folder| files_of(folder, is_rust)).collect()
+}
+
+fn is_rust(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "rs")
+}
+
+/// Whether the width check applies: source code, scripts, configuration and documentation.
+fn is_prose(path: &Path) -> bool {
+    let kinds = ["rs", "proto", "md", "py", "yaml", "toml", "tpl"];
+    match path.extension() {
+        Some(extension) => kinds.iter().any(|kind| extension == *kind),
+        // Scripts and the Dockerfile begin with a comment. Licences and test data do not.
+        None => fs::read(path).unwrap().starts_with(b"#"),
+    }
+}
+
+#[test]
+fn every_module_imports_only_from_lower_layers() {
+    let wrong = violations(&rust_files(&["src", "crates"]));
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// The names of a file's thresholds. Other constants have a type.
+fn thresholds(source: &Source) -> impl Iterator<Item = &Token> {
+    let declares = |words: &&[Token]| words[0].text == "const" && words[2].text == "=";
+    source.tokens().windows(3).filter(declares).map(|words| &words[1])
+}
+
+/// Thresholds whose slow path does not say that it was reached. It may be in another file of the
+/// same folder, unless that has a threshold of the same name.
+fn uncounted_thresholds(sources: &[Source]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for source in sources.iter().filter(|source| !source.path.ends_with("threshold.rs")) {
+        for name in thresholds(source) {
+            let is_in_scope = |other: &&Source| {
+                other.path == source.path
+                    || (other.path.parent() == source.path.parent()
+                        && thresholds(other).all(|own| own.text != name.text))
+            };
+            let counts = |words: &[Token]| {
+                words[0].text == name.text
+                    && matches!(words[2].text.as_str(), "reached_if" | "note_if")
+            };
+            if !sources.iter().filter(is_in_scope).any(|one| one.tokens().windows(3).any(counts)) {
+                let what = format!("call `{}.reached_if` or `note_if` in its slow path", name.text);
+                wrong.push(source.violation(name.line, &what));
+            }
+        }
+    }
+    wrong
+}
+
+#[test]
+fn every_threshold_counts_its_slow_path() {
+    let wrong = uncounted_thresholds(&rust_files(&["src", "crates"]));
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn a_planted_threshold_without_a_count_is_found() {
+    let declared = "threshold! { const PAGE = 4, at least 1; } const OTHER: usize = 1;";
+    let counted = "fn f() { PAGE.note_if(|| true) }";
+    let found = |path: &str, text: &str| {
+        uncounted_thresholds(&[Source::new("src/a/b.rs", declared), Source::new(path, text)]).len()
+    };
+    assert_eq!(found("src/a/c.rs", counted), 0);
+    assert_eq!(found("src/a/c.rs", "fn f() { PAGE.get() }"), 1);
+    assert_eq!(found("src/d/c.rs", counted), 1);
+    assert_eq!(found("src/a/c.rs", &format!("{declared} {counted}")), 1);
+}
+
+#[test]
+fn no_test_sleeps() {
+    let mut wrong: Vec<String> =
+        files_of("tests", is_rust).iter().flat_map(|s| sleeps(s, false)).collect();
+    wrong.extend(rust_files(&["src", "crates", "client/src"]).iter().flat_map(|s| {
+        let is_test =
+            s.path.file_stem().is_some_and(|n| n == "tests") || s.path.iter().any(|c| c == "tests");
+        sleeps(s, !is_test)
+    }));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The files that a page names but that do not exist, and the functions that are not in the file
+/// named behind them, as in "`set` (`src/api/grpc/cache.rs`)".
+fn missing_code(page: &Source) -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let text = page.text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let pieces: Vec<&str> = text.split('`').collect();
+    let mut wrong = Vec::new();
+    for (at, path) in pieces.iter().enumerate().skip(1).step_by(2) {
+        if !["src/", "crates/", "client/", "tests/", "proto/"]
+            .iter()
+            .any(|folder| path.starts_with(folder))
+        {
+            continue;
+        }
+        if path.contains(|c: char| !(c.is_alphanumeric() || "/._-".contains(c))) {
+            continue;
+        }
+        if !root.join(path).exists() {
+            wrong.push(format!("{}: there is no {path}", page.path.display()));
+        } else if at >= 3 && pieces[at - 1] == " (" {
+            let function = format!("fn {}", pieces[at - 2]);
+            let code = fs::read_to_string(root.join(path)).unwrap();
+            if !["(", "<"].iter().any(|next| code.contains(&format!("{function}{next}"))) {
+                wrong.push(format!("{}: there is no `{function}` in {path}", page.path.display()));
+            }
+        }
+    }
+    wrong
+}
+
+#[test]
+fn pages_name_files_and_functions_that_exist() {
+    let is_page: fn(&Path) -> bool = |path| path.extension().is_some_and(|kind| kind == "md");
+    let wrong: Vec<String> = files_of("", is_page).iter().flat_map(missing_code).collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    let planted = "`nowhere`\n(`tests/quick/layers.rs`), \
+        `missing_code` (`tests/quick/layers.rs`), `src/no.rs`";
+    let found = missing_code(&Source::new("page.md", planted));
+    assert_eq!(
+        found,
+        [
+            "page.md: there is no `fn nowhere` in tests/quick/layers.rs",
+            "page.md: there is no src/no.rs"
+        ]
+    );
+}
+
+#[test]
+fn comments_and_pages_are_not_too_wide() {
+    let wrong: Vec<String> = files_of("", is_prose).iter().flat_map(long_lines).collect();
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// The violations in one planted file.
+fn said(path: &str, text: &str) -> String {
+    violations(&[Source::new(path, text)]).join("\n")
+}
+
+#[test]
+fn planted_violations_are_found() {
+    let planted = [
+        ("crates/state/src/state/a.rs", "use crate::store::Log;", "`store` is layer 1"),
+        ("src/store/a.rs", "fn f() { crate::raft::x() }", "`raft` is layer 2"),
+        (
+            "src/raft/a.rs",
+            "use crate::{error::Error, service::{Cache, Ctx}};",
+            "crate::service::Cache",
+        ),
+        ("src/raft/a.rs", "use super::super::service::Cache;", "crate::service::Cache"),
+        ("src/raft/mod.rs", "use super::api::grpc;", "crate::api::grpc"),
+        (
+            "src/raft/mod.rs",
+            "mod tests { use super::super::client::Client; }",
+            "crate::client::Client",
+        ),
+        ("src/cluster/a.rs", "use crate::service::Cache;", "not a lower one"),
+        ("src/api/a.rs", "use crate::client::Client;", "not a lower one"),
+        ("src/cmd/a.rs", "use larder_client::Client;", "crate larder_client"),
+        (
+            "crates/state/src/state/a.rs",
+            "use larder_client::{Client, terms::Policy};",
+            "larder_client::Client",
+        ),
+        ("src/main.rs", "use larder::client::Client; use larder::unheard::X;", ""),
+        ("src/api/grpc.rs", "use crate::proto::raft::Header;", "only [\"raft\"]"),
+        ("src/service/a.rs", "use crate::proto::v1 as pb;", "may name it"),
+        ("src/raft/a.rs", "use crate::proto::{raft as pb, v1};", "crate::proto::v1"),
+        ("src/raft/a.rs", "use crate::proto;", "as a whole"),
+        ("src/api/a.rs", "use crate::config::Config;", "may name it"),
+        ("src/store/a.rs", "use openraft::LogId;", "crate openraft"),
+        ("src/raft/a.rs", "fn f(d: sled::Db) {}", "crate sled"),
+        ("src/cluster/a.rs", "fn f(c: tokio_rustls::TlsConnector) {}", "crate tokio_rustls"),
+        (
+            "crates/state/src/state/a.rs",
+            "use std::{collections::BTreeMap, time::Duration};",
+            "std::time::Duration",
+        ),
+        ("crates/state/src/state/a.rs", "fn f() { tokio::spawn(g()) }", "tokio::spawn"),
+        ("crates/state/src/state/a.rs", "fn f(now: Instant) {}", "`Instant`"),
+        ("crates/state/src/state/a.rs", "async fn f() {}", "`async`"),
+        ("crates/state/src/state/a.rs", "let m: HashMap<u8, u8>;", "lookup only"),
+        ("src/elsewhere/mod.rs", "", "has no layer"),
+    ];
+    for (path, text, expected) in planted {
+        let found = said(path, text);
+        if expected.is_empty() {
+            assert_eq!(found, "", "{path}: {text}");
+        } else {
+            assert!(found.contains(expected), "{path}: {text}\nsaid: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn what_is_allowed_is_not_flagged() {
+    let fine = [
+        (
+            "crates/state/src/state/a.rs",
+            "// use crate::store::Log;\n/* tokio::spawn */ const S: &str = \"crate::raft::x\";",
+        ),
+        (
+            "crates/state/src/state/a.rs",
+            "const R: &str = r#\"use \"sled::Db\"\"#; const C: char = '\"'; fn f<'a>(x: &'a str) {}",
+        ),
+        ("crates/state/src/state/a.rs", "// lookup only: never iterated\nlet m: HashMap<u8, u8>;"),
+        (
+            "crates/state/src/state/a/b.rs",
+            "use super::super::command::Command; use crate::error::Error;",
+        ),
+        (
+            "src/raft/mod.rs",
+            "use crate::{state::{self, Command}, store::Log, proto::raft as pb}; use openraft::Raft;",
+        ),
+        ("src/server.rs", "use crate::{config::Config, api::grpc};"),
+        ("src/history/database.rs", "use sled::Db;"),
+        ("src/lib.rs", "pub mod anything;"),
+    ];
+    for (path, text) in fine {
+        assert_eq!(said(path, text), "", "{path}: {text}");
+    }
+}
+
+#[test]
+fn a_second_file_with_sled_is_found() {
+    let two = [
+        Source::new("src/history/a.rs", "use sled::Db;"),
+        Source::new("src/history/b.rs", "use sled::Tree;"),
+    ];
+    assert!(violations(&two).join("\n").contains("only one file"));
+}
+
+#[test]
+fn a_planted_sleep_is_found() {
+    let planted = "fn f() { std::thread::sleep(d) }\n#[cfg(test)]\nmod tests { fn g() { tokio::time::sleep(d); } }";
+    let source = Source::new("src/raft/a.rs", planted);
+    assert_eq!(sleeps(&source, true).len(), 1, "in the tests of a file");
+    assert_eq!(sleeps(&source, false).len(), 2, "anywhere in a test file");
+}
+
+#[test]
+fn planted_long_lines_are_found() {
+    let long = "word ".repeat(25);
+    let planted = [
+        ("src/a.rs", format!("/// {long}")),
+        ("src/a.rs", format!("fn f() {{\n    // {long}\n}}")),
+        ("proto/a.proto", format!("// {long}")),
+        ("docs/a.md", long.clone()),
+        ("docs/a.md", format!("```\ncode\n```\n{long}")),
+        ("docs/a.md", format!("<!-- begin -->\n<!-- end -->\n{long}")),
+        ("tests/a.py", format!("\"\"\"Short.\n\n{long}\n\"\"\"")),
+        ("tests/a.py", format!("\"\"\"Short.\"\"\"\n# {long}")),
+        ("tests/run", format!("# {long}")),
+        ("charts/values.yaml", format!("a:\n  # {long}")),
+    ];
+    for (path, text) in planted {
+        assert_eq!(long_lines(&Source::new(path, text.as_str())).len(), 1, "{path}: {text}");
+    }
+    let fine = [
+        ("src/a.rs", format!("let a = \"{long}\";")),
+        ("src/a.rs", format!("/// ```\n/// {long}\n/// ```")),
+        ("src/a.rs", format!("/// | {long} |")),
+        ("docs/a.md", format!("| {long} |")),
+        ("docs/a.md", format!("```\n{long}\n```")),
+        ("docs/a.md", format!("<!-- begin -->\n{long}\n<!-- end -->")),
+        ("docs/a.md", format!("See [{long}](b.md).")),
+        ("docs/a.md", "x".repeat(120)),
+        ("tests/a.py", format!("a = \"{long}\"")),
+    ];
+    for (path, text) in fine {
+        assert_eq!(long_lines(&Source::new(path, text.as_str())), [""; 0], "{path}: {text}");
+    }
+}
+
+/// The layers of `src/api/redis`, from the lowest. Its `mod.rs` describes them, and is above all.
+const REDIS_LAYERS: &[&str] = &[
+    "protocol",
+    "values",
+    "node",
+    "session",
+    "planning",
+    "scripting",
+    "commands",
+    "execution",
+    "connection",
+    "server",
+    "documentation",
+    "fuzz",
+];
+
+/// The upward imports in a file of `src/api/redis`.
+fn redis_violations(source: &Source) -> Vec<String> {
+    let rank = |name: &str| REDIS_LAYERS.iter().position(|layer| *layer == name);
+    let inside = source.path.strip_prefix("src/api/redis").unwrap();
+    let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    if module == "mod" {
+        return Vec::new();
+    }
+    let Some(own_rank) = rank(module) else {
+        return vec![source.violation(0, &format!("add `{module}` to REDIS_LAYERS"))];
+    };
+    // As if the folder were a crate: a `super` that reaches the folder then becomes `crate`.
+    let as_crate = Source::new(Path::new("src").join(inside), source.text.as_str());
+    let mut wrong = Vec::new();
+    for (named, relative) in paths(source).iter().zip(paths(&as_crate)) {
+        let target = if starts_with(&named.path, &["crate", "api", "redis"]) {
+            named.path.get(3)
+        } else if named.path[0] == "super" && relative.path[0] == "crate" {
+            // A lone `super` is that of `pub(super)`.
+            let Some(name) = relative.path.get(1) else { continue };
+            Some(name)
+        } else {
+            continue;
+        };
+        if target.and_then(|name| rank(name)).is_none_or(|rank| rank > own_rank) {
+            let what = format!("`{}` is above `{module}`", named.path.join("::"));
+            wrong.push(source.violation(named.line, &what));
+        }
+    }
+    wrong
+}
+
+#[test]
+fn the_redis_api_imports_only_from_lower_layers() {
+    let wrong: Vec<_> =
+        files_of("src/api/redis", is_rust).iter().flat_map(redis_violations).collect();
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn planted_violations_in_the_redis_api_are_found() {
+    let planted = [
+        ("protocol/a.rs", "use crate::api::redis::values::date;", 1),
+        ("values/a.rs", "use crate::{api::redis::{commands::table, protocol::reply}};", 1),
+        ("commands/a.rs", "fn f() { super::super::connection::serve() }", 1),
+        ("node/mod.rs", "use super::session::client::Client;", 1),
+        ("node/mod.rs", "mod tests { use super::super::commands::table; }", 1),
+        ("node/a.rs", "use crate::api::redis::Deps;", 1),
+        ("elsewhere.rs", "", 1),
+        ("node/mod.rs", "pub(super) mod a; use super::values::pattern; use crate::server;", 0),
+        ("values/a.rs", "use super::commands; mod tests { use super::*; }", 0),
+        ("mod.rs", "pub use server::serve;", 0),
+    ];
+    for (path, text, count) in planted {
+        let found = redis_violations(&Source::new(format!("src/api/redis/{path}"), text));
+        assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
+    }
+}
+
+#[test]
+fn a_docstring_ends_at_its_closing_quotes() {
+    let long = "word ".repeat(WIDTH);
+    let text = format!("\"\"\"A summary.\n\n{long}\n\"\"\"\ncode({long})\n");
+    assert_eq!(long_lines(&Source::new("tests/a.py", &text)).len(), 1);
+}
