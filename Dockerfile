@@ -17,26 +17,27 @@ WORKDIR /larder
 COPY Cargo.toml Cargo.lock ./
 COPY .cargo .cargo
 COPY benches/Cargo.toml benches/
-COPY client/Cargo.toml client/
+COPY clients/rust/Cargo.toml clients/rust/
 COPY crates/base/Cargo.toml crates/base/
 COPY crates/state/Cargo.toml crates/state/
 COPY crates/store/Cargo.toml crates/store/
+COPY crates/terms/Cargo.toml crates/terms/
 COPY tests/harness/Cargo.toml tests/harness/
 COPY tests/models/Cargo.toml tests/models/
 COPY tests/sim/Cargo.toml tests/sim/
 
 FROM manifests AS quick
 # Compiles the dependencies with empty crates, in a layer that source changes do not invalidate.
-RUN for crate in . client crates/*; do mkdir "$crate/src" && touch "$crate/src/lib.rs"; done \
+RUN for crate in . clients/rust crates/*; do mkdir "$crate/src" && touch "$crate/src/lib.rs"; done \
     && echo 'fn main() {}' > src/main.rs \
     && cargo build --release --locked --bin larder
 
 # Cargo compares modification times, and the sources may be older than the empty crates.
 COPY proto/generated proto/generated
-COPY client client
+COPY clients/rust clients/rust
 COPY crates crates
 COPY src src
-RUN touch src/lib.rs src/main.rs client/src/lib.rs crates/*/src/lib.rs \
+RUN touch src/lib.rs src/main.rs clients/rust/src/lib.rs crates/*/src/lib.rs \
     && cargo rustc --release --locked --bin larder --package larder \
         -- -C target-feature=+crt-static \
     && mkdir -p /image/data \
@@ -44,7 +45,7 @@ RUN touch src/lib.rs src/main.rs client/src/lib.rs crates/*/src/lib.rs \
 
 FROM manifests AS release
 COPY proto/generated proto/generated
-COPY client client
+COPY clients/rust clients/rust
 COPY crates crates
 COPY src src
 COPY packages/binary packages/load packages/

@@ -10,7 +10,7 @@
 use std::{fs::File, os::unix::fs::FileExt, path::PathBuf, sync::mpsc, time::Duration};
 
 use larder_base::time::{Clock, SystemClock};
-use larder_store::store::{Log, LogOptions, Position, Record};
+use larder_store::{Log, LogOptions, Position, Record};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The sizes of an entry, in bytes.
@@ -54,7 +54,7 @@ fn main() {
     let dir = tempfile::tempdir_in(place).unwrap();
     let clock = SystemClock::new();
     let file = File::options().write(true).create_new(true).open(dir.path().join("bare")).unwrap();
-    // Write page by page, as the log fills its files; see `crates/store/src/store/log/spares.rs`.
+    // Write page by page, as the log fills its files; see `crates/store/src/log/spares.rs`.
     (0..FILE_BYTES).step_by(4096).for_each(|at| file.write_all_at(&[0; 4096], at).unwrap());
     file.sync_all().unwrap();
     let (log, _) =

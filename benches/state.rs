@@ -12,7 +12,7 @@ use std::{fs, hint::black_box};
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_state::{
     Command, Condition, ENTRY_OVERHEAD_BYTES, Edit, FEATURE_LEVEL, Found, LogPosition, Machine,
     Operation, Query, Range, Score, ScoreRule, SnapshotDecoder, Stamp, Ttl, ValueType,
 };

@@ -17,7 +17,7 @@
 //! | 3 | [`service`] | the `Cache` trait: run a request here, on the leader, or on another shard |
 //! | 3 | [`cluster`] | this node's identity, its peers, and cluster bootstrap |
 //! | 3 | [`kubernetes`] | the Kubernetes API: the desired replicas and the bootstrap record |
-//! | 4 | [`api`], [`client`] | gRPC, Redis and HTTP; the Rust client, a crate of its own in `client` |
+//! | 4 | [`api`], [`client`] | gRPC, Redis and HTTP; the Rust client, a crate of its own in `clients/rust` |
 //! | 5 | [`config`], [`server`], [`mod@bench`] | settings; a node's startup and shutdown; the load harness |
 //! | 6 | `main`, [`cmd`] | the command line |
 //!
@@ -26,10 +26,11 @@
 //!
 //! | crate | modules | depends on |
 //! |---|---|---|
-//! | `client` | `client`, `text` | |
-//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `client` |
+//! | `crates/terms` | what the client and the state share: conditions, policies, hash slots | |
+//! | `clients/rust` | `client`, `text` | `terms` |
+//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `terms`; in the server also the client |
 //! | `crates/state` | `state`, `backup` | `base` |
-//! | `crates/store` | `store`, `history` | `base` |
+//! | `crates/store` | `store`, `history` | `base`, the client |
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -66,8 +67,10 @@ pub use larder_base::{error, memory, planted, table, threshold, time};
 pub use larder_client as client;
 #[doc(hidden)]
 pub use larder_client::text;
-pub use larder_state::{backup, state};
-pub use larder_store::{history, store};
+#[doc(inline)]
+pub use larder_state::{self as state, backup};
+#[doc(inline)]
+pub use larder_store::{self as store, history};
 
 /// jemalloc, whose counters limit requests, with another counter for the fuzz targets.
 #[cfg(any(test, fuzzing))]

@@ -21,6 +21,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const LAYERS: &[(&str, u8)] = &[
     ("error", 0),
     ("time", 0),
+    ("terms", 0),
     ("text", 0),
     ("table", 0),
     ("memory", 0),
@@ -51,11 +52,16 @@ const LAYERS: &[(&str, u8)] = &[
     ("fuzzer", 6),
 ];
 
+/// The modules that are a whole crate, each with its parts that have a layer of their own.
+const WHOLE_CRATES: &[(&str, &[&str])] =
+    &[("terms", &[]), ("state", &["backup"]), ("store", &["history"])];
+
 /// Allowed imports within a layer, as (importing module, imported module).
 const PAIRS: &[(&str, &str)] = &[
     ("observe", "error"),
     ("observe", "time"),
     ("time", "error"),
+    ("error", "terms"),
     // The history checks the free space on the disk.
     ("history", "store"),
     // The table of accounts has the state's limit on apply, and the sizes for connections.
@@ -80,10 +86,7 @@ const ONLY_IN: &[(&[&str], &[&str])] = &[
 /// Crates that only these modules may name.
 const CRATES: &[(&str, &[&str])] = &[
     // Everything else names `crate::client`.
-    (
-        "larder_client",
-        &["error", "history", "credentials", "net", "proto", "raft", "service", "state"],
-    ),
+    ("larder_client", &["error", "history", "credentials", "net", "proto", "raft", "service"]),
     ("openraft", &["raft"]),
     ("sled", &["history"]),
     ("tokio_rustls", &["credentials", "kubernetes", "net"]),
@@ -108,7 +111,7 @@ const BANNED_IN_STATE: &[&[&str]] = &[
 /// Words that the pure state may not use, whatever their path.
 const BANNED_WORDS_IN_STATE: &[&str] = &["Instant", "SystemTime", "async", "await", "f32", "f64"];
 /// Scores are floats. IEEE 754 fixes the results of what this file does with them.
-const FLOATS_IN_STATE: (&str, &str) = ("crates/state/src/state/elements/score.rs", "f64");
+const FLOATS_IN_STATE: (&str, &str) = ("crates/state/src/elements/score.rs", "f64");
 /// Unordered collections need a comment in the pure state that says why their order has no effect.
 const UNORDERED: &[&str] = &["HashMap", "HashSet", "RandomState"];
 const UNORDERED_PERMIT: &str = "lookup only:";
@@ -144,11 +147,21 @@ impl Source {
         parts.as_path().strip_prefix("src").ok()
     }
 
-    /// The file's top-level module, or `None` for `lib.rs` and files outside `src`.
+    /// The module of the server that the file's whole crate is, if any.
+    fn whole_crate(&self) -> Option<&'static str> {
+        let is_own = |name: &&str| self.path.starts_with(Path::new("crates").join(name));
+        WHOLE_CRATES.iter().map(|(name, _)| *name).find(is_own)
+    }
+
+    /// The file's top-level module as the server names it, or `None` for a `lib.rs` that only lists
+    /// modules, and for files outside `src`.
     fn module(&self) -> Option<String> {
         let first = self.within_crate()?.components().next()?.as_os_str().to_str()?;
         let name = first.strip_suffix(".rs").unwrap_or(first);
-        (name != "lib").then(|| name.to_owned())
+        match self.whole_crate() {
+            Some(whole) if !stands_apart(whole, name) => Some(whole.to_owned()),
+            _ => (name != "lib").then(|| name.to_owned()),
+        }
     }
 
     /// The depth of the file's module: 1 for `src/a.rs` and `src/a/mod.rs`.
@@ -286,6 +299,25 @@ fn layer(module: &str) -> Option<u8> {
     LAYERS.iter().find(|(name, _)| *name == module).map(|(_, layer)| *layer)
 }
 
+/// Whether the server has this name of a whole crate as a top-level module.
+fn stands_apart(whole: &str, name: &str) -> bool {
+    WHOLE_CRATES.iter().any(|(one, apart)| *one == whole && apart.contains(&name))
+}
+
+/// Turns `crate::Log` within the store, and `larder_store::Log`, into `crate::store::Log`.
+fn name_as_in_server(path: &mut Vec<String>, source: &Source) {
+    let named = |name: &&str| path[0].strip_prefix("larder_") == Some(*name);
+    let whole = match path[0].as_str() {
+        "crate" => source.whole_crate(),
+        _ => WHOLE_CRATES.iter().map(|(name, _)| *name).find(named),
+    };
+    if let Some(whole) = whole
+        && path.get(1).is_some_and(|name| !stands_apart(whole, name) && layer(name) != Some(0))
+    {
+        path.splice(..1, ["crate".to_owned(), whole.to_owned()]);
+    }
+}
+
 /// All violations of the layers in these files.
 fn violations(sources: &[Source]) -> Vec<String> {
     let mut wrong = Vec::new();
@@ -298,7 +330,8 @@ fn violations(sources: &[Source]) -> Vec<String> {
             ));
             continue;
         }
-        for named in paths(source) {
+        for mut named in paths(source) {
+            name_as_in_server(&mut named.path, source);
             wrong.extend(
                 bad_path(&module, &named.path).map(|what| source.violation(named.line, &what)),
             );
@@ -326,12 +359,6 @@ fn bad_path(module: &str, path: &[String]) -> Option<String> {
                 "`{shown}` in `{module}`: only {allowed:?} may name the crate {name}"
             ));
         }
-    }
-    let is_impure = |name: &String| name != "terms" && name != "slots";
-    if module == "state" && path[0] == "larder_client" && path.get(1).is_some_and(is_impure) {
-        return Some(format!(
-            "`{shown}` in `state`: only `terms` and `slots` of the client's crate are pure"
-        ));
     }
     if module == "state" && BANNED_IN_STATE.iter().any(|banned| starts_with(path, banned)) {
         return Some(format!("`{shown}` in `state`, which is pure"));
@@ -466,7 +493,7 @@ fn collect(dir: &Path, root: &Path, wanted: fn(&Path) -> bool, found: &mut Vec<S
     entries.sort();
     for path in entries {
         let name = path.file_name().unwrap().to_string_lossy();
-        let is_made = ["target", "proto/generated", "client/generated"]
+        let is_made = ["target", "proto/generated", "clients/rust/generated"]
             .iter()
             .any(|made| path == root.join(made));
         if name.starts_with('.') || is_made {
@@ -566,7 +593,7 @@ fn a_planted_threshold_without_a_count_is_found() {
 fn no_test_sleeps() {
     let mut wrong: Vec<String> =
         files_of("tests", is_rust).iter().flat_map(|s| sleeps(s, false)).collect();
-    wrong.extend(rust_files(&["src", "crates", "client/src"]).iter().flat_map(|s| {
+    wrong.extend(rust_files(&["src", "crates", "clients/rust/src"]).iter().flat_map(|s| {
         let is_test =
             s.path.file_stem().is_some_and(|n| n == "tests") || s.path.iter().any(|c| c == "tests");
         sleeps(s, !is_test)
@@ -582,7 +609,7 @@ fn missing_code(page: &Source) -> Vec<String> {
     let pieces: Vec<&str> = text.split('`').collect();
     let mut wrong = Vec::new();
     for (at, path) in pieces.iter().enumerate().skip(1).step_by(2) {
-        if !["src/", "crates/", "client/", "tests/", "proto/"]
+        if !["src/", "crates/", "clients/", "tests/", "proto/"]
             .iter()
             .any(|folder| path.starts_with(folder))
         {
@@ -632,7 +659,7 @@ fn said(path: &str, text: &str) -> String {
 #[test]
 fn planted_violations_are_found() {
     let planted = [
-        ("crates/state/src/state/a.rs", "use crate::store::Log;", "`store` is layer 1"),
+        ("crates/state/src/a.rs", "use larder_store::Log;", "`store` is layer 1"),
         ("src/store/a.rs", "fn f() { crate::raft::x() }", "`raft` is layer 2"),
         (
             "src/raft/a.rs",
@@ -650,7 +677,7 @@ fn planted_violations_are_found() {
         ("src/api/a.rs", "use crate::client::Client;", "not a lower one"),
         ("src/cmd/a.rs", "use larder_client::Client;", "crate larder_client"),
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "use larder_client::{Client, terms::Policy};",
             "larder_client::Client",
         ),
@@ -664,14 +691,14 @@ fn planted_violations_are_found() {
         ("src/raft/a.rs", "fn f(d: sled::Db) {}", "crate sled"),
         ("src/cluster/a.rs", "fn f(c: tokio_rustls::TlsConnector) {}", "crate tokio_rustls"),
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "use std::{collections::BTreeMap, time::Duration};",
             "std::time::Duration",
         ),
-        ("crates/state/src/state/a.rs", "fn f() { tokio::spawn(g()) }", "tokio::spawn"),
-        ("crates/state/src/state/a.rs", "fn f(now: Instant) {}", "`Instant`"),
-        ("crates/state/src/state/a.rs", "async fn f() {}", "`async`"),
-        ("crates/state/src/state/a.rs", "let m: HashMap<u8, u8>;", "lookup only"),
+        ("crates/state/src/a.rs", "fn f() { tokio::spawn(g()) }", "tokio::spawn"),
+        ("crates/state/src/a.rs", "fn f(now: Instant) {}", "`Instant`"),
+        ("crates/state/src/a.rs", "async fn f() {}", "`async`"),
+        ("crates/state/src/a.rs", "let m: HashMap<u8, u8>;", "lookup only"),
         ("src/elsewhere/mod.rs", "", "has no layer"),
     ];
     for (path, text, expected) in planted {
@@ -688,18 +715,15 @@ fn planted_violations_are_found() {
 fn what_is_allowed_is_not_flagged() {
     let fine = [
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "// use crate::store::Log;\n/* tokio::spawn */ const S: &str = \"crate::raft::x\";",
         ),
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "const R: &str = r#\"use \"sled::Db\"\"#; const C: char = '\"'; fn f<'a>(x: &'a str) {}",
         ),
-        ("crates/state/src/state/a.rs", "// lookup only: never iterated\nlet m: HashMap<u8, u8>;"),
-        (
-            "crates/state/src/state/a/b.rs",
-            "use super::super::command::Command; use crate::error::Error;",
-        ),
+        ("crates/state/src/a.rs", "// lookup only: never iterated\nlet m: HashMap<u8, u8>;"),
+        ("crates/state/src/a/b.rs", "use super::super::command::Command; use crate::error::Error;"),
         (
             "src/raft/mod.rs",
             "use crate::{state::{self, Command}, store::Log, proto::raft as pb}; use openraft::Raft;",

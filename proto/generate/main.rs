@@ -18,7 +18,7 @@ const FILES: [&str; 7] = [
     "larder/link/v1/link.proto",
     "larder/raft/v1/raft.proto",
 ];
-const CLIENT: &str = "client/generated";
+const CLIENT: &str = "clients/rust/generated";
 const SERVER: &str = "proto/generated";
 
 fn main() -> Result<(), Box<dyn Error>> {

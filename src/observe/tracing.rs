@@ -135,6 +135,10 @@ pub fn parse_level(level: &str) -> Result<Targets> {
         // Users name a module by its public path, whichever crate it is in.
         if let Some(module) = directive.strip_prefix("larder::") {
             all.extend(CRATES.map(|name| format!("{name}::{module}")));
+            // `state` and `store` are whole crates.
+            if module.starts_with("state") || module.starts_with("store") {
+                all.push(format!("larder_{module}"));
+            }
         }
     }
     all.join(",").parse::<Targets>().map_err(|error| invalid(error.to_string()))
@@ -299,6 +303,9 @@ mod tests {
             |level| parse_level(level).unwrap().would_enable(target, &::tracing::Level::INFO);
         assert!(logs("off,larder::time=info") && logs("off,larder=info"));
         assert!(!logs("info,larder::time=off") && !logs("off,larder::raft=info"));
+
+        let level = parse_level("off,larder::store::log=info").unwrap();
+        assert!(level.would_enable("larder_store::log::recover", &Level::INFO));
     }
 
     #[test]

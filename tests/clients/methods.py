@@ -68,7 +68,7 @@ def rust_methods() -> set[str]:
         re.M,
     )
     methods = set()
-    for file in ROOT.glob("client/src/*.rs"):
+    for file in ROOT.glob("clients/rust/src/*.rs"):
         if file.stem not in RUST_ADMINISTRATION:
             kind = "Client"
             for implemented, *names in line.findall(file.read_text()):

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use larder_client::proto::v1 as pb;
-use larder_state::state::MAX_VALUE_BYTES;
+use larder_state::MAX_VALUE_BYTES;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 

@@ -14,7 +14,7 @@ use larder_client::{
         },
     },
 };
-use larder_state::state::MAX_BATCH_OPERATIONS;
+use larder_state::MAX_BATCH_OPERATIONS;
 use tonic::{
     Code, Request, Status,
     client::Grpc,

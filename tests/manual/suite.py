@@ -258,7 +258,7 @@ def quoted_commands() -> list[str]:
     found = set()
     sources = [*ROOT.glob("src/**/*.rs"), *ROOT.glob("src/**/*.html")]
     sources += ROOT.glob("crates/*/src/**/*.rs")
-    for file in [*PAGES, *sources, *ROOT.glob("client/src/**/*.rs")]:
+    for file in [*PAGES, *sources, *ROOT.glob("clients/rust/src/**/*.rs")]:
         text = file.read_text()
         if file.suffix == ".rs":
             text = re.sub(r"(?m)^\s*//.*$|\\\n\s*", "", text.split("#[cfg(test)]\nmod tests")[0])

@@ -20,7 +20,7 @@ fn files_below(path: PathBuf, found: &mut Vec<PathBuf>) {
 /// The words after each `larder` in the product's texts, with a file that has them.
 fn mentions() -> BTreeMap<Vec<String>, PathBuf> {
     let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
-    for place in ["src", "crates", "client/src", "docs", "charts", "README.md"] {
+    for place in ["src", "crates", "clients/rust/src", "docs", "charts", "README.md"] {
         files_below(root.join(place), &mut files);
     }
     let mut all = BTreeMap::new();

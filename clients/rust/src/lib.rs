@@ -89,10 +89,6 @@ pub mod net;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]
-pub mod slots;
-#[doc(hidden)]
-pub mod terms;
-#[doc(hidden)]
 pub mod text;
 
 use std::{sync::Arc, time::Duration};
@@ -125,9 +121,11 @@ pub use types::{
 pub use watch::{Change, Origin, Reason, Watch, WatchOptions};
 
 pub use credentials::ClientKeys;
-pub use node::{Member, NodeRef, RaftStatus, Role};
-pub use terms::{Condition, Consistency, Policy, Position, Relation};
+pub use larder_terms::{Condition, Consistency, NodeRef, Policy, Position, Relation};
+pub use node::{Member, RaftStatus, Role};
 
+#[doc(hidden)]
+pub use larder_terms::{self as terms, slots};
 #[doc(hidden)]
 pub use remote::credentials;
 

@@ -2,20 +2,7 @@
 
 use std::{fmt, net::IpAddr};
 
-/// The name and id of a node, so that a caller can find it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct NodeRef {
-    /// The Raft id.
-    pub id: u64,
-    /// The node's name.
-    pub name: String,
-}
-
-impl fmt::Display for NodeRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} (id {})", self.name, self.id)
-    }
-}
+pub use larder_terms::NodeRef;
 
 /// A node's Raft role.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-pub use larder_client::terms::{
+pub use larder_terms::{
     Condition, MAX_BATCH_BYTES, MAX_SESSION_OUTCOMES, Policy, Position, Relation,
 };
 

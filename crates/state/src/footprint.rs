@@ -63,7 +63,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::state::{
+    use crate::{
         Machine, Range,
         codec::decode_command,
         fuzz::{MACHINES, apply, golden_commands},

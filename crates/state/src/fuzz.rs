@@ -17,10 +17,8 @@ use super::{
     },
     snapshot::fuzz::{golden_machines, restore},
 };
-use crate::{
-    fuzz::{Harness, take, within},
-    time::UnixMillis,
-};
+use crate::time::UnixMillis;
+use larder_base::fuzz::{Harness, take, within};
 
 /// The input is a log entry.
 pub const ENTRIES: Harness = Harness { corpus: entries, run: run_entry };
@@ -46,9 +44,9 @@ pub const TABLES: Harness = Harness { corpus: tables, run: run_table };
 pub(super) const BYTES_PER_BYTE: usize = 512;
 
 const GOLDEN: &str = concat!(
-    include_str!("../../tests/state/golden/codec-v1.txt"),
-    include_str!("../../tests/state/golden/move-v1.txt"),
-    include_str!("../../tests/state/golden/table-v3.txt"),
+    include_str!("../tests/golden/codec-v1.txt"),
+    include_str!("../tests/golden/move-v1.txt"),
+    include_str!("../tests/golden/table-v3.txt"),
 );
 
 /// The records of a golden file whose names begin with `prefix`.

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use super::codec::wire::{Reader, Writer};
-use crate::state::DecodeError;
+use crate::DecodeError;
 
 /// Fingerprints per bucket.
 const SLOTS: usize = 8;

@@ -1,4 +1,4 @@
-//! The replicated state: what each command means. This module is pure.
+//! The replicated state: what each command means. This crate is pure.
 //!
 //! Every node applies the same log to a [`Machine`] and must reach the same state, byte for byte.
 //! So nothing here uses a clock, a file, a socket, a thread or a random number, and only scores are
@@ -25,14 +25,18 @@
 //! `eviction` (expiry and eviction), `keyspace`, `ghost` and `map` (keys and their eviction order),
 //! `sessions` (exactly-once writes), `leases` (locks), `history` and `changes` (for watches),
 //! `view`, `optimistic_txn`, `victims`, `partitions`, `shards`, `databases` and `group` (numbered
-//! databases and their shared cap), `codec`, `snapshot`.
+//! databases and their shared cap), `codec`, `snapshot`, and [`backup`] (the file of a backup).
 //!
 //! # Not here
 //! The log (`raft`), the choice of a stamp's time (`raft::clock`), disks (`store`) and protobuf
 //! (`api`).
 
+// `println!` panics once its reader has gone, as `head` does.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod apply;
 mod assembly;
+pub mod backup;
 mod changes;
 pub mod codec;
 mod collections;
@@ -78,6 +82,8 @@ mod value_limit;
 mod victims;
 mod view;
 mod write_size;
+
+use larder_base::{error, planted, threshold, time};
 
 pub use apply::METERED_LEVEL;
 pub use assembly::in_pieces;
@@ -126,3 +132,8 @@ pub use value_limit::{
     LARGE_VALUES_LEVEL, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES, Longest, ValueLimit,
 };
 pub use view::{OwnedEntry, Range, ScanCursor, View, ViewEntry};
+
+/// As in the binary. Tests compare the counted size of a key with jemalloc's counters.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -22,10 +22,7 @@ use super::{
     operations::{Alone, Effort, Group, KeyFacts, OnKeys, Returned},
     touches::Extent,
 };
-use crate::{
-    error::{Error, Rejection, Result},
-    state,
-};
+use crate::error::{Error, Rejection, Result};
 
 /// The families of operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,9 +97,9 @@ macro_rules! operations {
 
             $(
                 #[derive(Clone, Copy)]
-                pub(in crate::state) struct $name<'a> {
-                    $($(pub(in crate::state) $field: &'a $type,)+)?
-                    $(pub(in crate::state) $only: &'a $only_type,)?
+                pub(crate) struct $name<'a> {
+                    $($(pub(crate) $field: &'a $type,)+)?
+                    $(pub(crate) $only: &'a $only_type,)?
                     /// For operations without fields.
                     pub(super) operation: PhantomData<&'a Operation>,
                 }
@@ -239,7 +236,7 @@ operations! { $
         /// The type of its value, also for a new key.
         value_type: ValueType,
         /// The change.
-        edit: state::Edit,
+        edit: crate::Edit,
     };
     /// Remove elements, and return them or move them to another list.
     Keys, level 2, number 26: Take {
@@ -248,7 +245,7 @@ operations! { $
         /// The type of its value.
         value_type: ValueType,
         /// Which elements.
-        take: state::Take,
+        take: crate::Take,
     };
     /// Give a key the value and the time to live of another one. Whatever it had is replaced.
     Keys, level 2, number 27: Transfer {
@@ -274,7 +271,7 @@ operations! { $
         /// The key.
         key: Bytes,
         /// The parts.
-        parts: Vec<state::StringPart>,
+        parts: Vec<crate::StringPart>,
     };
     /// Give a key of another keyspace the value and the time to live of a key of this one.
     Alone, level 4, number 35: Relocate {
@@ -285,7 +282,7 @@ operations! { $
         /// The target.
         to: Bytes,
         /// What happens to both.
-        how: state::Relocation,
+        how: crate::Relocation,
     };
     /// Get the right to fill a key with a value that is loaded elsewhere. Only one client has it at
     /// a time, and it ends with the next write to the key.
@@ -335,7 +332,7 @@ operations! { $
     /// not nest.
     Groups, level 1, number 4: Batch(operations: Vec<Operation>);
     /// A transaction: compares, then one of two branches, atomically and at one revision.
-    Groups, level 1, number 8 | 18 | 29: Txn(txn: state::Txn);
+    Groups, level 1, number 8 | 18 | 29: Txn(txn: crate::Txn);
     /// A part of a transaction that is too large for one entry of the log.
     Alone, level 3, number 30: Stage {
         /// A random number for the transaction.
@@ -359,7 +356,7 @@ operations! { $
     /// The same in some partitions of a spread keyspace.
     Alone, level 4, number 36: DeleteSliceOf {
         /// The partitions.
-        partitions: state::PartitionSet,
+        partitions: crate::PartitionSet,
         /// As in [`Operation::DeleteSlice`].
         prefix: Bytes,
         /// As there.
@@ -410,9 +407,9 @@ operations! { $
     /// may remember from another cluster.
     Alone, level 2, number 28: RaiseRevision(revision: u64);
     /// A step by which shards agree on who has each keyspace.
-    Alone, level 3, number 33: Step(step: state::ShardStep);
+    Alone, level 3, number 33: Step(step: crate::ShardStep);
     /// A part of a keyspace that moves to this shard.
-    Alone, level 3, number 34 | 37: Copy(batch: Box<state::CopyBatch>);
+    Alone, level 3, number 34 | 37: Copy(batch: Box<crate::CopyBatch>);
     /// Make this cluster a shard, or say where the shards are now. Only the leader proposes this,
     /// and that of a new cluster does so before [`Operation::Open`].
     Leaders, level 3, number 32: SetShards {
@@ -468,7 +465,7 @@ operations! { $
         keyspace: u32,
         /// The counted bytes that must be free below its cap.
         free: u64,
-        /// The keys that stay: the lower halves of their [hashes](state::hash_of_key), ascending.
+        /// The keys that stay: the lower halves of their [hashes](crate::hash_of_key), ascending.
         spared: Vec<u32>,
     };
     /// Raise the feature level, because every member now supports it. Only the leader proposes

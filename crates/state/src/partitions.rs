@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-pub use larder_client::slots::{
+pub use larder_terms::slots::{
     SLOTS, SLOTS_OF_PARTITION, partition, partition_of_slot, slot, slot_of_prefix,
 };
 

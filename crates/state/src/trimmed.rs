@@ -139,7 +139,7 @@ impl TrimmedKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{Cause, KeyChange};
+    use crate::{Cause, KeyChange};
 
     #[test]
     fn every_change_is_kept_or_below_the_floor_of_its_keyspace() {

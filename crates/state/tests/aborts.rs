@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     CollectionQuery, Command, Edit, End, HashEdit, Operation, Outcome, Score, ScoreRule, Span, Txn,
     TxnOperation, ValueLimit, ValueType, Wanted,
 };

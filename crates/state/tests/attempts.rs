@@ -1,7 +1,7 @@
 //! The parts of an optimistic transaction that fail, such as scripts, leave no trace in it.
 
 use bytes::Bytes;
-use larder_state::state::{Machine, Operation, OptimisticTxn, Outcome};
+use larder_state::{Machine, Operation, OptimisticTxn, Outcome};
 use proptest::prelude::*;
 
 use crate::support::{apply, copy, open_machine, set, timed_operation};

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use larder_base::error::{Bounded, Rejection};
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{
+    error::{Bounded, Rejection},
+    time::UnixMillis,
+};
+use larder_state::{
     Applied, Command, Compare, DecodeError, HashedReadSet, LoggedAnswer, MemberNode, Membership,
     Operation, Outcome, Policy, Relation, SessionId, Stamp, Test, Txn, TxnOperation, ValueType,
     Versioned, WriteNumber, codec,

@@ -1,6 +1,6 @@
 //! The cost of a command covers what applying it does.
 
-use larder_state::state::{Command, Cost, Machine, Operation};
+use larder_state::{Command, Cost, Machine, Operation};
 use proptest::prelude::*;
 
 use crate::support::{apply, apply_one, boot, machine_at, multi, set, timed_operation};

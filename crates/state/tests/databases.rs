@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     Cause, Command, Condition, CopyRun, DATABASES_LEVEL, Found, HashedReadSet, KeyspaceInfo,
     LeaseKind, METERED_LEVEL, Machine, Operation, Outcome, PLACEHOLDER_CAP, Policy, Position,
     Query, Relocation, ShardStep, Ttl, Txn, TxnOperation, ValueType, WatchedRange, database_id,

@@ -5,9 +5,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use larder_base::error::Rejection;
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{error::Rejection, time::UnixMillis};
+use larder_state::{
     Command, ENTRY_OVERHEAD_BYTES, Found, HashEdit, Machine, Operation, Outcome, Policy, Query,
     Range, ShardStep, Ttl, partition,
 };

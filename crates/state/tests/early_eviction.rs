@@ -1,7 +1,7 @@
 //! A large write finds its memory freed by entries of at most 10,000 evictions.
 
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     Command, Condition, Cost, EvictionPlan, Machine, Operation, Outcome, database_id,
 };
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     CollectionQuery, CollectionResult, Condition, Edit, Elements, End, Found, Machine, Operation,
     Outcome, PACKED_LEVEL, Policy, Query, Score, ScoreRule, Span, Summary, Take, Ttl, Txn,
     TxnOperation, ValueType, Wanted,

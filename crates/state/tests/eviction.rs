@@ -1,9 +1,11 @@
 //! Caps and expiry: random logs on several machines, and bursts that must be handled in slices.
 
 use bytes::Bytes;
-use larder_base::error::{Bounded, Error, Rejection};
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{
+    error::{Bounded, Error, Rejection},
+    time::UnixMillis,
+};
+use larder_state::{
     Command, Compare, Condition, Found, KeyspaceInfo, MAX_SESSION_OUTCOMES, MAX_TXN_OPERATIONS,
     Machine, Operation, OptimisticTxn, Outcome, Policy, Query, SessionId, ShardStep, Ttl, Txn,
     TxnOperation, ValueType,
@@ -288,7 +290,7 @@ fn the_largest_value_evicts_the_smallest_entries_or_is_refused() {
     assert!(machine.bytes() <= 2 << 20);
     // A value above the cap is refused before it is proposed.
     apply_one(&mut machine, Operation::SetLimits { cap: 1 << 20, evict: true });
-    let needed = (1 << 20) + 5 + larder_state::state::ENTRY_OVERHEAD_BYTES;
+    let needed = (1 << 20) + 5 + larder_state::ENTRY_OVERHEAD_BYTES;
     assert_eq!(machine.exceeds_cap(0, &set("large", &value)), Some((needed, 1 << 20)));
     assert_eq!(machine.exceeds_cap(0, &set("large", "small")), None);
     let outcome = apply_one(&mut machine, set("other", &value)).outcome;
@@ -451,7 +453,7 @@ fn memory_kept_by_frozen_views_is_counted() {
     apply_commands(&mut machine, stamp(0), keys);
     assert_eq!(machine.take_released(), 0, "nothing was replaced, and no view exists");
 
-    let entry = 9 + larder_state::state::ENTRY_OVERHEAD_BYTES;
+    let entry = 9 + larder_state::ENTRY_OVERHEAD_BYTES;
     let mut released = |operation| {
         apply_commands(&mut machine, stamp(0), vec![command(operation)]);
         let view = machine.read(&Query::Scan { keyspace: 1 });
@@ -500,7 +502,7 @@ fn reads_produce_hints_only_if_the_keyspace_is_half_full() {
 fn a_large_transaction_fits_once_the_keys_in_its_way_are_gone() {
     const KEYS: usize = 7000;
     let mut machine = open_machine();
-    let entry = 20 + larder_state::state::ENTRY_OVERHEAD_BYTES;
+    let entry = 20 + larder_state::ENTRY_OVERHEAD_BYTES;
     let cap = 14_500 * entry;
     apply(&mut machine, 0, vec![Operation::SetLimits { cap, evict: false }]);
     // The hand passes these, because they are used often, and comes to the keys of the transaction.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_state::{
     Cause, CollectionQuery, CollectionResult, Elements, FEATURE_LEVEL, Field, Found, HashEdit,
     Machine, Operation, Outcome, Query, Span, Ttl, Txn, TxnOperation, ValueType, Wanted,
     WatchedRange,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_state::{
     Applied, Cause, Command, Edit, End, Found, Machine, Operation, Outcome, Policy, Position,
     Query, Ttl, ValueType, WatchedRange,
 };

@@ -6,9 +6,11 @@
 use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
-use larder_base::error::{Bounded, Rejection};
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{
+    error::{Bounded, Rejection},
+    time::UnixMillis,
+};
+use larder_state::{
     Applied, CollectionQuery, CollectionResult, Command, Compare, Condition, Edit, Elements, End,
     EntryId, Fields, HashEdit, HashedReadSet, LoggedAnswer, Machine, Membership, Operation,
     Outcome, Policy, Relation, Relocation, Score, ScoreRule, SessionId, Span, Stamp,

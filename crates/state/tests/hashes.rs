@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     CollectionQuery, CollectionResult, Compare, Condition, Fields, Found, HashEdit,
     MAX_HASH_FIELDS, MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Machine, Operation, Outcome, Query,
     Span, Test, Ttl, Txn, TxnOperation, ValueType, Versioned, Wanted,
@@ -42,7 +42,7 @@ fn read(machine: &Machine) -> Option<(Versioned, ValueType)> {
 }
 
 fn unpacked(value: &[u8]) -> Hash {
-    let field = |one: larder_state::state::Field<'_>| {
+    let field = |one: larder_state::Field<'_>| {
         (Bytes::copy_from_slice(one.name), Bytes::copy_from_slice(one.value))
     };
     Fields::new(value).map(field).collect()

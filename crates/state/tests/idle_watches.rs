@@ -2,7 +2,7 @@
 //! watch of events also gets the changes that its node has dropped.
 
 use bytes::Bytes;
-use larder_state::state::{
+use larder_state::{
     Cause, Command, Found, KeyChange, Machine, Operation, Policy, Position, Query, TouchCondition,
     TtlChange, WatchedRange,
 };

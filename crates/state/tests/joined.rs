@@ -1,9 +1,8 @@
 //! Transactions that share a command with others, or cannot fail.
 
 use bytes::Bytes;
-use larder_base::error::Rejection;
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{error::Rejection, time::UnixMillis};
+use larder_state::{
     CollectionResult, Found, HashEdit, Machine, Operation, OptimisticTxn, Outcome, Query, Ttl, Txn,
     TxnOperation,
 };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     ANY_ELEMENT_ROOM, Command, Condition, Edit, End, Found, HashEdit, MAX_SECTION_BYTES,
     MAX_TXN_ANSWER_BYTES, Machine, Operation, OptimisticTxn, Outcome, Query, Take, Txn,
     TxnOperation, ValueLimit, ValueType,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Error;
-use larder_state::state::{
+use larder_state::{
     Command, Compare, Condition, FEATURE_LEVEL, HashEdit, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS,
     MAX_BATCH_PREVIOUS, MAX_KEY_BYTES, MAX_QUERY_KEYS, MAX_TTL_MS, MAX_TXN_OPERATIONS,
     MAX_VALUE_BYTES, Operation, Policy, Query, Relation, SESSION_IDLE_MS, SessionId, Test,
@@ -28,7 +28,7 @@ fn set_of(key: usize, value: usize) -> Operation {
 }
 
 fn check(operation: Operation) -> Result<(), Error> {
-    Command::new(operation).validate_within(larder_state::state::ValueLimit::LEAST)
+    Command::new(operation).validate_within(larder_state::ValueLimit::LEAST)
 }
 
 /// The error must be `Invalid` and name all these numbers.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     Command, Edit, End, HashEdit, Machine, Operation, Outcome, TouchCondition, Ttl, TtlChange,
     ValueType,
 };

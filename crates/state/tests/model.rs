@@ -3,9 +3,8 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
-use larder_base::error::Rejection;
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{error::Rejection, time::UnixMillis};
+use larder_state::{
     Command, Compare, Condition, ENTRY_OVERHEAD_BYTES, Fields, Found, HashEdit, LogPosition,
     Machine, Membership, Operation, Outcome, Policy, Query, Range, Relation, SessionId, Test,
     TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, Versioned, View,
@@ -828,7 +827,7 @@ fn keys_and_values_do_not_share_the_buffer_of_their_entry() {
         ttl: Ttl::Never,
         return_previous: false,
     };
-    let commands = vec![larder_state::state::Command::new(operation)];
+    let commands = vec![larder_state::Command::new(operation)];
     machine.apply(next(&machine), &Default::default(), commands);
     assert!(buffer.is_unique(), "the state still shares the entry's buffer");
 }

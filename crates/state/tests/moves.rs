@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     Command, CopyRun, Edit, End, FEATURE_LEVEL, Found, Machine, Operation, Outcome, Policy,
     Position, Query, Range, Score, ScoreRule, ShardStep, ValueType, Versioned, WatchedRange, codec,
 };
@@ -154,7 +154,7 @@ fn the_last_copy_of_a_keyspace_is_freed_in_small_steps() {
     let mut shards = Shards::new();
     (0..5000).for_each(|key| drop(shards.write(0, set(&format!("{key}"), "value"))));
     shards.finish(100_000);
-    let steps = |garbage: larder_state::state::Garbage| {
+    let steps = |garbage: larder_state::Garbage| {
         let mut steps = 0;
         garbage.free(&mut || steps += 1);
         steps
@@ -306,7 +306,7 @@ fn version_1_of_a_move_is_written_and_read() {
     ];
     let rejections = rejections.map(|rejection| {
         let (clock, outcome) = (larder_base::time::UnixMillis(0), Outcome::Rejected(rejection));
-        codec::encode_applied(&larder_state::state::Applied { revision: 1, clock, outcome })
+        codec::encode_applied(&larder_state::Applied { revision: 1, clock, outcome })
     });
     let named = commands
         .chain(rejections)

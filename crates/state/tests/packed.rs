@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     Defragmentation, Edit, End, Found, Machine, Operation, PACKED_LEVEL, Policy, Query, Score,
     ScoreRule, SnapshotDecoder, Txn, TxnOperation, ValueType,
 };

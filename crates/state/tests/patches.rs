@@ -1,7 +1,7 @@
 //! An optimistic transaction overwrites a large string in place, and logs one patch.
 
 use larder_base::time::UnixMillis;
-use larder_state::state::{Operation, OptimisticTxn, Outcome, TouchCondition, TtlChange};
+use larder_state::{Operation, OptimisticTxn, Outcome, TouchCondition, TtlChange};
 use proptest::{prelude::*, sample::select};
 
 use crate::support::{apply_one, copy, machine_at, set};

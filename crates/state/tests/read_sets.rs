@@ -1,6 +1,6 @@
 //! A hashed read set needs only the history of its own keyspace.
 
-use larder_state::state::{Command, Operation, Outcome, database_id};
+use larder_state::{Command, Operation, Outcome, database_id};
 
 use crate::support::{apply_commands, apply_one, copy, machine_at, restore, sections, set, stamp};
 

@@ -1,8 +1,7 @@
 //! A key goes to another keyspace at one revision, with all that it has, or nothing changes.
 
-use larder_base::error::Rejection;
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{error::Rejection, time::UnixMillis};
+use larder_state::{
     Command, Found, Machine, Operation, Outcome, Policy, Query, Range, Relocated, Relocation,
     Score, ValueType,
 };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_state::{
     Condition, Found, HashEdit, Machine, Operation, OptimisticTxn, Outcome, Query, TouchCondition,
     Ttl, TtlChange, ValueType,
 };

@@ -1,6 +1,6 @@
 //! What the other shards keep of "default" and the numbered databases, and revisions of drops.
 
-use larder_state::state::{
+use larder_state::{
     Command, FEATURE_LEVEL, Machine, Operation, Policy, TOMBSTONE_LEVEL, codec, database_id,
 };
 

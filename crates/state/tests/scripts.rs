@@ -64,9 +64,8 @@
 use std::{fmt::Write as _, fs, ops::Bound, path::Path};
 
 use bytes::Bytes;
-use larder_base::error::Rejection;
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{error::Rejection, time::UnixMillis};
+use larder_state::{
     AccessHint, Applied, BootRecord, Command, Compare, Condition, ENTRY_OVERHEAD_BYTES,
     FEATURE_LEVEL, Fields, Found, HashEdit, KeyChange, LeaseKind, Machine, MemberNode, Membership,
     Operation, Outcome, Policy, Position, Query, Range, Relation, SessionId, Stamp, Summary, Test,
@@ -85,7 +84,7 @@ struct Script {
 
 #[test]
 fn scripts_produce_their_expected_output() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/state/scripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut files: Vec<_> =
         fs::read_dir(&folder).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();

@@ -1,7 +1,7 @@
 //! No operation copies a large value or element that it does not change.
 
 use bytes::Bytes;
-use larder_state::state::{
+use larder_state::{
     CollectionQuery, Edit, End, Found, HashEdit, Machine, Operation, Outcome, Query, Relocation,
     Score, ScoreRule, Span, Take, TouchCondition, TtlChange, Txn, TxnOperation, ValueType, Wanted,
 };

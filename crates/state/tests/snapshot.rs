@@ -1,7 +1,7 @@
 //! Snapshots: written in sections, and read completely or refused.
 
 use bytes::Bytes;
-use larder_state::state::{
+use larder_state::{
     Condition, FEATURE_LEVEL, MAX_SECTION_BYTES, MAX_VALUE_BYTES, Machine, Operation,
     SnapshotDecoder, SnapshotError, Ttl, ValueType,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use larder_base::error::Rejection;
-use larder_state::state::{
+use larder_state::{
     Command, CopyRun, Found, Machine, Operation, Outcome, PartitionSet, Query, Range, SPREAD_LEVEL,
     ScanCursor, ShardStep, Versioned, View, partition,
 };

@@ -1,9 +1,11 @@
 //! Golden bytes of what a spread keyspace adds: steps, refusals, the table's version 2, snapshots.
 
 use bytes::Bytes;
-use larder_base::error::{Bounded, Rejection};
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{
+    error::{Bounded, Rejection},
+    time::UnixMillis,
+};
+use larder_state::{
     Applied, Command, CopyRun, Edit, Machine, Operation, Outcome, PartitionSet, Policy, ShardStep,
     ValueType, codec, partition,
 };

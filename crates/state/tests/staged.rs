@@ -1,8 +1,7 @@
 //! Transactions that are too large for one entry.
 
-use larder_base::error::Rejection;
-use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_base::{error::Rejection, time::UnixMillis};
+use larder_state::{
     HashedReadSet, Machine, Operation, Outcome, Txn, TxnOperation, codec::encode_txn_operation,
 };
 
@@ -21,7 +20,7 @@ fn stage(key: &str, bytes: usize) -> Operation {
 
 /// The last part of a transaction that has seen the state at this revision.
 fn finish(since: u64) -> Operation {
-    let keys = vec![larder_state::state::hash_of_key(0, b"seen")];
+    let keys = vec![larder_state::hash_of_key(0, b"seen")];
     let hashed_reads = Some(HashedReadSet { since, from: UnixMillis(0), until: None, keys });
     let then = vec![TxnOperation::Write(set("last", "v"))];
     Operation::Txn(Txn { then, hashed_reads, staged: Some(7), ..Txn::default() })

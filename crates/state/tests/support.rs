@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_state::{
     Applied, BootRecord, Command, Condition, Found, HashEdit, LogPosition, Machine, MemberNode,
     Membership, Operation, OptimisticTxn, Query, SessionId, SnapshotDecoder, SnapshotError, Stamp,
     TouchCondition, Ttl, TtlChange, Txn, TxnOperation, ValueType, codec,

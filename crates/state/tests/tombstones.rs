@@ -1,7 +1,7 @@
 //! What a table of shards keeps from coming back.
 
 use larder_base::time::UnixMillis;
-use larder_state::state::{
+use larder_state::{
     Command, Machine, Operation, Outcome, Policy, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL, codec,
 };
 

@@ -139,7 +139,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::store::{Record, SnapshotMeta, files, log::tests::copy_dir};
+    use crate::{Record, SnapshotMeta, files, log::tests::copy_dir};
 
     const OLD: Uuid = Uuid::from_u128(1);
     const NEW: Uuid = Uuid::from_u128(2);

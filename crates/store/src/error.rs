@@ -166,7 +166,7 @@ impl StoreError {
     }
 }
 
-impl From<StoreError> for crate::error::Error {
+impl From<StoreError> for larder_base::error::Error {
     fn from(error: StoreError) -> Self {
         Self::Storage(error.to_string())
     }

@@ -38,12 +38,16 @@
 //! The meaning of entries and snapshot sections (`state`), and the adapter for the consensus
 //! library (`raft`).
 
+// `println!` panics once its reader has gone, as `head` does.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod adopt;
 mod clock;
 pub mod disk;
 mod disk_work;
 pub mod error;
 mod files;
+pub mod history;
 pub mod identity;
 mod layout;
 pub mod log;
@@ -51,6 +55,10 @@ mod read_only;
 pub mod snapshot;
 mod steady;
 mod throttle;
+
+#[cfg(feature = "fuzz")]
+use larder_base::fuzz;
+use larder_base::{memory, planted, threshold, time};
 
 pub use clock::ClockRecord;
 pub use disk_work::{DiskWork, HUNG_AFTER};

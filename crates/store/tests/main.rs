@@ -4,7 +4,7 @@
 
 use std::{fs, io, path::Path, sync::mpsc};
 
-use larder_store::store::{
+use larder_store::{
     StoreError,
     log::{Log, LogOptions, Position, Record, VoteRecord},
 };

@@ -1,5 +1,7 @@
-//! Terms of requests: conditions, policies, levels of reads, and limits. The replicated state uses
-//! the same ones, so they do not depend on anything.
+//! Terms of requests: conditions, policies, levels of reads, and limits. The client and the
+//! replicated state use the same ones, so this crate depends on nothing.
+
+pub mod slots;
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -9,6 +11,21 @@ pub const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 pub const LARGE_VALUES_HEADER: &str = "larder-large-values";
 /// The most outcomes kept per session, and so the most unacknowledged writes in flight.
 pub const MAX_SESSION_OUTCOMES: usize = 256;
+
+/// The name and id of a node, so that a caller can find it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct NodeRef {
+    /// The Raft id.
+    pub id: u64,
+    /// The node's name.
+    pub name: String,
+}
+
+impl fmt::Display for NodeRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} (id {})", self.name, self.id)
+    }
+}
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

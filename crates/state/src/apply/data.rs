@@ -4,12 +4,12 @@ use std::borrow::Cow;
 
 use super::{Change, METERED_LEVEL, Pass, Shared};
 use crate::{
+    Cause, Elements, MAX_VALUE_BYTES, ValueType,
     error::Rejection,
+    keyspace::is_live,
+    map::Record,
+    optimistic_txn::repeatable::PASSED,
     planted::{self, Bug},
-    state::{
-        Cause, Elements, MAX_VALUE_BYTES, ValueType, keyspace::is_live, map::Record,
-        optimistic_txn::repeatable::PASSED,
-    },
     time::UnixMillis,
 };
 
@@ -18,7 +18,7 @@ const MAX_NUMBER_BYTES: usize = "-9223372036854775808".len();
 
 impl Change<'_> {
     /// The key's record. Removes the key if it has expired.
-    pub(in crate::state) fn current(&mut self, key: &[u8]) -> Option<Record> {
+    pub(crate) fn current(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.keyspace.get(key)?.clone();
         if is_live(&record, self.clock) || self.pass == Pass::Second {
             return Some(record);
@@ -28,7 +28,7 @@ impl Change<'_> {
     }
 
     /// Checks a value that an operation returns. A session has no room to keep a large one.
-    pub(in crate::state) fn check_returned(&self, found: Option<&Record>) -> Result<(), Rejection> {
+    pub(crate) fn check_returned(&self, found: Option<&Record>) -> Result<(), Rejection> {
         check_type(ValueType::String, found)?;
         let is_large = found.is_some_and(|found| found.value().len() > MAX_VALUE_BYTES);
         if is_large && self.answer_limit <= MAX_VALUE_BYTES {
@@ -37,22 +37,22 @@ impl Change<'_> {
         Ok(())
     }
 
-    pub(in crate::state) fn after(&self, ms: u64) -> UnixMillis {
+    pub(crate) fn after(&self, ms: u64) -> UnixMillis {
         let ms = if planted::has(Bug::LateExpiry) { ms.saturating_add(500) } else { ms };
         UnixMillis(self.ttl_clock.0.saturating_add_unsigned(ms))
     }
 
-    pub(in crate::state) fn has_passed(&self, deadline: Option<UnixMillis>) -> bool {
+    pub(crate) fn has_passed(&self, deadline: Option<UnixMillis>) -> bool {
         deadline.is_some_and(|deadline| deadline <= self.passed_until())
     }
 
     /// A write removes what it gives a deadline up to this time.
-    pub(in crate::state) fn passed_until(&self) -> UnixMillis {
+    pub(crate) fn passed_until(&self) -> UnixMillis {
         if self.pass == Pass::Only { self.ttl_clock } else { PASSED }
     }
 
     /// Removes a key if it exists, and returns the revision.
-    pub(in crate::state) fn delete(&mut self, key: &[u8], exists: bool) -> u64 {
+    pub(crate) fn delete(&mut self, key: &[u8], exists: bool) -> u64 {
         self.claims.end_fill(self.id, key);
         if exists {
             let revision = self.revise();
@@ -63,7 +63,7 @@ impl Change<'_> {
         *self.revision
     }
 
-    pub(in crate::state) fn put(
+    pub(crate) fn put(
         &mut self,
         key: &[u8],
         value: &[u8],
@@ -83,7 +83,7 @@ impl Change<'_> {
     }
 
     /// Gives a key the value, the deadline and the tree of another one. There must be room.
-    pub(in crate::state) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
+    pub(crate) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
         self.claims.end_fill(self.id, key);
         let (revision, deadline) = (self.revise(), source.deadline().map(UnixMillis));
         match self.feature_level {
@@ -98,7 +98,7 @@ impl Change<'_> {
     }
 
     /// Changes the deadline of a key.
-    pub(in crate::state) fn retime(&mut self, current: &Record, deadline: Option<UnixMillis>) {
+    pub(crate) fn retime(&mut self, current: &Record, deadline: Option<UnixMillis>) {
         let revision = self.revise();
         self.hash.retimed(current.key(), deadline, revision);
         let after = self.keyspace.retime(current, deadline);
@@ -106,7 +106,7 @@ impl Change<'_> {
         self.note(Cause::Touched, Some(current.clone()), Some(after));
     }
 
-    pub(in crate::state) fn replace(
+    pub(crate) fn replace(
         &mut self,
         key: &[u8],
         value: Cow<'_, [u8]>,
@@ -120,10 +120,7 @@ impl Change<'_> {
     }
 }
 
-pub(in crate::state) fn check_type(
-    expected: ValueType,
-    current: Option<&Record>,
-) -> Result<(), Rejection> {
+pub(crate) fn check_type(expected: ValueType, current: Option<&Record>) -> Result<(), Rejection> {
     match current {
         Some(record) if record.value_type().seen() != expected => Err(Rejection::WrongType),
         _ => Ok(()),
@@ -132,7 +129,7 @@ pub(in crate::state) fn check_type(
 
 /// Parses a signed 64-bit number in the form that Increment writes: an optional `-`, then digits
 /// without leading zeros. `+`, `-0` and spaces are not allowed.
-pub(in crate::state) fn parse_number(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_number(text: &[u8]) -> Option<i64> {
     if text.len() > MAX_NUMBER_BYTES {
         return None;
     }

@@ -4,18 +4,14 @@ use bytes::Bytes;
 
 use super::{Change, ELEMENT_BYTES, Shared, data::check_type};
 use crate::{
-    error::Rejection,
-    state::{
-        Cause, CollectionQuery, CollectionResult, Elements, Fields, Outcome, Summary, ValueType,
-        map::Record,
-    },
-    time::UnixMillis,
+    Cause, CollectionQuery, CollectionResult, Elements, Fields, Outcome, Summary, ValueType,
+    error::Rejection, map::Record, time::UnixMillis,
 };
 
 impl Change<'_> {
     /// Removes fields whose time has come from the hash that has the first of them. Returns how
     /// many, and at most `most` unless all fields go.
-    pub(in crate::state) fn expire_fields(&mut self, most: usize) -> usize {
+    pub(crate) fn expire_fields(&mut self, most: usize) -> usize {
         let due = self.keyspace.first_due_field(self.clock);
         let hash = due.and_then(|due| self.keyspace.get(due.key())).cloned();
         let Some((hash, fields)) =
@@ -40,12 +36,12 @@ impl Change<'_> {
     }
 
     /// Counted bytes of an entry, with its elements; 0 for none.
-    pub(in crate::state) fn bytes_of(&self, record: Option<&Record>) -> u64 {
+    pub(crate) fn bytes_of(&self, record: Option<&Record>) -> u64 {
         record.map_or(0, |record| self.keyspace.bytes_of(record))
     }
 
     /// Makes room for elements that replace whatever a key has.
-    pub(in crate::state) fn make_room_for(
+    pub(crate) fn make_room_for(
         &mut self,
         key: &[u8],
         elements: &Elements,
@@ -56,7 +52,7 @@ impl Change<'_> {
         self.make_room_to_grow(needed.saturating_sub(gone), gone, current)
     }
 
-    pub(in crate::state) fn query(
+    pub(crate) fn query(
         &mut self,
         key: &Bytes,
         query: &CollectionQuery,
@@ -75,7 +71,7 @@ impl Change<'_> {
     }
 
     /// Writes a key with packed elements, which replace whatever it had.
-    pub(in crate::state) fn put_packed(
+    pub(crate) fn put_packed(
         &mut self,
         key: &[u8],
         value: &Bytes,
@@ -89,7 +85,7 @@ impl Change<'_> {
         Ok(self.write_elements(key, elements, deadline))
     }
 
-    pub(in crate::state) fn write_elements(
+    pub(crate) fn write_elements(
         &mut self,
         key: &[u8],
         elements: Elements,
@@ -110,7 +106,7 @@ impl Change<'_> {
 
     /// Counts the elements that an edit brings. [`Self::write_elements`] counts a collection that
     /// is not a tree yet.
-    pub(in crate::state) fn count_elements(&mut self, current: Option<&Record>, bytes: usize) {
+    pub(crate) fn count_elements(&mut self, current: Option<&Record>, bytes: usize) {
         if current.is_some_and(Record::has_tree) {
             self.meter.count_elements(bytes);
         }
@@ -118,7 +114,7 @@ impl Change<'_> {
 
     /// Changes the elements of a key. Without any, the key is removed. If they are the same
     /// afterwards and `reorders` is not set, nothing has changed.
-    pub(in crate::state) fn change_elements(
+    pub(crate) fn change_elements(
         &mut self,
         key: &[u8],
         value_type: ValueType,
@@ -148,7 +144,7 @@ impl Change<'_> {
     }
 
     /// All changes of `run` share a revision.
-    pub(in crate::state) fn at_one_revision<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn at_one_revision<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
         let is_alone = self.shared == Shared::No;
         if is_alone {
             self.shared = Shared::Coming;

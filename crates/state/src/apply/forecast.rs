@@ -9,17 +9,17 @@
 use std::collections::HashMap; // lookup only: what the transaction has made of a key
 
 use super::{Change, METERED_LEVEL, data::parse_number};
-use crate::state::{
+use crate::{
     CollectionQuery, Elements, Summary, TxnOperation, ValueType, Wanted, keyspace::Keyspace,
     map::Record,
 };
 
 /// Counted bytes of an element besides its own, at most.
-pub(in crate::state) const ELEMENT_BYTES: usize = 80;
+pub(crate) const ELEMENT_BYTES: usize = 80;
 /// What an element or a field takes in an answer besides its own bytes, at most.
 const ANSWERED_BYTES: u64 = 64;
 /// A field of a packed hash has at least this many bytes.
-pub(in crate::state) const LEAST_FIELD_BYTES: u64 = 2;
+pub(crate) const LEAST_FIELD_BYTES: u64 = 2;
 /// What a field has besides its name and the value in its request: lengths, a sum and a deadline.
 const FIELD_BYTES: usize = 64;
 /// The most bytes of a packed collection as a tree.
@@ -31,7 +31,7 @@ const SMALL_DELTA: u64 = 1 << 40;
 
 /// What the transaction has made of a key so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::state) enum Kept {
+pub(crate) enum Kept {
     /// It is as before, except that its numbers may have grown a little.
     Same,
     /// It was missing or was replaced, and has small numbers of this type now, or nothing.
@@ -43,21 +43,21 @@ pub(in crate::state) enum Kept {
 
 /// What is known of the operations of a transaction before it runs.
 #[derive(Default)]
-pub(in crate::state) struct Forecast<'a> {
+pub(crate) struct Forecast<'a> {
     /// False below feature level 6. Release 0.5 misses some large answers, and then does not roll
     /// back. All members must do the same.
-    pub(in crate::state) is_complete: bool,
+    pub(crate) is_complete: bool,
     kept: HashMap<&'a [u8], Kept>, // lookup only: by the keys of operations
     /// The most counted bytes by which the keyspace grows.
-    pub(in crate::state) growth: u64,
+    pub(crate) growth: u64,
     /// The most bytes of values that the operations return.
-    pub(in crate::state) answered: u64,
+    pub(crate) answered: u64,
     /// Counted bytes of the largest collection that is edited.
-    pub(in crate::state) largest: u64,
+    pub(crate) largest: u64,
     /// Whether the state may refuse an operation for another reason than its size.
-    pub(in crate::state) may_refuse: bool,
+    pub(crate) may_refuse: bool,
     /// Whether something is not known at all.
-    pub(in crate::state) is_open: bool,
+    pub(crate) is_open: bool,
     /// The most bytes that the meter counts as new, without the large copies.
     rebuilt: u64,
     /// The number of those copies, and the sum of what their keys had before the transaction.
@@ -93,12 +93,7 @@ impl<'a> Forecast<'a> {
     }
 
     /// The most bytes of an answer with all elements that the key may have by now.
-    pub(in crate::state) fn all_elements(
-        &self,
-        key: &[u8],
-        found: Option<&Record>,
-        size: u64,
-    ) -> u64 {
+    pub(crate) fn all_elements(&self, key: &[u8], found: Option<&Record>, size: u64) -> u64 {
         let written = if self.kept.contains_key(key) { self.growth } else { 0 };
         let stored =
             found.and_then(Record::summary).map_or(size / LEAST_FIELD_BYTES, |all| all.count);
@@ -107,19 +102,14 @@ impl<'a> Forecast<'a> {
     }
 
     /// Notes an answer with two numbers, and so many bytes of the request.
-    pub(in crate::state) fn answer_numbers(&mut self, bytes: usize) {
+    pub(crate) fn answer_numbers(&mut self, bytes: usize) {
         if self.is_complete {
             self.answered = self.answered.saturating_add((2 * size_of::<i64>() + bytes) as u64);
         }
     }
 
     /// Whether an operation on values of this type suits the key.
-    pub(in crate::state) fn suits(
-        &self,
-        key: &[u8],
-        found: Option<&Record>,
-        value_type: ValueType,
-    ) -> bool {
+    pub(crate) fn suits(&self, key: &[u8], found: Option<&Record>, value_type: ValueType) -> bool {
         match self.kept.get(key).copied().unwrap_or(Kept::Same) {
             Kept::Same => found.is_none_or(|found| found.value_type().seen() == value_type),
             Kept::Numbers(new) | Kept::New(new) => new.seen() == value_type,
@@ -129,7 +119,7 @@ impl<'a> Forecast<'a> {
 
     /// Whether the key suits, and has no numbers but those from before the transaction, and small
     /// ones. It will get one.
-    pub(in crate::state) fn can_count(
+    pub(crate) fn can_count(
         &mut self,
         key: &'a [u8],
         found: Option<&Record>,
@@ -144,31 +134,26 @@ impl<'a> Forecast<'a> {
     }
 
     /// Notes what an operation makes of a key.
-    pub(in crate::state) fn keep(&mut self, key: &'a [u8], kept: Kept) {
+    pub(crate) fn keep(&mut self, key: &'a [u8], kept: Kept) {
         self.kept.insert(key, kept);
     }
 
-    pub(in crate::state) fn grow(&mut self, payload: usize) {
+    pub(crate) fn grow(&mut self, payload: usize) {
         self.growth += Keyspace::counted(payload);
     }
 
-    pub(in crate::state) fn grow_elements(&mut self, key: &[u8], payload: usize, count: usize) {
+    pub(crate) fn grow_elements(&mut self, key: &[u8], payload: usize, count: usize) {
         self.grow(key.len() + Summary::BYTES + payload + count * ELEMENT_BYTES);
         self.growth += Elements::LEAST_BYTES;
     }
 
     /// Notes a new value of so many bytes.
-    pub(in crate::state) fn create(&mut self, bytes: usize) {
+    pub(crate) fn create(&mut self, bytes: usize) {
         self.rebuilt += bytes as u64;
     }
 
     /// Notes a write of so many elements. It may pack what the key has again, or make a tree of it.
-    pub(in crate::state) fn create_elements(
-        &mut self,
-        found: Option<&Record>,
-        payload: usize,
-        count: usize,
-    ) {
+    pub(crate) fn create_elements(&mut self, found: Option<&Record>, payload: usize, count: usize) {
         self.create(2 * (payload + Summary::BYTES) + count * (ELEMENT_BYTES + FIELD_BYTES));
         let Some(found) = found else { return };
         match found.summary() {
@@ -178,12 +163,12 @@ impl<'a> Forecast<'a> {
     }
 
     /// Notes a packed hash, which may become a tree.
-    pub(in crate::state) fn create_hash(&mut self, packed: &[u8]) {
+    pub(crate) fn create_hash(&mut self, packed: &[u8]) {
         self.create(packed.len() * (1 + ELEMENT_BYTES / LEAST_FIELD_BYTES as usize));
     }
 
     /// Notes that an operation copies stored data so many times, of a key with `size` bytes.
-    pub(in crate::state) fn copy(&mut self, times: usize, size: u64) {
+    pub(crate) fn copy(&mut self, times: usize, size: u64) {
         self.copies += times as u64;
         self.copied = self.copied.saturating_add(size.saturating_mul(times as u64));
     }
@@ -193,7 +178,7 @@ impl<'a> Forecast<'a> {
         self.copied.saturating_add(self.rebuilt * (1 + self.copies.min(1)))
     }
 
-    pub(in crate::state) fn answer(&mut self, key: &[u8], bytes: u64) {
+    pub(crate) fn answer(&mut self, key: &[u8], bytes: u64) {
         let written = if self.kept.contains_key(key) { self.growth } else { 0 };
         self.answered = self.answered.saturating_add(bytes).saturating_add(written);
     }
@@ -227,14 +212,14 @@ fn repeats(query: &CollectionQuery) -> u64 {
     }
 }
 
-pub(in crate::state) fn is_small_number(number: &[u8]) -> bool {
+pub(crate) fn is_small_number(number: &[u8]) -> bool {
     parse_number(number).is_some_and(is_small)
 }
 
-pub(in crate::state) fn is_small(number: i64) -> bool {
+pub(crate) fn is_small(number: i64) -> bool {
     number.unsigned_abs() < SMALL_NUMBER
 }
 
-pub(in crate::state) fn is_small_delta(delta: i64) -> bool {
+pub(crate) fn is_small_delta(delta: i64) -> bool {
     delta.unsigned_abs() < SMALL_DELTA
 }

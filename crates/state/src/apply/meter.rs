@@ -2,7 +2,7 @@
 //!
 //! A tiny write can rebuild a large value, and a follower cannot refuse a committed entry. So the
 //! places that create values count their bytes, and three limits follow the
-//! [allowance](crate::state::ValueLimit::allowance):
+//! [allowance](crate::ValueLimit::allowance):
 //!
 //! | limit | bounds | beyond it |
 //! |---|---|---|
@@ -18,10 +18,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{
-    error::Rejection,
-    state::{ValueLimit, elements::MAX_RUN_BYTES, map::Record},
-};
+use crate::{ValueLimit, elements::MAX_RUN_BYTES, error::Rejection, map::Record};
 
 /// From this feature level on, apply is metered, and all members share large values.
 pub const METERED_LEVEL: u32 = 6;
@@ -37,7 +34,7 @@ const ENTRY_PART: u64 = 2;
 
 /// The counts of the present entry, command and write. Nothing outlasts an entry.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Meter {
+pub(crate) struct Meter {
     /// `None` below [`METERED_LEVEL`].
     allowance: Option<u64>,
     /// The bytes that the entry has created, copied and returned.
@@ -58,31 +55,31 @@ struct WriteCount {
 
 /// A value or a part of one, whose versions replace each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::state) struct MeterKey(u64, u64);
+pub(crate) struct MeterKey(u64, u64);
 
 impl MeterKey {
-    pub(in crate::state) fn value(key: &[u8]) -> Self {
+    pub(crate) fn value(key: &[u8]) -> Self {
         Self(xxh3_64(key), 0)
     }
 
-    pub(in crate::state) fn field(key: &[u8], name: &[u8]) -> Self {
+    pub(crate) fn field(key: &[u8], name: &[u8]) -> Self {
         Self(xxh3_64(key), xxh3_64_with_seed(name, 1))
     }
 }
 
 impl Meter {
-    pub(in crate::state) fn begin_command(&mut self, feature_level: u32, limit: ValueLimit) {
+    pub(crate) fn begin_command(&mut self, feature_level: u32, limit: ValueLimit) {
         self.allowance = (feature_level >= METERED_LEVEL).then(|| limit.allowance());
         self.copied = 0;
     }
 
     /// Counts the values that the command returns. They stay in memory until the entry ends.
-    pub(in crate::state) fn end_command(&mut self, returned_bytes: usize) {
+    pub(crate) fn end_command(&mut self, returned_bytes: usize) {
         self.spent += returned_bytes as u64;
     }
 
     /// Whether further commands must wait for the next entry.
-    pub(in crate::state) fn is_entry_full(&self) -> bool {
+    pub(crate) fn is_entry_full(&self) -> bool {
         self.allowance.is_some_and(|allowance| self.spent > allowance / ENTRY_PART)
     }
 
@@ -95,26 +92,26 @@ impl Meter {
         std::mem::take(&mut self.write).created
     }
 
-    pub(in crate::state) fn end_operation(&mut self) {
+    pub(crate) fn end_operation(&mut self) {
         if !self.is_in_txn() && !self.write.by_target.is_empty() {
             self.write = WriteCount::default();
         }
     }
 
-    pub(in crate::state) fn is_in_txn(&self) -> bool {
+    pub(crate) fn is_in_txn(&self) -> bool {
         self.write.txn_bytes.is_some()
     }
 
     /// Counts a key's new value, which is small or came with the request. Only a transaction can
     /// have too many of those, and it calls [`Self::check`].
-    pub(in crate::state) fn count_value(&mut self, key: &[u8], bytes: usize) {
+    pub(crate) fn count_value(&mut self, key: &[u8], bytes: usize) {
         if self.is_in_txn() && bytes > 0 {
             self.count(MeterKey::value(key), bytes as u64, bytes as u64);
         }
     }
 
     /// The same for new elements of a tree.
-    pub(in crate::state) fn count_elements(&mut self, bytes: usize) {
+    pub(crate) fn count_elements(&mut self, bytes: usize) {
         if self.is_in_txn() {
             self.write.created += bytes as u64;
             self.spent += bytes as u64;
@@ -123,13 +120,13 @@ impl Meter {
 
     /// The same for the copy of a tree with so many members. One later edit may rebuild its whole
     /// index. A single copy always fits.
-    pub(in crate::state) fn count_index(&mut self, key: &[u8], members: usize) {
+    pub(crate) fn count_index(&mut self, key: &[u8], members: usize) {
         let most = self.allowance.map_or(0, |allowance| allowance as usize / 2);
         self.count_value(key, (members * INDEX_BYTES).min(most));
     }
 
     /// The same for the run that an edit of a list rebuilds, at an end or at an index.
-    pub(in crate::state) fn count_run(&mut self, list: Option<&Record>, index: Option<i64>) {
+    pub(crate) fn count_run(&mut self, list: Option<&Record>, index: Option<i64>) {
         let list = list.filter(|list| self.is_in_txn() && list.has_tree());
         let Some((list, summary)) = list.and_then(|list| Some((list, list.summary()?))) else {
             return;
@@ -146,7 +143,7 @@ impl Meter {
     ///
     /// # Errors
     /// `TooCostly`, and the copy must not be made.
-    pub(in crate::state) fn count_copy(
+    pub(crate) fn count_copy(
         &mut self,
         target: MeterKey,
         bytes: u64,
@@ -171,7 +168,7 @@ impl Meter {
     }
 
     /// Another key keeps this key's value, so its next version frees nothing.
-    pub(in crate::state) fn forget(&mut self, key: &[u8]) {
+    pub(crate) fn forget(&mut self, key: &[u8]) {
         let first @ MeterKey(hash, _) = MeterKey::value(key);
         let all = &mut self.write.by_target;
         while let Some((&target, _)) = all.range(first..=MeterKey(hash, u64::MAX)).next() {

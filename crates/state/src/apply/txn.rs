@@ -11,14 +11,10 @@ use bytes::Bytes;
 
 use super::{Change, METERED_LEVEL, Pass, Shared, data::check_type, forecast::Forecast};
 use crate::{
-    error::Rejection,
-    state::{
-        Cause, Compare, DATABASES_LEVEL, HashedReadSet, LARGE_VALUES_LEVEL, ONE_ELEMENT_BYTES,
-        Outcome, Position, Relation, ResultDigest, Test, Txn, TxnOperation, ValueType, database_id,
-        fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace, leases::Leases,
-        map::Record,
-    },
-    time::UnixMillis,
+    Cause, Compare, DATABASES_LEVEL, HashedReadSet, LARGE_VALUES_LEVEL, ONE_ELEMENT_BYTES, Outcome,
+    Position, Relation, ResultDigest, Test, Txn, TxnOperation, ValueType, database_id,
+    error::Rejection, fields::find, hash::EntryHash, hash_of_key, keyspace::Keyspace,
+    leases::Leases, map::Record, time::UnixMillis,
 };
 
 /// What a transaction may change, as it was before.
@@ -32,7 +28,7 @@ struct Before {
 }
 
 impl Change<'_> {
-    pub(in crate::state) fn transact(&mut self, txn: &Txn) -> Result<Outcome, Rejection> {
+    pub(crate) fn transact(&mut self, txn: &Txn) -> Result<Outcome, Rejection> {
         // Remove expired keys first, each at its own revision. They stay removed even if the
         // transaction fails.
         for compare in &txn.compares {
@@ -166,7 +162,7 @@ impl Change<'_> {
         Ok(results)
     }
 
-    pub(in crate::state) fn holds(&self, compare: &Compare) -> bool {
+    pub(crate) fn holds(&self, compare: &Compare) -> bool {
         let record = self.keyspace.live(&compare.key, self.clock);
         match &compare.test {
             Test::Exists(wanted) => record.is_some() == *wanted,
@@ -235,7 +231,7 @@ impl Change<'_> {
 
 impl Test {
     /// The test that a key is still as this record.
-    pub(in crate::state) fn unchanged(record: Option<&Record>) -> Self {
+    pub(crate) fn unchanged(record: Option<&Record>) -> Self {
         Self::Unchanged {
             version: record.map_or(0, Record::version),
             deadline: record.and_then(Record::deadline).map(UnixMillis),

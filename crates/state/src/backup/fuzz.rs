@@ -5,10 +5,8 @@ use super::{
     KeyspaceHead, MAGIC, MAX_PART_BYTES, PART_HEAD_BYTES, REQUIRED, START_BYTES, VERSION, Writer,
     checksum, join_heads, key_parts,
 };
-use crate::{
-    fuzz::{Harness, chunk_bytes, join, pieces, take, within},
-    state::{Found, Machine, Query, fuzz::MACHINES},
-};
+use crate::{Found, Machine, Query, fuzz::MACHINES};
+use larder_base::fuzz::{Harness, chunk_bytes, join, pieces, take, within};
 
 /// The input is the size of the chunks, and pieces. Each piece is a kind of part and its payload,
 /// or one of the kinds below. The harness adds the checksums and the end.

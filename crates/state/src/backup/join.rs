@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::{BackupError, BackupSection, Decoder, Head, KeyspaceHead, Writer};
-use crate::state::PartitionSet;
+use crate::PartitionSet;
 
 /// The most keyspaces that one further look at a shard asks for. Their names must fit a header.
 const MOST_NAMED: usize = 32;

@@ -22,7 +22,7 @@
 //!
 //! The values of the other types begin with the type again (5 for 7). Each element follows: in a
 //! sorted set and in a hash its score (8 bytes), its length as a varint, its bytes. The score is a
-//! float whose bits are an integer with the same order ([`Score`](crate::state::Score)). A field of
+//! float whose bits are an integer with the same order ([`Score`](crate::Score)). A field of
 //! a hash is its name, its value, and the date when it expires if it does (8 bytes). If the type
 //! has the flag 64, more elements of the key follow in the next item. The key then counts with its
 //! last item.
@@ -68,7 +68,7 @@ const KEYS_HEAD_BYTES: usize = 12;
 /// A part with keys ends with the key that crosses this size.
 const PART_BYTES: usize = 256 * 1024;
 /// The longest payload. The longest key and value in one part need less.
-const MAX_PART_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 4 * 1024 * 1024;
+const MAX_PART_BYTES: usize = crate::LARGEST_VALUE_BYTES + 4 * 1024 * 1024;
 
 const STRING: u8 = 0;
 const HASH: u8 = 1;
@@ -109,7 +109,7 @@ impl Head {
     /// An installation keeps its id if a shard loses its data, but its revisions skip ahead.
     pub fn is_of_same_cluster(&self, other: &Self) -> bool {
         self.cluster_id == other.cluster_id
-            && self.revision.abs_diff(other.revision) < crate::state::LOST_SHARD_REVISIONS / 2
+            && self.revision.abs_diff(other.revision) < crate::LOST_SHARD_REVISIONS / 2
     }
 }
 

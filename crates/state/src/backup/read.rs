@@ -7,10 +7,7 @@ use super::{
     KEYS_HEAD_BYTES, KeysPart, MAGIC, MAX_PART_BYTES, PART_HEAD_BYTES, REQUIRED, START_BYTES,
     STRING, VERSION, checksum,
 };
-use crate::{
-    state::{Elements, Score, ValueType},
-    time::UnixMillis,
-};
+use crate::{Elements, Score, ValueType, time::UnixMillis};
 
 /// Reads the parts of a backup, and verifies each. Needs memory for one part.
 ///

@@ -2,11 +2,8 @@
 
 use super::*;
 use crate::{
-    state::{
-        Command, Edit, End as ListEnd, FEATURE_LEVEL, Fields, Found, LogPosition, Machine,
-        Operation, Query, Stamp, Ttl, ValueType,
-    },
-    time::UnixMillis,
+    Command, Edit, End as ListEnd, FEATURE_LEVEL, Fields, Found, LogPosition, Machine, Operation,
+    Query, Stamp, Ttl, ValueType, time::UnixMillis,
 };
 use bytes::Bytes;
 

@@ -6,7 +6,7 @@ use super::{
     CONTINUES, END, EXPIRES, EXPIRING_HASH, End, HASH, HEAD, Head, KEYS, KEYS_HEAD_BYTES, MAGIC,
     PART_BYTES, REQUIRED, STRING, VERSION, checksum,
 };
-use crate::state::{Elements, OwnedEntry, ValueType, View};
+use crate::{Elements, OwnedEntry, ValueType, View};
 
 /// A backup in progress. Without [`Writer::finish`] it is recognized as truncated.
 #[derive(Debug)]

@@ -8,8 +8,8 @@ use super::{
     wire::{Reader, Writer},
 };
 use crate::{
+    Applied, MAX_BATCH_OPERATIONS, MAX_TXN_OPERATIONS, Outcome, ValueType, Versioned,
     error::{Bounded, Rejection},
-    state::{Applied, MAX_BATCH_OPERATIONS, MAX_TXN_OPERATIONS, Outcome, ValueType, Versioned},
     time::UnixMillis,
 };
 

@@ -8,7 +8,7 @@ use super::{
     DecodeError, VERSION, flag,
     wire::{Reader, Writer},
 };
-use crate::state::{
+use crate::{
     Cause, Elements, KeyChange, MAX_KEY_BYTES, Position, Summary, ValueType, map::Record,
     shards::codec::get_type,
 };

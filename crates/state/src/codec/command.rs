@@ -7,9 +7,7 @@ use super::{
     wire::{MAX_VARINT_BYTES, Reader, Writer},
 };
 use crate::{
-    state::{
-        Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber, operation::get_operation,
-    },
+    Command, LoggedAnswer, Policy, SessionId, Stamp, WriteNumber, operation::get_operation,
     time::UnixMillis,
 };
 
@@ -210,7 +208,7 @@ pub fn count_commands(entry: &Bytes) -> u64 {
 }
 
 /// Snapshots use this too.
-pub(in crate::state) fn put_policy(out: &mut Writer, policy: Policy) {
+pub(crate) fn put_policy(out: &mut Writer, policy: Policy) {
     out.u8(match policy {
         Policy::NoEviction => 0,
         Policy::AllKeys => 1,
@@ -220,7 +218,7 @@ pub(in crate::state) fn put_policy(out: &mut Writer, policy: Policy) {
 }
 
 /// Snapshots use this too.
-pub(in crate::state) fn get_policy(reader: &mut Reader) -> Result<Policy, DecodeError> {
+pub(crate) fn get_policy(reader: &mut Reader) -> Result<Policy, DecodeError> {
     Ok(match reader.u8()? {
         0 => Policy::NoEviction,
         1 => Policy::AllKeys,
@@ -230,19 +228,16 @@ pub(in crate::state) fn get_policy(reader: &mut Reader) -> Result<Policy, Decode
     })
 }
 
-pub(in crate::state) fn flag(set: bool, flag: u8) -> u8 {
+pub(crate) fn flag(set: bool, flag: u8) -> u8 {
     if set { flag } else { 0 }
 }
 
-pub(in crate::state) fn put_optional(out: &mut Writer, value: Option<u64>) {
+pub(crate) fn put_optional(out: &mut Writer, value: Option<u64>) {
     if let Some(value) = value {
         out.varint(value);
     }
 }
 
-pub(in crate::state) fn get_optional(
-    reader: &mut Reader,
-    present: bool,
-) -> Result<Option<u64>, DecodeError> {
+pub(crate) fn get_optional(reader: &mut Reader, present: bool) -> Result<Option<u64>, DecodeError> {
     if present { reader.varint().map(Some) } else { Ok(None) }
 }

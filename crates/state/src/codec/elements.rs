@@ -8,7 +8,7 @@ use super::{
     DecodeError,
     wire::{Reader, Writer},
 };
-use crate::state::{
+use crate::{
     CollectionQuery, CollectionResult, Edit, End, Score, ScoreRule, Span, Take, ValueType, Wanted,
 };
 
@@ -52,14 +52,11 @@ const EXCLUDED: u8 = 2;
 const LEAST_SCORED_BYTES: u64 = 9;
 
 /// The type of a collection.
-pub(in crate::state) fn collection_type(
-    reader: &Reader,
-    number: u8,
-) -> Result<ValueType, DecodeError> {
+pub(crate) fn collection_type(reader: &Reader, number: u8) -> Result<ValueType, DecodeError> {
     ValueType::of_elements(number).ok_or_else(|| reader.unknown("type", number.into()))
 }
 
-pub(in crate::state) fn put_elements_edit(out: &mut Writer, edit: &Edit) {
+pub(crate) fn put_elements_edit(out: &mut Writer, edit: &Edit) {
     match edit {
         Edit::Add(members) => {
             out.u8(ADD);
@@ -120,7 +117,7 @@ pub(in crate::state) fn put_elements_edit(out: &mut Writer, edit: &Edit) {
     }
 }
 
-pub(in crate::state) fn get_elements_edit(reader: &mut Reader) -> Result<Edit, DecodeError> {
+pub(crate) fn get_elements_edit(reader: &mut Reader) -> Result<Edit, DecodeError> {
     Ok(match reader.u8()? {
         ADD => Edit::Add(get_all(reader)?),
         REMOVE => Edit::Remove(get_all(reader)?),
@@ -158,7 +155,7 @@ pub(in crate::state) fn get_elements_edit(reader: &mut Reader) -> Result<Edit, D
     })
 }
 
-pub(in crate::state) fn put_take(out: &mut Writer, take: &Take) {
+pub(crate) fn put_take(out: &mut Writer, take: &Take) {
     let Take { from, count, seed, most_bytes, to } = take;
     put_optional_end(out, *from);
     for number in [*count, *seed, *most_bytes] {
@@ -170,7 +167,7 @@ pub(in crate::state) fn put_take(out: &mut Writer, take: &Take) {
     }
 }
 
-pub(in crate::state) fn get_take(reader: &mut Reader) -> Result<Take, DecodeError> {
+pub(crate) fn get_take(reader: &mut Reader) -> Result<Take, DecodeError> {
     Ok(Take {
         from: get_optional_end(reader)?,
         count: reader.varint()?,
@@ -183,7 +180,7 @@ pub(in crate::state) fn get_take(reader: &mut Reader) -> Result<Take, DecodeErro
     })
 }
 
-pub(in crate::state) fn put_query(out: &mut Writer, query: &CollectionQuery) {
+pub(crate) fn put_query(out: &mut Writer, query: &CollectionQuery) {
     out.u8(query.value_type as u8);
     match &query.wanted {
         Wanted::Count(span) => {
@@ -239,7 +236,7 @@ pub(in crate::state) fn put_query(out: &mut Writer, query: &CollectionQuery) {
     }
 }
 
-pub(in crate::state) fn get_query(reader: &mut Reader) -> Result<CollectionQuery, DecodeError> {
+pub(crate) fn get_query(reader: &mut Reader) -> Result<CollectionQuery, DecodeError> {
     let number = reader.u8()?;
     let value_type = ValueType::of_look(number);
     let value_type = value_type.ok_or_else(|| reader.unknown("type", number.into()))?;

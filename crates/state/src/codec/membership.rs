@@ -8,7 +8,7 @@ use super::{
     DecodeError, VERSION,
     wire::{Reader, Writer},
 };
-use crate::state::{BootRecord, MemberNode, Membership};
+use crate::{BootRecord, MemberNode, Membership};
 
 /// Smallest encoded node: an id, an empty name and the incarnation.
 const LEAST_NODE_BYTES: u64 = 2 + 16;
@@ -77,7 +77,7 @@ pub fn decode_membership(bytes: Bytes) -> Result<Membership, DecodeError> {
     Ok(membership)
 }
 
-pub(in crate::state) fn put_boot(out: &mut Writer, name: &str, boot: &BootRecord) {
+pub(crate) fn put_boot(out: &mut Writer, name: &str, boot: &BootRecord) {
     out.bytes(name.as_bytes());
     out.varint(boot.raft_id);
     out.raw(&boot.incarnation);
@@ -85,7 +85,7 @@ pub(in crate::state) fn put_boot(out: &mut Writer, name: &str, boot: &BootRecord
     out.u64_le(boot.nonce);
 }
 
-pub(in crate::state) fn get_boot(reader: &mut Reader) -> Result<(String, BootRecord), DecodeError> {
+pub(crate) fn get_boot(reader: &mut Reader) -> Result<(String, BootRecord), DecodeError> {
     let name = reader.text()?;
     let boot = BootRecord {
         raft_id: reader.varint()?,

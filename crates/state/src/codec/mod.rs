@@ -8,7 +8,7 @@
 //! | record | after the version |
 //! |---|---|
 //! | command | flags (1: session, 2: edits hashes, 4: elements, 8: number), keyspace, \[about how many elements it visits\], \[session, sequence, first unacknowledged\], \[start of the node (8 bytes little-endian), number, term\], operation |
-//! | operation | its number in the table (`crates/state/src/state/operation.rs`), and its fields as its `put` in `crates/state/src/state/operations` writes them |
+//! | operation | its number in the table (`crates/state/src/operation.rs`), and its fields as its `put` in `crates/state/src/operations` writes them |
 //! | edit | 1 add: names; 2 remove: names; 3 score: rule, count, each score and name; 4 increment: rule, score, name; 5 remove: span; 6 trim: first, last (signed); 7 push: end, flags (1: creates), elements; 8 replace: place (signed), element; 9 insert: flags (1: after), the other element, element; 10 remove equal ones: count (signed), element |
 //! | rule | flags (1: if absent, 2: if present, 4: if higher, 8: if lower) |
 //! | in a transaction 255 Query | key, type, 1 count: span; 2 elements: span, flags (1: backwards), skip, most; 3 scores: names; 4 rank: flags (1: backwards), name; 5 find: from (signed), most, compared, element; 6 random: flags (1: repeats), seed, count; 7 scan: from, count; 8 members: names; 9 fields: names; 10 deadlines: names |
@@ -41,7 +41,7 @@
 //! Decoding copies nothing and never panics. It allocates memory only for lengths that the buffer
 //! can hold, and it refuses unknown tags and flags. A later feature level adds its own tags and
 //! flags, which enter the log only after every member knows them, so the version stays 1. The files
-//! in `crates/state/tests/state/golden` make sure that every release can read version 1.
+//! in `crates/state/tests/golden` make sure that every release can read version 1.
 //!
 //! Not here: checksums, which the log and the peer protocol add, and the snapshot
 //! ([`super::Frozen`]).

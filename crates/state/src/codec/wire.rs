@@ -85,32 +85,32 @@ pub enum DecodeError {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::state) struct Writer(Vec<u8>);
+pub(crate) struct Writer(Vec<u8>);
 
 impl Writer {
-    pub(in crate::state) fn with_capacity(bytes: usize) -> Self {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
         Self(Vec::with_capacity(bytes))
     }
 
-    pub(in crate::state) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(in crate::state) fn u8(&mut self, value: u8) {
+    pub(crate) fn u8(&mut self, value: u8) {
         self.0.push(value);
     }
 
     /// Fixed width, for hashes and checksums: varints would make them longer.
-    pub(in crate::state) fn u64_le(&mut self, value: u64) {
+    pub(crate) fn u64_le(&mut self, value: u64) {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
 
-    pub(in crate::state) fn u32_le(&mut self, value: u32) {
+    pub(crate) fn u32_le(&mut self, value: u32) {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
 
     /// LEB128: seven bits per byte, lowest bits first.
-    pub(in crate::state) fn varint(&mut self, mut value: u64) {
+    pub(crate) fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.0.push(value as u8 | 0x80);
             value >>= 7;
@@ -119,23 +119,23 @@ impl Writer {
     }
 
     /// Zigzag encoding, which keeps small negative numbers short.
-    pub(in crate::state) fn signed(&mut self, value: i64) {
+    pub(crate) fn signed(&mut self, value: i64) {
         self.varint(((value << 1) ^ (value >> 63)) as u64);
     }
 
     /// Writes bytes without their length.
-    pub(in crate::state) fn raw(&mut self, bytes: &[u8]) {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
     /// Writes the length, then the bytes.
-    pub(in crate::state) fn bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.varint(bytes.len() as u64);
         self.raw(bytes);
     }
 
     /// The same for bytes in two parts. The buffer grows at most once.
-    pub(in crate::state) fn joined(&mut self, first: &[u8], second: &[u8]) {
+    pub(crate) fn joined(&mut self, first: &[u8], second: &[u8]) {
         self.0.reserve(MAX_VARINT_BYTES + first.len() + second.len());
         self.varint((first.len() + second.len()) as u64);
         self.raw(first);
@@ -143,25 +143,25 @@ impl Writer {
     }
 
     /// Everything written after a position.
-    pub(in crate::state) fn since(&self, at: usize) -> &[u8] {
+    pub(crate) fn since(&self, at: usize) -> &[u8] {
         &self.0[at..]
     }
 
     /// Overwrites bytes at a position, to fill in a header.
-    pub(in crate::state) fn overwrite(&mut self, at: usize, bytes: &[u8]) {
+    pub(crate) fn overwrite(&mut self, at: usize, bytes: &[u8]) {
         self.0[at..at + bytes.len()].copy_from_slice(bytes);
     }
 
-    pub(in crate::state) fn finish(self) -> Bytes {
+    pub(crate) fn finish(self) -> Bytes {
         Bytes::from(self.0)
     }
 }
 
-pub(in crate::state) const MAX_VARINT_BYTES: usize = 10;
+pub(crate) const MAX_VARINT_BYTES: usize = 10;
 
 /// Reads a record. Returned byte strings share its buffer.
 #[derive(Debug)]
-pub(in crate::state) struct Reader {
+pub(crate) struct Reader {
     buffer: Bytes,
     at: usize,
     what: &'static str,
@@ -171,16 +171,16 @@ type Read<T> = Result<T, DecodeError>;
 
 impl Reader {
     /// Reads a record. Errors call it `what`.
-    pub(in crate::state) fn new(what: &'static str, buffer: Bytes) -> Self {
+    pub(crate) fn new(what: &'static str, buffer: Bytes) -> Self {
         Self { buffer, at: 0, what }
     }
 
-    pub(in crate::state) fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.buffer.len() - self.at
     }
 
     /// Refuses any version but `known`.
-    pub(in crate::state) fn version(&mut self, known: u8) -> Read<()> {
+    pub(crate) fn version(&mut self, known: u8) -> Read<()> {
         let found = self.u8()?;
         if found == known {
             return Ok(());
@@ -188,12 +188,12 @@ impl Reader {
         Err(DecodeError::Version { what: self.what, found: found.into(), known: known.into() })
     }
 
-    pub(in crate::state) fn u8(&mut self) -> Read<u8> {
+    pub(crate) fn u8(&mut self) -> Read<u8> {
         Ok(self.array::<1>()?[0])
     }
 
     /// Reads one byte of flags. Only those in `known` may be set.
-    pub(in crate::state) fn flags(&mut self, known: u8) -> Read<u8> {
+    pub(crate) fn flags(&mut self, known: u8) -> Read<u8> {
         let flags = self.u8()?;
         if flags & !known != 0 {
             return Err(self.unknown("flags", flags.into()));
@@ -201,7 +201,7 @@ impl Reader {
         Ok(flags)
     }
 
-    pub(in crate::state) fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
         self.need(N as u64)?;
         let mut array = [0; N];
         array.copy_from_slice(&self.buffer[self.at..self.at + N]);
@@ -209,15 +209,15 @@ impl Reader {
         Ok(array)
     }
 
-    pub(in crate::state) fn u64_le(&mut self) -> Read<u64> {
+    pub(crate) fn u64_le(&mut self) -> Read<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
-    pub(in crate::state) fn u32_le(&mut self) -> Read<u32> {
+    pub(crate) fn u32_le(&mut self) -> Read<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub(in crate::state) fn varint(&mut self) -> Read<u64> {
+    pub(crate) fn varint(&mut self) -> Read<u64> {
         let mut value = 0_u64;
         for position in 0..MAX_VARINT_BYTES {
             let byte = self.u8()?;
@@ -236,32 +236,32 @@ impl Reader {
         Err(DecodeError::Number { what: self.what })
     }
 
-    pub(in crate::state) fn varint_u32(&mut self) -> Read<u32> {
+    pub(crate) fn varint_u32(&mut self) -> Read<u32> {
         u32::try_from(self.varint()?).map_err(|_| DecodeError::Number { what: self.what })
     }
 
-    pub(in crate::state) fn signed(&mut self) -> Read<i64> {
+    pub(crate) fn signed(&mut self) -> Read<i64> {
         let value = self.varint()?;
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
     /// Reads the number of items that follow, each at least `least` bytes long. Refuses a count
     /// that the remaining bytes cannot hold, before the caller allocates anything for it.
-    pub(in crate::state) fn count(&mut self, least: u64) -> Read<usize> {
+    pub(crate) fn count(&mut self, least: u64) -> Read<usize> {
         let count = self.varint()?;
         self.need(count.saturating_mul(least))?;
         usize::try_from(count).map_err(|_| DecodeError::Number { what: self.what })
     }
 
     /// Reads a length and that many bytes, which share the buffer.
-    pub(in crate::state) fn bytes(&mut self) -> Read<Bytes> {
+    pub(crate) fn bytes(&mut self) -> Read<Bytes> {
         let length = self.count(1)?;
         let slice = self.buffer.slice(self.at..self.at + length);
         self.at += length;
         Ok(slice)
     }
 
-    pub(in crate::state) fn text(&mut self) -> Read<String> {
+    pub(crate) fn text(&mut self) -> Read<String> {
         let bytes = self.bytes()?;
         std::str::from_utf8(&bytes)
             .map(str::to_owned)
@@ -269,18 +269,18 @@ impl Reader {
     }
 
     /// Ends the record. No bytes may be left.
-    pub(in crate::state) fn finish(self) -> Read<()> {
+    pub(crate) fn finish(self) -> Read<()> {
         match self.left() {
             0 => Ok(()),
             extra => Err(DecodeError::Trailing { what: self.what, extra: extra as u64 }),
         }
     }
 
-    pub(in crate::state) fn unknown(&self, field: &'static str, found: u64) -> DecodeError {
+    pub(crate) fn unknown(&self, field: &'static str, found: u64) -> DecodeError {
         DecodeError::Unknown { what: self.what, field, found }
     }
 
-    pub(in crate::state) fn inconsistent(&self, why: &'static str) -> DecodeError {
+    pub(crate) fn inconsistent(&self, why: &'static str) -> DecodeError {
         DecodeError::Inconsistent { what: self.what, why }
     }
 

@@ -5,14 +5,14 @@ use std::{cmp::Ordering::Equal, collections::BTreeMap, iter::successors, ops::Ra
 use bytes::Bytes;
 
 use super::{Element, Elements, Score, hash};
-use crate::state::{
+use crate::{
     ValueType,
     map::{Stretch, pairs},
 };
 
 /// One edit of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::state) enum ElementEdit {
+pub(crate) enum ElementEdit {
     /// A member comes, or changes.
     Put(Bytes, Score),
     /// The member with this name goes.
@@ -25,7 +25,7 @@ pub(in crate::state) enum ElementEdit {
 
 impl ElementEdit {
     /// The element or the name in it.
-    pub(in crate::state) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Put(bytes, _) | Self::Remove(bytes) | Self::Insert(_, bytes) => bytes,
             Self::Cut(..) => b"",
@@ -70,7 +70,7 @@ fn in_order(parts: &[CommonPart]) -> Vec<CommonPart> {
 impl Elements {
     /// Calls `take` with each edit that makes these elements of `old`, which has the same type.
     /// The deadlines of fields are `later_ms` later.
-    pub(in crate::state) fn edits_since<E>(
+    pub(crate) fn edits_since<E>(
         &self,
         old: &Self,
         later_ms: i64,
@@ -142,7 +142,7 @@ impl Elements {
     }
 
     /// Applies an edit. One for another type has no effect.
-    pub(in crate::state) fn apply_edit(&mut self, edit: &ElementEdit) {
+    pub(crate) fn apply_edit(&mut self, edit: &ElementEdit) {
         let len = self.len();
         let place = |at: u64| usize::try_from(at).map_or(len, |at| at.min(len));
         match (edit, self.value_type.is_list()) {
@@ -163,7 +163,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::{End, Take};
+    use crate::{End, Take};
 
     proptest! {
         #[test]

@@ -12,8 +12,7 @@ use super::{
     list::{LargeElement, MAX_RUN_BYTES},
     random::Random,
 };
-use crate::state::{ANY_ELEMENT_ROOM, value_limit::one_large};
-use crate::{error::Rejection, state::ValueType};
+use crate::{ANY_ELEMENT_ROOM, ValueType, error::Rejection, value_limit::one_large};
 
 /// What an element takes in an answer besides its bytes.
 const TAKEN_BYTES: usize = 16;
@@ -145,7 +144,7 @@ impl ScoreRule {
 impl Edit {
     /// How many elements and bytes it adds at most. A missing key has no elements. Without
     /// `search`, all members count as new.
-    pub(in crate::state) fn growth(&self, before: Option<&Elements>, search: bool) -> (u64, u64) {
+    pub(crate) fn growth(&self, before: Option<&Elements>, search: bool) -> (u64, u64) {
         fn total<'a>(all: impl Iterator<Item = &'a Bytes>) -> (u64, u64) {
             all.fold((0, 0), |(count, bytes), one| (count + 1, bytes + one.len() as u64))
         }
@@ -176,7 +175,7 @@ impl Edit {
     ///
     /// # Errors
     /// `OutOfRange` if a sum is no number.
-    pub(in crate::state) fn apply(&self, to: &mut Elements) -> Result<CollectionResult, Rejection> {
+    pub(crate) fn apply(&self, to: &mut Elements) -> Result<CollectionResult, Rejection> {
         let count = to.len();
         Ok(match self {
             Self::Add(members) => {
@@ -257,7 +256,7 @@ impl Edit {
     }
 
     /// The most bytes of a list that it copies, if it removes elements all over the list.
-    pub(in crate::state) fn scattered_bytes(&self, list: &Elements) -> Option<u64> {
+    pub(crate) fn scattered_bytes(&self, list: &Elements) -> Option<u64> {
         let Self::RemoveEqual { element, count: count @ (..=-2 | 0 | 2..) } = self else {
             return None;
         };
@@ -265,7 +264,7 @@ impl Edit {
     }
 
     /// Whether values of this type can be edited so.
-    pub(in crate::state) fn suits(&self, value_type: ValueType) -> bool {
+    pub(crate) fn suits(&self, value_type: ValueType) -> bool {
         match self {
             Self::Add(_) => value_type == ValueType::Set,
             Self::Remove(_) => matches!(value_type, ValueType::Set | ValueType::SortedSet),
@@ -282,7 +281,7 @@ impl Edit {
     }
 
     /// How many elements it names.
-    pub(in crate::state) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         match self {
             Self::Add(members) | Self::Remove(members) => members.len(),
             Self::Score { members, .. } => members.len(),
@@ -293,12 +292,12 @@ impl Edit {
     }
 
     /// Whether it compares all elements each time.
-    pub(in crate::state) fn is_search(&self) -> bool {
+    pub(crate) fn is_search(&self) -> bool {
         matches!(self, Self::Insert { .. } | Self::RemoveEqual { .. })
     }
 
     /// The bytes of its longest element.
-    pub(in crate::state) fn longest(&self) -> usize {
+    pub(crate) fn longest(&self) -> usize {
         match self {
             Self::Add(elements) | Self::Push { elements, .. } | Self::Splice { elements, .. } => {
                 elements.iter().map(Bytes::len).max().unwrap_or(0)
@@ -314,7 +313,7 @@ impl Edit {
     }
 
     /// Bytes of the elements.
-    pub(in crate::state) fn payload_bytes(&self) -> usize {
+    pub(crate) fn payload_bytes(&self) -> usize {
         match self {
             Self::Add(elements)
             | Self::Remove(elements)
@@ -333,13 +332,13 @@ impl Edit {
 
 impl Take {
     /// Whether it has room for a large element.
-    pub(in crate::state) fn takes_any(&self) -> bool {
+    pub(crate) fn takes_any(&self) -> bool {
         self.most_bytes >= ANY_ELEMENT_ROOM as u64
     }
 
     /// The element that it takes, if that is a single large one of a list. A move must not copy
     /// it: each unsent reply would keep a copy, for which no request and no key has paid.
-    pub(in crate::state) fn large_element(&self, from: &Elements) -> Option<LargeElement> {
+    pub(crate) fn large_element(&self, from: &Elements) -> Option<LargeElement> {
         let at = if self.from == Some(End::Last) { from.len().checked_sub(1)? } else { 0 };
         from.list.large(at).filter(|_| self.count == 1)
     }
@@ -348,10 +347,7 @@ impl Take {
     ///
     /// # Errors
     /// `AnswerTooLarge` if they have too many bytes. Then nothing is removed.
-    pub(in crate::state) fn apply(
-        &self,
-        from: &mut Elements,
-    ) -> Result<CollectionResult, Rejection> {
+    pub(crate) fn apply(&self, from: &mut Elements) -> Result<CollectionResult, Rejection> {
         let len = from.len();
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(len);
         let too_large = Err(Rejection::AnswerTooLarge { limit: self.most_bytes });
@@ -382,7 +378,7 @@ impl Take {
     }
 
     /// The same without returning the elements, so that they may have any size.
-    pub(in crate::state) fn discard(&self, from: &mut Elements) -> CollectionResult {
+    pub(crate) fn discard(&self, from: &mut Elements) -> CollectionResult {
         let len = from.len();
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(len);
         let (end, places) = self.choose(from, count);
@@ -431,7 +427,7 @@ impl Elements {
     }
 
     /// Adds a member to a set, unless it is there.
-    pub(in crate::state) fn add(&mut self, name: &[u8]) {
+    pub(crate) fn add(&mut self, name: &[u8]) {
         if let Some(packed) = &mut self.packed {
             if packed.find(name).is_some() {
                 return;
@@ -447,13 +443,13 @@ impl Elements {
     }
 
     /// Adds an element to a list.
-    pub(in crate::state) fn push(&mut self, element: &[u8], end: End) {
+    pub(crate) fn push(&mut self, element: &[u8], end: End) {
         let at = if end == End::First { 0 } else { self.len() };
         self.list.insert(at, element);
     }
 
     /// Adds what a move has taken. `large` is its [`Take::large_element`].
-    pub(in crate::state) fn push_moved(
+    pub(crate) fn push_moved(
         &mut self,
         taken: &CollectionResult,
         large: Option<LargeElement>,
@@ -466,7 +462,7 @@ impl Elements {
     }
 
     /// Gives a member of a sorted set a score, and adds it if it is new.
-    pub(in crate::state) fn set_score(&mut self, name: &[u8], score: Score) {
+    pub(crate) fn set_score(&mut self, name: &[u8], score: Score) {
         self.change_score(name, |_| Some(score));
     }
 

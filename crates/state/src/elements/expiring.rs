@@ -4,7 +4,7 @@
 //! reads need not compare deadlines.
 
 use super::{Element, Elements, hash::by_name};
-use crate::{state::map::Sequence, time::UnixMillis};
+use crate::{map::Sequence, time::UnixMillis};
 
 /// Counted bytes of a field's place among the deadlines. This is replicated state: a change needs a
 /// new feature level.
@@ -124,12 +124,12 @@ impl Elements {
     }
 
     /// How many fields have expired.
-    pub(in crate::state) fn expired(&self, clock: UnixMillis) -> usize {
+    pub(crate) fn expired(&self, clock: UnixMillis) -> usize {
         self.expiring.due(clock)
     }
 
     /// Removes the first fields to expire.
-    pub(in crate::state) fn remove_soonest(&mut self, count: usize) {
+    pub(crate) fn remove_soonest(&mut self, count: usize) {
         let mut gone = self.expiring.take_first(count);
         gone.sort_unstable_by(by_name);
         self.items.remove_all(&gone, by_name);

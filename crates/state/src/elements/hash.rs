@@ -15,9 +15,8 @@ use super::{
     large_field::{LARGE_FIELD_BYTES, LargeField},
 };
 use crate::{
-    error::Rejection,
-    state::{Field, Fields, HashEdit, MAX_VALUE_BYTES, Ttl, ValueType, apply::parse_number},
-    time::UnixMillis,
+    Field, Fields, HashEdit, MAX_VALUE_BYTES, Ttl, ValueType, apply::parse_number,
+    error::Rejection, time::UnixMillis,
 };
 
 /// The upper half of a field's hash is that of its name, the lower half that of all its bytes. So
@@ -70,7 +69,7 @@ impl Elements {
     }
 
     /// The fields of a packed hash.
-    pub(in crate::state) fn of_hash(packed: &[u8]) -> Self {
+    pub(crate) fn of_hash(packed: &[u8]) -> Self {
         let mut elements = Self::new(ValueType::LargeHash);
         Fields::new(packed).for_each(|field| elements.put_field(field.packed(), None));
         elements
@@ -154,7 +153,7 @@ impl Elements {
 
 impl HashEdit {
     /// By how many counted bytes a large hash grows at most.
-    pub(in crate::state) fn growth(&self, before: &Elements) -> u64 {
+    pub(crate) fn growth(&self, before: &Elements) -> u64 {
         let longest = i64::MIN.to_string();
         let set = |name: &[u8], value: &[u8]| {
             let field = Fields::packed_len(name, value) as u64;
@@ -185,7 +184,7 @@ impl HashEdit {
     ///
     /// # Errors
     /// `NotANumber` or `OutOfRange`.
-    pub(in crate::state) fn apply_to(
+    pub(crate) fn apply_to(
         &self,
         hash: &mut Elements,
         clock: UnixMillis,

@@ -112,7 +112,7 @@ impl Elements {
     }
 
     /// The bytes of a field's value that a new deadline copies.
-    pub(in crate::state) fn inline_bytes(&self, name: &[u8]) -> usize {
+    pub(crate) fn inline_bytes(&self, name: &[u8]) -> usize {
         let small = self.named(name).filter(|field| field.large().is_none());
         small.and_then(Element::as_field).map_or(0, |(field, _)| field.value.len())
     }
@@ -123,7 +123,7 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
-    use crate::state::{
+    use crate::{
         CollectionQuery, Field, Fields, HashEdit, Ttl, ValueType, Wanted, codec::wire::Writer,
         keyspace::Moved, map::Item,
     };

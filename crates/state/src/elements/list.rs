@@ -10,11 +10,11 @@ use triomphe::ThinArc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{digest_of, packed::MAX_BYTES};
-use crate::state::map::{Item, Sequence, Stretch, Sum};
+use crate::map::{Item, Sequence, Stretch, Sum};
 
 /// A run takes no element beyond this size. Only that of a small list can be larger. The meter
 /// counts it, so a change needs a new feature level.
-pub(in crate::state) const MAX_RUN_BYTES: usize = 1000;
+pub(crate) const MAX_RUN_BYTES: usize = 1000;
 /// After a removal, neighbours that have fewer bytes together become one.
 const FEW_BYTES: usize = MAX_RUN_BYTES / 2;
 /// A copy from before so large a removal is freed elsewhere.
@@ -28,7 +28,7 @@ pub(super) struct Run(ThinArc<Sum, u8>);
 
 /// An element with a run of its own. Replies and other lists share its allocation.
 #[derive(Clone)]
-pub(in crate::state) struct LargeElement(Run);
+pub(crate) struct LargeElement(Run);
 
 impl AsRef<[u8]> for LargeElement {
     fn as_ref(&self) -> &[u8] {

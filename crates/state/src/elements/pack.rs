@@ -10,17 +10,15 @@ use bytes::Bytes;
 
 use super::{Elements, End, Score};
 use crate::{
-    state::{
-        DecodeError, Field, ValueType,
-        codec::wire::{Reader, Writer},
-    },
+    DecodeError, Field, ValueType,
+    codec::wire::{Reader, Writer},
     time::UnixMillis,
 };
 
 impl Elements {
     /// The end of a part that begins at a place and has about so many bytes, and at least one
     /// element.
-    pub(in crate::state) fn end_of_part(&self, from: usize, bytes: usize) -> usize {
+    pub(crate) fn end_of_part(&self, from: usize, bytes: usize) -> usize {
         let mut left = bytes;
         let fits = |element: &&[u8]| {
             let had_room = left > 0;
@@ -31,14 +29,14 @@ impl Elements {
     }
 
     /// Writes the elements at some places, in the order that users see.
-    pub(in crate::state) fn put_part(&self, places: Range<usize>, out: &mut Writer) {
+    pub(crate) fn put_part(&self, places: Range<usize>, out: &mut Writer) {
         for (element, score) in self.scored(places) {
             put_one(out, self.value_type, (element, self.deadline_apart(element)), score);
         }
     }
 
     /// Adds the next element of [`Self::put_part`].
-    pub(in crate::state) fn take_one(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+    pub(crate) fn take_one(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
         let (element, score) = get_one(reader, self.value_type)?;
         self.insert(&element, score);
         Ok(())

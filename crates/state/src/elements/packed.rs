@@ -9,7 +9,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Score, digest_of, list};
-use crate::state::{ValueType, map::Sum};
+use crate::{ValueType, map::Sum};
 
 /// A collection is small up to so many elements and bytes of them. Both decide its counted bytes,
 /// so they are replicated state: a change needs a new feature level.
@@ -119,7 +119,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::{CollectionQuery, Elements, Span, Summary, Take, Wanted};
+    use crate::{CollectionQuery, Elements, Span, Summary, Take, Wanted};
 
     fn members() -> impl Strategy<Value = Vec<(Bytes, Score)>> {
         let name = prop::collection::vec(b'a'..b'd', 0..4).prop_map(Bytes::from);

@@ -13,9 +13,8 @@ use bytes::Bytes;
 
 use super::{Element, Elements, SHARED_BYTES, Score, for_reply, random::Random};
 use crate::{
-    error::Rejection,
-    state::{Fields, MAX_TXN_ANSWER_BYTES, METERED_LEVEL, ValueType, fields::find, value_limit},
-    time::UnixMillis,
+    Fields, MAX_TXN_ANSWER_BYTES, METERED_LEVEL, ValueType, error::Rejection, fields::find,
+    time::UnixMillis, value_limit,
 };
 
 /// What an element of an answer costs besides its bytes.
@@ -168,7 +167,7 @@ pub struct CollectionResult {
 }
 
 impl CollectionResult {
-    pub(in crate::state) fn number(number: usize) -> Self {
+    pub(crate) fn number(number: usize) -> Self {
         Self { numbers: vec![Some(number as i64)], ..Self::default() }
     }
 
@@ -270,7 +269,7 @@ impl CollectionQuery {
     }
 
     /// The same within a log entry, whose result depends on the feature level.
-    pub(in crate::state) fn answer_at(
+    pub(crate) fn answer_at(
         &self,
         feature_level: u32,
         elements: Option<&Elements>,
@@ -425,7 +424,7 @@ impl CollectionQuery {
     }
 
     /// Bytes of the names in the read.
-    pub(in crate::state) fn payload_bytes(&self) -> usize {
+    pub(crate) fn payload_bytes(&self) -> usize {
         match &self.wanted {
             Wanted::Scores(members)
             | Wanted::Members(members)
@@ -467,7 +466,7 @@ fn is_scanned_whole(elements: &Elements) -> bool {
 }
 
 impl Span {
-    pub(in crate::state) fn payload_bytes(&self) -> usize {
+    pub(crate) fn payload_bytes(&self) -> usize {
         let bytes = |bound: &Bound<Bytes>| match bound {
             Bound::Included(name) | Bound::Excluded(name) => name.len(),
             Bound::Unbounded => 0,

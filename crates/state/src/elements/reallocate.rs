@@ -1,11 +1,11 @@
 //! Moves the elements of a tree to new allocations. See `keyspace::defragment`.
 
 use super::{Element, Elements};
-use crate::state::keyspace::Moved;
+use crate::keyspace::Moved;
 
 impl Elements {
     /// Moves the element or the run at this place. Returns `false` if there is none.
-    pub(in crate::state) fn reallocate(&mut self, at: usize, moved: &mut Moved) -> bool {
+    pub(crate) fn reallocate(&mut self, at: usize, moved: &mut Moved) -> bool {
         if self.value_type.is_list() {
             return self.list.reallocate(at).map(|(old, bytes)| moved.add(old, bytes)).is_some();
         }

@@ -6,10 +6,7 @@ use super::{
     expiring::Expiring,
     packed::{self, MAX_BYTES, MAX_COUNT},
 };
-use crate::{
-    state::{ValueType, map::Sum},
-    time::UnixMillis,
-};
+use crate::{ValueType, map::Sum, time::UnixMillis};
 
 /// Counted bytes of an element besides its own: about what its header, its places in the sequences,
 /// and the allocator's rounding take. This is replicated state: a change needs a new feature level.
@@ -76,7 +73,7 @@ impl Summary {
 
 impl Summary {
     /// The summary of a missing key.
-    pub(in crate::state) fn empty(value_type: ValueType) -> Self {
+    pub(crate) fn empty(value_type: ValueType) -> Self {
         Self::of(value_type, Sum::default())
     }
 
@@ -88,7 +85,7 @@ impl Summary {
     }
 
     /// The summary of the packed elements of a record; `None` if no record has such elements.
-    pub(in crate::state) fn of_packed(value_type: ValueType, mut rest: &[u8]) -> Option<Self> {
+    pub(crate) fn of_packed(value_type: ValueType, mut rest: &[u8]) -> Option<Self> {
         let (has_scores, mut sum, mut places) = (value_type.has_scores(), Sum::default(), vec![]);
         while !rest.is_empty() {
             let (element, score) = packed::take(&mut rest, has_scores)?;
@@ -108,25 +105,25 @@ impl Summary {
     }
 
     /// The same with more elements, which have so many bytes.
-    pub(in crate::state) fn plus(self, count: u64, bytes: u64) -> Self {
+    pub(crate) fn plus(self, count: u64, bytes: u64) -> Self {
         let counted = self.counted + bytes + count * element_bytes(self.value_type);
         Self { count: self.count + count, counted, ..self }
     }
 
     /// The same if one more field expires. The growth of the summary's encoding is counted, too.
-    pub(in crate::state) fn plus_deadline(self) -> Self {
+    pub(crate) fn plus_deadline(self) -> Self {
         let counted = self.counted + Expiring::growth(self.soonest.is_none());
         Self { counted, soonest: self.soonest.or(Some(UnixMillis(0))), ..self }
     }
 
     /// The same without an element of so many bytes.
-    pub(in crate::state) fn minus_one(self, bytes: u64) -> Self {
+    pub(crate) fn minus_one(self, bytes: u64) -> Self {
         let counted = self.counted - bytes - element_bytes(self.value_type);
         Self { count: self.count - 1, counted, ..self }
     }
 
     /// The bytes of the elements themselves; `None` if the summary is damaged.
-    pub(in crate::state) fn bytes(&self) -> Option<u64> {
+    pub(crate) fn bytes(&self) -> Option<u64> {
         let overhead = self.count.checked_mul(element_bytes(self.value_type))?;
         self.counted.checked_sub(overhead)?.checked_sub(COLLECTION_BYTES)
     }

@@ -6,7 +6,7 @@
 //! change, and each node does this on its own.
 
 use super::{Keyspace, Place, Trees};
-use crate::state::{Garbage, Machine, ValueType, garbage::Dismantle};
+use crate::{Garbage, Machine, ValueType, garbage::Dismantle};
 
 /// A slice ends after so many bytes. Each allocation counts [`STEP_BYTES`] more.
 const SLICE_BYTES: usize = 256 * 1024;
@@ -41,14 +41,14 @@ impl Defragmentation {
 
 /// The old allocations of a slice.
 #[derive(Default)]
-pub(in crate::state) struct Moved {
+pub(crate) struct Moved {
     old: Vec<Box<dyn Send + Sync>>,
     bytes: usize,
     steps: usize,
 }
 
 impl Moved {
-    pub(in crate::state) fn add(&mut self, old: impl Send + Sync + 'static, bytes: usize) {
+    pub(crate) fn add(&mut self, old: impl Send + Sync + 'static, bytes: usize) {
         self.old.push(Box::new(old));
         self.bytes += bytes;
         self.steps += 1;

@@ -10,16 +10,14 @@ use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use super::{Arrival, Keyspace, Trees, usage::Usage};
 use crate::{
-    state::{
-        PARTITIONS, PartitionSet,
-        map::{DeadlineIndex, Record},
-        partition,
-    },
+    PARTITIONS, PartitionSet,
+    map::{DeadlineIndex, Record},
+    partition,
     time::UnixMillis,
 };
 
 /// Which trees of a keyspace: those of a partition, or the undivided ones.
-pub(in crate::state) type Place = Option<u8>;
+pub(crate) type Place = Option<u8>;
 
 /// The first deadline where there is none.
 const NEVER: i64 = i64::MAX;
@@ -117,27 +115,27 @@ impl Divided {
 }
 
 impl Keyspace {
-    pub(in crate::state) fn is_divided(&self) -> bool {
+    pub(crate) fn is_divided(&self) -> bool {
         self.divided.is_some()
     }
 
     /// Whether it is divided, but some keys have not gone to their partitions yet.
-    pub(in crate::state) fn is_dividing(&self) -> bool {
+    pub(crate) fn is_dividing(&self) -> bool {
         self.is_divided() && self.whole.map.len() > 0
     }
 
     /// Whether all its keys are in their partitions, or it has none.
-    pub(in crate::state) fn has_no_undivided_keys(&self) -> bool {
+    pub(crate) fn has_no_undivided_keys(&self) -> bool {
         self.whole.map.len() == 0
     }
 
     /// Lets new keys go to their partitions.
-    pub(in crate::state) fn divide(&mut self) {
+    pub(crate) fn divide(&mut self) {
         self.divided.get_or_insert_default();
     }
 
     /// Transfers some undivided keys to their partitions.
-    pub(in crate::state) fn divide_some(&mut self, count: usize) {
+    pub(crate) fn divide_some(&mut self, count: usize) {
         let records: Vec<Record> = self.whole.map.iter().take(count).cloned().collect();
         for record in records {
             let Some((record, mark, tree)) = self.whole.remove(record.key()) else { continue };
@@ -152,12 +150,12 @@ impl Keyspace {
 
     /// The partitions that commands and scans see, and whose keys expire and are evicted. In the
     /// state, these are the ones that the shard serves.
-    pub(in crate::state) fn scope(&self) -> PartitionSet {
+    pub(crate) fn scope(&self) -> PartitionSet {
         self.divided.as_ref().map_or(PartitionSet::ALL, |divided| divided.scope)
     }
 
     /// Sets the scope of a divided keyspace.
-    pub(in crate::state) fn set_scope(&mut self, scope: PartitionSet) {
+    pub(crate) fn set_scope(&mut self, scope: PartitionSet) {
         if let Some(divided) = self.divided.as_mut().filter(|divided| divided.scope != scope) {
             divided.scope = scope;
             divided.in_scope = divided.sums_of(scope);
@@ -166,7 +164,7 @@ impl Keyspace {
     }
 
     /// Says which partitions of a divided keyspace are no hidden copies.
-    pub(in crate::state) fn set_owned(&mut self, owned: PartitionSet) {
+    pub(crate) fn set_owned(&mut self, owned: PartitionSet) {
         self.divided.iter_mut().for_each(|divided| divided.owned = owned);
     }
 
@@ -188,18 +186,18 @@ impl Keyspace {
     }
 
     /// The keys of a partition, and their [counted bytes](Self::bytes_as_trees).
-    pub(in crate::state) fn counts_at(&self, place: Place) -> (u64, u64) {
+    pub(crate) fn counts_at(&self, place: Place) -> (u64, u64) {
         let Sums { keys, usage, .. } = self.trees(place).map(Sums::of).unwrap_or_default();
         (keys, usage.as_trees)
     }
 
     /// The counted bytes of a partition.
-    pub(in crate::state) fn bytes_at(&self, place: Place) -> u64 {
+    pub(crate) fn bytes_at(&self, place: Place) -> u64 {
         self.trees(place).map_or(0, |trees| self.count(trees.usage))
     }
 
     /// How a partition or the whole keyspace came to this shard.
-    pub(in crate::state) fn arrival_at(&self, place: Place) -> Arrival {
+    pub(crate) fn arrival_at(&self, place: Place) -> Arrival {
         match place {
             None => self.arrival,
             _ => self.trees(place).map(|trees| trees.arrival).unwrap_or_default(),
@@ -207,11 +205,7 @@ impl Keyspace {
     }
 
     /// Changes that.
-    pub(in crate::state) fn change_arrival(
-        &mut self,
-        place: Place,
-        change: impl FnOnce(&mut Arrival),
-    ) {
+    pub(crate) fn change_arrival(&mut self, place: Place, change: impl FnOnce(&mut Arrival)) {
         match place {
             None => change(&mut self.arrival),
             _ => self.edit(place, |trees| change(&mut trees.arrival)),
@@ -224,7 +218,7 @@ impl Keyspace {
     }
 
     /// The undivided trees, and those of these partitions if there are any.
-    pub(in crate::state) fn places(
+    pub(crate) fn places(
         &self,
         partitions: PartitionSet,
     ) -> impl Iterator<Item = Place> + Clone + use<> {
@@ -233,7 +227,7 @@ impl Keyspace {
     }
 
     /// `None` for a partition that has never had a key.
-    pub(in crate::state) fn trees(&self, place: Place) -> Option<&Trees> {
+    pub(crate) fn trees(&self, place: Place) -> Option<&Trees> {
         let Some(number) = place else { return Some(&self.whole) };
         self.divided.as_ref()?.partitions[usize::from(number)].trees.as_deref()
     }
@@ -247,17 +241,13 @@ impl Keyspace {
     }
 
     /// The trees of a partition before its first key. Its orders follow those of undivided keys.
-    pub(in crate::state) fn new_trees(&self) -> Trees {
+    pub(crate) fn new_trees(&self) -> Trees {
         Trees { next: self.whole.next, ..Trees::default() }
     }
 
     /// Changes the trees at a place. Nothing else may change those of a partition.
     #[inline]
-    pub(in crate::state) fn edit<T>(
-        &mut self,
-        place: Place,
-        change: impl FnOnce(&mut Trees) -> T,
-    ) -> T {
+    pub(crate) fn edit<T>(&mut self, place: Place, change: impl FnOnce(&mut Trees) -> T) -> T {
         let (Some(number), Some(divided)) = (place, &mut self.divided) else {
             return change(&mut self.whole);
         };
@@ -285,14 +275,14 @@ impl Keyspace {
     }
 
     /// Removes a partition's keys, and forgets all else of it.
-    pub(in crate::state) fn discard_partition(&mut self, number: u8) {
+    pub(crate) fn discard_partition(&mut self, number: u8) {
         self.clear_partitions(PartitionSet::of(number));
         let new = self.new_trees();
         self.edit(Some(number), |trees| *trees = new);
     }
 
     /// A frozen copy of one partition, as a keyspace that is not divided.
-    pub(in crate::state) fn partition_alone(&self, number: u8) -> Self {
+    pub(crate) fn partition_alone(&self, number: u8) -> Self {
         let whole = self.trees(Some(number)).cloned().unwrap_or_else(|| self.new_trees());
         Self {
             arrival: whole.arrival,
@@ -323,12 +313,12 @@ impl Keyspace {
     }
 
     /// A key of the scope with the earliest deadline, if that has come.
-    pub(in crate::state) fn first_due(&self, clock: UnixMillis) -> Option<&Record> {
+    pub(crate) fn first_due(&self, clock: UnixMillis) -> Option<&Record> {
         self.first_due_in(0, clock)
     }
 
     /// The same for the fields of hashes, in a record with the deadline of the field.
-    pub(in crate::state) fn first_due_field(&self, clock: UnixMillis) -> Option<&Record> {
+    pub(crate) fn first_due_field(&self, clock: UnixMillis) -> Option<&Record> {
         self.first_due_in(1, clock)
     }
 

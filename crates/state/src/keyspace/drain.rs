@@ -4,18 +4,18 @@
 //! that are still to be written.
 
 use super::{Keyspace, Place, Trees};
-use crate::state::{
+use crate::{
     Elements,
     collections::Collections,
     map::{Marks, Record},
 };
 
 /// What a snapshot has of the trees at one place.
-pub(in crate::state) struct Parts<R> {
-    pub(in crate::state) place: Place,
+pub(crate) struct Parts<R> {
+    pub(crate) place: Place,
     /// The records in key order, with their marks.
-    pub(in crate::state) records: R,
-    pub(in crate::state) trees: Collections,
+    pub(crate) records: R,
+    pub(crate) trees: Collections,
 }
 
 impl Keyspace {
@@ -24,7 +24,7 @@ impl Keyspace {
         [(None, self.whole)].into_iter().chain(partitions).collect()
     }
 
-    pub(in crate::state) fn into_parts(self) -> Vec<Parts<impl Iterator<Item = (Record, u8)>>> {
+    pub(crate) fn into_parts(self) -> Vec<Parts<impl Iterator<Item = (Record, u8)>>> {
         let parts = |(place, trees): (Place, Trees)| {
             let queues = [trees.lasting, trees.expiring];
             let marks: [Marks; 2] = queues.map(|queue| queue.records.into_marks());
@@ -38,7 +38,7 @@ impl Keyspace {
     }
 
     /// The records of the scope with their elements, partition by partition in key order.
-    pub(in crate::state) fn into_keys(self) -> impl Iterator<Item = (Record, Option<Elements>)> {
+    pub(crate) fn into_keys(self) -> impl Iterator<Item = (Record, Option<Elements>)> {
         let scope = self.scope();
         let all = self.into_trees().into_iter();
         let all = all.filter(|(place, _)| place.is_none_or(|number| scope.has(number)));
@@ -59,10 +59,7 @@ mod tests {
     use tikv_jemalloc_ctl::thread::{allocatedp, deallocatedp};
 
     use super::*;
-    use crate::{
-        state::{FEATURE_LEVEL, Policy, ValueType},
-        time::UnixMillis,
-    };
+    use crate::{FEATURE_LEVEL, Policy, ValueType, time::UnixMillis};
 
     #[test]
     fn what_was_written_is_not_retained() {

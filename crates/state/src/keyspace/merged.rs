@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, ops::Bound};
 
-use crate::state::map::{Record, RecordMap, Records};
+use crate::map::{Record, RecordMap, Records};
 
 /// A range of keys, from either end.
 pub(super) enum Merged<'a> {

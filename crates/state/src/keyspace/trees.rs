@@ -1,7 +1,7 @@
 //! The trees with the keys of a whole keyspace, or of one of its partitions.
 
 use super::{Arrival, Keyspace, MARK_MAX, SURELY_SPARED, usage::Usage};
-use crate::state::{
+use crate::{
     Elements, Garbage, Summary, ValueType,
     collections::Collections,
     map::{DeadlineIndex, OrderQueue, Record, RecordMap},
@@ -27,21 +27,21 @@ pub(super) const MAX_SPARED: usize = SURELY_SPARED * ROUNDS;
 /// 4. Each summary is true. The elements are in the record if they are small, else in
 ///    `collections`, which has no others.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Trees {
+pub(crate) struct Trees {
     pub(super) map: RecordMap,
     pub(super) deadlines: DeadlineIndex,
     /// The hashes whose fields expire, by the first field to do so.
     pub(super) field_deadlines: DeadlineIndex,
     pub(super) collections: Collections,
-    pub(in crate::state) lasting: Queue,
-    pub(in crate::state) expiring: Queue,
+    pub(crate) lasting: Queue,
+    pub(crate) expiring: Queue,
     /// The order of the next new key.
-    pub(in crate::state) next: u64,
+    pub(crate) next: u64,
     /// Chooses the queue if both may give a victim. Each eviction adds the length of the expiring
     /// queue; when the sum reaches the length of both, the expiring queue gives the victim.
-    pub(in crate::state) turn: u64,
+    pub(crate) turn: u64,
     /// Only for a partition.
-    pub(in crate::state) arrival: Arrival,
+    pub(crate) arrival: Arrival,
     pub(super) usage: Usage,
     pub(super) expiring_usage: Usage,
     /// Derived: counted bytes of the entries replaced or removed since [`Self::take_released`].
@@ -49,9 +49,9 @@ pub(in crate::state) struct Trees {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Queue {
+pub(crate) struct Queue {
     pub(super) records: OrderQueue,
-    pub(in crate::state) hand: u64,
+    pub(crate) hand: u64,
 }
 
 impl Queue {
@@ -109,7 +109,7 @@ impl Trees {
     }
 
     /// The elements of the key with this order, to add those from a snapshot.
-    pub(in crate::state) fn elements_mut(&mut self, order: u64) -> Option<&mut Elements> {
+    pub(crate) fn elements_mut(&mut self, order: u64) -> Option<&mut Elements> {
         if self.collections.get(order).is_none() {
             let (record, _) = self.by_order(order).filter(|(one, _)| one.has_tree())?;
             self.collections.put(order, Elements::new(record.value_type()));
@@ -118,7 +118,7 @@ impl Trees {
     }
 
     /// Moves these elements into their record if they are small, and all have come.
-    pub(in crate::state) fn pack_if_complete(&mut self, order: u64) {
+    pub(crate) fn pack_if_complete(&mut self, order: u64) {
         let Some(((record, _), elements)) = self.by_order(order).zip(self.collections.get(order))
         else {
             return;
@@ -143,7 +143,7 @@ impl Trees {
     }
 
     /// Inserts a record from elsewhere. Returns `false` if its key or its order is taken.
-    pub(in crate::state) fn restore(&mut self, record: Record, mark: u8) -> bool {
+    pub(crate) fn restore(&mut self, record: Record, mark: u8) -> bool {
         let taken = self.map.get(record.key()).is_some() || self.by_order(record.order()).is_some();
         if !taken {
             self.insert_new(record, mark);

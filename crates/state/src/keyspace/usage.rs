@@ -1,7 +1,7 @@
 //! The bytes of keys: as the state counts them, and as the allocator does.
 
 use super::ENTRY_OVERHEAD_BYTES;
-use crate::state::{Summary, map::Record};
+use crate::{Summary, map::Record};
 
 /// About what a key takes in the map, the eviction queue and the ghost table.
 const INDEX_BYTES: u64 = 32;

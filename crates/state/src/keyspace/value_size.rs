@@ -4,7 +4,7 @@ use super::{
     PACKED_LEVEL,
     usage::{Usage, allocated},
 };
-use crate::state::{Fields, Summary, ValueType, map::Record};
+use crate::{Fields, Summary, ValueType, map::Record};
 
 /// What decides how many bytes a value counts. The members of a collection must differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

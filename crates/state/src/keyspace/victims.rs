@@ -4,15 +4,15 @@
 //! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
 
 use super::{Keyspace, hash, trees::MAX_SPARED};
-use crate::state::{Policy, map::Record};
+use crate::{Policy, map::Record};
 
 impl Keyspace {
-    pub(in crate::state) fn has_victims(&self) -> bool {
+    pub(crate) fn has_victims(&self) -> bool {
         self.evictable() > 0
     }
 
     /// The number of keys that the policy may evict.
-    pub(in crate::state) fn evictable(&self) -> u64 {
+    pub(crate) fn evictable(&self) -> u64 {
         match self.policy {
             Policy::NoEviction => 0,
             Policy::AllKeys => self.sums_in_scope().keys,
@@ -21,7 +21,7 @@ impl Keyspace {
     }
 
     /// The counted bytes that the policy may not evict.
-    pub(in crate::state) fn pinned_bytes(&self) -> u64 {
+    pub(crate) fn pinned_bytes(&self) -> u64 {
         self.bytes()
             - match self.policy {
                 Policy::NoEviction => 0,
@@ -34,7 +34,7 @@ impl Keyspace {
 
     /// Moves a hand past one key, and returns the key if it has no mark or `is_forced` is set.
     /// `nth` is below [`Self::evictable`] and chooses the partition. `random` chooses the queue.
-    pub(in crate::state) fn step_hand(
+    pub(crate) fn step_hand(
         &mut self,
         (nth, random): (u64, u64),
         is_forced: bool,
@@ -46,7 +46,7 @@ impl Keyspace {
 
     /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without
     /// eviction only expired keys can go, which this does not count: it returns `true`.
-    pub(in crate::state) fn can_shrink<'a>(
+    pub(crate) fn can_shrink<'a>(
         &self,
         to: u64,
         spared: impl IntoIterator<Item = &'a Record>,
@@ -60,10 +60,7 @@ impl Keyspace {
     /// The next key to evict, skipping spared ones. If more than
     /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go.
     /// The key stays until [`Self::evict`] removes it.
-    pub(in crate::state) fn victim(
-        &mut self,
-        spared: impl Fn(&Record) -> bool + Copy,
-    ) -> Option<Record> {
+    pub(crate) fn victim(&mut self, spared: impl Fn(&Record) -> bool + Copy) -> Option<Record> {
         let needs_deadline = match self.policy {
             Policy::NoEviction => return None,
             Policy::VolatileTtl => return self.by_deadline().find(|one| !spared(one)).cloned(),
@@ -87,7 +84,7 @@ impl Keyspace {
 
     /// The keys with the nearest deadlines that have this many bytes together, without spared ones.
     /// All of them if that is not enough.
-    pub(in crate::state) fn next_to_expire(
+    pub(crate) fn next_to_expire(
         &self,
         bytes: u64,
         spared: impl Fn(&Record) -> bool,
@@ -105,7 +102,7 @@ impl Keyspace {
     }
 
     /// Removes a victim and remembers its fingerprint.
-    pub(in crate::state) fn evict(&mut self, victim: &Record) {
+    pub(crate) fn evict(&mut self, victim: &Record) {
         self.ghost.put(hash(victim.key()), self.keys());
         self.remove(victim.key());
         self.evictions += 1;

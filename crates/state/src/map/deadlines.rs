@@ -6,11 +6,11 @@ use super::{
     tree::{Leaf, Tree},
     trim,
 };
-use crate::state::garbage::Dismantle;
+use crate::garbage::Dismantle;
 
 /// Records ordered by deadline, then key. A clone is a cheap, frozen copy.
 #[derive(Clone, Default, Debug)]
-pub(in crate::state) struct DeadlineIndex(Tree<DeadlineLeaf>);
+pub(crate) struct DeadlineIndex(Tree<DeadlineLeaf>);
 
 #[derive(Clone, Default)]
 struct DeadlineLeaf {
@@ -39,7 +39,7 @@ impl Dismantle for DeadlineIndex {
 }
 
 impl DeadlineIndex {
-    pub(in crate::state) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len
     }
 
@@ -47,7 +47,7 @@ impl DeadlineIndex {
     ///
     /// # Panics
     /// If the record has no deadline.
-    pub(in crate::state) fn insert(&mut self, record: Record) -> Option<Record> {
+    pub(crate) fn insert(&mut self, record: Record) -> Option<Record> {
         let place = place(&record, record.key().len());
         self.0.insert(&place, |leaf| match leaf.find(&record) {
             Ok(at) => (Some(std::mem::replace(&mut leaf.records[at], record)), None),
@@ -56,7 +56,7 @@ impl DeadlineIndex {
     }
 
     /// Removes the record with the same deadline and key. Returns `false` if the index has none.
-    pub(in crate::state) fn remove(&mut self, record: &Record) -> bool {
+    pub(crate) fn remove(&mut self, record: &Record) -> bool {
         if record.deadline().is_none() {
             return false;
         }
@@ -72,19 +72,19 @@ impl DeadlineIndex {
         true
     }
 
-    pub(in crate::state) fn first(&self) -> Option<&Record> {
+    pub(crate) fn first(&self) -> Option<&Record> {
         self.iter().next()
     }
 
-    pub(in crate::state) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
         self.0.iter().map(|(leaf, at)| &leaf.records[at])
     }
 
-    pub(in crate::state) fn take_copied(&mut self) -> usize {
+    pub(crate) fn take_copied(&mut self) -> usize {
         self.0.take_copied()
     }
 
-    pub(in crate::state) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.0.check_invariants();
     }
 }

@@ -31,7 +31,7 @@ mod shared;
 mod tests;
 mod tree;
 
-pub(in crate::state) use self::{
+pub(crate) use self::{
     deadlines::DeadlineIndex,
     orders::{Marks, OrderQueue},
     record::Record,

@@ -8,7 +8,7 @@ use super::{
     tree::{Leaf, Node, Range, Tree},
     trim,
 };
-use crate::state::garbage::Dismantle;
+use crate::garbage::Dismantle;
 
 /// Records per chunk of a sweep's budget. The budget counts records and not leaves, because leaf
 /// boundaries differ between nodes but victims must not.
@@ -16,7 +16,7 @@ pub(super) const CHUNK: usize = 64;
 
 /// Records by order, each with a mark from 0 to 3. A clone is a cheap, frozen copy.
 #[derive(Clone, Default, Debug)]
-pub(in crate::state) struct OrderQueue(Tree<OrderLeaf>);
+pub(crate) struct OrderQueue(Tree<OrderLeaf>);
 
 #[derive(Clone, Default)]
 struct OrderLeaf {
@@ -30,11 +30,11 @@ struct OrderLeaf {
 }
 
 /// The marks of a queue, which retain no records.
-pub(in crate::state) struct Marks(Vec<(OrderLeaf, usize)>);
+pub(crate) struct Marks(Vec<(OrderLeaf, usize)>);
 
 impl Marks {
     /// The mark of the record with this order, which the queue had.
-    pub(in crate::state) fn get(&self, order: u64) -> u8 {
+    pub(crate) fn get(&self, order: u64) -> u8 {
         let after = self.0.partition_point(|(leaf, _)| leaf.first <= order);
         let Some((leaf, len)) = self.0[..after].last() else { return 0 };
         leaf.find_among(*len, order).map_or(0, |at| leaf.mark(at))
@@ -48,7 +48,7 @@ impl Dismantle for OrderQueue {
 }
 
 impl OrderQueue {
-    pub(in crate::state) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len
     }
 
@@ -56,7 +56,7 @@ impl OrderQueue {
     ///
     /// # Panics
     /// If the mark is above 3.
-    pub(in crate::state) fn insert(&mut self, record: Record, mark: u8) -> Option<Record> {
+    pub(crate) fn insert(&mut self, record: Record, mark: u8) -> Option<Record> {
         assert!(mark <= 3, "the mark {mark} is above 3");
         let order = record.order();
         self.0.insert(order, |leaf| match leaf.find(order) {
@@ -70,7 +70,7 @@ impl OrderQueue {
 
     /// Replaces the record with the same order, raises its mark by `marks` up to 3, and returns the
     /// old record. Does nothing and returns `None` if the order is missing.
-    pub(in crate::state) fn replace(&mut self, record: Record, marks: u8) -> Option<Record> {
+    pub(crate) fn replace(&mut self, record: Record, marks: u8) -> Option<Record> {
         let leaf = self.0.leaf_mut(record.order());
         let at = leaf.find(record.order()).ok()?;
         leaf.set_mark(at, (leaf.mark(at) + marks).min(3));
@@ -78,14 +78,14 @@ impl OrderQueue {
     }
 
     /// Removes the record with this order and returns it with its mark.
-    pub(in crate::state) fn remove(&mut self, order: u64) -> Option<(Record, u8)> {
+    pub(crate) fn remove(&mut self, order: u64) -> Option<(Record, u8)> {
         // Look first: a miss must not copy shared nodes.
         let at = self.0.leaf(order).find(order).ok()?;
         Some(self.0.remove(order, |leaf| leaf.take(at)))
     }
 
     /// The record with this order and its mark.
-    pub(in crate::state) fn get(&self, order: u64) -> Option<(&Record, u8)> {
+    pub(crate) fn get(&self, order: u64) -> Option<(&Record, u8)> {
         let leaf = self.0.leaf(order);
         leaf.find(order).ok().map(|at| (&leaf.records[at], leaf.mark(at)))
     }
@@ -94,7 +94,7 @@ impl OrderQueue {
     ///
     /// # Panics
     /// If the mark is above 3.
-    pub(in crate::state) fn set_mark(&mut self, order: u64, mark: u8) -> bool {
+    pub(crate) fn set_mark(&mut self, order: u64, mark: u8) -> bool {
         assert!(mark <= 3, "the mark {mark} is above 3");
         // Neither a miss nor an unchanged mark may copy shared nodes.
         let leaf = self.0.leaf(order);
@@ -108,18 +108,18 @@ impl OrderQueue {
     }
 
     /// The records with an order below `order`, from the highest order down.
-    pub(in crate::state) fn before(&self, order: u64) -> impl Iterator<Item = &Record> {
+    pub(crate) fn before(&self, order: u64) -> impl Iterator<Item = &Record> {
         let end = self.0.seek(order, |leaf| leaf.find(order).unwrap_or_else(|at| at));
         Range::new(self.0.end(false), end).rev().map(|(leaf, at)| &leaf.records[at])
     }
 
     /// The records from an order on, in ascending order.
-    pub(in crate::state) fn onwards(&self, order: u64) -> impl Iterator<Item = &Record> {
+    pub(crate) fn onwards(&self, order: u64) -> impl Iterator<Item = &Record> {
         let start = self.0.seek(order, |leaf| leaf.find(order).unwrap_or_else(|at| at));
         Range::new(start, self.0.end(true)).map(|(leaf, at)| &leaf.records[at])
     }
 
-    pub(in crate::state) fn into_marks(self) -> Marks {
+    pub(crate) fn into_marks(self) -> Marks {
         let marked = self.0.into_leaves().filter_map(|node| {
             let leaf = node.as_leaf().filter(|leaf| leaf.low | leaf.high != 0)?;
             let offsets = leaf.offsets.clone();
@@ -129,7 +129,7 @@ impl OrderQueue {
     }
 
     #[cfg(test)]
-    pub(in crate::state) fn iter(&self) -> impl DoubleEndedIterator<Item = (&Record, u8)> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&Record, u8)> {
         self.0.iter().map(|(leaf, at)| (&leaf.records[at], leaf.mark(at)))
     }
 
@@ -139,11 +139,7 @@ impl OrderQueue {
     /// record that it passes by one and stops at the first record with mark 0. After 64 times
     /// `max_chunks` records, it returns the next record whatever its mark. Returns `None` if the
     /// queue is empty.
-    pub(in crate::state) fn sweep(
-        &mut self,
-        from: u64,
-        max_chunks: usize,
-    ) -> Option<(u64, Record)> {
+    pub(crate) fn sweep(&mut self, from: u64, max_chunks: usize) -> Option<(u64, Record)> {
         if self.len() == 0 {
             return None;
         }
@@ -190,11 +186,11 @@ impl OrderQueue {
         triomphe::Arc::ptr_eq(&self.0.root, &other.0.root)
     }
 
-    pub(in crate::state) fn take_copied(&mut self) -> usize {
+    pub(crate) fn take_copied(&mut self) -> usize {
         self.0.take_copied()
     }
 
-    pub(in crate::state) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.0.check_invariants();
     }
 }

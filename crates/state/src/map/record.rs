@@ -13,7 +13,7 @@ use std::{borrow::Cow, fmt, num::NonZeroU64};
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
-use crate::state::{Summary, ValueType};
+use crate::{Summary, ValueType};
 
 const KEY_BITS: u32 = 13;
 const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
@@ -33,7 +33,7 @@ const ON_STACK: usize = 512;
 /// A key with its value and metadata. Records are immutable and shared: a clone only counts a
 /// reference.
 #[derive(Clone)]
-pub(in crate::state) struct Record(ThinArc<Head, u8>);
+pub(crate) struct Record(ThinArc<Head, u8>);
 
 #[derive(Clone)]
 enum Head {
@@ -98,7 +98,7 @@ impl Record {
     /// # Panics
     /// If the key is longer than 8,190 bytes or the order has more than 48 bits. Earlier limits
     /// prevent both.
-    pub(in crate::state) fn new(
+    pub(crate) fn new(
         key: &[u8],
         value: &[u8],
         value_type: ValueType,
@@ -110,7 +110,7 @@ impl Record {
     }
 
     /// The same, but a shared value takes over an owned buffer.
-    pub(in crate::state) fn of_value(
+    pub(crate) fn of_value(
         key: &[u8],
         value: Cow<'_, [u8]>,
         value_type: ValueType,
@@ -131,7 +131,7 @@ impl Record {
     }
 
     /// The same for a small collection, with its packed elements.
-    pub(in crate::state) fn with_elements(
+    pub(crate) fn with_elements(
         key: &[u8],
         (summary, elements): (&Summary, &[u8]),
         version: u64,
@@ -202,56 +202,56 @@ impl Record {
     }
 
     #[inline]
-    pub(in crate::state) fn key(&self) -> &[u8] {
+    pub(crate) fn key(&self) -> &[u8] {
         let (metadata, bytes) = self.parts();
         &bytes[metadata.key_start()..metadata.key_end()]
     }
 
     /// The value. That of a collection is its summary, in both forms.
-    pub(in crate::state) fn value(&self) -> &[u8] {
+    pub(crate) fn value(&self) -> &[u8] {
         let stored = self.stored();
         if self.kind() == PACKED_BITS { &stored[..Summary::BYTES] } else { stored }
     }
 
     /// The packed elements of a small collection.
-    pub(in crate::state) fn packed(&self) -> Option<&[u8]> {
+    pub(crate) fn packed(&self) -> Option<&[u8]> {
         (self.kind() == PACKED_BITS).then(|| &self.stored()[Summary::BYTES..])
     }
 
     /// Whether the key has elements outside of its record.
-    pub(in crate::state) fn has_tree(&self) -> bool {
+    pub(crate) fn has_tree(&self) -> bool {
         self.kind() == ELEMENTS_BIT
     }
 
     /// Bytes of the key, the value and the packed elements.
-    pub(in crate::state) fn own_bytes(&self) -> usize {
+    pub(crate) fn own_bytes(&self) -> usize {
         self.key().len() + self.stored().len()
     }
 
     /// Bytes of the value and the packed elements that a new deadline copies.
-    pub(in crate::state) fn inline_bytes(&self) -> usize {
+    pub(crate) fn inline_bytes(&self) -> usize {
         if self.shared().is_some() { 0 } else { self.stored().len() }
     }
 
     /// Whether both records have the same allocation as their value.
-    pub(in crate::state) fn shares_value_with(&self, other: &Self) -> bool {
+    pub(crate) fn shares_value_with(&self, other: &Self) -> bool {
         self.shared().zip(other.shared()).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
     }
 
     /// The size of the record as one allocation. The usable memory follows it, and must be the same
     /// as for the members of release 0.5, which share no value.
-    pub(in crate::state) fn requested_bytes(&self) -> usize {
+    pub(crate) fn requested_bytes(&self) -> usize {
         Self::requested_for(self.own_bytes(), self.parts().0.key_start() > 0)
     }
 
     /// The same for a record with these [own bytes](Self::own_bytes).
-    pub(in crate::state) fn requested_for(own_bytes: usize, expires: bool) -> usize {
+    pub(crate) fn requested_for(own_bytes: usize, expires: bool) -> usize {
         let deadline = if expires { DEADLINE_BYTES } else { 0 };
         2 * size_of::<usize>() + size_of::<Head>() + deadline + own_bytes
     }
 
     /// The same without packed elements.
-    pub(in crate::state) fn without_elements(self) -> Self {
+    pub(crate) fn without_elements(self) -> Self {
         if self.kind() != PACKED_BITS {
             return self;
         }
@@ -260,7 +260,7 @@ impl Record {
     }
 
     /// The same in a new allocation.
-    pub(in crate::state) fn reallocated(&self) -> Self {
+    pub(crate) fn reallocated(&self) -> Self {
         let head = match self.shared() {
             Some(value) => Head::Shared(Arc::new(value.to_vec())),
             None => self.0.header.header.clone(),
@@ -279,7 +279,7 @@ impl Record {
         self.parts().0.packed.get() & PACKED_BITS
     }
 
-    pub(in crate::state) fn value_type(&self) -> ValueType {
+    pub(crate) fn value_type(&self) -> ValueType {
         match self.kind() {
             0 => ValueType::String,
             HASH_BIT => ValueType::Hash,
@@ -288,7 +288,7 @@ impl Record {
     }
 
     /// What the record says of the key's elements; `None` for a string or a hash.
-    pub(in crate::state) fn summary(&self) -> Option<Summary> {
+    pub(crate) fn summary(&self) -> Option<Summary> {
         if self.kind() & ELEMENTS_BIT == 0 {
             return None;
         }
@@ -296,41 +296,41 @@ impl Record {
     }
 
     /// The revision at which the value changed last.
-    pub(in crate::state) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.parts().0.version
     }
 
     /// When the key expires, in milliseconds of the replicated clock; `None` if never.
-    pub(in crate::state) fn deadline(&self) -> Option<i64> {
+    pub(crate) fn deadline(&self) -> Option<i64> {
         let (metadata, bytes) = self.parts();
         Some(i64::from_ne_bytes(bytes[..metadata.key_start()].try_into().ok()?))
     }
 
     /// Its place in the [`OrderQueue`](super::OrderQueue).
-    pub(in crate::state) fn order(&self) -> u64 {
+    pub(crate) fn order(&self) -> u64 {
         (self.parts().0.packed.get() & !ELEMENTS_BIT) >> ORDER_SHIFT
     }
 
     /// The value as `Bytes` that share the record. This allocates 40 bytes and copies nothing.
     /// Measured from 16 bytes to 64 KiB, it is always faster than a copy and takes half the time up
     /// to 1 KiB.
-    pub(in crate::state) fn to_bytes(&self) -> Bytes {
+    pub(crate) fn to_bytes(&self) -> Bytes {
         if self.value().is_empty() { Bytes::new() } else { Bytes::from_owner(Value(self.clone())) }
     }
 
     /// The same value with another version and deadline.
-    pub(in crate::state) fn with_deadline(&self, version: u64, deadline: Option<i64>) -> Self {
+    pub(crate) fn with_deadline(&self, version: u64, deadline: Option<i64>) -> Self {
         let (key, order) = (self.key(), self.order());
         Self::assemble(key, self.content_for(key), self.kind(), version, deadline, order)
     }
 
     /// The same value and deadline under another key.
-    pub(in crate::state) fn with_key(&self, key: &[u8], version: u64, order: u64) -> Self {
+    pub(crate) fn with_key(&self, key: &[u8], version: u64, order: u64) -> Self {
         Self::assemble(key, self.content_for(key), self.kind(), version, self.deadline(), order)
     }
 
     /// The bytes of the value. They are copied unless this is the last owner of a shared value.
-    pub(in crate::state) fn into_value(self) -> Vec<u8> {
+    pub(crate) fn into_value(self) -> Vec<u8> {
         let Some(value) = self.shared().cloned() else { return self.value().to_vec() };
         drop(self);
         Arc::unwrap_or_clone(value)
@@ -344,7 +344,7 @@ impl Record {
         Content::Shared(self.shared().map_or_else(|| Arc::new(stored.to_vec()), Arc::clone))
     }
 
-    pub(in crate::state) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         std::ptr::eq(self.0.heap_ptr(), other.0.heap_ptr())
     }
 }

@@ -10,11 +10,11 @@ use super::{
     shared::pairs,
     tree::{Cursor, Leaf, Range, Tree},
 };
-use crate::state::garbage::Dismantle;
+use crate::garbage::Dismantle;
 
 /// Records in bytewise order of their keys. A clone is a cheap, frozen copy.
 #[derive(Clone, Default, Debug)]
-pub(in crate::state) struct RecordMap(Tree<RecordLeaf>);
+pub(crate) struct RecordMap(Tree<RecordLeaf>);
 
 /// Records by key, with two small indexes. In a large map, each look at a record is a cache miss,
 /// and the indexes avoid most of them:
@@ -64,18 +64,18 @@ impl Dismantle for RecordMap {
 }
 
 impl RecordMap {
-    pub(in crate::state) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len
     }
 
-    pub(in crate::state) fn get(&self, key: &[u8]) -> Option<&Record> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
         let fingerprint = fingerprint(key);
         let leaf = self.0.leaf(key);
         leaf.find(key, fingerprint).map(|at| leaf.at(at))
     }
 
     /// Inserts a record and returns the previous one with the same key.
-    pub(in crate::state) fn insert(&mut self, record: Record) -> Option<Record> {
+    pub(crate) fn insert(&mut self, record: Record) -> Option<Record> {
         let again = record.clone();
         let key = again.key();
         let fingerprint = fingerprint(key);
@@ -85,7 +85,7 @@ impl RecordMap {
         })
     }
 
-    pub(in crate::state) fn remove(&mut self, key: &[u8]) -> Option<Record> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         // Look first: a miss must not copy shared nodes.
         let fingerprint = fingerprint(key);
         let at = self.0.leaf(key).find(key, fingerprint)?;
@@ -93,7 +93,7 @@ impl RecordMap {
     }
 
     /// Records with keys between two bounds, in key order. Empty if the bounds are reversed.
-    pub(in crate::state) fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Records<'_> {
+    pub(crate) fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Records<'_> {
         if let (
             Bound::Included(low) | Bound::Excluded(low),
             Bound::Included(high) | Bound::Excluded(high),
@@ -116,16 +116,16 @@ impl RecordMap {
     }
 
     /// Any record, each with the same probability. `random` returns a number below its argument.
-    pub(in crate::state) fn any(&self, random: impl FnMut(usize) -> usize) -> Option<&Record> {
+    pub(crate) fn any(&self, random: impl FnMut(usize) -> usize) -> Option<&Record> {
         self.0.any(random).map(|(leaf, at)| leaf.at(at))
     }
 
-    pub(in crate::state) fn iter(&self) -> Records<'_> {
+    pub(crate) fn iter(&self) -> Records<'_> {
         Records(Some(self.0.iter()))
     }
 
     /// All records in key order. See [`Tree::into_leaves`].
-    pub(in crate::state) fn into_records(self) -> impl Iterator<Item = Record> {
+    pub(crate) fn into_records(self) -> impl Iterator<Item = Record> {
         self.0
             .into_leaves()
             .flat_map(|node| (0..LEAF_MAX).map_while(move |at| node.as_leaf()?.get(at).cloned()))
@@ -133,7 +133,7 @@ impl RecordMap {
 
     /// The records that differ from those of an earlier copy, in key order: the old and the new
     /// one.
-    pub(in crate::state) fn changes_since<'a>(
+    pub(crate) fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,
     ) -> impl Iterator<Item = (Option<&'a Record>, Option<&'a Record>)> {
@@ -156,11 +156,11 @@ impl RecordMap {
         self.0.iter().filter(|(_, at)| *at == 0).count()
     }
 
-    pub(in crate::state) fn take_copied(&mut self) -> usize {
+    pub(crate) fn take_copied(&mut self) -> usize {
         self.0.take_copied()
     }
 
-    pub(in crate::state) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.0.check_invariants();
     }
 
@@ -174,7 +174,7 @@ impl RecordMap {
     }
 }
 
-pub(in crate::state) struct Records<'a>(Option<Range<'a, RecordLeaf>>);
+pub(crate) struct Records<'a>(Option<Range<'a, RecordLeaf>>);
 
 impl<'a> Iterator for Records<'a> {
     type Item = &'a Record;

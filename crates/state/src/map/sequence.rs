@@ -20,7 +20,7 @@ use super::{
 };
 
 /// A part of a sequence.
-pub(in crate::state) trait Item: Clone {
+pub(crate) trait Item: Clone {
     /// What the item adds to the sum of its sequence. It never changes.
     fn sum(&self) -> Sum;
 
@@ -33,25 +33,25 @@ pub(in crate::state) trait Item: Clone {
 
 /// What some items have together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::state) struct Sum {
-    pub(in crate::state) count: usize,
+pub(crate) struct Sum {
+    pub(crate) count: usize,
     /// How many smaller parts they have.
-    pub(in crate::state) items: usize,
+    pub(crate) items: usize,
     /// The bytes of their values.
-    pub(in crate::state) bytes: u64,
+    pub(crate) bytes: u64,
     /// Shows differences. It does not depend on the order.
-    pub(in crate::state) digest: u64,
+    pub(crate) digest: u64,
 }
 
 impl Sum {
-    pub(in crate::state) fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.count += other.count;
         self.items += other.items;
         self.bytes += other.bytes;
         self.digest = self.digest.wrapping_add(other.digest);
     }
 
-    pub(in crate::state) fn subtract(&mut self, other: Self) {
+    pub(crate) fn subtract(&mut self, other: Self) {
         self.count -= other.count;
         self.items -= other.items;
         self.bytes -= other.bytes;
@@ -61,7 +61,7 @@ impl Sum {
 
 /// The items.
 #[derive(Clone)]
-pub(in crate::state) struct Sequence<T> {
+pub(crate) struct Sequence<T> {
     root: Option<Arc<Node<T>>>,
     sum: Sum,
     /// Approximate bytes of the nodes copied since [`Sequence::take_copied`], because frozen copies
@@ -84,7 +84,7 @@ struct Child<T> {
 }
 
 /// A part of a sequence, beside another copy of it.
-pub(in crate::state) enum Stretch<'a, T> {
+pub(crate) enum Stretch<'a, T> {
     /// Both have the node at this address, whose items have so many parts.
     Shared(usize, usize),
     /// An item in a leaf that the other one does not have.
@@ -92,7 +92,7 @@ pub(in crate::state) enum Stretch<'a, T> {
 }
 
 impl<'a, T> Stretch<'a, T> {
-    pub(in crate::state) fn own(self) -> Option<&'a T> {
+    pub(crate) fn own(self) -> Option<&'a T> {
         if let Self::Own(item) = self { Some(item) } else { None }
     }
 }
@@ -119,27 +119,27 @@ impl<T> Default for Sequence<T> {
 }
 
 impl<T: Item> Sequence<T> {
-    pub(in crate::state) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sum.count
     }
 
-    pub(in crate::state) fn sum(&self) -> Sum {
+    pub(crate) fn sum(&self) -> Sum {
         self.sum
     }
 
     /// Approximate bytes of the nodes copied since the last call. Frozen copies keep that much
     /// memory alive, besides items.
-    pub(in crate::state) fn take_copied(&mut self) -> usize {
+    pub(crate) fn take_copied(&mut self) -> usize {
         std::mem::take(&mut self.copied)
     }
 
     /// The item at a position.
-    pub(in crate::state) fn get(&self, at: usize) -> Option<&T> {
+    pub(crate) fn get(&self, at: usize) -> Option<&T> {
         if at < self.len() { self.leaf_from(at).first() } else { None }
     }
 
     /// The position of the item with the part at this place, and the place of the part in the item.
-    pub(in crate::state) fn place_of_item(&self, mut at: usize) -> Option<(usize, usize)> {
+    pub(crate) fn place_of_item(&self, mut at: usize) -> Option<(usize, usize)> {
         let (mut node, mut before) = (&**self.root.as_ref()?, 0);
         loop {
             let mut skips = |sum: Sum| {
@@ -163,7 +163,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// How many parts the items before a position have.
-    pub(in crate::state) fn items_before(&self, mut at: usize) -> usize {
+    pub(crate) fn items_before(&self, mut at: usize) -> usize {
         let Some(root) = &self.root else { return 0 };
         let (mut node, mut before) = (&**root, 0);
         loop {
@@ -181,7 +181,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// An item to change. Its sum must stay.
-    pub(in crate::state) fn get_mut(&mut self, mut at: usize) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, mut at: usize) -> Option<&mut T> {
         let mut node = own(self.root.as_mut()?, &mut self.copied);
         loop {
             match node {
@@ -195,7 +195,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// The items at these positions, from the first one on.
-    pub(in crate::state) fn range(&self, places: Range<usize>) -> impl Iterator<Item = &T> {
+    pub(crate) fn range(&self, places: Range<usize>) -> impl Iterator<Item = &T> {
         let Range { start: mut at, end } = places;
         let end = end.min(self.len());
         let mut leaf = [].iter();
@@ -213,7 +213,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// The items at these positions, from the last one on.
-    pub(in crate::state) fn backwards(&self, places: Range<usize>) -> impl Iterator<Item = &T> {
+    pub(crate) fn backwards(&self, places: Range<usize>) -> impl Iterator<Item = &T> {
         let Range { start, end } = places;
         let mut end = end.min(self.len());
         let mut leaf = [].iter();
@@ -230,12 +230,12 @@ impl<T: Item> Sequence<T> {
         })
     }
 
-    pub(in crate::state) fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.range(0..self.len())
     }
 
     /// This sequence and a later copy of it, each in its order.
-    pub(in crate::state) fn stretches<'a>(
+    pub(crate) fn stretches<'a>(
         &'a self,
         later: &'a Self,
     ) -> [impl Iterator<Item = Stretch<'a, T>>; 2] {
@@ -254,7 +254,7 @@ impl<T: Item> Sequence<T> {
 
     /// The position of an item in a sorted sequence, or where it belongs. `order` compares an item
     /// with the wanted one.
-    pub(in crate::state) fn search(&self, order: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
+    pub(crate) fn search(&self, order: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
         let Some(root) = &self.root else { return Err(0) };
         let (mut node, mut before) = (&**root, 0);
         loop {
@@ -274,13 +274,13 @@ impl<T: Item> Sequence<T> {
     }
 
     /// The number of items before the first one that is not `before`, in a sorted sequence.
-    pub(in crate::state) fn partition_point(&self, before: impl Fn(&T) -> bool) -> usize {
+    pub(crate) fn partition_point(&self, before: impl Fn(&T) -> bool) -> usize {
         let order = |item: &T| if before(item) { Ordering::Less } else { Ordering::Greater };
         self.search(order).unwrap_or_else(|at| at)
     }
 
     /// Inserts an item before the one at this position, or at the end.
-    pub(in crate::state) fn insert(&mut self, at: usize, item: T) {
+    pub(crate) fn insert(&mut self, at: usize, item: T) {
         assert!(at <= self.len(), "the position {at} is behind the end of {} items", self.len());
         self.sum.add(item.sum());
         let Some(root) = &mut self.root else {
@@ -294,7 +294,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// Replaces the item at a position by one with the same place in the order.
-    pub(in crate::state) fn replace(&mut self, mut at: usize, item: T) {
+    pub(crate) fn replace(&mut self, mut at: usize, item: T) {
         let Some(before) = self.get(at).map(Item::sum) else { return };
         let Some(root) = &mut self.root else { return };
         let replace = |sum: &mut Sum| {
@@ -323,7 +323,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// Removes the item at a position.
-    pub(in crate::state) fn remove(&mut self, at: usize) -> Option<T> {
+    pub(crate) fn remove(&mut self, at: usize) -> Option<T> {
         if at >= self.len() {
             return None;
         }
@@ -336,7 +336,7 @@ impl<T: Item> Sequence<T> {
 
     /// Removes the items at these positions. Returns a copy from before if so many go that the
     /// caller should free them elsewhere.
-    pub(in crate::state) fn remove_range(&mut self, places: Range<usize>) -> Option<Self> {
+    pub(crate) fn remove_range(&mut self, places: Range<usize>) -> Option<Self> {
         let end = places.end.min(self.len());
         let start = places.start.min(end);
         let before = (end - start > LEAF_MAX).then(|| self.clone());
@@ -352,11 +352,7 @@ impl<T: Item> Sequence<T> {
 
     /// Removes those items of a sorted sequence that are in `gone`, which has the same `order`. The
     /// cost grows with their number, not with that of all searches.
-    pub(in crate::state) fn remove_all<K>(
-        &mut self,
-        gone: &[K],
-        order: impl Fn(&K, &T) -> Ordering + Copy,
-    ) {
+    pub(crate) fn remove_all<K>(&mut self, gone: &[K], order: impl Fn(&K, &T) -> Ordering + Copy) {
         if let Some(root) = &mut self.root {
             let removed = own(root, &mut self.copied).remove_all(gone, order, &mut self.copied);
             self.sum.subtract(removed);
@@ -365,7 +361,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// Takes it apart, leaf by leaf. Nodes that a frozen copy shares stay with the copy.
-    pub(in crate::state) fn dismantle(self, free: &mut dyn FnMut(Vec<T>)) {
+    pub(crate) fn dismantle(self, free: &mut dyn FnMut(Vec<T>)) {
         self.root.into_iter().for_each(|root| dismantle(root, free));
     }
 
@@ -406,7 +402,7 @@ impl<T: Item> Sequence<T> {
 
     /// The largest subtree that begins at the first of these positions and has no others: its
     /// length and its sum. Within a leaf, only the length of what it has of them.
-    pub(in crate::state) fn part(&self, places: Range<usize>) -> (usize, Option<Sum>) {
+    pub(crate) fn part(&self, places: Range<usize>) -> (usize, Option<Sum>) {
         let (mut at, most) = (places.start, places.len());
         let Some(root) = &self.root else { return (0, None) };
         let (mut node, mut sum) = (&**root, self.sum);
@@ -425,7 +421,7 @@ impl<T: Item> Sequence<T> {
     }
 
     /// Panics if an invariant is broken.
-    pub(in crate::state) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let Some(root) = &self.root else {
             assert_eq!(self.sum, Sum::default(), "an empty sequence has a sum");
             return;

@@ -50,7 +50,7 @@ pub(super) fn divide<N: Branch>(roots: [Option<N>; 2]) -> [Vec<Marked<N>>; 2] {
 }
 
 /// Pairs the items of two sorted rows that have the same place in the order.
-pub(in crate::state) fn pairs<T>(
+pub(crate) fn pairs<T>(
     old: impl Iterator<Item = T>,
     new: impl Iterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,

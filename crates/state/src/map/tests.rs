@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use proptest::prelude::*;
 
 use super::{DeadlineIndex, INNER_MAX, LEAF_MAX, OrderQueue, Record, RecordMap, orders::CHUNK};
-use crate::state::ValueType;
+use crate::ValueType;
 
 fn config() -> ProptestConfig {
     ProptestConfig::with_cases(64)

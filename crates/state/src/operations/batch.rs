@@ -5,18 +5,16 @@ use super::{
     txn::{DEPENDENT, LEAST_OPERATION_BYTES, TXN_COST},
 };
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        Command, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation,
-        Outcome, Touched,
-        apply::Change,
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        operation::{Row, get_on_keys, row},
-        write_size::validate_payload,
+    Command, Longest, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, Operation,
+    Outcome, Touched,
+    apply::Change,
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Error, Rejection, Result},
+    operation::{Row, get_on_keys, row},
+    write_size::validate_payload,
 };
 
 impl<'a> Group<'a> for row::Batch<'a> {

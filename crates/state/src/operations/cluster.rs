@@ -2,18 +2,16 @@
 
 use super::{Alone, AloneFacts};
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        Command, MAX_RAISED_REVISION, Operation, Outcome, ValueLimit,
-        apply::Context,
-        codec::{
-            DecodeError, get_boot, put_boot,
-            wire::{Reader, Writer},
-        },
-        highest_level, is_database,
-        operation::row,
-        trimmed::FLOORS_LEVEL,
+    Command, MAX_RAISED_REVISION, Operation, Outcome, ValueLimit,
+    apply::Context,
+    codec::{
+        DecodeError, get_boot, put_boot,
+        wire::{Reader, Writer},
     },
+    error::{Error, Rejection, Result},
+    highest_level, is_database,
+    operation::row,
+    trimmed::FLOORS_LEVEL,
 };
 
 impl<'a> Alone<'a> for row::RaiseRevision<'a> {

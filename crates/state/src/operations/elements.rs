@@ -4,21 +4,19 @@
 
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome,
-        Right, Summary, Take, ValueType,
-        apply::{Change, Forecast, Kept, MeterKey, Pass, check_type},
-        codec::{
-            DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
-            wire::{Reader, Writer},
-        },
-        elements::MAX_RUN_BYTES,
-        keyspace::Keyspace,
-        limits::validate_elements,
-        map::Record,
-        operation::row,
+    CollectionResult, Edit, Elements, End, Longest, MAX_EDIT_ELEMENTS, Operation, Outcome, Right,
+    Summary, Take, ValueType,
+    apply::{Change, Forecast, Kept, MeterKey, Pass, check_type},
+    codec::{
+        DecodeError, collection_type, get_elements_edit, get_take, put_elements_edit, put_take,
+        wire::{Reader, Writer},
     },
+    elements::MAX_RUN_BYTES,
+    error::{Error, Rejection, Result},
+    keyspace::Keyspace,
+    limits::validate_elements,
+    map::Record,
+    operation::row,
 };
 
 impl Operation {

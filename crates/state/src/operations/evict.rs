@@ -1,22 +1,20 @@
-//! Evict: see [`early_eviction`](crate::state::early_eviction).
+//! Evict: see [`early_eviction`](crate::early_eviction).
 
 use super::{Alone, AloneFacts};
 use crate::{
-    error::{Rejection, Result},
-    state::{
-        CollectionResult, Command, ENTRY_OVERHEAD_BYTES, Operation, Outcome,
-        apply::Context,
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        eviction::EVICTION_SLICE,
-        group::Demand,
-        hash_of_key,
-        keyspace::Standing,
-        map::Record,
-        operation::row,
+    CollectionResult, Command, ENTRY_OVERHEAD_BYTES, Operation, Outcome,
+    apply::Context,
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Rejection, Result},
+    eviction::EVICTION_SLICE,
+    group::Demand,
+    hash_of_key,
+    keyspace::Standing,
+    map::Record,
+    operation::row,
 };
 
 impl<'a> Alone<'a> for row::Evict<'a> {

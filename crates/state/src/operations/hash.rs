@@ -4,23 +4,21 @@ use bytes::Bytes;
 
 use super::{Effort, KeyFacts, OnKeys, Returned, Ttl, value::TTL_FLAGS};
 use crate::{
-    error::{Rejection, Result},
-    state::{
-        CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
-        MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType,
-        apply::{
-            Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, Meter, MeterKey, check_type,
-            is_small_delta, is_small_number,
-        },
-        codec::{
-            DecodeError, flag,
-            wire::{Reader, Writer},
-        },
-        fields::{Edited, find},
-        limits::{validate_elements, validate_field_ttl},
-        map::Record,
-        operation::row,
+    CollectionResult, Elements, LARGE_VALUES_LEVEL, Longest, MAX_HASH_FIELDS,
+    MAX_PACKED_HASH_BYTES, MAX_VALUE_BYTES, Operation, Outcome, Right, ValueType,
+    apply::{
+        Change, ELEMENT_BYTES, Forecast, Kept, LEAST_FIELD_BYTES, Meter, MeterKey, check_type,
+        is_small_delta, is_small_number,
     },
+    codec::{
+        DecodeError, flag,
+        wire::{Reader, Writer},
+    },
+    error::{Rejection, Result},
+    fields::{Edited, find},
+    limits::{validate_elements, validate_field_ttl},
+    map::Record,
+    operation::row,
     time::UnixMillis,
 };
 
@@ -318,7 +316,7 @@ impl Change<'_> {
 
 impl HashEdit {
     /// The names of the fields that only get a new TTL.
-    pub(in crate::state) fn retimed(&self) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn retimed(&self) -> impl Iterator<Item = &Bytes> {
         let fields = if let Self::Put(fields) = self { &fields[..] } else { &[] };
         fields.iter().filter(|(_, value, _)| value.is_none()).map(|(name, ..)| name)
     }
@@ -337,7 +335,7 @@ impl HashEdit {
     }
 
     /// How many fields it names.
-    pub(in crate::state) fn fields(&self) -> usize {
+    pub(crate) fn fields(&self) -> usize {
         match self {
             Self::Set { fields, .. } => fields.len(),
             Self::Delete(names) => names.len(),

@@ -6,28 +6,26 @@ use bytes::Bytes;
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    error::{Error, Rejection, Result},
-    planted::{self, Bug},
-    state::{
-        Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, Machine, Operation,
-        Outcome, PartitionSet, Right, Touched,
-        apply::{Change, Context, Shared},
-        codec::{
-            DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
-            wire::{Reader, Writer},
-        },
-        database_id,
-        eviction::most_given,
-        hash::EntryHash,
-        is_database,
-        keyspace::{Keyspace, is_live},
-        limits::validate_keyspace_name,
-        map::Record,
-        operation::row,
-        partition,
-        touches::Extent,
-        view::after_prefix,
+    Cause, Command, DEFAULT_KEYSPACE_NAME, DELETE_SLICE, MAX_KEY_BYTES, Machine, Operation,
+    Outcome, PartitionSet, Right, Touched,
+    apply::{Change, Context, Shared},
+    codec::{
+        DecodeError, flag, get_optional, get_policy, put_optional, put_policy,
+        wire::{Reader, Writer},
     },
+    database_id,
+    error::{Error, Rejection, Result},
+    eviction::most_given,
+    hash::EntryHash,
+    is_database,
+    keyspace::{Keyspace, is_live},
+    limits::validate_keyspace_name,
+    map::Record,
+    operation::row,
+    partition,
+    planted::{self, Bug},
+    touches::Extent,
+    view::after_prefix,
 };
 
 /// Flags of SetKeyspace and SetLimits.
@@ -387,7 +385,7 @@ impl Machine {
 
     /// Checks a keyspace's new cap. All caps must fit into the total, and if the total has a cap,
     /// each keyspace but "default" needs one.
-    pub(in crate::state) fn check_share(&self, id: u32, cap: u64) -> Result<(), Rejection> {
+    pub(crate) fn check_share(&self, id: u32, cap: u64) -> Result<(), Rejection> {
         let others = self.assigned_caps(Some(id));
         let available = self.effective_cap().map_or(u64::MAX, most_given).saturating_sub(others);
         let missing = cap == 0 && id != 0 && self.effective_cap().is_some();
@@ -402,7 +400,7 @@ impl Machine {
 
     /// Changes caps and distributes the total again. Rolls back if the change would evict more data
     /// and `evict` is not set. `cap` is the new value, for the error.
-    pub(in crate::state) fn try_to_share(
+    pub(crate) fn try_to_share(
         &mut self,
         evict: bool,
         cap: u64,

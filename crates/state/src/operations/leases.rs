@@ -4,22 +4,20 @@ use bytes::Bytes;
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    error::{Bounded, Error, Rejection, Result},
-    planted::{self, Bug},
-    state::{
-        Command, ENTRY_OVERHEAD_BYTES, Lease, LeaseKind, MAX_CLAIM_MS, MIN_LOCK_MS, Operation,
-        Outcome, Right, Touched,
-        apply::{Change, Context},
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        keyspace::Keyspace,
-        limits::validate_key,
-        map::Record,
-        operation::row,
-        touches::Extent,
+    Command, ENTRY_OVERHEAD_BYTES, Lease, LeaseKind, MAX_CLAIM_MS, MIN_LOCK_MS, Operation, Outcome,
+    Right, Touched,
+    apply::{Change, Context},
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Bounded, Error, Rejection, Result},
+    keyspace::Keyspace,
+    limits::validate_key,
+    map::Record,
+    operation::row,
+    planted::{self, Bug},
+    touches::Extent,
 };
 
 impl<'a> Alone<'a> for row::ClaimFill<'a> {
@@ -254,7 +252,7 @@ impl Change<'_> {
     }
 
     /// Whether the token holds the lock.
-    pub(in crate::state) fn holds_lock(&self, name: &[u8], token: u64) -> bool {
+    pub(crate) fn holds_lock(&self, name: &[u8], token: u64) -> bool {
         self.claims.holder(self.id, name, self.clock).is_some_and(|claim| claim.token == token)
     }
 

@@ -4,17 +4,15 @@ use bytes::Bytes;
 
 use super::{COPY_COST, Effort, KeyFacts, OnKeys, Returned};
 use crate::{
-    error::{Rejection, Result},
-    state::{
-        CollectionResult, Longest, Operation, Outcome, Right, ValueLimit, ValueType,
-        apply::{Change, Forecast, Kept, MeterKey, Shared, check_type},
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        map::Record,
-        operation::row,
+    CollectionResult, Longest, Operation, Outcome, Right, ValueLimit, ValueType,
+    apply::{Change, Forecast, Kept, MeterKey, Shared, check_type},
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Rejection, Result},
+    map::Record,
+    operation::row,
     time::UnixMillis,
 };
 
@@ -165,7 +163,7 @@ impl<'a, T: Overwrites<'a>> OnKeys<'a> for T {
 }
 
 /// Overwrites a part of a string. Zeros fill a gap before it.
-pub(in crate::state) fn overwrite_part(value: &mut Vec<u8>, at: usize, bytes: &[u8]) {
+pub(crate) fn overwrite_part(value: &mut Vec<u8>, at: usize, bytes: &[u8]) {
     let end = at + bytes.len();
     if end > value.len() {
         value.reserve_exact(end - value.len());

@@ -1,18 +1,16 @@
-//! The operations that carry a large command: see [`assembly`](crate::state::assembly).
+//! The operations that carry a large command: see [`assembly`](crate::assembly).
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    error::{Rejection, Result},
-    state::{
-        Command, Operation, Outcome, Touched,
-        apply::Context,
-        assembly::Assembly,
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        operation::row,
+    Command, Operation, Outcome, Touched,
+    apply::Context,
+    assembly::Assembly,
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Rejection, Result},
+    operation::row,
 };
 
 impl<'a> Alone<'a> for row::Piece<'a> {

@@ -2,18 +2,16 @@
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    error::{Rejection, Result},
-    state::{
-        CollectionResult, Command, Operation, Outcome, PartitionSet, Right, Touched,
-        apply::{Context, METERED_LEVEL, Shared},
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        databases::is_database,
-        limits::validate_key,
-        operation::row,
+    CollectionResult, Command, Operation, Outcome, PartitionSet, Right, Touched,
+    apply::{Context, METERED_LEVEL, Shared},
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    databases::is_database,
+    error::{Rejection, Result},
+    limits::validate_key,
+    operation::row,
 };
 
 /// What happens to the two keys.

@@ -2,16 +2,14 @@
 
 use super::{Alone, AloneFacts, TableChange};
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        Command, Operation, Outcome, SESSION_IDLE_MS, Touched,
-        apply::Context,
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        operation::row,
+    Command, Operation, Outcome, SESSION_IDLE_MS, Touched,
+    apply::Context,
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Error, Rejection, Result},
+    operation::row,
 };
 
 impl<'a> Alone<'a> for row::OpenSession<'a> {

@@ -1,25 +1,23 @@
-//! Operations of an installation with several shards. [`shards`](crate::state::shards) has their
+//! Operations of an installation with several shards. [`shards`](crate::shards) has their
 //! effects and their bytes.
 
 use super::{Alone, AloneFacts};
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        Command, Operation, Outcome, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL,
-        apply::Context,
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        operation::row,
-        shards::{
-            RESIDENT_LEVEL,
-            codec::{
-                get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
-            },
-        },
-        write_size::validate_payload,
+    Command, Operation, Outcome, SPREAD_LEVEL, ShardStep, TOMBSTONE_LEVEL,
+    apply::Context,
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Error, Rejection, Result},
+    operation::row,
+    shards::{
+        RESIDENT_LEVEL,
+        codec::{
+            get_addresses, get_batch, get_shard, get_step, put_addresses, put_batch, put_step,
+        },
+    },
+    write_size::validate_payload,
 };
 
 impl<'a> Alone<'a> for row::SetShards<'a> {
@@ -96,7 +94,7 @@ impl<'a> Alone<'a> for row::Copy<'a> {
         AloneFacts::of_admins(self.batch.bytes())
     }
 
-    fn longest(&self) -> crate::state::Longest {
+    fn longest(&self) -> crate::Longest {
         self.batch.longest()
     }
 

@@ -2,17 +2,15 @@
 
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
-    error::{Rejection, Result},
-    state::{
-        CollectionResult, Longest, Operation, Outcome, Policy, Right,
-        apply::{Change, Forecast, METERED_LEVEL, Shared},
-        codec::{
-            DecodeError,
-            wire::{Reader, Writer},
-        },
-        map::Record,
-        operation::row,
+    CollectionResult, Longest, Operation, Outcome, Policy, Right,
+    apply::{Change, Forecast, METERED_LEVEL, Shared},
+    codec::{
+        DecodeError,
+        wire::{Reader, Writer},
     },
+    error::{Rejection, Result},
+    map::Record,
+    operation::row,
 };
 
 impl<'a> OnKeys<'a> for row::Transfer<'a> {

@@ -5,22 +5,20 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Alone, AloneFacts, Group, SEARCH_COST, TableChange};
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        CollectionQuery, Command, Edit, Longest, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES,
-        MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome, Relation, Right, Touched,
-        ValueLimit, Wanted,
-        apply::{Change, Context},
-        codec::{
-            DecodeError, flag, get_optional, get_query, put_optional, put_query,
-            wire::{Reader, Writer},
-        },
-        limits::{validate_key, validate_value},
-        operation::{get_on_keys, row},
-        touches::Extent,
-        write_size::validate_payload,
+    CollectionQuery, Command, Edit, Longest, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES,
+    MAX_TXN_OPERATIONS, MAX_VALUE_BYTES, Operation, Outcome, Relation, Right, Touched, ValueLimit,
+    Wanted,
+    apply::{Change, Context},
+    codec::{
+        DecodeError, flag, get_optional, get_query, put_optional, put_query,
+        wire::{Reader, Writer},
     },
+    error::{Error, Rejection, Result},
+    limits::{validate_key, validate_value},
+    operation::{get_on_keys, row},
     time::UnixMillis,
+    touches::Extent,
+    write_size::validate_payload,
 };
 
 /// The most compares and operations of a transaction in a batch.
@@ -30,7 +28,7 @@ const MAX_TXN_SEARCHES: usize = 1000;
 
 /// An operation in a transaction takes about as long as this many others. The transaction keeps a
 /// copy of the keyspace to roll back, so each operation copies the nodes that it changes.
-pub(in crate::state) const TXN_COST: usize = 4;
+pub(crate) const TXN_COST: usize = 4;
 
 /// The forms of a transaction in the log, by the places of their numbers in the table's row. The
 /// last one has the keys that must be untouched.
@@ -124,7 +122,7 @@ impl Txn {
     }
 
     /// Checks the limits of an optimistic transaction.
-    pub(in crate::state) fn check_large(&self, limit: ValueLimit) -> Result<()> {
+    pub(crate) fn check_large(&self, limit: ValueLimit) -> Result<()> {
         let Some(reads) = &self.hashed_reads else { return Ok(()) };
         let written = self.operations().map(TxnOperation::payload_bytes).sum();
         let sizes = [
@@ -145,7 +143,7 @@ impl Txn {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Whether a node has run this change on a [`OptimisticTxn`](crate::state::OptimisticTxn), and
+    /// Whether a node has run this change on a [`OptimisticTxn`](crate::OptimisticTxn), and
     /// will run it again if a key that it has read has changed since.
     pub fn is_draft(&self) -> bool {
         let is_unchanged = |one: &Compare| matches!(one.test, Test::Unchanged { .. });
@@ -175,7 +173,7 @@ impl TxnOperation {
     }
 
     /// Whether it is a Take that has room for a large element.
-    pub(in crate::state) fn takes_any(&self) -> bool {
+    pub(crate) fn takes_any(&self) -> bool {
         matches!(self, Self::Write(Operation::Take { take, .. }) if take.takes_any())
     }
 
@@ -190,7 +188,7 @@ impl TxnOperation {
 
     /// Whether a full keyspace takes it all the same: it notes who has got an entry of a stream.
     /// Otherwise nobody could empty the stream.
-    pub(in crate::state) fn may_exceed(&self) -> bool {
+    pub(crate) fn may_exceed(&self) -> bool {
         let Self::Write(operation) = self else { return true };
         matches!(operation, Operation::Edit { edit: Edit::Splice { .. }, .. })
     }
@@ -500,12 +498,12 @@ impl Txn {
         of_branch(&self.then).max(of_branch(&self.otherwise)).min(MAX_TXN_ANSWER_BYTES)
     }
 
-    pub(in crate::state) fn payload_bytes(&self) -> usize {
+    pub(crate) fn payload_bytes(&self) -> usize {
         self.condition_bytes() + self.operations().map(TxnOperation::payload_bytes).sum::<usize>()
     }
 
     /// Bytes of the keys and values in its conditions.
-    pub(in crate::state) fn condition_bytes(&self) -> usize {
+    pub(crate) fn condition_bytes(&self) -> usize {
         let compares = self.compares.iter().map(|one| one.key.len() + one.test.payload_bytes());
         let hashed_reads = self.hashed_reads.as_ref().map_or(0, |one| size_of_val(&one.keys[..]));
         hashed_reads + compares.sum::<usize>()

@@ -4,23 +4,21 @@ use bytes::Bytes;
 
 use super::{Effort, KeyFacts, OnKeys, Returned};
 use crate::{
-    error::{Error, Rejection, Result},
-    state::{
-        Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
-        Outcome, Right, Score, Summary, ValueType, Versioned,
-        apply::{
-            Change, Forecast, Kept, METERED_LEVEL, check_type, is_small, is_small_delta,
-            is_small_number, parse_number,
-        },
-        codec::{
-            DecodeError, collection_type, flag, get_optional, put_optional,
-            wire::{Reader, Writer},
-        },
-        keyspace::versioned,
-        limits::{validate_elements, validate_field_ttl, validate_ttl, validate_value},
-        map::Record,
-        operation::row,
+    Condition, Elements, Field, Fields, Longest, MAX_HASH_FIELDS, MAX_VALUE_BYTES, Operation,
+    Outcome, Right, Score, Summary, ValueType, Versioned,
+    apply::{
+        Change, Forecast, Kept, METERED_LEVEL, check_type, is_small, is_small_delta,
+        is_small_number, parse_number,
     },
+    codec::{
+        DecodeError, collection_type, flag, get_optional, put_optional,
+        wire::{Reader, Writer},
+    },
+    error::{Error, Rejection, Result},
+    keyspace::versioned,
+    limits::{validate_elements, validate_field_ttl, validate_ttl, validate_value},
+    map::Record,
+    operation::row,
     time::UnixMillis,
 };
 
@@ -67,7 +65,7 @@ pub enum Ttl {
     #[default]
     Never,
     /// The key expires this many milliseconds after the write, from 1 to
-    /// [`MAX_TTL_MS`](crate::state::MAX_TTL_MS).
+    /// [`MAX_TTL_MS`](crate::MAX_TTL_MS).
     After(u64),
     /// The key expires at this time of the replicated clock. If that has passed, the write removes
     /// the key.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{MANY_COPIED_BYTES, OptimisticTxn};
-use crate::state::{
+use crate::{
     Condition, METERED_LEVEL, Operation, StringPart, TouchCondition, Ttl, TtlChange, TxnOperation,
     ValueType, Versioned, keyspace::versioned,
 };

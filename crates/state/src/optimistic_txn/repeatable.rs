@@ -7,15 +7,12 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    state::{
-        CollectionResult, Condition, HashEdit, Operation, Outcome, TouchCondition, Ttl, TtlChange,
-        TxnOperation,
-    },
-    time::UnixMillis,
+    CollectionResult, Condition, HashEdit, Operation, Outcome, TouchCondition, Ttl, TtlChange,
+    TxnOperation, time::UnixMillis,
 };
 
 /// The deadline that removes a key or a field at once.
-pub(in crate::state) const PASSED: UnixMillis = UnixMillis(0);
+pub(crate) const PASSED: UnixMillis = UnixMillis(0);
 
 /// Decides which of an operation's deadlines have passed.
 pub(super) fn resolve_deadlines(operation: &mut Operation, now: UnixMillis) {
@@ -63,7 +60,7 @@ pub(super) fn without_checks(mut operation: Operation) -> Operation {
 pub struct ResultDigest(Option<u64>);
 
 impl ResultDigest {
-    pub(in crate::state) fn add(&mut self, operation: &TxnOperation, outcome: &Outcome) {
+    pub(crate) fn add(&mut self, operation: &TxnOperation, outcome: &Outcome) {
         let mut add = |number: i64| {
             self.0 = Some(xxh3_64_with_seed(&number.to_le_bytes(), self.0.unwrap_or(0)));
         };

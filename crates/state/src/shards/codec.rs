@@ -1,6 +1,6 @@
 //! The bytes of the table of shards, of its steps, and of the batches of a copy.
 //!
-//! Numbers are as in [`codec`](crate::state::codec). An id of a cluster has 16 bytes. What is in
+//! Numbers are as in [`codec`](crate::codec). An id of a cluster has 16 bytes. What is in
 //! brackets follows a byte that says whether it is there.
 //!
 //! | record | content |
@@ -34,20 +34,19 @@ use super::{
     tombstones::PendingDrop,
 };
 use crate::{
-    state::{
-        DEFAULT_KEYSPACE_NAME, DecodeError, Field, Fields, LARGEST_ELEMENT_BYTES,
-        LARGEST_VALUE_BYTES, Lease, MAX_KEY_BYTES, MAX_KEYSPACES, MAX_RAISED_REVISION,
-        MAX_SHARD_ADDRESSES, MAX_SHARDS, ONE_ELEMENT_BYTES, PartitionSet, Score, ValueType,
-        codec::{
-            decode_applied, get_policy, put_policy,
-            wire::{Reader, Writer},
-        },
-        elements::ElementEdit,
-        keyspace::{MARK_MAX, MAX_ORDER},
-        leases::{MAX_PLACE_BYTES, is_claim_of},
-        partition, validate_keyspace_name,
+    DEFAULT_KEYSPACE_NAME, DecodeError, Field, Fields, LARGEST_ELEMENT_BYTES, LARGEST_VALUE_BYTES,
+    Lease, MAX_KEY_BYTES, MAX_KEYSPACES, MAX_RAISED_REVISION, MAX_SHARD_ADDRESSES, MAX_SHARDS,
+    ONE_ELEMENT_BYTES, PartitionSet, Score, ValueType,
+    codec::{
+        decode_applied, get_policy, put_policy,
+        wire::{Reader, Writer},
     },
+    elements::ElementEdit,
+    keyspace::{MARK_MAX, MAX_ORDER},
+    leases::{MAX_PLACE_BYTES, is_claim_of},
+    partition,
     time::UnixMillis,
+    validate_keyspace_name,
 };
 
 type Read<T> = Result<T, DecodeError>;
@@ -115,7 +114,7 @@ fn require(reader: &Reader, holds: bool, why: &'static str) -> Read<()> {
     if holds { Ok(()) } else { Err(reader.inconsistent(why)) }
 }
 
-pub(in crate::state) fn get_shard(reader: &mut Reader) -> Read<u32> {
+pub(crate) fn get_shard(reader: &mut Reader) -> Read<u32> {
     let shard = reader.varint_u32()?;
     require(reader, shard < MAX_SHARDS, "a shard has too high a number").map(|()| shard)
 }
@@ -133,14 +132,14 @@ fn get_name(reader: &mut Reader) -> Read<String> {
     require(reader, is_valid, "a keyspace has an invalid name").map(|()| name)
 }
 
-pub(in crate::state) fn put_addresses(out: &mut Writer, addresses: &BTreeMap<u32, Vec<String>>) {
+pub(crate) fn put_addresses(out: &mut Writer, addresses: &BTreeMap<u32, Vec<String>>) {
     put_all(out, addresses, |out, (shard, addresses)| {
         out.varint((*shard).into());
         put_all(out, addresses, |out, address| out.bytes(address.as_bytes()));
     });
 }
 
-pub(in crate::state) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32, Vec<String>>> {
+pub(crate) fn get_addresses(reader: &mut Reader) -> Read<BTreeMap<u32, Vec<String>>> {
     get_by_shard(reader, |reader| {
         let all = get_all(reader, Reader::text)?;
         let fit = all.len() <= MAX_SHARD_ADDRESSES
@@ -352,7 +351,7 @@ fn get_row(reader: &mut Reader, rules: &mut Table, of: Partition) -> Read<Option
     Ok(wanted)
 }
 
-pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
+pub(crate) fn put_step(out: &mut Writer, step: &ShardStep) {
     step.partition().into_iter().for_each(|number| out.raw(&[OF_PARTITION, number]));
     match step {
         &ShardStep::Divide { keyspace, splits_multi } => {
@@ -413,7 +412,7 @@ pub(in crate::state) fn put_step(out: &mut Writer, step: &ShardStep) {
     }
 }
 
-pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
+pub(crate) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
     let (partition, tag) = match reader.u8()? {
         OF_PARTITION => (Some(reader.u8()?), reader.u8()?),
         tag => (None, tag),
@@ -473,7 +472,7 @@ pub(in crate::state) fn get_step(reader: &mut Reader) -> Read<ShardStep> {
     })
 }
 
-pub(in crate::state) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
+pub(crate) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
     batch.partition.into_iter().for_each(|number| out.u8(number));
     put_numbers(out, &[batch.keyspace.into(), batch.run, batch.index, batch.revision, batch.cap]);
     put_policy(out, batch.policy);
@@ -485,7 +484,7 @@ pub(in crate::state) fn put_batch(out: &mut Writer, batch: &CopyBatch) {
     });
 }
 
-pub(in crate::state) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBatch> {
+pub(crate) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBatch> {
     let batch = CopyBatch {
         partition: has_partition.then(|| reader.u8()).transpose()?,
         keyspace: reader.varint_u32()?,
@@ -618,7 +617,7 @@ fn get_head(reader: &mut Reader) -> Read<KeyHead> {
     require(reader, fits, "a key exceeds its limit").map(|()| head)
 }
 
-pub(in crate::state) fn get_type(reader: &mut Reader) -> Read<ValueType> {
+pub(crate) fn get_type(reader: &mut Reader) -> Read<ValueType> {
     let number = reader.u8()?;
     let found = ValueType::of_look(number).or((number == 0).then_some(ValueType::String));
     found.ok_or_else(|| reader.unknown("type", number.into()))

@@ -10,15 +10,13 @@ use super::{
     table::{ShardTable, part},
 };
 use crate::{
+    Elements, Lease, Longest, MAX_VALUE_BYTES, Machine, ONE_ELEMENT_BYTES, Outcome, Policy,
+    ValueType,
+    elements::ElementEdit,
     error::Rejection,
-    state::{
-        Elements, Lease, Longest, MAX_VALUE_BYTES, Machine, ONE_ELEMENT_BYTES, Outcome, Policy,
-        ValueType,
-        elements::ElementEdit,
-        hash::EntryHash,
-        keyspace::{Keyspace, record_of},
-        map::Record,
-    },
+    hash::EntryHash,
+    keyspace::{Keyspace, record_of},
+    map::Record,
     time::UnixMillis,
 };
 
@@ -91,7 +89,7 @@ pub(super) struct KeyHead {
 
 impl CopyBatch {
     /// The longest value and element in it. A target refuses what it would refuse from a client.
-    pub(in crate::state) fn longest(&self) -> Longest {
+    pub(crate) fn longest(&self) -> Longest {
         Longest::of(self.pieces.iter().filter_map(Piece::longest).map(|(_, longest)| longest))
     }
 
@@ -183,7 +181,7 @@ impl Keyspace {
 
 impl Machine {
     /// Stores a batch in the copy of its keyspace. The last one that was stored may come again.
-    pub(in crate::state) fn store_batch(
+    pub(crate) fn store_batch(
         &mut self,
         batch: &CopyBatch,
         hash: &mut EntryHash,

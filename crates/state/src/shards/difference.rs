@@ -16,11 +16,13 @@ use super::{
     partitions_at,
 };
 use crate::{
+    Elements, Garbage, Lease, Machine,
+    history::History,
+    keyspace::Keyspace,
+    leases::Leases,
+    map::Record,
     planted::{self, Bug},
-    state::{
-        Elements, Garbage, Lease, Machine, history::History, keyspace::Keyspace, leases::Leases,
-        map::Record, sessions::Sessions,
-    },
+    sessions::Sessions,
     time::UnixMillis,
 };
 

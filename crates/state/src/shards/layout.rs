@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use crate::state::{MAX_SHARDS, PARTITIONS};
+use crate::{MAX_SHARDS, PARTITIONS};
 
 /// The shard of each partition among the first `shards`.
 ///

@@ -13,7 +13,7 @@ use super::{
     rules::{LOST_REVISIONS, Records},
     table::ShardTable,
 };
-use crate::state::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet, keyspace::Keyspace, partition};
+use crate::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet, keyspace::Keyspace, partition};
 
 /// What a cluster will have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use super::table::{ShardTable, part};
 use crate::{
+    DATABASES_LEVEL, Machine, Operation, PARTITIONS, PartitionSet, Query, SPREAD_LEVEL,
+    WatchedRange,
     error::Rejection,
+    is_database, partition,
     planted::{self, Bug},
-    state::{
-        DATABASES_LEVEL, Machine, Operation, PARTITIONS, PartitionSet, Query, SPREAD_LEVEL,
-        WatchedRange, is_database, partition,
-    },
 };
 
 /// Where the partitions of a spread keyspace are, as one shard knows it.
@@ -146,7 +145,7 @@ impl Machine {
     }
 
     /// Checks that this is shard 0, which has the sessions and creates keyspaces.
-    pub(in crate::state) fn check_first(&self) -> Result<(), Rejection> {
+    pub(crate) fn check_first(&self) -> Result<(), Rejection> {
         match self.shard_table() {
             Some(table) if table.shard() != 0 => Err(Rejection::Elsewhere { shard: 0 }),
             _ => Ok(()),
@@ -176,7 +175,7 @@ impl Machine {
     }
 
     /// The same when the operation is applied.
-    pub(in crate::state) fn check_applicable(
+    pub(crate) fn check_applicable(
         &self,
         keyspace: u32,
         operation: &Operation,

@@ -7,10 +7,10 @@
 //! hears for one of its keyspaces, it takes the one that evicts least.
 
 use super::table::ShardTable;
-use crate::state::{DATABASES, Machine, Policy, database_number};
+use crate::{DATABASES, Machine, Policy, database_number};
 
 /// The feature level from which a table has the [`Resident`] keyspaces.
-pub(in crate::state) const RESIDENT_LEVEL: u32 = 6;
+pub(crate) const RESIDENT_LEVEL: u32 = 6;
 
 /// "default" and the numbered databases. The default value is that of a new cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl ShardTable {
     }
 
     /// Whether it has anything that needs [`RESIDENT_LEVEL`].
-    pub(in crate::state) fn has_resident(&self) -> bool {
+    pub(crate) fn has_resident(&self) -> bool {
         self.resident != Resident::default()
     }
 

@@ -10,13 +10,11 @@
 
 use super::table::{Listed, ShardTable, SpreadSettings, part};
 use crate::{
+    MAX_SPREAD, Machine, PartitionSet,
     error::{Bounded, Rejection},
-    state::{
-        MAX_SPREAD, Machine, PartitionSet,
-        hash::EntryHash,
-        is_database,
-        keyspace::{Arrival, Keyspace, Standing},
-    },
+    hash::EntryHash,
+    is_database,
+    keyspace::{Arrival, Keyspace, Standing},
 };
 
 /// The fewest and the most keys that an entry transfers to their partitions, for each keyspace.
@@ -69,7 +67,7 @@ impl Machine {
     /// Divides the keys that a spread keyspace has adopted from a database, and discards the
     /// partitions of other shards. `empty` is the keyspace before the adoption. One entry does all
     /// the work: only a recovered cluster gets here, and it serves no clients yet.
-    pub(in crate::state) fn divide_adopted(&mut self, id: u32, empty: &Keyspace) {
+    pub(crate) fn divide_adopted(&mut self, id: u32, empty: &Keyspace) {
         let owned = self.shard_table().map_or(PartitionSet::ALL, |table| table.owned(id));
         let Some(keyspace) = self.keyspaces.get_mut(&id) else { return };
         keyspace.divide();
@@ -112,16 +110,12 @@ impl Machine {
         all.filter(move |id| self.keyspaces.get(id).is_some_and(may_go_on))
     }
 
-    pub(in crate::state) fn has_keys_to_divide(&self) -> bool {
+    pub(crate) fn has_keys_to_divide(&self) -> bool {
         self.to_divide().next().is_some()
     }
 
     /// Does an entry's part of each spread. `passed_ms` is `None` for an entry without commands.
-    pub(in crate::state) fn divide_and_spread(
-        &mut self,
-        passed_ms: Option<i64>,
-        hash: &mut EntryHash,
-    ) {
+    pub(crate) fn divide_and_spread(&mut self, passed_ms: Option<i64>, hash: &mut EntryHash) {
         let count = passed_ms.unwrap_or(i64::MAX).saturating_mul(DIVIDED_KEYS_PER_MS);
         for id in self.to_divide().collect::<Vec<_>>() {
             let Some(keyspace) = self.keyspaces.get_mut(&id) else { continue };
@@ -158,7 +152,7 @@ impl Machine {
     }
 
     /// Lets the other shards learn the cap and the policy of a keyspace, if it is spread.
-    pub(in crate::state) fn note_settings(&mut self, id: u32, hash: &mut EntryHash) {
+    pub(crate) fn note_settings(&mut self, id: u32, hash: &mut EntryHash) {
         let Some(keyspace) = self.keyspaces.get(&id).filter(|_| self.partition_map(id).is_some())
         else {
             return;

@@ -20,15 +20,13 @@ use super::{
     takeover::TakeoverTimes,
 };
 use crate::{
+    DROP_REVISION_LEVEL, MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
     error::{Bounded, Rejection},
+    hash::EntryHash,
+    history::History,
+    is_database,
+    keyspace::{Arrival, Keyspace},
     planted::{self, Bug},
-    state::{
-        DROP_REVISION_LEVEL, MAX_KEYSPACES, Machine, Outcome, PartitionSet, Policy, Position,
-        hash::EntryHash,
-        history::History,
-        is_database,
-        keyspace::{Arrival, Keyspace},
-    },
     time::UnixMillis,
 };
 
@@ -153,8 +151,8 @@ impl ShardStep {
         }
     }
 
-    /// Whether it needs [`SPREAD_LEVEL`](crate::state::SPREAD_LEVEL).
-    pub(in crate::state) fn concerns_partitions(&self) -> bool {
+    /// Whether it needs [`SPREAD_LEVEL`](crate::SPREAD_LEVEL).
+    pub(crate) fn concerns_partitions(&self) -> bool {
         match self {
             Self::Divide { .. } | Self::SetSpread { .. } | Self::SetActive(_) => true,
             Self::BeginTable(_) => true,
@@ -289,7 +287,7 @@ impl Machine {
     }
 
     /// Makes this cluster a shard, or changes the addresses of the shards.
-    pub(in crate::state) fn set_shards(
+    pub(crate) fn set_shards(
         &mut self,
         (shard, cluster): (u32, [u8; 16]),
         addresses: &BTreeMap<u32, Vec<String>>,
@@ -336,7 +334,7 @@ impl Machine {
     }
 
     /// Lets a recovered cluster wait for the other shards. Its leader proposes its new id.
-    pub(in crate::state) fn recover_shard(&mut self) {
+    pub(crate) fn recover_shard(&mut self) {
         let Some(table) = &mut self.shards else { return };
         let (lost, table) = (table.cluster(), Arc::make_mut(table));
         let has_id = lost != ShardTable::RECOVERED && !table.is_fenced();
@@ -351,7 +349,7 @@ impl Machine {
     }
 
     /// Checks that this state may create a keyspace.
-    pub(in crate::state) fn check_creation(&self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn check_creation(&self, name: &str) -> Result<(), Rejection> {
         self.check_first()?;
         let table = self.shard_table();
         if table.is_some_and(|table| !table.unheard().is_empty()) {
@@ -374,7 +372,7 @@ impl Machine {
     }
 
     /// Gives a new keyspace the next id, and a row if there is a table.
-    pub(in crate::state) fn note_creation(
+    pub(crate) fn note_creation(
         &mut self,
         name: &str,
         settings: (u64, Policy),
@@ -393,7 +391,7 @@ impl Machine {
     }
 
     /// Removes the row of a keyspace that was dropped, if there is a table.
-    pub(in crate::state) fn note_drop(&mut self, id: u32, hash: &mut EntryHash) {
+    pub(crate) fn note_drop(&mut self, id: u32, hash: &mut EntryHash) {
         if let Ok(mut table) = self.draft_table() {
             table.await_drop(id);
             table.unlist(id);
@@ -405,7 +403,7 @@ impl Machine {
     }
 
     /// Removes a keyspace or its copy at once, because it may return with the next entry.
-    pub(in crate::state) fn discard_keyspace(&mut self, id: u32) {
+    pub(crate) fn discard_keyspace(&mut self, id: u32) {
         let Some(mut gone) = self.keyspaces.remove(&id) else { return };
         gone.clear();
         self.released += gone.take_released();
@@ -469,7 +467,7 @@ impl Machine {
     }
 
     /// Applies a step.
-    pub(in crate::state) fn take_step(
+    pub(crate) fn take_step(
         &mut self,
         step: &ShardStep,
         hash: &mut EntryHash,

@@ -9,10 +9,7 @@ use super::{
     takeover::TakeoverTimes,
     tombstones::PendingDrop,
 };
-use crate::{
-    error::Rejection,
-    state::{DEFAULT_KEYSPACE_NAME, PartitionSet, Policy},
-};
+use crate::{DEFAULT_KEYSPACE_NAME, PartitionSet, Policy, error::Rejection};
 
 /// What a shard knows of all shards and keyspaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -247,7 +244,7 @@ impl ShardTable {
         self.active_shards().is_none_or(|shards| shard < shards)
     }
 
-    /// Whether it has anything that needs [`SPREAD_LEVEL`](crate::state::SPREAD_LEVEL).
+    /// Whether it has anything that needs [`SPREAD_LEVEL`](crate::SPREAD_LEVEL).
     pub(super) fn concerns_partitions(&self) -> bool {
         self.active.is_some()
             || !self.dividing.is_empty()
@@ -270,7 +267,7 @@ impl ShardTable {
         Some((freeze.number, freeze.target))
     }
 
-    pub(in crate::state) fn id_of(&self, name: &str) -> Option<u32> {
+    pub(crate) fn id_of(&self, name: &str) -> Option<u32> {
         let listed = self.listed.iter().find(|(_, listed)| listed.name == name);
         listed.map(|(id, _)| *id).or((name == DEFAULT_KEYSPACE_NAME).then_some(0))
     }

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{ShardTable, TOMBSTONE_LEVEL};
-use crate::{state::Machine, time::UnixMillis};
+use crate::{Machine, time::UnixMillis};
 
 /// The part of a table about takeovers. Empty below [`TOMBSTONE_LEVEL`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

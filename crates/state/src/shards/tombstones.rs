@@ -83,7 +83,7 @@ impl ShardTable {
     }
 
     /// Whether it has anything that needs [`TOMBSTONE_LEVEL`].
-    pub(in crate::state) fn has_tombstones(&self) -> bool {
+    pub(crate) fn has_tombstones(&self) -> bool {
         !self.rules.replaced.is_empty() || !self.drops.is_empty() || !self.takeover.is_empty()
     }
 

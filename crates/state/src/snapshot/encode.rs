@@ -19,19 +19,17 @@ use super::{
     section::{SectionWriter, chain},
 };
 use crate::{
+    LARGE_VALUES_LEVEL, LogPosition, Machine, PartitionSet, Position, ValueType,
+    codec::{encode_membership, encode_table, flag, put_boot, put_policy, wire::Writer},
+    collections::Collections,
+    ghost::Ghost,
+    history::History,
+    keyspace::{Keyspace, PACKED_LEVEL, Parts, Place, Trees, unpack},
+    leases::Leases,
+    map::{Record, pairs},
     planted::{self, Bug},
-    state::{
-        LARGE_VALUES_LEVEL, LogPosition, Machine, PartitionSet, Position, ValueType,
-        codec::{encode_membership, encode_table, flag, put_boot, put_policy, wire::Writer},
-        collections::Collections,
-        ghost::Ghost,
-        history::History,
-        keyspace::{Keyspace, PACKED_LEVEL, Parts, Place, Trees, unpack},
-        leases::Leases,
-        map::{Record, pairs},
-        sessions::Session,
-        trimmed::{FLOORS_LEVEL, Floors},
-    },
+    sessions::Session,
+    trimmed::{FLOORS_LEVEL, Floors},
 };
 
 /// An iterator over the encoded sections of a snapshot. Each is encoded when requested, and the

@@ -7,36 +7,32 @@ use super::{
     section::{Section, SectionWriter, chain},
 };
 use crate::{
-    fuzz::{Harness, join, pieces, take, within},
-    state::{
-        Command, Machine, Operation, Ttl, TxnOperation, ValueType,
-        codec::encode_txn_operation,
-        fuzz::{BYTES_PER_BYTE, MACHINES, apply, records},
-    },
+    Command, Machine, Operation, Ttl, TxnOperation, ValueType,
+    codec::encode_txn_operation,
+    fuzz::{BYTES_PER_BYTE, MACHINES, apply, records},
 };
+use larder_base::fuzz::{Harness, join, pieces, take, within};
 
 /// Each piece of the input is the kind of a section, and its payload. The harness adds the
 /// checksums. The end marker has the kind 255, and lacks its count of sections.
 pub const SECTIONS: Harness = Harness { corpus, run };
 
 /// Restores a state.
-pub(in crate::state) fn restore(
-    sections: impl IntoIterator<Item = Bytes>,
-) -> Result<Machine, SnapshotError> {
+pub(crate) fn restore(sections: impl IntoIterator<Item = Bytes>) -> Result<Machine, SnapshotError> {
     let mut decoder = SnapshotDecoder::new();
     sections.into_iter().try_for_each(|section| decoder.push(section))?;
     decoder.finish()
 }
 
 /// The states of the golden snapshots that have the bytes of all their sections.
-pub(in crate::state) fn golden_machines() -> [Machine; 6] {
+pub(crate) fn golden_machines() -> [Machine; 6] {
     let files = [
-        include_str!("../../../tests/state/golden/snapshot-v1.txt"),
-        include_str!("../../../tests/state/golden/snapshot-elements-v1.txt"),
-        include_str!("../../../tests/state/golden/snapshot-fields-v1.txt"),
-        include_str!("../../../tests/state/golden/snapshot-members-v1.txt"),
-        include_str!("../../../tests/state/golden/snapshot-source-v1.txt"),
-        include_str!("../../../tests/state/golden/snapshot-target-v1.txt"),
+        include_str!("../../tests/golden/snapshot-v1.txt"),
+        include_str!("../../tests/golden/snapshot-elements-v1.txt"),
+        include_str!("../../tests/golden/snapshot-fields-v1.txt"),
+        include_str!("../../tests/golden/snapshot-members-v1.txt"),
+        include_str!("../../tests/golden/snapshot-source-v1.txt"),
+        include_str!("../../tests/golden/snapshot-target-v1.txt"),
     ];
     files.map(|file| {
         let sections = records(file, "section-").into_iter().map(Bytes::from);

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 
 use super::SnapshotError;
-use crate::state::codec::wire::Writer;
+use crate::codec::wire::Writer;
 
 /// Kind, version, flags and length. The checksum covers them and the payload.
 const CHECKED_HEAD_BYTES: usize = 2 + 2 + 1 + 4;

@@ -40,10 +40,10 @@ use self::{
     writer::Writer,
 };
 use crate::{
-    error::{Error, Result},
-    store::disk::{SpaceProbe, free_bytes},
+    disk::{SpaceProbe, free_bytes},
     time::{Clock, UnixMillis},
 };
+use larder_base::error::{Error, Result};
 
 /// How long a reader waits for the thread, which may be waiting for a slow disk.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 
 use super::{Event, Page, Position};
-use crate::error::Result;
+use larder_base::error::Result;
 
 /// The most queued events. An event has less than 2 KiB.
 pub(super) const MAX_EVENTS: usize = 1024;

@@ -9,10 +9,8 @@ use super::{
     queue::{Queue, Read},
     stamp,
 };
-use crate::{
-    error::{Error, Result},
-    time::UnixMillis,
-};
+use crate::time::UnixMillis;
+use larder_base::error::{Error, Result};
 
 /// The minimum time between two flushes.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);

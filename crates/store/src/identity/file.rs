@@ -28,7 +28,7 @@ use std::{
 use uuid::Uuid;
 
 use super::{Binding, ClusterId, FoundingSet, Identity, raft_id};
-use crate::store::{
+use crate::{
     Snapshots, adopt, disk,
     error::StoreError,
     files::{self, Decoder, Malformed},
@@ -172,7 +172,7 @@ impl IdentityFile {
     }
 
     /// Reads the identity without the lock. `None` if the directory has none.
-    pub(in crate::store) fn read(dir: &Path) -> Result<Option<Identity>, StoreError> {
+    pub(crate) fn read(dir: &Path) -> Result<Option<Identity>, StoreError> {
         let path = layout::identity(dir);
         let bytes = files::read_small(&path, MAX_BYTES)?;
         bytes.map(|bytes| Ok(decode(&path, &bytes)?.0)).transpose()
@@ -254,7 +254,7 @@ impl IdentityFile {
         Ok(identity)
     }
 
-    pub(in crate::store) fn write_adopting(
+    pub(crate) fn write_adopting(
         &mut self,
         fresh: Uuid,
         cluster: ClusterId,
@@ -266,7 +266,7 @@ impl IdentityFile {
     }
 
     /// Whether the identity in `dir` is readable, and is not that of an adoption by `fresh`.
-    pub(in crate::store) fn contradicts_adoption(dir: &Path, fresh: Uuid) -> bool {
+    pub(crate) fn contradicts_adoption(dir: &Path, fresh: Uuid) -> bool {
         let path = layout::identity(dir);
         let found = fs::read(&path).ok().and_then(|bytes| decode(&path, &bytes).ok());
         found.is_some_and(|(identity, pending)| {
@@ -432,7 +432,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::store::log::{Log, LogOptions, VoteRecord};
+    use crate::log::{Log, LogOptions, VoteRecord};
 
     fn uuid(n: u128) -> Uuid {
         Uuid::from_u128(n)
@@ -587,7 +587,7 @@ mod tests {
         drop(Log::open(LogOptions::new(dir.path(), uuid(1))).unwrap());
         for name in ["format", "vote", "mark", "log"] {
             let copy = tempfile::tempdir().unwrap();
-            crate::store::log::tests::copy_dir(dir.path(), copy.path());
+            crate::log::tests::copy_dir(dir.path(), copy.path());
             files::remove(&copy.path().join(name)).unwrap();
             drop(IdentityFile::open_or_format(copy.path(), "0", uuid(2)).unwrap());
             let error = Log::open(LogOptions::new(copy.path(), uuid(1))).err().unwrap();

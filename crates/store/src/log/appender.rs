@@ -24,8 +24,8 @@ use super::{
     types::MAX_SEGMENT_BYTES,
 };
 use crate::{
+    files::{SyncTarget, Syncer},
     planted::{self, Bug},
-    store::files::{SyncTarget, Syncer},
     threshold,
 };
 

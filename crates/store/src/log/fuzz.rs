@@ -13,8 +13,8 @@ use super::{
     segment::{Header, encode_record},
 };
 use crate::{
+    FileSyncer, StoreError,
     fuzz::{Harness, TempDir, join, pieces, take, within},
-    store::{FileSyncer, StoreError},
 };
 
 /// The first piece of the input is the mark: the first index, and the purged, synced and committed

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::{Position, VoteRecord};
-use crate::store::{
+use crate::{
     error::StoreError,
     files::{Decoder, Malformed, SlotFile, SlotKind, SyncTarget, Syncer},
 };
@@ -267,7 +267,7 @@ fn decode_vote(mut decoder: Decoder<'_>) -> Result<Option<VoteRecord>, Malformed
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::files::FileSyncer;
+    use crate::files::FileSyncer;
 
     const OWNER: Owner = Owner { incarnation: Uuid::from_u128(7), group: 0 };
 

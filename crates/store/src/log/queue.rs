@@ -12,7 +12,7 @@ use super::{
     segments::Segments,
     spares::Spares,
 };
-use crate::store::{disk::SpaceWatch, disk_work::DiskWork};
+use crate::{disk::SpaceWatch, disk_work::DiskWork};
 
 /// The most appends that may wait for the writer.
 const MAX_WAITING_APPENDS: usize = 16 * 1024;

@@ -18,7 +18,7 @@ use super::{
     segment::{self, HEADER_BYTES, Header, NoHeader},
     segments::{Cursor, RecordPosition},
 };
-use crate::store::{error::StoreError, files, layout};
+use crate::{error::StoreError, files, layout};
 
 /// The entries of a log from some index on.
 pub struct LogReader {
@@ -32,7 +32,7 @@ pub struct LogReader {
 
 impl LogReader {
     /// Opens the log of the data directory `dir` at the entry `from`.
-    pub(in crate::store) fn open(
+    pub(crate) fn open(
         dir: &Path,
         (incarnation, group): (Uuid, u32),
         from: u64,

@@ -26,11 +26,9 @@ use super::{
     spares::{SegmentFile, Spares},
 };
 use crate::{
+    error::StoreError,
+    files::{self, SyncTarget, Syncer},
     planted::{self, Bug},
-    store::{
-        error::StoreError,
-        files::{self, SyncTarget, Syncer},
-    },
 };
 
 /// The log's parts after startup.

@@ -31,7 +31,7 @@
 use bytes::Bytes;
 
 use super::{MAX_PAYLOAD_BYTES, Record, mark::Owner};
-use crate::store::files::{Decoder, Malformed};
+use crate::files::{Decoder, Malformed};
 
 /// Bytes of a segment's header.
 pub(super) const HEADER_BYTES: usize = 60;

@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use tokio::time::Instant;
 
 use super::segment::HEADER_BYTES;
-use crate::store::{
+use crate::{
     disk_work::DiskWork,
     error::StoreError,
     files::{self, SyncTarget, Syncer},

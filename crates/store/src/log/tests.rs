@@ -19,11 +19,9 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    store::{
-        disk::SpaceProbe,
-        disk_work::DiskWork,
-        files::{FileSyncer, SyncTarget, Syncer},
-    },
+    disk::SpaceProbe,
+    disk_work::DiskWork,
+    files::{FileSyncer, SyncTarget, Syncer},
     time::{Clock, UnixMillis},
 };
 

@@ -8,12 +8,10 @@ use uuid::Uuid;
 #[cfg(doc)]
 use super::Log;
 use crate::{
-    store::{
-        disk::{DiskLimit, SpacePolicy, SpaceProbe},
-        disk_work::DiskWork,
-        error::StoreError,
-        files::{FileSyncer, Syncer},
-    },
+    disk::{DiskLimit, SpacePolicy, SpaceProbe},
+    disk_work::DiskWork,
+    error::StoreError,
+    files::{FileSyncer, Syncer},
     threshold,
     time::{Clock, SystemClock},
 };

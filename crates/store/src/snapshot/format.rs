@@ -7,12 +7,10 @@ use uuid::Uuid;
 
 use super::{SnapshotEnd, SnapshotMeta};
 use crate::{
-    store::{
-        error::StoreError,
-        files::{Decoder, Malformed},
-        identity::ClusterId,
-        log::Position,
-    },
+    error::StoreError,
+    files::{Decoder, Malformed},
+    identity::ClusterId,
+    log::Position,
     threshold,
 };
 

@@ -10,8 +10,8 @@ use super::{
     format::{self, BLOCK_HEADER, BlockHeader},
 };
 use crate::{
+    ClusterId, Position, StoreError,
     fuzz::{Harness, TempDir, join, pieces, take, within},
-    store::{ClusterId, Position, StoreError},
 };
 
 /// The first piece of the input is the header. Each further piece begins with one of the kinds

@@ -14,7 +14,7 @@ use super::{
     SnapshotEnd, SnapshotMeta,
     format::{self, BLOCK_HEADER, BlockHeader, END_BYTES, HEADER_START},
 };
-use crate::store::{error::StoreError, files::Malformed};
+use crate::{error::StoreError, files::Malformed};
 
 /// A finished snapshot. It stays readable after a newer one has replaced it.
 #[derive(Debug, Clone)]

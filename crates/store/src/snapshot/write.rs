@@ -13,7 +13,7 @@ use super::{
     SnapshotEnd, SnapshotFile, SnapshotMeta, Snapshots,
     format::{self, BLOCK_TARGET, MAX_BLOCK_BYTES, MAX_MEMBERSHIP_BYTES, MAX_SECTION_BYTES},
 };
-use crate::store::{
+use crate::{
     error::StoreError,
     files::{self, Malformed},
     steady::SteadyFile,
