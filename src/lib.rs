@@ -5,11 +5,11 @@
 //!
 //! | layer | module | purpose |
 //! |---|---|---|
-//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
+//! | 0 | [`error`], [`context`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
 //! | 1 | [`state`] | PURE: what each command does. No clock, file, socket, thread or random numbers |
 //! | 1 | [`store`] | files on disk: log, vote, identity, snapshots. Handles bytes, not commands |
 //! | 1 | [`history`] | this node's event history on disk: starts, elections, limits, commands |
-//! | 1 | [`accounts`] | the table of all accounts of memory, with their sizes |
+//! | 1 | [`admission`] | admission control: all limits on connections, memory and CPU time |
 //! | 1 | [`net`] | connections in both directions |
 //! | 1 | [`credentials`] | certificates and tokens, kept up to date with their directory |
 //! | 2 | [`backup`] | the file of a backup: its format, how it is written and read |
@@ -38,7 +38,7 @@
 // out the top layers, which would make the compiler generate code for the whole server.
 #![cfg_attr(fuzzing, no_main)]
 
-pub mod accounts;
+pub mod admission;
 pub mod api;
 #[cfg(not(fuzzing))]
 pub mod bench;
@@ -47,6 +47,7 @@ pub mod cluster;
 pub mod cmd;
 #[cfg(not(fuzzing))]
 pub mod config;
+pub mod context;
 pub mod credentials;
 #[cfg(any(test, fuzzing))]
 mod fuzzer;

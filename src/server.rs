@@ -32,19 +32,17 @@ use tokio::{
 
 use self::{lifecycle::Lifecycle, own_thread::OwnThread, security::Security};
 use crate::{
-    accounts, api,
+    admission::{Heartbeat, PortGroup, accounts},
+    api,
     cluster::{self, ReplicaSource, bootstrap::record_file::RecordFile, self_check::MissingVoters},
     config::{MIN_HISTORY_BYTES, ServeConfig, Settings},
     error::{Error, Result},
     history::{self, History, Kind},
     kubernetes::{self, Kubernetes},
-    net::{PortGroup, PortOptions, Resolver, SystemResolver},
+    net::{PortOptions, Resolver, SystemResolver},
     observe::Metrics,
     raft::{self, LocalNode, PeerHost, Peers},
-    service::{
-        Cache, ClusterView, DeferredCache, Heartbeat, NodeView, Routed, Sampler, ShardOptions,
-        Shards,
-    },
+    service::{Cache, ClusterView, DeferredCache, NodeView, Routed, Sampler, ShardOptions, Shards},
     store::{
         self, Binding, ClockRecord, IdentityFile, Log, LogOptions, MemberKind, Snapshots,
         disk::DiskLimit,

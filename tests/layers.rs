@@ -20,6 +20,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 /// `text` belong to the client's crate.
 const LAYERS: &[(&str, u8)] = &[
     ("error", 0),
+    ("context", 0),
     ("time", 0),
     ("terms", 0),
     ("text", 0),
@@ -33,7 +34,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("fuzz", 0),
     ("state", 1),
     ("store", 1),
-    ("accounts", 1),
+    ("admission", 1),
     ("net", 1),
     ("history", 1),
     ("credentials", 1),
@@ -64,9 +65,9 @@ const PAIRS: &[(&str, &str)] = &[
     ("error", "terms"),
     // The history checks the free space on the disk.
     ("history", "store"),
-    // The table of accounts has the state's limit on apply, and the sizes for connections.
-    ("accounts", "state"),
-    ("net", "accounts"),
+    // Admission control knows the sizes of values, and decides which connections a port keeps.
+    ("admission", "state"),
+    ("net", "admission"),
     // Credentials become the TLS settings of connections.
     ("credentials", "net"),
     // Bootstrap and the reconciler read the number of replicas and the bootstrap record.
@@ -86,7 +87,10 @@ const ONLY_IN: &[(&[&str], &[&str])] = &[
 /// Crates that only these modules may name.
 const CRATES: &[(&str, &[&str])] = &[
     // Everything else names `crate::client`.
-    ("larder_client", &["error", "history", "credentials", "net", "proto", "raft", "service"]),
+    (
+        "larder_client",
+        &["admission", "error", "history", "credentials", "net", "proto", "raft", "service"],
+    ),
     ("openraft", &["raft"]),
     ("sled", &["history"]),
     ("tokio_rustls", &["credentials", "kubernetes", "net"]),

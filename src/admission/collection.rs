@@ -2,10 +2,8 @@
 
 use std::ops::{Deref, Range};
 
-use crate::{
-    service::budget::{self, STEP_BYTES},
-    state::{Elements, Score},
-};
+use super::budget::{self, STEP_BYTES};
+use crate::state::{Elements, Score};
 
 /// A frozen copy of a key's elements. Each element that a request visits is a checkpoint of its
 /// [`budget`], so a loop over elements is bounded without any code of its own.

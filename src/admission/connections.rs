@@ -18,6 +18,7 @@ mod files;
 mod footprint;
 mod grown;
 mod isolation;
+mod log_rate;
 mod places;
 mod pressure;
 mod receive_queues;
@@ -34,16 +35,19 @@ use std::{
 };
 
 use bytes::Bytes;
+use larder_client::net::Stream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
+    net::TcpStream,
     sync::{Notify, watch},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::receive_queues::ReceiveQueues;
+pub(crate) use self::receive_queues::ReceiveQueues;
 use self::{
     budget::Budget,
+    log_rate::LogRate,
     places::{Chosen, Place},
     stalls::Looks,
 };
@@ -53,7 +57,6 @@ pub use self::{
     footprint::Footprint,
     stalls::{ClientsTurn, HeldReply, HeldRequest, Shortage},
 };
-use super::log_rate::LogRate;
 use crate::memory::{Level, SocketCharge};
 
 /// A connection ends after this many wrong tokens.
@@ -85,7 +88,7 @@ struct GroupState {
 }
 
 /// The open connections of one port.
-pub(super) struct Connections {
+pub(crate) struct Connections {
     limit: usize,
     /// `None` if the port is not for clients.
     footprint: Option<Footprint>,
@@ -194,7 +197,7 @@ impl GroupState {
 }
 
 impl Connections {
-    pub(super) fn new(limit: usize, footprint: Option<Footprint>, group: &PortGroup) -> Arc<Self> {
+    pub(crate) fn new(limit: usize, footprint: Option<Footprint>, group: &PortGroup) -> Arc<Self> {
         let port = Arc::new(Self {
             limit,
             footprint,
@@ -211,12 +214,12 @@ impl Connections {
     }
 
     /// Ends all connections. They finish the requests in progress.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closing.cancel();
     }
 
     /// Adds a connection.
-    pub(super) fn open(self: &Arc<Self>, address: SocketAddr) -> Arc<Connection> {
+    pub(crate) fn open(self: &Arc<Self>, address: SocketAddr) -> Arc<Connection> {
         let room = self.room();
         let mut open = self.lock();
         let id = open.next;
@@ -301,12 +304,12 @@ impl Connection {
         self.has_tls() || self.address.ip().to_canonical().is_loopback()
     }
 
-    pub(super) fn has_tls(&self) -> bool {
+    pub(crate) fn has_tls(&self) -> bool {
         self.uses_tls.load(Relaxed)
     }
 
     /// Notes that the client uses TLS, and the names in its certificate.
-    pub(super) fn uses_tls(&self, names: Vec<String>, is_of_node: bool) {
+    pub(crate) fn uses_tls(&self, names: Vec<String>, is_of_node: bool) {
         self.is_of_node.store(is_of_node, Relaxed);
         self.uses_tls.store(true, Relaxed);
         // Set only here, once for each connection.
@@ -337,7 +340,7 @@ impl Connection {
     }
 
     /// Asks the connection to end.
-    pub(super) fn end(&self, why: &str) {
+    pub(crate) fn end(&self, why: &str) {
         if !self.is_ending.swap(true, Relaxed) {
             self.log_closing(why);
             self.port.ending.fetch_add(1, Relaxed);
@@ -369,12 +372,12 @@ impl Connection {
         self.admit_link();
     }
 
-    pub(super) fn is_link(&self) -> bool {
+    pub(crate) fn is_link(&self) -> bool {
         self.is_link.load(Relaxed)
     }
 
     /// Notes that the connection has reached its maximum age. False for a link, which has none.
-    pub(super) fn mark_as_aged(&self) -> bool {
+    pub(crate) fn mark_as_aged(&self) -> bool {
         let ages = !self.is_link();
         if ages {
             self.aged.get_or_init(CancellationToken::new).cancel();
@@ -436,22 +439,22 @@ impl Connection {
     }
 
     /// Returns when the connection must end without a word.
-    pub(super) async fn cut(&self) {
+    pub(crate) async fn cut(&self) {
         self.cut.cancelled().await;
     }
 
     /// Whether the whole port closes.
-    pub(super) fn port_closes(&self) -> bool {
+    pub(crate) fn port_closes(&self) -> bool {
         self.port.closing.is_cancelled()
     }
 
     /// Returns once the whole port closes.
-    pub(super) async fn port_closed(&self) {
+    pub(crate) async fn port_closed(&self) {
         self.port.closing.cancelled().await;
     }
 
     /// Removes the connection from its port. Its socket is closed.
-    pub(super) fn closed(&self) {
+    pub(crate) fn closed(&self) {
         let mut open = self.port.lock();
         open.connections.remove(&self.id);
         if self.is_ending.swap(true, Relaxed) {
@@ -482,7 +485,7 @@ pub struct InProgress(Arc<Connection>);
 
 impl InProgress {
     /// The same data, which counts as unread until it is written to the socket.
-    pub(super) fn unread(&self, data: Bytes) -> Bytes {
+    pub(crate) fn unread(&self, data: Bytes) -> Bytes {
         Bytes::from_owner(Unread { data, _turn: self.0.wait() })
     }
 }
@@ -522,6 +525,14 @@ struct Unread {
 impl AsRef<[u8]> for Unread {
     fn as_ref(&self) -> &[u8] {
         &self.data
+    }
+}
+
+/// The socket of a connection.
+pub fn socket(stream: &Stream) -> &TcpStream {
+    match stream {
+        Stream::Left(socket) => socket,
+        Stream::Right(tls) => tls.get_ref().0,
     }
 }
 

@@ -1,11 +1,55 @@
-//! Admission control: limits on the memory and the CPU time of requests.
+//! Admission control: all limits on the connections, the memory and the CPU time of clients.
+//!
+//! | module | what it limits |
+//! |---|---|
+//! | [`accounts`] | the table of all accounts of memory, from which the others take their sizes |
+//! | `connections` | open connections, and the loans of free memory that they share |
+//! | `permits` | [`Admission`]: concurrent requests and streams. It owns the budgets below |
+//! | `request_budget`, `backlog` | large requests that have arrived and have not run |
+//! | `overdraft` | open transactions |
+//! | `response_budget` | responses that clients have not read |
+//! | `soft_limit` | what a node can drop: messages, tracked keys and invalidations |
+//! | `work`, `collection` | the time and the memory of one running request |
+//! | `large_writes` | the wait for the memory of a large write |
+//! | `heartbeat` | nothing; it notices when the threads that serve clients are blocked |
+//!
+//! # Invariants
+//! - Each use of memory has its own queue. One queue for all could deadlock, because a request
+//!   keeps its memory while it waits for that of its reply.
+//!
+//! # Not here
+//! The measurement of free memory ([`memory`](crate::memory)), the max memory of keys
+//! ([`state`](crate::state)), and full disks ([`raft`](crate::raft)).
 
-pub(super) mod admission;
+pub mod accounts;
 mod backlog;
-pub(super) mod collection;
-pub(super) mod heartbeat;
+mod collection;
+mod connections;
+mod heartbeat;
+mod large_writes;
 mod overdraft;
-pub(super) mod request_budget;
-pub(super) mod response_budget;
-pub(super) mod soft_limit;
-pub(super) mod work;
+mod permits;
+mod request_budget;
+mod response_budget;
+mod soft_limit;
+mod work;
+
+pub use collection::Collection;
+pub use connections::{
+    AddressPlace, ClientsTurn, Connection, FileShare, Footprint, HeldReply, HeldRequest,
+    InProgress, Loan, PortGroup, Shortage, StreamPlace, socket,
+};
+pub(crate) use connections::{Connections, ReceiveQueues};
+pub use heartbeat::Heartbeat;
+pub use large_writes::{transfer_time, wait_for_memory};
+pub use permits::{
+    Admission, BACKUPS, EVENT_STREAMS, Kept, Limits, MAX_OPERATIONS, Permit, RequestPermit,
+};
+pub use request_budget::{REQUEST_PATIENCE, RequestBudget, RequestMemory};
+pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
+pub use soft_limit::SoftLimit;
+pub(crate) use work::run_with_restarts;
+pub use work::{
+    ITEM_BYTES, Presence, ThreadTime, WorkBudget, WorkPool, budget, is_large, offload,
+    offload_polls,
+};

@@ -22,11 +22,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::request_budget::{REQUEST_PATIENCE, Waiting};
-use crate::{
-    net::{ClientsTurn, Connection, HeldRequest, Shortage},
-    observe::step,
+use super::{
+    ClientsTurn, Connection, HeldRequest, Shortage,
+    request_budget::{REQUEST_PATIENCE, Waiting},
 };
+use crate::observe::step;
 
 /// How often a transaction looks for memory that nobody announces, such as a loan.
 const POLL: Duration = Duration::from_millis(250);

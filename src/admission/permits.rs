@@ -35,20 +35,18 @@ use tokio::{
 };
 
 use super::{
+    AddressPlace, Connection, Loan, PortGroup, RequestBudget, ResponseBudget, SoftLimit, WorkPool,
+    accounts,
     backlog::Backlog,
     overdraft::{Grant, Overdraft, OverdraftQueue},
     request_budget::{MEDIUM_BYTES, REQUEST_PATIENCE},
+    transfer_time, wait_for_memory,
 };
 use crate::{
-    accounts,
+    context::{Ctx, Owner},
     error::{Error, Result},
     memory,
-    net::{AddressPlace, Connection, Loan, PortGroup},
     observe::{Limit, Metrics, step},
-    raft::wait_for_memory,
-    service::{
-        Ctx, RequestBudget, ResponseBudget, SoftLimit, WorkPool, auth::quota::Owner, transfer_time,
-    },
 };
 
 /// Requests and answers below this size take no permit for their bytes.

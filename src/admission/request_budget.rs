@@ -30,12 +30,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{admission::SMALL_BYTES, response_budget::ResponseBudget};
+use super::{
+    Connection, HeldRequest, Shortage, accounts, permits::SMALL_BYTES,
+    response_budget::ResponseBudget,
+};
 use crate::{
-    accounts,
     error::{Error, Result},
     memory,
-    net::{Connection, HeldRequest, Shortage},
     observe::{Limit, Metrics, step},
 };
 

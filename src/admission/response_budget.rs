@@ -13,12 +13,8 @@ use bytes::Bytes;
 use futures::future::{OptionFuture, join};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::admission::SMALL_BYTES;
-use crate::{
-    accounts,
-    net::{Connection, HeldReply, Loan, Shortage},
-    observe::step,
-};
+use super::{Connection, HeldReply, Loan, Shortage, accounts, permits::SMALL_BYTES};
+use crate::observe::step;
 
 /// The unit in which the budget is counted, in bytes.
 const UNIT: usize = 1024;
@@ -250,7 +246,7 @@ mod tests {
     use std::pin::pin;
 
     use super::*;
-    use crate::net::PortGroup;
+    use crate::admission::PortGroup;
 
     #[tokio::test(start_paused = true)]
     async fn large_responses_wait_for_those_that_are_not_read() {

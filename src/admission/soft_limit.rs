@@ -2,12 +2,12 @@
 //!
 //! It is for what the node can drop when there is too much: messages, invalidations, tracked keys.
 //! So nobody is refused. Who has taken too much drops something. What clients cannot lose
-//! has a [`Permit`](crate::service::Permit) or a
-//! [`ResponsePermit`](crate::service::ResponsePermit).
+//! has a [`Permit`](crate::admission::Permit) or a
+//! [`ResponsePermit`](crate::admission::ResponsePermit).
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::net::PortGroup;
+use super::PortGroup;
 
 /// The bytes that are held, and the most of them.
 #[derive(Debug, Default)]

@@ -32,9 +32,10 @@ use tokio::net::TcpListener;
 
 use self::page::StatusPage;
 use crate::{
-    net::{self, Connection, Handler, Http1},
+    admission::{Connection, Heartbeat},
+    net::{self, Handler, Http1},
     observe::{Exposition, KeyspaceSample, Metrics, ReadCount},
-    service::{Access, ClusterView, Heartbeat, ReadinessCheck, Status},
+    service::{Access, ClusterView, ReadinessCheck, Status},
     state::{KeyspaceInfo, Policy},
     time::Clock,
 };

@@ -4,7 +4,7 @@
 //! the allocator's rounding need more than the last eighth: see [`MemoryBudget::usable`].
 
 use crate::{
-    accounts,
+    admission::accounts,
     state::{HISTORY_PART, LimitsInfo, MAX_HISTORY_BYTES, PACKED_LEVEL, SESSIONS_PART},
 };
 

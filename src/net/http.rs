@@ -12,9 +12,9 @@ use std::{
 
 use super::{
     CoalescingWriter, Stream,
-    connections::{Connection, Footprint, InProgress},
     one_task::{InPlace, OneTask},
 };
+use crate::admission::{Connection, Footprint, InProgress};
 use bytes::Bytes;
 use hyper::{
     Request, Response,

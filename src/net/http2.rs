@@ -29,10 +29,10 @@ use self::{
 };
 use super::{
     CoalescingWriter, Stream,
-    connections::{Connection, Footprint, InProgress},
     http::{CANCELLED_REQUESTS, Handler, Protocol},
     one_task::{InPlace, OneTask},
 };
+use crate::admission::{Connection, Footprint, InProgress};
 
 /// The time between two pings, which keep a connection open in proxies. A ping has no timeout,
 /// because it waits behind the data that a slow reader has not taken.

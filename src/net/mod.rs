@@ -1,21 +1,19 @@
 //! The ports of a node: accepts connections and serves them.
 //!
-//! [`serve`] accepts connections on a port. `connections` decides which of them gives way when
-//! there are too many, `http` and `http2` speak HTTP on them, and `linger` closes them without
-//! losing answers.
+//! [`serve`] accepts connections on a port. `http` and `http2` speak HTTP on them, and `linger`
+//! closes them without losing answers.
 //!
 //! Connections in the other direction come from the client's crate: [`Connector`] and
 //! [`UnaryCall`], with a [`Resolver`] for the names. [`RedisConnection`] speaks the protocol of
 //! Redis on one.
 //!
 //! # Not here
-//! The DNS name of each node (`cluster::discovery`).
+//! The DNS name of each node (`cluster::discovery`), and which connection gives way when there are
+//! too many ([`admission`](crate::admission)).
 
-mod connections;
 mod http;
 mod http2;
 mod linger;
-mod log_rate;
 mod one_task;
 mod port;
 mod redis;
@@ -26,14 +24,10 @@ pub use larder_client::net::{
     SystemResolver, TableResolver, UnaryCall,
 };
 
-pub use connections::{
-    AddressPlace, ClientsTurn, Connection, FileShare, Footprint, HeldReply, HeldRequest,
-    InProgress, Loan, PortGroup, Shortage, StreamPlace,
-};
 pub use http::{Handler, Http1, Http2, Protocol, http2_builder};
 pub use http2::{ClientHttp2, RequestBody};
 pub use one_task::InPlace;
-pub use port::{Options as PortOptions, serve, socket};
+pub use port::{Options as PortOptions, serve};
 #[cfg(any(test, fuzzing))]
 pub(crate) use redis::fuzz;
 pub use redis::{RedisConnection, RedisReply, redis_request};

@@ -9,7 +9,6 @@ use std::{future::pending, io, pin::pin, sync::Arc, time::Duration};
 use futures::{FutureExt, future::OptionFuture};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::{self, Instant, timeout, timeout_at},
@@ -17,11 +16,11 @@ use tokio::{
 
 use super::{
     Stream,
-    connections::{Connection, Connections, Footprint, PortGroup, ReceiveQueues},
     http::Protocol,
     linger,
     tls::{self, PortTls},
 };
+use crate::admission::{Connection, Connections, Footprint, PortGroup, ReceiveQueues, socket};
 
 /// How long a client may take to agree on TLS. Its first byte may take any time, because pools of
 /// clients open connections that they need later. At the limit, such a connection gives way.
@@ -186,14 +185,6 @@ impl Drop for Open<'_> {
         if !self.is_done && self.connection.has_backlog() {
             let _ = SockRef::from(socket(self.stream)).set_linger(Some(Duration::ZERO));
         }
-    }
-}
-
-/// The socket of a connection.
-pub fn socket(stream: &Stream) -> &TcpStream {
-    match stream {
-        Stream::Left(socket) => socket,
-        Stream::Right(tls) => tls.get_ref().0,
     }
 }
 

@@ -72,7 +72,7 @@ pub use replication::kept_outcomes::{
 };
 pub use replication::leader_runs::{NumberedTxn, RunTxns, TxnResult};
 pub use replication::own_writes::{OwnWrite, WriteOutcome};
-pub use replication::pieces::{transfer_time, wait_for_memory, wait_for_memory_in_turn};
+pub use replication::pieces::wait_for_memory_in_turn;
 pub use replication::proposer::DispatchState;
 pub use replication::tail::Tail;
 pub use replication::turns::Turn;

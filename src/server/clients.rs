@@ -7,12 +7,13 @@ use tokio::{net::TcpListener, sync::watch};
 
 use super::{DRAIN, files::Connections, security::Security, stopped};
 use crate::{
+    admission::Admission,
     api,
     config::ServeConfig,
     error::Result,
     net::PortOptions,
     observe::Metrics,
-    service::{Admission, Cache, ClusterView},
+    service::{Cache, ClusterView},
 };
 
 /// By default, a node has one watch for so many bytes of its memory limit.

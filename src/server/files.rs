@@ -5,7 +5,10 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::{config::ServeConfig, net::FileShare, service::Limits};
+use crate::{
+    admission::{FileShare, Limits},
+    config::ServeConfig,
+};
 
 /// Files for the log, snapshots, the history and the runtime.
 const OWN_FILES: usize = 128;

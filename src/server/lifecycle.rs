@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{StopReason, storage};
 use crate::{
-    accounts,
+    admission::accounts,
     cluster::{
         self, OnMajorityLost, ReplicaSource,
         bootstrap::{

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart, WorkBudget,
+    BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
     operations::scan_views::ScanViews,
     request::{KeyspaceName, Read, Write},
     shards::{ReadAnywhere, route},
     txn::{batch::CHECKED_LEVEL, batch_queues::BatchQueues, retry_queue::RetryQueues},
 };
 use crate::{
+    admission::WorkBudget,
     error::{Bounded, Error, Rejection, Result},
     observe::{Limit, Metrics},
     state::{

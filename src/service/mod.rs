@@ -17,7 +17,6 @@
 
 mod auth;
 mod frontend;
-mod limits;
 mod monitoring;
 mod node;
 mod operations;
@@ -26,11 +25,11 @@ mod request;
 mod shards;
 mod txn;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::{sync::watch::Receiver, time::Instant};
+use tokio::sync::watch::Receiver;
 
 pub use larder_client::terms::Consistency;
 pub use monitoring::event_recorder;
@@ -45,29 +44,16 @@ use crate::{
     time::UnixMillis,
 };
 
+pub use crate::context::{Ctx, RoleId};
 pub use crate::raft::is_disk_full;
-pub use crate::raft::transfer_time;
 pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedTxn, Published, RaftStatus, Recovered, Role, RunTxns,
     Tail, TxnResult,
 };
-pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login, RoleId};
+pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login};
 pub use auth::audit::{Refusal, record_command};
 pub use auth::guard::Guard;
 pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
-pub use limits::admission::{
-    Admission, BACKUPS, EVENT_STREAMS, Kept, Limits, MAX_OPERATIONS, Permit, RequestPermit,
-};
-pub use limits::collection::Collection;
-pub use limits::heartbeat::Heartbeat;
-pub use limits::request_budget::{REQUEST_PATIENCE, RequestBudget, RequestMemory};
-pub use limits::response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
-pub use limits::soft_limit::SoftLimit;
-pub(crate) use limits::work::run_with_restarts;
-pub use limits::work::{
-    ITEM_BYTES, Presence, ThreadTime, WorkBudget, WorkPool, budget, is_large, offload,
-    offload_polls,
-};
 pub use monitoring::overview::{MemberFigures, Overview, RecentEvents};
 pub use monitoring::sampler::Sampler;
 pub use node::administration::Administration;
@@ -110,52 +96,6 @@ pub use txn::checked::CheckedTxn;
 pub use txn::large::stage;
 pub use txn::reach::Reach;
 pub use txn::solo::ForwardedTxn;
-
-/// What a request carries besides its content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ctx {
-    /// How long the caller still waits. A forwarded request takes the remaining time along.
-    pub timeout: Duration,
-    /// The caller's role.
-    pub role: RoleId,
-    /// The caller's address; `None` for this node's own requests.
-    pub from: Option<SocketAddr>,
-    /// False for a gRPC client that may refuse a response with a large value.
-    pub takes_large_values: bool,
-    /// Whether the write returns elements that were stored, and so are no new values.
-    pub puts_back: bool,
-    /// Set if the write must not overtake earlier such writes of this node on its way to the
-    /// leader: about the most bytes of its answer.
-    pub in_order: Option<u32>,
-}
-
-impl Ctx {
-    /// The timeout of a request without a deadline.
-    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-
-    /// The context of this node's own requests.
-    pub const fn within(timeout: Duration) -> Self {
-        Self {
-            timeout,
-            role: RoleId::NODE,
-            from: None,
-            takes_large_values: true,
-            puts_back: false,
-            in_order: None,
-        }
-    }
-
-    /// The context for the next step of a request that started at `begun`.
-    pub fn remaining(self, begun: Instant) -> Self {
-        Self { timeout: self.timeout.saturating_sub(begun.elapsed()), ..self }
-    }
-}
-
-impl Default for Ctx {
-    fn default() -> Self {
-        Self::within(Self::DEFAULT_TIMEOUT)
-    }
-}
 
 /// A replicated cache.
 #[async_trait]

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use hyper::{Request, Response, body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use larder::{
+    admission::Admission,
     api::{grpc, http, redis},
     error::{Error, NodeRef, Rejection, Result},
     history::{Event, Kind, Page, Position},
@@ -28,9 +29,9 @@ use larder::{
         cache_client::CacheClient, cluster_client::ClusterClient, keyspaces_client::KeyspacesClient,
     },
     service::{
-        Access, Administration, Admission, AnswerRedis, Cache, ClusterView, Consistency, Ctx,
-        Deliver, Member, Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered,
-        Role, Scratch, Status, stage,
+        Access, Administration, AnswerRedis, Cache, ClusterView, Consistency, Ctx, Deliver, Member,
+        Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered, Role, Scratch,
+        Status, stage,
     },
     state::{
         Answer, Applied, Command, FEATURE_LEVEL, Found, KeyspaceInfo, LogPosition, Machine,
@@ -682,7 +683,7 @@ impl Server {
             cluster: Arc::clone(&seat) as _,
             metrics: Arc::clone(&metrics),
             access: Arc::clone(&access),
-            heartbeat: larder::service::Heartbeat::start(),
+            heartbeat: larder::admission::Heartbeat::start(),
             clock,
         };
         let tasks = vec![

@@ -10,15 +10,15 @@ use std::{
     time::Duration,
 };
 
+use larder_client::net::Stream;
 use socket2::SockRef;
 use tokio::{io::AsyncWrite, net::TcpStream};
 use tokio_rustls::TlsStream;
 
 use super::{Connection, Connections, stalls::PROGRESS_BYTES};
 use crate::{
-    accounts,
+    admission::{accounts, socket},
     memory::{self, SocketCharge},
-    net::{Stream, socket},
 };
 
 /// What TLS adds to an idle connection.
@@ -46,11 +46,11 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    pub(in crate::net) fn with_tls(self, has_tls: bool) -> Self {
+    pub(crate) fn with_tls(self, has_tls: bool) -> Self {
         Self { idle_bytes: self.idle_bytes + if has_tls { TLS_BYTES } else { 0 }, ..self }
     }
 
-    pub(in crate::net) fn bound_send_queue(stream: &TcpStream) -> io::Result<()> {
+    pub(crate) fn bound_send_queue(stream: &TcpStream) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if memory::watermarks().is_some() {
             SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;
@@ -59,7 +59,7 @@ impl Footprint {
     }
 
     /// Bounds what TLS buffers while the send queue is full.
-    pub(in crate::net) fn bound_tls(stream: &mut Stream) {
+    pub(crate) fn bound_tls(stream: &mut Stream) {
         if let Stream::Right(tls) = stream
             && let TlsStream::Server(tls) = &mut **tls
             && memory::watermarks().is_some_and(|marks| marks.limit <= AMPLE_LIMIT)
@@ -119,7 +119,7 @@ impl Connection {
     }
 
     /// Whether the send queue is full, and counts as memory in use.
-    pub(in crate::net) fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.backlog.lock().is_some()
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use super::{Connection, Connections};
 use crate::{
-    accounts,
+    admission::accounts,
     memory::{self, Level},
 };
 
@@ -50,7 +50,7 @@ impl Connections {
 }
 
 impl Connection {
-    pub(in crate::net) fn mark_as_grown(&self) {
+    pub(crate) fn mark_as_grown(&self) {
         if !self.is_grown.swap(true, Relaxed) {
             self.port.grown.fetch_add(1, Relaxed);
         }
@@ -58,7 +58,7 @@ impl Connection {
 
     /// Whether it must end without waiting for its client. Its own task asks that, because
     /// thousands of connections can grow before any other task runs.
-    pub(in crate::net) fn must_free_buffers(&self) -> bool {
+    pub(crate) fn must_free_buffers(&self) -> bool {
         let must = self.is_grown.load(Relaxed)
             && self.port.grown.load(Relaxed) > most_kept()
             && self.is_idle()
@@ -74,13 +74,13 @@ impl Connection {
         self.port.grown.fetch_sub(self.is_grown.swap(false, Relaxed).into(), Relaxed);
     }
 
-    pub(in crate::net) fn retire(&self) {
+    pub(crate) fn retire(&self) {
         self.is_retired.store(true, Relaxed);
         self.end(WHY);
     }
 
     /// Whether it ends only for its buffers. A call that was already on its way may take its time.
-    pub(in crate::net) fn is_retired(&self) -> bool {
+    pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Relaxed)
     }
 

@@ -83,7 +83,7 @@ impl Connection {
     }
 
     /// Whether it ends because the node is cut off.
-    pub(in crate::net) fn is_sent_away(&self) -> bool {
+    pub(crate) fn is_sent_away(&self) -> bool {
         self.needs.is_sent_away.load(Relaxed)
     }
 

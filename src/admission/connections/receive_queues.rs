@@ -13,7 +13,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Connection, Footprint, footprint::AMPLE_LIMIT};
-use crate::{accounts, memory};
+use crate::{admission::accounts, memory};
 
 /// A queue has at most this part of the memory limit.
 const ONE_PART: u64 = 2048;
@@ -27,7 +27,7 @@ const MOST_WIDENED: usize = 128;
 const MOST_BYTES: u64 = 2 * 212_992;
 
 /// Sizes the receive queues of the connections that a listener accepts.
-pub(in crate::net) struct ReceiveQueues {
+pub(crate) struct ReceiveQueues {
     /// `None` if the kernel sizes them, however many there are.
     memory_limit: Option<u64>,
     /// The size that the listener has been given.
@@ -35,14 +35,14 @@ pub(in crate::net) struct ReceiveQueues {
 }
 
 impl ReceiveQueues {
-    pub(in crate::net) fn new(footprint: Option<Footprint>) -> Self {
+    pub(crate) fn new(footprint: Option<Footprint>) -> Self {
         let are_bounded = footprint.is_some_and(|footprint| !footprint.has_flow_control);
         let marks = memory::watermarks().filter(|_| are_bounded);
         Self { memory_limit: marks.map(|marks| marks.limit), bytes: None }
     }
 
     /// Sizes the queue of the next connection, beside so many open ones.
-    pub(in crate::net) fn resize(&mut self, listener: &TcpListener, open: usize) {
+    pub(crate) fn resize(&mut self, listener: &TcpListener, open: usize) {
         let Some(bytes) = self.next_bytes(open).filter(|bytes| self.bytes != Some(*bytes)) else {
             return;
         };

@@ -52,13 +52,11 @@ use self::{
     pool::ThreadPermit,
     slices::{SLICE, Slice},
 };
-use super::response_budget::SMALL_RESPONSE_BYTES;
+use super::{Connection, ResponsePermit, response_budget::SMALL_RESPONSE_BYTES, wait_for_memory};
 use crate::{
+    context::Ctx,
     error::{Error, Result},
     memory::{self, Hold},
-    net::Connection,
-    raft::wait_for_memory,
-    service::{Ctx, ResponsePermit},
     threshold,
 };
 

@@ -14,8 +14,8 @@ use super::{
     slices::TimeSlices,
 };
 use crate::{
-    net::Connection,
-    service::{ResponseBudget, ResponsePermit, RoleId},
+    admission::{Connection, ResponseBudget, ResponsePermit},
+    context::RoleId,
 };
 
 /// The most long requests that have begun. Each may keep a thread, and the runtime has 512.

@@ -7,7 +7,7 @@ use std::{
 use futures::future::join_all;
 
 use super::{pool::THREADS_OF_ROLE, *};
-use crate::service::{ResponseBudget, RoleId};
+use crate::{admission::ResponseBudget, context::RoleId};
 
 const MIB: usize = 1024 * 1024;
 const CTX: Ctx = Ctx::within(Duration::from_secs(30));

@@ -24,10 +24,11 @@ use super::{
     streams::{AnswerStream, Answers},
 };
 use crate::{
+    admission::Permit,
     backup::{BackupSection, Decoder, Head, Joining, Lacking, Writer, join_heads},
     error::{Error, Rejection, Result},
     proto::v1 as pb,
-    service::{Ctx, KeyspaceName, Permit, RunningBackup, Shards, record_command, spread_over},
+    service::{Ctx, KeyspaceName, RunningBackup, Shards, record_command, spread_over},
     state::PartitionSet,
 };
 

@@ -8,12 +8,12 @@ use super::{
     large_values,
 };
 use crate::{
+    admission::{Connection, WorkBudget},
     error::{Error, Result},
-    net::Connection,
     proto::v1 as pb,
     service::{
-        BatchDone, BulkDeleted, Completed, Ctx, Got, Overflow, Read, Request, RequestBatch,
-        WorkBudget, Write, wrong_answer, wrong_outcome,
+        BatchDone, BulkDeleted, Completed, Ctx, Got, Overflow, Read, Request, RequestBatch, Write,
+        wrong_answer, wrong_outcome,
     },
     state::{
         ANY_ELEMENT_ROOM, Applied, LARGEST_ELEMENT_BYTES, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,

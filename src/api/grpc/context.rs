@@ -12,11 +12,11 @@ use tonic::{Code, Status, metadata::MetadataMap};
 
 use super::{Deps, Limits, MAX_TIMEOUT, errors, methods::Method};
 use crate::{
+    admission::{Admission, Connection, StreamPlace},
     error::{Error, Result},
-    net::{Connection, StreamPlace},
     observe::{Limit, Metrics, SlowRequest},
     proto::v1 as pb,
-    service::{Access, Admission, ClusterView, Ctx, DeclaredKeyspace, Frontend, Guard},
+    service::{Access, ClusterView, Ctx, DeclaredKeyspace, Frontend, Guard},
     time::UnixMillis,
 };
 

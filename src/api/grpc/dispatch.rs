@@ -37,8 +37,9 @@ use super::{
     unary::{self, Answer, Reply},
 };
 use crate::{
+    admission::{AddressPlace, Connection, StreamPlace},
     error::{Error, Result},
-    net::{AddressPlace, Connection, Handler, RequestBody, StreamPlace},
+    net::{Handler, RequestBody},
     observe::Step,
     proto::{LARGE_VALUES_HEADER, v1::DESCRIPTORS},
     service::{Answering, Ctx, LINK_PATH, Login, record_command},

@@ -11,10 +11,11 @@ use tonic::{Code, Status, metadata::MetadataMap};
 
 use super::{context::Api, paced::Caller, remote_stream::RemoteStream, streams::AnswerStream};
 use crate::{
+    admission::Permit,
     error::{Error, Rejection, Result},
     memory,
     proto::v1 as pb,
-    service::{Ctx, KeyspaceName, Permit, RoleId},
+    service::{Ctx, KeyspaceName, RoleId},
     state::WatchedRange,
     time::UnixMillis,
 };

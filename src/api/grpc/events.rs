@@ -11,13 +11,11 @@ use super::{
     streams::{AnswerStream, Answers},
 };
 use crate::{
+    admission::Permit,
     error::{Error, Result},
     history::Event,
     proto::v1 as pb,
-    service::{
-        Permit,
-        events::{Batch, EventQuery, MergedEvents},
-    },
+    service::events::{Batch, EventQuery, MergedEvents},
     time::UnixMillis,
 };
 

@@ -15,13 +15,11 @@ use super::{
     pipeline,
 };
 use crate::{
+    admission::{BACKUPS, EVENT_STREAMS, MAX_OPERATIONS},
     error::Result,
     memory::{self, Usage},
     proto::v1 as pb,
-    service::{
-        BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS,
-        record_command, wrong_answer,
-    },
+    service::{BulkDeleted, Ctx, KeyspaceName, MAX_VIEWS, record_command, wrong_answer},
     state::{
         Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{context::Api, convert};
 use crate::{
+    admission::Connection,
     error::{Error, Result},
-    net::Connection,
     proto::v1::{self as pb, keep_fill_request::Action},
     service::{Ctx, Fill, Got, KeyspaceName, LockWait, Locked, Read},
     state::{Applied, validate_key},

@@ -24,9 +24,10 @@ use super::{
     streams::Answers,
 };
 use crate::{
+    admission::Permit,
     error::{Error, Rejection, Result},
     proto::v1 as pb,
-    service::{ChunkEnd, Consistency, Ctx, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, Permit, Scan},
+    service::{ChunkEnd, Consistency, Ctx, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, Scan},
     state::PartitionSet,
     time::UnixMillis,
 };

@@ -14,8 +14,11 @@ use super::{
     dispatch::{Call, Route},
     events, pipeline, scan, watch,
 };
-use crate::net::{Connection, RequestBody};
-use crate::observe::{RequestKind, RequestMethod};
+use crate::{
+    admission::Connection,
+    net::RequestBody,
+    observe::{RequestKind, RequestMethod},
+};
 
 /// Who may call a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

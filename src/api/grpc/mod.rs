@@ -60,13 +60,14 @@ mod watch_origin;
 use std::{sync::Arc, time::Duration};
 
 use crate::{
+    admission::Admission,
     net::PortTls,
     observe::Metrics,
-    service::{Access, Admission, Cache, ClusterView, DeclaredKeyspace},
+    service::{Access, Cache, ClusterView, DeclaredKeyspace},
     state::MAX_BATCH_BYTES,
 };
 
-pub use crate::service::Limits;
+pub use crate::admission::Limits;
 pub use methods::request_methods;
 pub use server::serve;
 

@@ -14,9 +14,9 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::context::{self, Api};
 use crate::{
+    admission::{Admission, Connection, ResponsePermit},
     error::{Error, Result},
-    net::Connection,
-    service::{Access, Admission, Ctx, Login, ResponsePermit},
+    service::{Access, Ctx, Login},
 };
 
 /// Who calls a method, and how.

@@ -13,9 +13,8 @@ use prost::{
 
 use super::requests::PREFIX_BYTES;
 use crate::{
-    net::ClientsTurn,
+    admission::{ClientsTurn, ResponsePermit},
     proto::v1::{self as pb, batch_result, pipeline_response},
-    service::ResponsePermit,
 };
 
 /// A shorter value is copied at once, because its piece would take nearly as much memory.
@@ -207,7 +206,7 @@ impl HasValues for pb::PipelineResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::Connection;
+    use crate::admission::Connection;
 
     /// Checks the frames of a message that has this value so often.
     fn check<M: Message + Default + Clone + PartialEq + std::fmt::Debug + 'static>(

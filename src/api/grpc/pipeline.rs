@@ -51,13 +51,13 @@ use super::{
     requests::{Received, Requests},
 };
 use crate::{
+    admission::{Connection, Permit, RequestBudget, RequestMemory, ResponsePermit},
     error::{Error, Result},
     memory,
-    net::Connection,
     observe::Parents,
     planted::{self, Bug},
     proto::v1::{self as pb, pipeline_response::Result as Wire},
-    service::{Ctx, Permit, Request, RequestBatch, RequestBudget, RequestMemory, ResponsePermit},
+    service::{Ctx, Request, RequestBatch},
     state::MAX_BATCH_BYTES,
 };
 use run::{Answer, Operation, RunDone, run_batch, run_group};

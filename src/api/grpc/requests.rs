@@ -17,9 +17,9 @@ use tonic::metadata::MetadataMap;
 
 use super::{MAX_REQUEST_BYTES, errors, large_values::most_request_bytes, paced::Caller};
 use crate::{
+    admission::{Admission, ClientsTurn, Loan, REQUEST_PATIENCE, RequestBudget, RequestMemory},
     error::{Error, Result},
-    net::{ClientsTurn, Loan, RequestBody},
-    service::{Admission, REQUEST_PATIENCE, RequestBudget, RequestMemory},
+    net::RequestBody,
 };
 
 /// The bytes before a message: one flag for compression, and the length in four bytes.

@@ -12,8 +12,8 @@ use super::{
     paced::Caller,
 };
 use crate::{
+    admission::Connection,
     error::{Error, Result},
-    net::Connection,
     observe::{Denial, Limit},
     service::{Login, Refusal},
 };

@@ -21,9 +21,10 @@ use super::{
     streams::AnswerStream,
 };
 use crate::{
+    admission::Permit,
     error::{Error, Result},
     proto::v1 as pb,
-    service::{ChunkEnd, Ctx, Permit, RunningScan, Scan, ScanEntry, route},
+    service::{ChunkEnd, Ctx, RunningScan, Scan, ScanEntry, route},
     state::PartitionSet,
     time::UnixMillis,
 };

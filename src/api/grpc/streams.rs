@@ -21,7 +21,7 @@ use super::{
     paced::Caller,
     pieces::{self, Pieces},
 };
-use crate::{error::Result, service::ResponsePermit};
+use crate::{admission::ResponsePermit, error::Result};
 
 /// Messages that are ready share a frame until it has this size.
 const FRAME_BYTES: usize = 16 * 1024;

@@ -28,9 +28,10 @@ use super::{
     requests::{Received, Requests},
 };
 use crate::{
+    admission::{AddressPlace, RequestMemory, RequestPermit, StreamPlace},
     error::{Error, Result},
-    net::{AddressPlace, RequestBody, StreamPlace},
-    service::{Ctx, RequestMemory, RequestPermit},
+    net::RequestBody,
+    service::Ctx,
 };
 
 /// The status code of a response, and the response.

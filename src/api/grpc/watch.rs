@@ -17,12 +17,13 @@ use super::{
     watch_origin::Origin,
 };
 use crate::{
+    admission::Permit,
     error::{Error, Result},
     planted::{self, Bug},
     proto::v1::{self as pb, ChangeReason},
     service::{
-        Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, Permit, RunningScan, RunningWatch,
-        Scan, ScanEntry, Watch, WatchRange, route,
+        Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, RunningScan, RunningWatch, Scan,
+        ScanEntry, Watch, WatchRange, route,
     },
     state::{
         Cause, DEFAULT_KEYSPACE_NAME, Elements, KeyChange, Position, ValueType, Versioned,

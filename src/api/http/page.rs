@@ -44,8 +44,8 @@ use super::{
     text,
 };
 use crate::{
+    admission::Connection,
     cluster::upgrade::way_back,
-    net::Connection,
     observe::{Denial, Figures, Metrics, SAMPLE_MS},
     service::{Access, ClusterView, Member, MemberFigures, Overview, Refusal, RoleId},
     state::{KeyspaceInfo, Policy},

@@ -37,10 +37,11 @@ use super::{
     },
 };
 use crate::{
+    admission::{Admission, Connection, Footprint},
     error::Error,
-    net::{self, Connection, Footprint, HostPort, PortOptions, Protocol, Stream},
+    net::{self, HostPort, PortOptions, Protocol, Stream},
     observe::{Limit, Metrics},
-    service::{Access, Admission, Cache, ClusterView, Consistency, Frontend, Guard},
+    service::{Access, Cache, ClusterView, Consistency, Frontend, Guard},
 };
 
 /// What the server works on.

@@ -10,7 +10,10 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::small_frames::{FrameGate, GateLatch};
-use crate::net::{ClientsTurn, Stream, connections::Connection};
+use crate::{
+    admission::{ClientsTurn, Connection},
+    net::Stream,
+};
 
 /// The buffer into which h2 reads at first.
 const FIRST_BUFFER_BYTES: usize = 8 * 1024;

@@ -30,7 +30,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{memory, net::Connection};
+use crate::{admission::Connection, memory};
 
 /// The default of HTTP/2. A client may send that much before it knows the settings.
 const NARROW_BYTES: u32 = 65_535;

@@ -9,7 +9,8 @@ use tonic::{body::Body, codegen::Service};
 
 use super::{host::PeerHost, lifeline::MAX_DELAY, service};
 use crate::{
-    net::{self, Connection, Handler, Http2, PortOptions},
+    admission::Connection,
+    net::{self, Handler, Http2, PortOptions},
     proto::raft::peer_server::PeerServer,
 };
 

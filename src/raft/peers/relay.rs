@@ -33,14 +33,14 @@ use tokio::{
 };
 
 use crate::{
+    admission::transfer_time,
     error::{NodeRef, Result},
     raft::node::Node,
-    raft::transfer_time,
     threshold,
 };
 
 /// The most bytes that wait for one member. A larger message waits alone.
-const MAX_WAITING_BYTES: usize = crate::accounts::MEMBER_OUTBOX.fixed();
+const MAX_WAITING_BYTES: usize = crate::admission::accounts::MEMBER_OUTBOX.fixed();
 threshold! {
     /// The most bytes in one call. A single message always fits.
     const MAX_CALL_BYTES = 4 * 1024 * 1024, at least 256;

@@ -9,8 +9,9 @@ use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 
 use super::{hello::hello, *};
 use crate::{
+    admission::PortGroup,
     history::{self, History},
-    net::{PortGroup, PortOptions, TableResolver},
+    net::{PortOptions, TableResolver},
     raft::{
         PeerHost,
         replication::network::{NetworkContext, NetworkFactory},

@@ -28,7 +28,8 @@ use tokio::time::Instant;
 
 use super::leader_runs::TxnResult;
 use crate::{
-    accounts, memory,
+    admission::accounts,
+    memory,
     state::{
         Applied, Command, LogPosition, LoggedAnswer, MAX_VALUE_BYTES, Outcome, ValueLimit,
         WriteNumber, codec::encode_applied,

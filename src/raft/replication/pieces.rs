@@ -14,13 +14,14 @@ use tokio::{
 
 use super::{key_locks::Dependent, proposal_queue::Priority};
 use crate::{
+    admission::wait_for_memory,
     error::{Error, Result},
     memory,
     planted::{self, Bug},
     raft::{Node, milestones::Milestone},
     state::{
-        Applied, Command, Cost, EvictionPlan, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, MAX_VALUE_BYTES,
-        Operation, Outcome,
+        Applied, Command, Cost, EvictionPlan, LARGE_VALUES_LEVEL, MAX_BATCH_BYTES, Operation,
+        Outcome,
         codec::{decode_command, encode_command},
         in_pieces,
     },
@@ -40,20 +41,6 @@ const MANY_OPERATIONS: (usize, usize) = (256 * 1024, 100_000);
 const MEMORY_PATIENCE: Duration = Duration::from_secs(5);
 /// How often a command looks whether its keys are still held for another one.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
-
-/// How much longer a write of so many bytes may take than a small one. That is enough for links of
-/// 100 Mbit/s, which it crosses up to five times.
-pub fn transfer_time(bytes: usize) -> Duration {
-    const BYTES_PER_MS: usize = 2 * 1024;
-    Duration::from_millis(if bytes > MAX_VALUE_BYTES { (bytes / BYTES_PER_MS) as u64 } else { 0 })
-}
-
-/// Waits until this node has so many bytes of memory for a large command.
-pub async fn wait_for_memory(bytes: u64) {
-    while !memory::has_unpromised_room_for(bytes) {
-        sleep(memory::POLL).await;
-    }
-}
 
 /// The same for a command with this cost, behind which other large commands wait. The long timeout
 /// of one with very many operations is for running them, so that one waits only briefly.

@@ -46,9 +46,10 @@ use self::{
 };
 use super::audit::{Refusal, Refusals};
 use crate::{
+    admission::Connection,
     error::{Error, Result},
-    net::Connection,
     observe::{Denial, Metrics},
+    service::RoleId,
     state::{Extent, Right},
     text,
 };
@@ -73,23 +74,6 @@ const MAX_CHECKED: usize = 10_000;
 /// Checks the token of a service account. Returns `NAMESPACE/NAME`, and how long the token is
 /// still valid.
 pub type AccountCheck = Arc<dyn Fn(&[u8]) -> Option<(String, Duration)> + Send + Sync>;
-
-/// The number of a role that a client has proved, by one token, certificate or service account. It
-/// has the role's present rights, and none once the proof is gone.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct RoleId(u64);
-
-impl RoleId {
-    /// This node itself.
-    pub const NODE: Self = Self(0);
-    /// Nobody that the node knows.
-    pub const STRANGER: Self = Self(u64::MAX);
-
-    /// A number that differs for all of them.
-    pub fn number(self) -> u64 {
-        self.0
-    }
-}
 
 /// What a client has proved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,16 +9,15 @@
 //! - `sums` has the sum of the parts of each owner, and no zeros.
 //! - A part that has ended elsewhere may still count, until the next look at the state.
 
-use std::{
-    collections::HashMap,
-    net::{IpAddr, Ipv6Addr},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::service::{Ctx, RoleId};
+use crate::{
+    context::Owner,
+    service::{Ctx, RoleId},
+};
 
 /// The least time between two looks at all parts, because each takes time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,28 +25,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MANY: usize = 4096;
 /// A part is in this node's state by then, or has ended.
 const ARRIVAL: Duration = Duration::from_secs(10);
-
-/// A role at an address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Owner {
-    pub(crate) role: RoleId,
-    pub(crate) address: IpAddr,
-}
-
-impl Owner {
-    /// The owner of what a request opens; `None` for this node itself.
-    pub(crate) fn of(ctx: Ctx) -> Option<Self> {
-        let address = match ctx.from?.ip().to_canonical() {
-            // One client usually has all of these addresses.
-            IpAddr::V6(address) => {
-                let network = address.to_bits() >> 64 << 64;
-                IpAddr::V6(Ipv6Addr::from_bits(network))
-            }
-            address => address,
-        };
-        Some(Self { role: ctx.role, address })
-    }
-}
 
 /// How full the table is.
 #[derive(Debug, Clone, Copy)]

@@ -10,8 +10,9 @@ use std::{
 
 use futures::FutureExt;
 
-use super::quota::{Level, Owner, Quota};
+use super::quota::{Level, Quota};
 use crate::{
+    context::Owner,
     error::{Error, Result},
     observe::{Limit, Metrics},
     service::{Cache, Consistency, Ctx, RoleId, frontend::wrong_answer},

@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use crate::{
+    admission::Heartbeat,
     error::{Error, NodeRef, Result},
     history::{Kind, Page, Position},
     memory::{self, Level},
@@ -23,9 +24,9 @@ use crate::{
     planted::{self, Bug},
     raft::{MembershipRequest, Node, PeerHost, Peers, StateDigest, handshake, replay},
     service::{
-        Administration, AnswerRedis, ClusterView, Ctx, Deliver, FrozenState, Heartbeat, Member,
-        Messaging, Published, ReadCounts, ReadinessCheck, Recovered, RunTxns, Scratch, Shards,
-        Status, operations::backup::no_room_for_copy,
+        Administration, AnswerRedis, ClusterView, Ctx, Deliver, FrozenState, Member, Messaging,
+        Published, ReadCounts, ReadinessCheck, Recovered, RunTxns, Scratch, Shards, Status,
+        operations::backup::no_room_for_copy,
     },
     state::{KeyspaceInfo, highest_level},
     store::ClusterId,

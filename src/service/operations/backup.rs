@@ -32,13 +32,14 @@ use tokio::{
 };
 
 use crate::{
+    admission::Permit,
     backup::{Head, KeyspaceHead, Lacking, NodeHead, Writer, key_parts},
     error::{Error, Result},
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{DATE_TOLERANCE_MS, Replayed},
     service::{
-        Consistency, Ctx, Permit,
+        Consistency, Ctx,
         frontend::{Frontend, wrong_answer},
     },
     state::{
@@ -428,8 +429,8 @@ impl Write for Out {
 mod tests {
     use super::*;
     use crate::{
+        admission::{Admission, Limits},
         observe::Metrics,
-        service::{Admission, Limits},
     };
 
     #[tokio::test(start_paused = true)]

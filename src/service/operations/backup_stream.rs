@@ -16,9 +16,9 @@ use super::backup::{
     no_room_for_copy, spawn_encoder,
 };
 use crate::{
+    admission::Permit,
     error::{Error, Result},
     memory::{self, Hold},
-    service::Permit,
 };
 
 /// A backup on its way to a client.

@@ -10,10 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{BatchItem, Operations, RequestBatch, Writes};
 use crate::{
+    admission::{Presence, WorkBudget, WorkPool},
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
-        Consistency, Ctx, Presence, WorkBudget, WorkPool,
+        Consistency, Ctx,
         frontend::{Frontend, wrong_answer, wrong_outcome},
         request::{KeyspaceName, Request, Write},
     },

@@ -7,10 +7,11 @@ use tokio::{task::yield_now, time::Instant};
 
 use super::atomic_read::{AtomicRead, KeyRead};
 use crate::{
+    admission::{WorkBudget, budget},
     error::{Error, Rejection, Result},
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
-        WorkBudget, budget, shards::route, too_many_values, wrong_answer,
+        shards::route, too_many_values, wrong_answer,
     },
     state::{
         Answer, CollectionQuery, Elements, Extent, Found, MAX_QUERY_KEYS, Outcome, Query, Right,

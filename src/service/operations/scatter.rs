@@ -16,10 +16,11 @@ use super::{
     reading::Room,
 };
 use crate::{
+    admission::WorkBudget,
     error::{Error, Result},
     service::{
         AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
-        MAX_ATOMIC_READ_BYTES, Overflow, WorkBudget, read_too_large, shards::Pieces,
+        MAX_ATOMIC_READ_BYTES, Overflow, read_too_large, shards::Pieces,
     },
     state::PartitionSet,
 };

@@ -13,9 +13,9 @@ use tokio::{
 
 use super::replicated::{Encoded, ReplicatedCache};
 use crate::{
+    admission::ResponsePermit,
     error::{Error, Result},
     memory,
-    service::ResponsePermit,
     state::{
         Command, Cost, Found, MAX_BATCH_OPERATIONS, Machine, Operation, Outcome, Query, Txn,
         TxnOperation, codec::encode_command,

@@ -30,6 +30,7 @@ use tokio::{
 
 use super::{forwarding::Forwarder, release_0_5::ReturnedCopies};
 use crate::{
+    admission::{ITEM_BYTES, offload},
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
@@ -37,9 +38,9 @@ use crate::{
         wait_for_memory_in_turn,
     },
     service::{
-        Cache, Consistency, Ctx, ITEM_BYTES,
+        Cache, Consistency, Ctx,
         frontend::{wrong_answer, wrong_outcome},
-        is_expensive, offload,
+        is_expensive,
         txn::large::stage,
     },
     state::{

@@ -19,14 +19,14 @@ use super::{
     wire::{encode, misdirected_reply, reply},
 };
 use crate::{
+    admission::{Admission, Connection, ITEM_BYTES, ResponsePermit, WorkBudget, offload},
     error::{Error, Rejection, Result},
-    net::Connection,
     observe::{Metrics, Parents},
     proto::link::{self as pb, Call, Reply, call::Request},
     raft::number_forwarded,
     service::{
-        Admission, BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, ITEM_BYTES,
-        Overflow, Published, ResponsePermit, TxnResult, WorkBudget, offload,
+        BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, Overflow, Published,
+        TxnResult,
     },
     state::{
         KeyChange, Operation, Outcome, SPREAD_LEVEL, WriteNumber,

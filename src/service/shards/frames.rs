@@ -11,7 +11,10 @@ use prost::Message;
 use tokio::{sync::Notify, task::yield_now, time::timeout};
 use tonic::body::Body;
 
-use crate::{proto::link::Reply, raft::wait_for_memory, service::ResponsePermit};
+use crate::{
+    admission::{ResponsePermit, wait_for_memory},
+    proto::link::Reply,
+};
 
 const LENGTH_BYTES: usize = 4;
 /// The longest reply. The elements in the answer to one read take at most half of it.
@@ -205,7 +208,7 @@ mod tests {
     use futures::{FutureExt, stream};
 
     use super::*;
-    use crate::service::ResponseBudget;
+    use crate::admission::ResponseBudget;
 
     #[tokio::test]
     async fn small_messages_keep_their_permits_until_they_are_written() {

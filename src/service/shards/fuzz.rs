@@ -17,9 +17,9 @@ use super::{
     wire::{reply, result_of},
 };
 use crate::{
+    admission::Connection,
     error::{Error, Rejection},
     fuzz::{Harness, chunk_bytes, join, pieces, take, within},
-    net::Connection,
     proto::{
         link::{self as pb, Call, Reply, call::Request, redis_command::Work, redis_step::Step},
         parts::has_more_parts,

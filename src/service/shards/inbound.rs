@@ -12,11 +12,10 @@ use tonic::body::Body;
 
 use super::frames::Inbox;
 use crate::{
+    admission::{Connection, ResponseBudget, ResponsePermit},
     error::{Error, Result},
     memory,
-    net::Connection,
     proto::{link::Call, parts::has_more_parts},
-    service::{ResponseBudget, ResponsePermit},
     state::ValueLimit,
 };
 

@@ -57,7 +57,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 const WINDOW_BYTES: (u32, u32) = (1024 * 1024, i32::MAX as u32);
 const NARROW_WINDOW_BYTES: u32 = 65_535;
 /// Calls are refused while so many bytes wait for the node.
-const MAX_WAITING_BYTES: usize = crate::accounts::SHARD_OUTBOX.fixed();
+const MAX_WAITING_BYTES: usize = crate::admission::accounts::SHARD_OUTBOX.fixed();
 /// The most time by which the node answers before its caller gives up.
 const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 

@@ -19,11 +19,12 @@ use super::{
     wire::decode,
 };
 use crate::{
+    admission::ResponseBudget,
     error::{Error, Result},
     net::{Connector, DialTls, Resolver},
     observe::step,
     proto::link::{Call, ChangesAnswer, Member, call::Request},
-    service::{Ctx, ResponseBudget},
+    service::Ctx,
 };
 
 /// For so long after a failure, other nodes are preferred.

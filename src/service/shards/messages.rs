@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::{Shards, link::Failed, wire::decode};
 use crate::{
+    admission::{Connection, WorkBudget},
     error::{Error, NodeRef, Result},
-    net::Connection,
     proto::link::{Call, RedisAnswer, RedisCommand, Words, call::Request},
-    service::{Ctx, Published, WorkBudget},
+    service::{Ctx, Published},
     state::WriteNumber,
 };
 

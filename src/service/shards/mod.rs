@@ -108,8 +108,9 @@ pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
 pub use wire::{consistency_of, freshness};
 
 use self::{inbound::Capacity, links::Links, reports::Heard, slot_rule::CrossSlots};
-use super::{DeferredCache, KeyspaceName, ResponseBudget};
+use super::{DeferredCache, KeyspaceName};
 use crate::{
+    admission::ResponseBudget,
     error::{Error, Result},
     history::History,
     net::{DialTls, Resolver},

@@ -11,11 +11,12 @@ use super::{
     wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
 };
 use crate::{
+    admission::{WorkBudget, offload},
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
     service::{
         AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
-        MAX_ATOMIC_READ_BYTES, Overflow, RequestBatch, ValuePart, WorkBudget, offload,
+        MAX_ATOMIC_READ_BYTES, Overflow, RequestBatch, ValuePart,
         operations::{atomic_read::KeyRead, batch::Operations},
         read_too_large,
         request::head,

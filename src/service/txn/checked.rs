@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use super::reach::Reach;
 use crate::{
-    error::{Error, Result},
-    service::{
-        Collection, MAX_ATOMIC_READ_BYTES,
+    admission::{
+        Collection,
         budget::{self, STEP_BYTES},
-        wrong_outcome,
     },
+    error::{Error, Result},
+    service::{MAX_ATOMIC_READ_BYTES, wrong_outcome},
     state::{
         ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Extent, METERED_LEVEL,
         Operation, OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType,

@@ -10,14 +10,13 @@ use tokio::time::{Instant, timeout};
 
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
+    admission::{ITEM_BYTES, WorkBudget, offload, too_long, transfer_time},
     error::{Error, Result},
     planted::{self, Bug},
-    raft::{number_forwarded, transfer_time},
+    raft::number_forwarded,
     service::{
-        Consistency, Ctx, ITEM_BYTES, WorkBudget,
+        Consistency, Ctx,
         frontend::{Frontend, wrong_answer, wrong_outcome},
-        limits::work::too_long,
-        offload,
         request::KeyspaceName,
     },
     shortcuts::Shortcut,
@@ -183,7 +182,7 @@ impl Frontend {
         let digest = optimistic.digest();
         let txn = work.enter(|| {
             let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
-            txn.map(|txn| crate::service::budget::keep().map(|()| txn))
+            txn.map(|txn| crate::admission::budget::keep().map(|()| txn))
         });
         let Some(txn) = txn.transpose()? else { return Ok(CommitResult::Committed(0, done)) };
         if ctx.remaining(begun).timeout.is_zero() {

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Input, Received, State};
-use crate::{error::Error, service::ResponsePermit};
+use crate::{admission::ResponsePermit, error::Error};
 
 /// How often to check whether the transport still asks for responses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

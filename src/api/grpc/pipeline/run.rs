@@ -5,19 +5,19 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use crate::api::grpc::large_values;
 use crate::{
+    admission::WorkBudget,
     api::grpc::{
         context::Api,
         convert::{self, Batch},
-        errors,
+        errors, large_values,
         methods::Method,
     },
     error::{Error, Result},
     proto::v1::{
         self as pb, pipeline_request::Operation as Message, pipeline_response::Result as Wire,
     },
-    service::{Completed, Ctx, Overflow, Request, RequestBatch, WorkBudget, Write, wrong_outcome},
+    service::{Completed, Ctx, Overflow, Request, RequestBatch, Write, wrong_outcome},
     state::{MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Outcome},
     threshold,
     time::UnixMillis,

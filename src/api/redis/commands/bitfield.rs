@@ -9,6 +9,7 @@ use super::{
     strings::overwrite,
 };
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -21,7 +22,6 @@ use crate::{
         },
         values::operations::string,
     },
-    service::budget,
 };
 
 /// The commands of this file.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::strings::overwrite;
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -16,7 +17,7 @@ use crate::{
         },
         values::operations::{plain_set, string, write},
     },
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::{MAX_VALUE_BYTES, METERED_LEVEL, Operation, Ttl},
 };
 

@@ -11,6 +11,7 @@ use super::{
     keys::MAX_KEYS_BYTES,
 };
 use crate::{
+    admission::{budget, run_with_restarts},
     api::redis::{
         node::topology::{ClusterNode, ClusterShard, Port, Topology},
         planning::command::{Command, Flag, Keys, Run},
@@ -22,7 +23,7 @@ use crate::{
     },
     error::{Error, Rejection},
     net::HostPort,
-    service::{ClusterView, budget, run_with_restarts, wrong_answer},
+    service::{ClusterView, wrong_answer},
     state::{
         DEFAULT_KEYSPACE_NAME, Found, PartitionMap, PartitionSet, Query, Range, Right, SLOTS,
         SLOTS_OF_PARTITION, View, partition_of_slot, slot,

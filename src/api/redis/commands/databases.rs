@@ -17,6 +17,7 @@ use super::{
     keys::{SAME_KEY, copy, copy_options},
 };
 use crate::{
+    admission::{WorkBudget, run_with_restarts},
     api::redis::{
         node::{costs::CostClass, messages::tracking::WrittenKey},
         planning::command::{Command, Flag, Keys, Run},
@@ -34,10 +35,7 @@ use crate::{
     error::Error,
     planted::{self, Bug},
     proto::link::{RedisAnswer, Words, redis_command::Work as Wanted},
-    service::{
-        CheckedTxn, Consistency, KeyspaceName, Reach, RoleId, WorkBudget, Write, route,
-        run_with_restarts, wrong_outcome,
-    },
+    service::{CheckedTxn, Consistency, KeyspaceName, Reach, RoleId, Write, route, wrong_outcome},
     state::{Operation, Outcome, Relocated, Relocation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
 };

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -20,7 +21,7 @@ use crate::{
         },
     },
     planted::{self, Bug},
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::{
         Edit, End, Field, Fields, HashEdit, MAX_TTL_MS, Operation, Score, ScoreRule,
         TouchCondition, Ttl, TtlChange, ValueType, Versioned, validate_key,

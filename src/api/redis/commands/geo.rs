@@ -6,6 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -23,7 +24,7 @@ use crate::{
         },
     },
     planted::{self, Bug},
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::{CollectionQuery, CollectionResult, Score, ScoreRule, Span, ValueType, Wanted},
     threshold,
 };

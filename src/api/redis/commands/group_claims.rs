@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
+    admission::budget,
     api::redis::{
         planning::plan::Plan,
         protocol::{
@@ -19,7 +20,6 @@ use crate::{
             stream_entries::{ENTRY_STEPS, bound, find, id},
         },
     },
-    service::budget,
     state::{EntryId, Pending, validate_key},
 };
 

@@ -15,6 +15,7 @@ use super::{
     streams::Reading,
 };
 use crate::{
+    admission::{Collection, budget},
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -35,7 +36,7 @@ use crate::{
             stream_metadata::{MetadataChanges, splice},
         },
     },
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{Edit, End, EntryId, Operation, StreamMetadata, validate_key},
 };
 

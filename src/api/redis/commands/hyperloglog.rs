@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::strings::rewrite;
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -16,7 +17,7 @@ use crate::{
         protocol::{arguments::Arguments, reply::Reply},
         values::operations::{plain_set, string, write},
     },
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::Ttl,
 };
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -22,7 +23,7 @@ use crate::{
     },
     error::Error,
     planted::{self, Bug},
-    service::{ValuePart, budget},
+    service::ValuePart,
     state::{
         Condition, DEFAULT_KEYSPACE_NAME, METERED_LEVEL, Operation, Outcome, PartitionSet, Range,
         Right, ScanCursor, Ttl, TxnOperation, View, ViewEntry, validate_key,

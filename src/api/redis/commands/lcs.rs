@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
+    admission::budget,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -15,7 +16,6 @@ use crate::{
         },
         values::operations::string,
     },
-    service::budget,
 };
 
 /// The commands of this file.

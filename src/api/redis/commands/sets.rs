@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
+    admission::Collection,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -16,7 +17,6 @@ use crate::{
             operations::write,
         },
     },
-    service::Collection,
     state::{Edit, Operation, Score, Span, ValueType, Wanted},
 };
 

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::{
+    admission::{Collection, budget},
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -17,7 +18,7 @@ use crate::{
         },
         values::{elements::store, operations::string, scores},
     },
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{CollectionQuery, Score, ValueType, Wanted},
 };
 

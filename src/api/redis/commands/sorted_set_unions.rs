@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
+    admission::{Collection, budget},
     api::redis::{
         planning::{elements::count_common, plan::Plan},
         protocol::{
@@ -16,7 +17,6 @@ use crate::{
             scores::score,
         },
     },
-    service::{Collection, budget},
     state::{Score, ValueType},
 };
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::help::{self, other_subcommand};
 use crate::{
+    admission::{Collection, budget},
     api::redis::{
         planning::plan::Plan,
         protocol::{
@@ -19,7 +20,6 @@ use crate::{
             stream_entries::{entries, entry, last, lower_bound, stream},
         },
     },
-    service::{Collection, budget},
     state::{EntryId, Pending, Removed, StreamMetadata, validate_key},
 };
 

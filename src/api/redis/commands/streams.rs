@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
+    admission::Collection,
     api::redis::{
         planning::{
             command::{Command, Keys, Run},
@@ -25,7 +26,7 @@ use crate::{
             stream_metadata::{delete_entries, set_last},
         },
     },
-    service::{CheckedTxn, Collection},
+    service::CheckedTxn,
     state::{Edit, End, EntryId, Operation, Removed, validate_key},
 };
 

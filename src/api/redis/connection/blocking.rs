@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Handler, arrived, ends::End};
 use crate::{
+    admission::run_with_restarts,
     api::redis::{
         execution::blocking::poll::PollResult,
         node::wait_queues::Ticket,
@@ -18,7 +19,7 @@ use crate::{
         session::client::TIMEOUT,
     },
     error::{Error, Rejection},
-    service::{Consistency, run_with_restarts},
+    service::Consistency,
     state::Take,
 };
 

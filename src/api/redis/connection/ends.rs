@@ -17,7 +17,7 @@
 use std::{future::pending, io, sync::Arc};
 
 use crate::{
-    api::redis::node::clients::ClientHandle, net::Connection, service::CredentialLifetime,
+    admission::Connection, api::redis::node::clients::ClientHandle, service::CredentialLifetime,
 };
 
 /// Why a connection ends.

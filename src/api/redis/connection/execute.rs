@@ -2,6 +2,7 @@
 
 use super::{Handler, ends::End, pacing};
 use crate::{
+    admission::{WorkBudget, run_with_restarts},
     api::redis::{
         execution::remote::{
             message::{Origin, RemoteCommand},
@@ -13,7 +14,6 @@ use crate::{
     },
     error::Error,
     observe::RedisRoute,
-    service::{WorkBudget, run_with_restarts},
 };
 
 /// The error of commands whose client has left too many replies unread.

@@ -52,9 +52,9 @@ use super::{
     session::{client::Client, queue::Queue},
 };
 use crate::{
-    net::{Connection, Stream, socket},
+    admission::{Connection, ITEM_BYTES, ResponsePermit, is_large, offload_polls, socket},
+    net::Stream,
     observe::{Limit, Step},
-    service::{ITEM_BYTES, ResponsePermit, is_large, offload_polls},
     state::{MAX_TXN_OPERATIONS, MAX_VALUE_BYTES},
 };
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::steps::{accepted, by_slot, in_steps};
 use crate::{
+    admission::{ITEM_BYTES, WorkBudget, offload},
     api::redis::{
         execution::remote::message::RemoteCommand,
         node::messages::tracking::WrittenKey,
@@ -21,8 +22,8 @@ use crate::{
     observe::RedisRoute,
     planted::{self, Bug},
     service::{
-        AtomicRead, Completed, Frontend, ITEM_BYTES, Overflow, ReadKeys, Request, RequestBatch,
-        WorkBudget, offload, read_too_large, wrong_outcome,
+        AtomicRead, Completed, Frontend, Overflow, ReadKeys, Request, RequestBatch, read_too_large,
+        wrong_outcome,
     },
     state::{MAX_BATCH_BYTES, METERED_LEVEL, Operation, Outcome, Txn, TxnOperation},
     threshold,

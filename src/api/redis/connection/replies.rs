@@ -7,13 +7,13 @@ use super::{
     wire::{FEW_BYTES, IDLE_BYTES},
 };
 use crate::{
+    admission::{WorkBudget, offload},
     api::redis::{
         node::messages::inbox::{AwaitGuard, Inbox},
         protocol::reply::Reply,
     },
     memory,
     observe::RedisRoute,
-    service::{WorkBudget, offload},
 };
 
 /// With this much free memory, messages do not wait for the response budget. Other clients may hold

@@ -8,6 +8,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{Handler, ends::End, wire::FEW_BYTES};
 use crate::{
+    admission::RequestBudget,
     api::redis::{
         commands::{table, transactions::takes},
         planning::command::Run,
@@ -18,7 +19,6 @@ use crate::{
         session::{client::TIMEOUT, queue::Transactions},
     },
     error,
-    service::RequestBudget,
 };
 
 fn is_exec(arguments: &Arguments) -> bool {

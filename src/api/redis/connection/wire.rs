@@ -35,17 +35,17 @@ use tokio::{
 
 use super::ends::End;
 use crate::{
+    admission::{
+        ClientsTurn, Connection, Loan, PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget,
+        RequestMemory, ResponseBudget, ResponsePermit, Shortage, socket,
+    },
     api::redis::{
         node::{Node, clients::ClientHandle},
         protocol::reply::Output,
     },
     error,
     memory::{self, SocketCharge},
-    net::{ClientsTurn, Connection, Loan, Shortage, Stream, socket},
-    service::{
-        PERMIT_TIMEOUT, Presence, REQUEST_PATIENCE, RequestBudget, RequestMemory, ResponseBudget,
-        ResponsePermit,
-    },
+    net::Stream,
 };
 
 /// How long a request may make no progress.

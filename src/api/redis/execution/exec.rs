@@ -13,6 +13,7 @@ use super::{
     remote::message::{Origin, RemoteCommand, RemoteStep},
 };
 use crate::{
+    admission::offload,
     api::redis::{
         commands::{scripts, table},
         node::script_cache::Script,
@@ -34,7 +35,7 @@ use crate::{
         },
         values::operations::{Answer, Operations, Transaction},
     },
-    service::{ValuePart, offload, read_too_large},
+    service::{ValuePart, read_too_large},
     state::{
         ANY_ELEMENT_ROOM, Compare, MAX_BATCH_BYTES, MAX_QUERY_KEYS, MAX_TXN_OPERATIONS,
         METERED_LEVEL, TxnOperation,

@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::messages::invalidations::Invalidations;
 use crate::{
+    admission::{Connection, SoftLimit},
     api::redis::protocol::reply::Version,
-    net::Connection,
-    service::{Access, RoleId, SoftLimit},
+    service::{Access, RoleId},
 };
 
 /// Each member has so many ids for its clients. So a client has the same id in the lists of all

@@ -41,9 +41,10 @@ use self::{
     wait_queues::WaitQueues,
 };
 use crate::{
+    admission::Admission,
     memory::Level,
     observe::Metrics,
-    service::{Access, Admission, ClusterView, Consistency, Frontend},
+    service::{Access, ClusterView, Consistency, Frontend},
 };
 
 /// The release whose commands clients may expect.

@@ -9,6 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::{
+    admission::budget,
     api::redis::{
         protocol::{
             errors::WRONG_TYPE,
@@ -17,7 +18,7 @@ use crate::{
         session::caller::{Caller, ReadModifyWrite},
         values::operations::{Answer, Operations, Outcomes, next, string},
     },
-    service::{CheckedTxn, Completed, Published, ValuePart, budget, read_too_large, wrong_outcome},
+    service::{CheckedTxn, Completed, Published, ValuePart, read_too_large, wrong_outcome},
     state::{LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned, validate_key},
     time::UnixMillis,
 };

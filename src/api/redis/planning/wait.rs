@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::plan::Plan;
 use crate::{
+    admission::Collection,
     api::redis::{
         node::wait_queues::WaitKind,
         protocol::{
@@ -19,7 +20,7 @@ use crate::{
             stream_entries::{entries, lower_bound, stream},
         },
     },
-    service::{Collection, wrong_outcome},
+    service::wrong_outcome,
     state::{
         CollectionQuery, CollectionResult, Edit, End, EntryId, Operation, Outcome, Span, Take,
         TxnOperation, ValueType, Wanted, validate_key,

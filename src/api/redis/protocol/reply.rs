@@ -4,7 +4,7 @@ use std::{collections::VecDeque, iter::repeat_n};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::{service::budget, threshold};
+use crate::{admission::budget, threshold};
 
 /// The most bytes of values in the reply to one command.
 pub(crate) const MAX_REPLY_BYTES: usize = crate::state::LARGEST_VALUE_BYTES + 64 * 1024;

@@ -50,6 +50,7 @@ use self::{
     state::{STEP, State},
 };
 use crate::{
+    admission::budget,
     api::redis::{
         node::{
             REDIS_VERSION,
@@ -63,7 +64,7 @@ use crate::{
         session::caller::Caller,
         values::scores,
     },
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::MAX_VALUE_BYTES,
 };
 

@@ -14,6 +14,7 @@ use super::{
     remote_replies::RemoteReplies,
 };
 use crate::{
+    admission::{Presence, WorkBudget, run_with_restarts},
     api::redis::{
         node::{
             costs::{CHEAP, CostClass},
@@ -22,10 +23,7 @@ use crate::{
         protocol::reply::Reply,
     },
     error::Result,
-    service::{
-        CheckedTxn, Consistency, ForwardedTxn, Presence, Reach, WorkBudget, run_with_restarts,
-        wrong_answer,
-    },
+    service::{CheckedTxn, Consistency, ForwardedTxn, Reach, wrong_answer},
     state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
 };
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::logged::RemoteCaller;
-use super::queue::Transactions;
+use super::{logged::RemoteCaller, queue::Transactions};
 use crate::{
+    admission::{Connection, Kept, WorkBudget},
     api::redis::{
         node::{
             Node,
@@ -24,11 +24,10 @@ use crate::{
         },
     },
     error::{Error, Result},
-    net::Connection,
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, Kept, KeyspaceName, Login, Refusal, RoleId,
-        WorkBudget, record_command, wrong_answer,
+        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Refusal, RoleId, record_command,
+        wrong_answer,
     },
     state::{Extent, Found, KeyspaceInfo, Query, Right},
 };
@@ -374,7 +373,7 @@ impl Client {
     pub(crate) fn allow_time_for(&mut self, bytes: usize, commands: usize) {
         const COMMANDS_PER_MS: usize = 10;
         let to_run = std::time::Duration::from_millis((commands / COMMANDS_PER_MS) as u64);
-        self.timeout = TIMEOUT + crate::service::transfer_time(bytes) + to_run;
+        self.timeout = TIMEOUT + crate::admission::transfer_time(bytes) + to_run;
     }
 
     /// Reserves more memory for what the client keeps between its commands.

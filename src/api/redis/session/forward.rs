@@ -8,10 +8,11 @@ use super::{
     logged::ReplyForm,
 };
 use crate::{
+    admission::WorkBudget,
     api::redis::{node::Node, protocol::reply::Version},
     error::Result,
     proto::link::{RedisAnswer, RedisCommand, call::Request, redis_command::Work as Wanted},
-    service::{Published, Repeat, WorkBudget, freshness, wrong_answer},
+    service::{Published, Repeat, freshness, wrong_answer},
     state::PartitionSet,
 };
 

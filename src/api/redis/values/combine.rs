@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
+    admission::{Collection, budget},
     api::redis::protocol::{errors::WRONG_TYPE, reply::Reply},
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{Score, ValueType, validate_key},
 };
 

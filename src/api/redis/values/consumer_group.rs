@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::{stream_entries::stream, stream_metadata::MetadataChanges};
 use crate::{
+    admission::Collection,
     api::redis::protocol::reply::Reply,
-    service::{CheckedTxn, Collection},
+    service::CheckedTxn,
     state::{EntryId, Pending, StreamMetadata},
 };
 

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::scores;
 use crate::{
+    admission::budget,
     api::redis::protocol::{arguments::integer, errors::SYNTAX, reply::Reply},
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::{
         CollectionResult, Condition, Elements, End, Operation, Score, Take, Ttl, ValueType, Wanted,
     },

@@ -8,8 +8,9 @@ use super::{
     stream_entries::{ENTRY_STEPS, entry_within, find, lower_bound},
 };
 use crate::{
+    admission::{Collection, budget},
     api::redis::protocol::reply::{MAX_REPLY_BYTES, Reply},
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{EntryId, MAX_BATCH_BYTES, Pending},
 };
 

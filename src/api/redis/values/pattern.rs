@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::{api::redis::protocol::reply::Reply, service::budget, state::MAX_KEY_BYTES};
+use crate::{admission::budget, api::redis::protocol::reply::Reply, state::MAX_KEY_BYTES};
 
 /// The longest pattern: any key, with some special characters.
 const MAX_BYTES: usize = MAX_KEY_BYTES + 64;

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
+    admission::{Collection, budget},
     api::redis::protocol::reply::Reply,
-    service::{Collection, budget},
     state::{EntryId, Fingerprint, Pending, StreamMetadata},
     threshold,
 };
@@ -149,10 +149,13 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::state::{
-        Command, Edit, End, Found, LogPosition, Machine, Operation, Query, Stamp, ValueType,
+    use crate::{
+        admission::WorkBudget,
+        state::{
+            Command, Edit, Elements, End, Found, LogPosition, Machine, Operation, Query, Stamp,
+            ValueType,
+        },
     };
-    use crate::{service::WorkBudget, state::Elements};
 
     /// A stream with pending entries, of which consumer `b` has one in 20,000.
     fn stream(machine: &mut Machine, edit: Edit) -> Elements {

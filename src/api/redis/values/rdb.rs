@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use self::packed::{decompress, intset, listpack, ziplist};
 use crate::{
+    admission::budget::{self, STEP_BYTES},
     api::redis::protocol::reply::Reply,
-    service::budget::{self, STEP_BYTES},
     state::{LARGEST_VALUE_BYTES, MAX_VALUE_BYTES, Score},
     time::UnixMillis,
 };
@@ -496,7 +496,7 @@ mod tests {
     #[test]
     fn a_stream_takes_time_in_proportion_to_its_consumers_and_pending_entries() {
         use crate::{
-            service::ThreadTime,
+            admission::ThreadTime,
             state::{EntryId, Pending, StreamMetadata},
         };
         let time = |count: u64| {

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use crate::{
+    admission::{Collection, budget},
     api::redis::protocol::{
         errors::WRONG_TYPE,
         reply::{Reply, TOO_MANY_VALUES},
     },
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{EntryId, StreamMetadata, ValueType, fields_of_entry},
 };
 

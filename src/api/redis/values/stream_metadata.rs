@@ -11,8 +11,9 @@ use super::{
     stream_entries::{STREAM, last},
 };
 use crate::{
+    admission::{Collection, budget},
     api::redis::protocol::reply::Reply,
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{Edit, EntryId, Operation, Removed, StreamMetadata, compare_marks},
 };
 

@@ -10,8 +10,11 @@ use std::{collections::HashMap, sync::Arc};
 use rustc_hash::FxHashMap;
 use tokio_util::sync::CancellationToken;
 
-use super::{ADMIN, ANONYMOUS, ANYONE, AccountCheck, DATA, RoleId, roles::Roles, token::Hash};
-use crate::{service::FUNCTIONS_KEYSPACE, state::Right};
+use super::{ADMIN, ANONYMOUS, ANYONE, AccountCheck, DATA, roles::Roles, token::Hash};
+use crate::{
+    service::{FUNCTIONS_KEYSPACE, RoleId},
+    state::Right,
+};
 
 /// Something that proves a role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::{many_keys::ManyKeys, poll::PollResult};
 use crate::{
+    admission::{WorkBudget, run_with_restarts},
     api::redis::{
         commands::table,
         execution::remote::message::unknown,
@@ -21,7 +22,7 @@ use crate::{
     },
     error::Result,
     proto::link::{StreamWait, redis_command::Work as Wanted},
-    service::{Consistency, WorkBudget, consistency_of, freshness, route, run_with_restarts},
+    service::{Consistency, consistency_of, freshness, route},
     state::common_slot,
 };
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::taken::{Taken, Writer};
 use crate::{
+    admission::{WorkBudget, run_with_restarts},
     api::redis::{
         node::{costs::CostClass, wait_queues::Ticket},
         planning::wait::Wait,
@@ -15,7 +16,7 @@ use crate::{
     },
     error::{Error, Result},
     proto::link::{StreamWait, redis_command::Work as Wanted},
-    service::{CheckedTxn, Reach, WorkBudget, route, run_with_restarts, wrong_outcome},
+    service::{CheckedTxn, Reach, route, wrong_outcome},
     state::{
         Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
         codec::{decode_applied, encode_applied},

@@ -12,6 +12,7 @@ use super::{
     taken::{Taken, Taking, Writer},
 };
 use crate::{
+    admission::{Collection, ITEM_BYTES, WorkBudget, is_large},
     api::redis::{
         execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
         node::{costs::CostClass, wait_queues::Ticket},
@@ -21,7 +22,7 @@ use crate::{
         values::{group_reads::GroupRead, stream_entries::last},
     },
     error::{Error, Rejection, Result},
-    service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
+    service::{Consistency, Ctx, wrong_answer},
     state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned, partition},
 };
 

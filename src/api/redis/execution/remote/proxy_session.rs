@@ -12,6 +12,7 @@ use super::{
     release_0_3,
 };
 use crate::{
+    admission::{Connection, ITEM_BYTES, WorkBudget, is_large, offload, run_with_restarts},
     api::redis::{
         commands::{databases::CrossDatabaseStep, table},
         node::{Node, costs::CostClass, script_cache::Script},
@@ -26,11 +27,8 @@ use crate::{
         },
     },
     error::{Error, Rejection, Result},
-    net::Connection,
     proto::link::{RedisAnswer, RedisCommand, redis_command::Work as Wanted},
-    service::{
-        Ctx, ITEM_BYTES, Reach, WorkBudget, consistency_of, is_large, offload, run_with_restarts,
-    },
+    service::{Ctx, Reach, consistency_of},
     shortcuts::Shortcut,
     state::{PartitionSet, WriteNumber},
 };

@@ -13,6 +13,7 @@ use super::message::{
     RemoteCommand, RemoteCommands, RemoteReplies, RemoteStep, encode_reply, unknown,
 };
 use crate::{
+    admission::WorkBudget,
     api::redis::{
         commands::table,
         execution::{
@@ -30,7 +31,7 @@ use crate::{
     planted::{self, Bug},
     service::{
         self, CheckedTxn, Consistency, Ctx, KeyspaceName, MAX_RUN_ANSWER_BYTES, NumberedTxn,
-        Published, QueuedTxn, RoleId, Share, TxnResult, WorkBudget,
+        Published, QueuedTxn, RoleId, Share, TxnResult,
     },
     shortcuts::Shortcut,
     state::{DEFAULT_KEYSPACE_NAME, Extent, OptimisticTxn, WriteNumber},

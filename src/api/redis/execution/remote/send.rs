@@ -11,6 +11,7 @@ use super::{
     run::run_here,
 };
 use crate::{
+    admission::WorkBudget,
     api::redis::{
         commands::table,
         execution::{
@@ -25,7 +26,7 @@ use crate::{
     error::{Error, Result},
     observe::RedisRoute,
     proto::link::redis_command::Work as Wanted,
-    service::{Reach, TxnResult, WorkBudget, route, wrong_answer},
+    service::{Reach, TxnResult, route, wrong_answer},
     shortcuts::Shortcut,
     threshold,
 };

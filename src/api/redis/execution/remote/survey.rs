@@ -11,6 +11,7 @@ use super::{
     run::resolved_step,
 };
 use crate::{
+    admission::WorkBudget,
     api::redis::{
         commands::keys::{MAX_KEYS_BYTES, TOO_MANY_KEYS, partitions_of},
         node::{costs::CostClass, topology::Port},
@@ -20,7 +21,7 @@ use crate::{
     },
     error::Result,
     proto::link::{RedisAnswer, redis_command::Work as Wanted},
-    service::{Pieces, Reach, WorkBudget, route, wrong_answer},
+    service::{Pieces, Reach, route, wrong_answer},
     state::{PartitionSet, ScanCursor},
 };
 

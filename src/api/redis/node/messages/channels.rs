@@ -29,10 +29,11 @@ use super::{
     subscriptions::Subscriptions,
 };
 use crate::{
+    admission::SoftLimit,
     api::redis::{protocol::reply::Reply, values::pattern::Pattern},
     error::Error,
     memory,
-    service::{Access, Published, RoleId, SoftLimit},
+    service::{Access, Published, RoleId},
     state::{DEFAULT_KEYSPACE_NAME, Extent, MAX_KEY_BYTES, Right},
 };
 
@@ -385,7 +386,8 @@ impl Channels {
     fn make_room(&self, topics: &Topics) {
         let has_free_memory = || {
             memory::watermarks().is_some_and(|marks| {
-                self.unread.held() as u64 <= crate::accounts::MESSAGE_BURSTS.of(marks.limit)
+                self.unread.held() as u64
+                    <= crate::admission::accounts::MESSAGE_BURSTS.of(marks.limit)
             }) && !memory::is_short()
         };
         while self.unread.is_exceeded() && !has_free_memory() {
@@ -598,7 +600,7 @@ impl Drop for Subscriber {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::Connection;
+    use crate::admission::Connection;
 
     fn subscriber(channels: &Arc<Channels>, id: u64, kind: Kind, name: &[u8]) -> Subscriber {
         let inbox = Inbox::new(id, RoleId::NODE, Connection::alone());

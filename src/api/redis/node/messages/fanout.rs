@@ -15,7 +15,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::service::SoftLimit;
+use crate::admission::SoftLimit;
 
 const BLOCK_SLOTS: usize = u64::BITS as usize;
 const BLOCK_BYTES: usize = size_of::<Block<()>>() + BLOCK_SLOTS * size_of::<Slot<()>>();

@@ -21,9 +21,9 @@ use super::{
     fanout::{FanoutQueue, SharedItem},
 };
 use crate::{
+    admission::{Connection, SoftLimit},
     api::redis::protocol::reply::Reply,
-    net::Connection,
-    service::{Published, RoleId, SoftLimit},
+    service::{Published, RoleId},
     state::MAX_VALUE_BYTES,
 };
 

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
+    admission::SoftLimit,
     api::redis::protocol::reply::{Reply, Version},
-    service::SoftLimit,
 };
 
 /// The most bytes that wait for one client.

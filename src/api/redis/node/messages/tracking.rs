@@ -30,8 +30,9 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
+    admission::SoftLimit,
     api::redis::node::clients::ClientHandle,
-    service::{Access, SoftLimit},
+    service::Access,
     state::{Cause, DEFAULT_KEYSPACE_NAME, Extent, KeyChange, PartitionSet, Right, partition},
 };
 
@@ -437,8 +438,8 @@ impl TrackingOptions {
 mod tests {
     use super::*;
     use crate::{
+        admission::Connection,
         api::redis::{node::clients::Clients, protocol::reply::Version},
-        net::Connection,
         service::RoleId,
     };
 

@@ -4,7 +4,7 @@ use std::{fmt::Display, time::Duration};
 
 use mlua::{Error, Lua};
 
-use crate::{api::redis::protocol::reply::Reply, service::budget};
+use crate::{admission::budget, api::redis::protocol::reply::Reply};
 
 /// The processor time that a script may take. Others go on meanwhile.
 pub(super) const MAX_TIME: Duration = Duration::from_secs(2);

@@ -9,11 +9,11 @@ use super::{
     state::State,
 };
 use crate::{
+    admission::budget::STEP_BYTES,
     api::redis::{
         protocol::reply::{Reply, Version, in_arrays},
         values::scores,
     },
-    service::budget::STEP_BYTES,
 };
 
 /// The deepest table in the reply of a script.
@@ -181,7 +181,7 @@ impl Returned {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::WorkBudget;
+    use crate::admission::WorkBudget;
 
     #[test]
     fn a_reply_that_repeats_its_parts_ends_with_the_budget_or_at_its_limit() {

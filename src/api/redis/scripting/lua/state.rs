@@ -17,8 +17,8 @@ use super::{
     random::Generator,
 };
 use crate::{
+    admission::{ThreadTime, budget},
     api::redis::protocol::reply::Version,
-    service::{ThreadTime, budget},
     state::MAX_VALUE_BYTES,
 };
 

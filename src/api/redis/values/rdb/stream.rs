@@ -10,7 +10,7 @@ use super::{
     packed::{Listpack, is_ambiguous, listpack},
 };
 use crate::{
-    service::budget,
+    admission::budget,
     state::{EntryId, Pending, Removed, StreamMetadata, compare_marks, fields_of_entry},
 };
 
