@@ -42,7 +42,10 @@ use crate::{
     net::{PortOptions, Resolver, SystemResolver},
     observe::Metrics,
     raft::{self, LocalNode, PeerHost, Peers},
-    service::{Cache, ClusterView, DeferredCache, NodeView, Routed, Sampler, ShardOptions, Shards},
+    service::{
+        Cache, ClusterView, DeferredCache, NodeView, PlacementDriver, Routed, Router, Sampler,
+        ShardOptions, warn_of_shared_databases,
+    },
     store::{
         self, Binding, ClockRecord, IdentityFile, Log, LogOptions, MemberKind, Snapshots,
         disk::DiskLimit,
@@ -414,7 +417,6 @@ impl Server {
         let cache = DeferredCache::new(bootstrap.waiting());
         let configured = config.clone();
         let options = ShardOptions {
-            active: Arc::new(move || configured.active_shards()),
             drain_evicts: config.settings.drain_evicts,
             declared: config.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect(),
             number: config.settings.shard,
@@ -424,12 +426,14 @@ impl Server {
             message_bytes: accounts::SHARD_MESSAGES.bytes(config.memory_limit_bytes),
             history: history.clone(),
         };
-        let shards = Shards::new(options, host.clone(), cache.clone());
-        serving.spawn(shards.clone().run());
-        if shards.number() == 0 && config.settings.access_file.is_some() {
-            serving.spawn(shards.clone().warn_of_shared_databases(security.access.clone()));
+        let router = Router::new(options, host.clone(), cache.clone());
+        let active_shards = Arc::new(move || configured.active_shards());
+        let placement = PlacementDriver::new(router.clone(), active_shards);
+        serving.spawn(placement.clone().run());
+        if router.number() == 0 && config.settings.access_file.is_some() {
+            serving.spawn(warn_of_shared_databases(router.clone(), security.access.clone()));
         }
-        let routed = Routed::new(shards.clone());
+        let routed = Routed::new(router);
         let heartbeat = Heartbeat::start();
         let view = NodeView::new(
             host.clone(),
@@ -437,7 +441,7 @@ impl Server {
             bootstrap.waiting(),
             leaderless.subscribe(),
             recoveries,
-            shards.clone(),
+            placement.clone(),
             heartbeat.clone(),
         );
 
@@ -504,7 +508,7 @@ impl Server {
             metrics,
             history: history.clone(),
             cache,
-            shards,
+            placement,
             booted_before,
             recovery_asked,
         };

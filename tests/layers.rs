@@ -80,7 +80,7 @@ const PAIRS: &[(&str, &str)] = &[
 /// Paths that only these modules may name.
 const ONLY_IN: &[(&[&str], &[&str])] = &[
     (&["crate", "proto", "raft"], &["raft"]),
-    (&["crate", "proto", "v1"], &["api", "bench"]),
+    (&["crate", "proto", "v1"], &["api", "bench", "service"]),
     (&["crate", "config"], &["server", "cmd"]),
 ];
 
@@ -93,7 +93,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ),
     ("openraft", &["raft"]),
     ("sled", &["history"]),
-    ("tokio_rustls", &["credentials", "kubernetes", "net"]),
+    ("tokio_rustls", &["admission", "credentials", "kubernetes", "net"]),
 ];
 
 /// Paths that the pure state may not name: time, files, sockets, threads, runtimes, randomness.
@@ -687,7 +687,7 @@ fn planted_violations_are_found() {
         ),
         ("src/main.rs", "use larder::client::Client; use larder::unheard::X;", ""),
         ("src/api/grpc.rs", "use crate::proto::raft::Header;", "only [\"raft\"]"),
-        ("src/service/a.rs", "use crate::proto::v1 as pb;", "may name it"),
+        ("src/cluster/a.rs", "use crate::proto::v1 as pb;", "may name it"),
         ("src/raft/a.rs", "use crate::proto::{raft as pb, v1};", "crate::proto::v1"),
         ("src/raft/a.rs", "use crate::proto;", "as a whole"),
         ("src/api/a.rs", "use crate::config::Config;", "may name it"),
@@ -865,6 +865,109 @@ fn planted_violations_in_the_redis_api_are_found() {
         let found = redis_violations(&Source::new(format!("src/api/redis/{path}"), text));
         assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
     }
+}
+
+/// The layers of `src/service`, from the lowest. The modules of one layer may import each other.
+/// Its `mod.rs` describes them, and what that file defines is open to all.
+const SERVICE_LAYERS: &[&[&str]] = &[
+    &["request", "atomic_read", "response"],
+    &["replica"],
+    &["routing"],
+    &["placement"],
+    &["frontend", "operations", "txn", "cross_shard"],
+    &["node"],
+    &["auth", "monitoring"],
+    &["answering", "streams"],
+];
+
+/// The upward imports in a file of `src/service`. `root` is its `mod.rs`, which re-exports names.
+fn service_violations(source: &Source, root: &[Named]) -> Vec<String> {
+    let rank = |name: &str| SERVICE_LAYERS.iter().position(|layer| layer.contains(&name));
+    let rank_of_export = |name: &String| {
+        let exports = root.iter().filter(|named| named.path.last() == Some(name));
+        exports.filter_map(|named| rank(&named.path[0])).min()
+    };
+    let inside = source.path.strip_prefix("src/service").unwrap();
+    let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    if module == "mod" {
+        return Vec::new();
+    }
+    let Some(own_rank) = rank(module) else {
+        return vec![source.violation(0, &format!("add `{module}` to SERVICE_LAYERS"))];
+    };
+    let as_crate = Source::new(Path::new("src").join(inside), source.text.as_str());
+    let mut wrong = Vec::new();
+    for (named, relative) in paths(source).iter().zip(paths(&as_crate)) {
+        let target = if starts_with(&named.path, &["crate", "service"]) {
+            named.path.get(2)
+        } else {
+            relative.path.get(1).filter(|_| named.path[0] == "super" && relative.path[0] == "crate")
+        };
+        let shown = named.path.join("::");
+        if target.and_then(|name| rank(name).or_else(|| rank_of_export(name))) > Some(own_rank) {
+            wrong.push(source.violation(named.line, &format!("`{shown}` is above `{module}`")));
+        }
+        // Shards call each other's gRPC methods for streams.
+        if starts_with(&named.path, &["crate", "proto", "v1"]) && module != "streams" {
+            wrong.push(source.violation(named.line, &format!("only `streams` may name `{shown}`")));
+        }
+    }
+    wrong
+}
+
+#[test]
+fn the_service_imports_only_from_lower_layers() {
+    let sources = files_of("src/service", is_rust);
+    let root = paths(sources.iter().find(|it| it.path == Path::new("src/service/mod.rs")).unwrap());
+    let wrong: Vec<_> = sources.iter().flat_map(|it| service_violations(it, &root)).collect();
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+
+    let planted = [
+        ("routing/a.rs", "use crate::service::PlacementDriver;", 1),
+        ("replica/a.rs", "use super::super::routing::link::Link;", 1),
+        ("frontend.rs", "use super::{ClusterView, Router};", 1),
+        ("node/a.rs", "use crate::proto::v1 as pb;", 1),
+        ("elsewhere.rs", "", 1),
+        ("txn/a.rs", "use crate::service::{Cache, Frontend, Router};", 0),
+    ];
+    for (path, text, count) in planted {
+        let found = service_violations(&Source::new(format!("src/service/{path}"), text), &root);
+        assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
+    }
+}
+
+/// The files of `src/api` that show the topology or the status of shards, or administer them.
+const SEE_SHARDS: &[&str] = &[
+    "grpc/cluster.rs",
+    "grpc/shards.rs",
+    "redis/commands/cluster_commands.rs",
+    "redis/commands/info.rs",
+    "redis/connection/redirect.rs",
+    "redis/node/other_shards.rs",
+];
+
+/// Where another file of `src/api` reaches the router or the placement driver.
+fn uses_of_shards(source: &Source) -> Vec<String> {
+    if SEE_SHARDS.iter().any(|file| source.path == Path::new("src/api").join(file)) {
+        return Vec::new();
+    }
+    let reaches = |words: &&[Token]| match words[0].text.as_str() {
+        "Router" | "PlacementDriver" => true,
+        "router" | "placement" => words[1].text == "(",
+        _ => false,
+    };
+    let found = source.tokens().windows(2).filter(reaches);
+    let advice = "a protocol does not route: add a method to `Frontend` or `ClusterView`";
+    found.map(|words| source.violation(words[0].line, advice)).collect()
+}
+
+#[test]
+fn protocols_reach_the_router_only_for_topology_and_status() {
+    let wrong: Vec<_> = files_of("src/api", is_rust).iter().flat_map(uses_of_shards).collect();
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+
+    let planted = Source::new("src/api/a.rs", "fn f(a: &Router) { cluster.placement() }");
+    assert_eq!(uses_of_shards(&planted).len(), 2);
 }
 
 #[test]

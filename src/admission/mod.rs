@@ -48,8 +48,8 @@ pub use permits::{
 pub use request_budget::{REQUEST_PATIENCE, RequestBudget, RequestMemory};
 pub use response_budget::{PERMIT_TIMEOUT, ResponseBudget, ResponsePermit};
 pub use soft_limit::SoftLimit;
-pub(crate) use work::run_with_restarts;
 pub use work::{
     ITEM_BYTES, Presence, ThreadTime, WorkBudget, WorkPool, budget, is_large, offload,
     offload_polls,
 };
+pub(crate) use work::{run_with_restarts, too_long};

@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 
 use self::page::StatusPage;
 use crate::{
-    admission::{Connection, Heartbeat},
+    admission::{Connection, Heartbeat, PortGroup},
     net::{self, Handler, Http1},
     observe::{Exposition, KeyspaceSample, Metrics, ReadCount},
     service::{Access, ClusterView, ReadinessCheck, Status},
@@ -75,7 +75,7 @@ pub async fn serve(
 ) {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-    let (drain, group) = (Duration::from_secs(1), net::PortGroup::default());
+    let (drain, group) = (Duration::from_secs(1), PortGroup::default());
     let options = net::PortOptions { tls: None, connections, drain, group };
     let handler = Arc::new(Arc::new(Site { page: StatusPage::new(&deps), deps }));
     net::serve(listener, options, Http1 { builder, handler }, shutdown).await;

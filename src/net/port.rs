@@ -9,6 +9,7 @@ use std::{future::pending, io, pin::pin, sync::Arc, time::Duration};
 use futures::{FutureExt, future::OptionFuture};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
+    io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::{self, Instant, timeout, timeout_at},

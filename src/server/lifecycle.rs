@@ -31,8 +31,8 @@ use crate::{
     observe::{Metrics, SnapshotKind},
     raft::{self, Hooks, Node, PeerHost, Peers, PendingRequest, SnapshotEvent, SnapshotEventKind},
     service::{
-        DeferredCache, Frontend, RecoveryRequest, ReplicatedCache, Routed, Shards, event_recorder,
-        keep_declared, maintenance,
+        DeferredCache, Frontend, PlacementDriver, RecoveryRequest, ReplicatedCache, Routed,
+        event_recorder, keep_declared, maintenance,
     },
     store::{self, Binding, IdentityFile, Log, OpenedDir, Snapshots},
 };
@@ -56,7 +56,7 @@ pub(super) struct Lifecycle {
     pub(super) metrics: Arc<Metrics>,
     pub(super) history: History,
     pub(super) cache: Arc<DeferredCache>,
-    pub(super) shards: Arc<Shards>,
+    pub(super) placement: Arc<PlacementDriver>,
     pub(super) booted_before: bool,
     pub(super) recovery_asked: mpsc::Receiver<RecoveryRequest>,
 }
@@ -114,16 +114,16 @@ impl Lifecycle {
         });
         self.cache.set(ReplicatedCache::new(node.clone(), on_forward));
         let mut background = JoinSet::new();
-        let (shards, founded) = (self.shards.clone(), node.clone());
+        let (placement, founded) = (self.placement.clone(), node.clone());
         background.spawn(async move {
-            let prepare = || shards.propose_settings(&founded);
+            let prepare = || placement.propose_settings(&founded);
             cluster::bootstrap::activation::run(founded.clone(), prepare).await;
         });
-        let shards = self.shards.clone();
+        let placement = self.placement.clone();
         background.spawn(cluster::used_shards::keep(
             node.clone(),
             self.replicas.clone(),
-            move || shards.used(),
+            move || placement.used(),
         ));
         let seeds = self.peers.local_node().seeds.clone();
         let max_voters = self.config.settings.max_voters.into();
@@ -137,12 +137,22 @@ impl Lifecycle {
         background
             .spawn(Reconciler::new(node.clone(), replicas, reconciling, history, requested).run());
         background.spawn(cluster::record_owner::keep(node.clone(), self.replicas.clone()));
-        if self.shards.number() == 0 && !self.config.keyspaces.is_empty() {
-            let frontend = Frontend::new(Routed::new(self.shards.clone()), self.metrics.clone(), 0);
-            background.spawn(keep_declared(node.clone(), frontend, self.config.keyspaces.clone()));
+        if self.placement.router().number() == 0 && !self.config.keyspaces.is_empty() {
+            let frontend = Frontend::new(
+                Routed::new(self.placement.router().clone()),
+                self.metrics.clone(),
+                0,
+            );
+            background.spawn(keep_declared(
+                node.clone(),
+                frontend,
+                self.placement.clone(),
+                self.config.keyspaces.clone(),
+            ));
         }
-        if self.shards.number() == 0 && !self.config.spread_keyspaces.is_empty() {
-            background.spawn(self.shards.clone().keep_spread(self.config.spread_keyspaces.clone()));
+        if self.placement.router().number() == 0 && !self.config.spread_keyspaces.is_empty() {
+            background
+                .spawn(self.placement.clone().keep_spread(self.config.spread_keyspaces.clone()));
         }
         background.spawn(maintenance::compact_log(node.clone()));
         background.spawn(maintenance::evict_old_entries(node.clone()));
@@ -184,7 +194,7 @@ impl Lifecycle {
         );
         tokio::select! {
             error = node.failed() => Ok(StopReason::Failed(error)),
-            error = self.shards.wrong_number(&node) => Ok(StopReason::Failed(error)),
+            error = self.placement.wrong_number(&node) => Ok(StopReason::Failed(error)),
             () = given_up => self.give_up(&node, identity).await,
             asked = to_be_recovered(&mut self.recovery_asked, &node) => {
                 Ok(recover(&node, identity, &self.snapshots, Some(asked.answer)).await)

@@ -8,16 +8,6 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-use super::{
-    Routed, Shards,
-    changes::changes_answer,
-    frames::Outbox,
-    inbound::{CALL_BYTES, Inbound, InboundCall},
-    link::{CLUSTER_HEADER, LEVEL_HEADER, LOG_END_HEADER},
-    reads::{group_of, read_answer},
-    unreadable,
-    wire::{encode, misdirected_reply, reply},
-};
 use crate::{
     admission::{Admission, Connection, ITEM_BYTES, ResponsePermit, WorkBudget, offload},
     error::{Error, Rejection, Result},
@@ -26,7 +16,17 @@ use crate::{
     raft::number_forwarded,
     service::{
         BatchResult, CHECKED_LEVEL, Changes, ClusterView, Ctx, Frontend, Overflow, Published,
-        TxnResult,
+        Routed, Router, TxnResult,
+        cross_shard::reads::{group_of, read_answer},
+        routing::{
+            changes::{changes_answer, position_of, ranges_of},
+            frames::Outbox,
+            inbound::{CALL_BYTES, Inbound, InboundCall},
+            link::{CLUSTER_HEADER, LEVEL_HEADER, LOG_END_HEADER},
+            reports::add_reads,
+            unreadable,
+            wire::{encode, misdirected_reply, reply},
+        },
     },
     state::{
         KeyChange, Operation, Outcome, SPREAD_LEVEL, WriteNumber,
@@ -40,7 +40,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Answers the nodes of other shards.
 pub struct Answering {
-    shards: Arc<Shards>,
+    router: Arc<Router>,
     cluster: Arc<dyn ClusterView>,
     /// It checks no rights, and passes nothing on.
     frontend: Arc<Frontend>,
@@ -74,11 +74,11 @@ impl Answering {
         admission: &Arc<Admission>,
         stopping: CancellationToken,
     ) -> Option<Arc<Self>> {
-        let shards = Arc::clone(cluster.installation()?);
-        let cache = Routed::for_calls(Arc::clone(&shards));
+        let router = Arc::clone(cluster.router()?);
+        let cache = Routed::for_calls(Arc::clone(&router));
         let frontend = Arc::new(Frontend::new(cache, Arc::clone(metrics), 0));
         let (cluster, admission) = (Arc::clone(cluster), Arc::clone(admission));
-        Some(Arc::new(Self { shards, cluster, frontend, admission, stopping }))
+        Some(Arc::new(Self { router, cluster, frontend, admission, stopping }))
     }
 
     /// Answers the calls in a request. Returns the response with the replies.
@@ -94,11 +94,11 @@ impl Answering {
         connection.mark_as_link();
         let asker = Arc::new(Asker { outbox: Arc::default(), connection, level });
         let mut replies = hyper::Response::new(Arc::clone(&asker.outbox).body());
-        let cluster = self.shards.own_cluster().map(|id| id.to_string()).unwrap_or_default();
+        let cluster = self.router.own_cluster().map(|id| id.to_string()).unwrap_or_default();
         if let Ok(cluster) = cluster.parse() {
             replies.headers_mut().insert(CLUSTER_HEADER, cluster);
         }
-        if let Some(pb::LogEnd { term, applied }) = self.shards.log_end()
+        if let Some(pb::LogEnd { term, applied }) = self.router.log_end()
             && let Ok(end) = format!("{term}/{applied}").parse()
         {
             replies.headers_mut().insert(LOG_END_HEADER, end);
@@ -106,7 +106,7 @@ impl Answering {
         let receive = {
             let (this, asker) = (Arc::clone(self), Arc::clone(&asker));
             let mut arrivals =
-                Inbound::new(calls, self.shards.calls.clone(), Arc::clone(&asker.connection));
+                Inbound::new(calls, self.router.calls.clone(), Arc::clone(&asker.connection));
             async move {
                 while let Some(arrival) = arrivals.next().await {
                     let (this, asker) = (Arc::clone(&this), Arc::clone(&asker));
@@ -130,7 +130,7 @@ impl Answering {
     }
 
     async fn reply(&self, InboundCall { id, mut call, permit }: InboundCall, asker: &Asker) {
-        let installation = self.shards.installation();
+        let installation = self.router.installation();
         if let Some(owner) = call.as_ref().ok().and_then(|call| self.mismatch(call, installation)) {
             asker.outbox.push(&misdirected_reply(id, &owner), [permit]);
             return;
@@ -144,15 +144,15 @@ impl Answering {
         };
         let (bytes, permits) =
             (answer.as_ref().map_or(0, Bytes::len), more.into_iter().chain([permit]));
-        let reply = Reply { log_end: self.shards.log_end(), ..reply(id, answer) };
+        let reply = Reply { log_end: self.router.log_end(), ..reply(id, answer) };
         offload(bytes, move || asker.outbox.push(&reply, permits));
     }
 
     async fn run(&self, call: Result<Call>, asker: &Asker) -> Result<Answered> {
-        debug_assert!(self.frontend.shards().is_none(), "a node may pass on a call");
+        debug_assert!(self.frontend.sharded().is_none(), "a node may pass on a call");
         let call = call?;
         let ctx = Ctx::within(Duration::from_millis(call.timeout_ms).min(MAX_TIMEOUT));
-        let caller = call.number.map(|number| self.shards.check_number(number)).transpose()?;
+        let caller = call.number.map(|number| self.router.check_number(number)).transpose()?;
         match call.request {
             // The other futures are several times as large.
             Some(Request::Write(command)) => self.write(command, caller, asker, ctx).await,
@@ -164,7 +164,7 @@ impl Answering {
 
     /// Names this node's shard or installation, if the call is meant for another one.
     fn mismatch(&self, call: &Call, installation: Option<[u8; 16]>) -> Option<String> {
-        let (number, theirs) = (self.shards.number, &call.installation);
+        let (number, theirs) = (self.router.number, &call.installation);
         if call.shard != number {
             return Some(format!("shard {number}"));
         }
@@ -175,19 +175,19 @@ impl Answering {
     /// Checks that this node may answer, and that both shards know their installation, if the call
     /// needs that.
     fn check(&self, call: &Call, installation: Option<[u8; 16]>) -> Result<()> {
-        let own_id = || self.shards.host.peers().local_node().raft_id;
+        let own_id = || self.router.host.peers().local_node().raft_id;
         if let Some(id) = call.node.filter(|id| *id != own_id()) {
             return Err(Error::Unavailable(format!("the call is for another node, with id {id}")));
         }
         if !matches!(call.request, Some(Request::Report(_))) {
-            self.shards.check_fence()?;
+            self.router.check_fence()?;
         }
         match installation {
             Some(own) if own[..] == call.installation[..] => Ok(()),
             _ if matches!(call.request, Some(Request::Report(_))) => Ok(()),
             // A new shard waits for that.
             _ if matches!(call.request, Some(Request::FinishUpgrade(_)))
-                && self.shards.are_several() =>
+                && self.router.are_several() =>
             {
                 Ok(())
             }
@@ -217,10 +217,10 @@ impl Answering {
             number_forwarded(&mut command, caller, Bytes::new());
         }
         if let Operation::Copy(batch) = &command.operation {
-            self.shards.check_own_disks(batch.bytes() as u64)?;
+            self.router.check_own_disks(batch.bytes() as u64)?;
         }
         // Elements do not count: they leave the state, or stay shared with it.
-        let node = self.shards.host.node().filter(|_| command.operation.answer_limit() > 0);
+        let node = self.router.host.node().filter(|_| command.operation.answer_limit() > 0);
         let expected = node.map_or(0, |node| node.cost_of(&command).returned_values);
         let begun = Instant::now();
         let mut permit = None;
@@ -285,7 +285,7 @@ impl Answering {
         asker: &Asker,
         ctx: Ctx,
     ) -> Result<Answered> {
-        let Self { shards, frontend, .. } = self;
+        let Self { router, frontend, .. } = self;
         let answer = match request {
             Request::Write(_) | Request::Read(_) => return Err(unreadable("it has two kinds")),
             Request::Heads(read) => frontend.answer_heads(read, ctx).await?,
@@ -295,17 +295,17 @@ impl Answering {
                 let changes = changes.await.ok_or(Error::Shutdown)??;
                 return Ok(self.changes(&changes, read.keys_only, asker).await);
             }
-            Request::LastChanges(read) => match shards.last_changes_for(&read, ctx).await? {
+            Request::LastChanges(read) => match router.last_changes_for(&read, ctx).await? {
                 Some(changes) => return Ok(self.changes(&changes, read.keys_only, asker).await),
                 None => Bytes::new(),
             },
-            Request::Report(asked) if asked.only_clock => encode(&shards.clock_report(ctx).await?),
+            Request::Report(asked) if asked.only_clock => encode(&router.clock_report(ctx).await?),
             Request::Report(asked) => self.report(asked.with_reads, asker, ctx).await?,
             Request::Outcome(asked) => {
-                let outcome = self.stopping.run_until_cancelled(shards.answer_outcome(asked, ctx));
+                let outcome = self.stopping.run_until_cancelled(router.answer_outcome(asked, ctx));
                 outcome.await.ok_or(Error::Shutdown)??
             }
-            Request::Sessions(asked) => shards.answer_sessions(asked.used, ctx).await?,
+            Request::Sessions(asked) => router.answer_sessions(asked.used, ctx).await?,
             Request::RunChecked(_) if frontend.feature_level() < CHECKED_LEVEL => {
                 return Err(Error::Unimplemented("the shard is being upgraded".into()));
             }
@@ -315,7 +315,7 @@ impl Answering {
                 encode(&pb::Ran { revision, answer })
             }
             Request::Redis(command) => {
-                let run = shards.run_redis.get().ok_or_else(|| {
+                let run = router.run_redis.get().ok_or_else(|| {
                     Error::Unavailable("the node serves no Redis clients; give it a port".into())
                 })?;
                 let mut work = WorkBudget::for_caller(&self.admission.work, command.offered_bytes);
@@ -336,7 +336,7 @@ impl Answering {
             }
             Request::Words(pb::Words { from, words }) => {
                 let unknown = || Error::Unavailable("the node does not know these words".into());
-                let words = shards.host.answer_redis(from, &words).ok_or_else(unknown)?;
+                let words = router.host.answer_redis(from, &words).ok_or_else(unknown)?;
                 encode(&pb::Words { from: 0, words })
             }
             Request::Publish(pb::Words { words, .. }) => {
@@ -344,11 +344,11 @@ impl Answering {
                     channel: pair[0].clone(),
                     message: pair[1].clone(),
                 };
-                shards.host.deliver(words.chunks_exact(2).map(message).collect()).await;
+                router.host.deliver(words.chunks_exact(2).map(message).collect()).await;
                 Bytes::new()
             }
             Request::LearnFrom(shard) => {
-                shards.learn_from(shard, ctx).await.map(|()| Bytes::new())?
+                router.learn_from(shard, ctx).await.map(|()| Bytes::new())?
             }
             Request::FinishUpgrade(_) => {
                 self.cluster.finish_upgrade(ctx).await.map(|()| Bytes::new())?
@@ -367,17 +367,31 @@ impl Answering {
 
     async fn report(&self, with_reads: bool, asker: &Asker, ctx: Ctx) -> Result<Bytes> {
         let (begun, half) = (Instant::now(), Ctx::within(ctx.timeout / 2));
-        let has_leader = self.shards.node()?.live_leader().is_some();
-        let is_confirmed = has_leader && self.shards.catch_up(half).await.is_ok();
-        let mut report = self.shards.report_at_level(is_confirmed, asker.level)?;
+        let has_leader = self.router.node()?.live_leader().is_some();
+        let is_confirmed = has_leader && self.router.catch_up(half).await.is_ok();
+        let mut report = self.router.report_at_level(is_confirmed, asker.level)?;
         if !is_confirmed && report.problem.is_empty() {
             report.problem = "no majority of its nodes is reachable".into();
         }
         report.http_port = self.frontend.metrics.last_hour.http_port().into();
         if with_reads {
             let reads = self.cluster.reads(half.remaining(begun)).await;
-            super::reports::add_reads(&mut report, reads);
+            add_reads(&mut report, reads);
         }
         Ok(encode(&report))
+    }
+}
+
+impl Frontend {
+    /// The changes that another node asks for.
+    async fn changes_for(&self, read: &pb::ReadChanges, ctx: Ctx) -> Result<Changes> {
+        let ranges = ranges_of(read);
+        match read.after.map(position_of) {
+            Some(after) => {
+                let wait = Duration::from_millis(read.wait_ms).min(ctx.timeout);
+                self.resume_watch(ranges, after, wait, ctx).next().await
+            }
+            None => self.present_position(&ranges, ctx).await,
+        }
     }
 }

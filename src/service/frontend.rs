@@ -13,10 +13,12 @@ use tokio::time::Instant;
 
 use super::{
     BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
+    cross_shard::reads::ReadAnywhere,
     operations::scan_views::ScanViews,
-    request::{KeyspaceName, Read, Write},
-    shards::{ReadAnywhere, route},
-    txn::{batch::CHECKED_LEVEL, batch_queues::BatchQueues, retry_queue::RetryQueues},
+    request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, Write},
+    response::{accepted, wrong_answer},
+    route,
+    txn::{batch_queues::BatchQueues, retry_queue::RetryQueues},
 };
 use crate::{
     admission::WorkBudget,
@@ -24,13 +26,10 @@ use crate::{
     observe::{Limit, Metrics},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Found, Operation, Outcome, Query,
-        SessionId, ValueLimit, Versioned, WriteNumber, database_id, is_database,
+        ValueLimit, Versioned, WriteNumber, database_id, is_database,
     },
     time::UnixMillis,
 };
-
-/// A number that no keyspace ever gets: they are assigned from 0 up and never reused.
-pub(crate) const NO_KEYSPACE: u32 = u32::MAX;
 
 /// A cache, as protocols use it.
 pub struct Frontend {
@@ -125,9 +124,9 @@ impl Frontend {
     ) -> Result<TxnResult> {
         let is_checked = is_checked || !self.cache.allows_all(ctx);
         // The node that has numbered a write looks for its outcome on this shard.
-        if let Some(shards) = self.shards().filter(|_| caller.is_none()) {
+        if let Some(router) = self.sharded().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
-            let elsewhere = shards.run_elsewhere((id, partition), &commands, is_checked, ctx);
+            let elsewhere = router.run_elsewhere((id, partition), &commands, is_checked, ctx);
             if let Some(ran) = Box::pin(elsewhere).await? {
                 return Ok(ran);
             }
@@ -141,7 +140,7 @@ impl Frontend {
     /// Whether all shards that may run a write of the keyspace are known to have a feature level.
     pub fn all_have_level(&self, keyspace: &KeyspaceName, level: u32) -> bool {
         self.feature_level() >= level
-            && self.shards().is_none_or(|shards| shards.others_have_level(keyspace, level))
+            && self.sharded().is_none_or(|router| router.others_have_level(keyspace, level))
     }
 
     /// Changes or drops a keyspace.
@@ -163,9 +162,9 @@ impl Frontend {
         // After an unknown outcome, the caller takes this error to mean that the drop is complete.
         if is_missing
             && let Some(name) = changed.other().filter(|_| drops)
-            && let Some(shards) = self.shards()
+            && let Some(router) = self.sharded()
         {
-            Box::pin(shards.finish_drop(name, ctx.remaining(begun))).await?;
+            Box::pin(router.finish_drop(name, ctx.remaining(begun))).await?;
         }
         done
     }
@@ -376,7 +375,7 @@ impl Frontend {
 
     /// The same for the shard of a key.
     pub fn date_ahead_ms_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> i64 {
-        let elsewhere = self.shards().and_then(|shards| shards.date_ahead_ms(keyspace, key));
+        let elsewhere = self.sharded().and_then(|router| router.date_ahead_ms(keyspace, key));
         elsewhere.unwrap_or_else(|| self.date_ahead_ms())
     }
 
@@ -419,36 +418,6 @@ fn got_elsewhere(BatchResult { revision, clock, mut results, .. }: BatchResult) 
     Ok(Got { revision, clock, ttl_clock, found })
 }
 
-/// Turns a rejection into an error.
-pub(crate) fn accepted(applied: Applied) -> Result<Applied> {
-    match applied.outcome {
-        Outcome::Rejected(rejection) => Err(rejection.into()),
-        _ => Ok(applied),
-    }
-}
-
 fn is_no_keyspace(error: &Error) -> bool {
     *error == Error::Rejected(Rejection::NoKeyspace)
-}
-
-/// The error for an answer that does not match its query. [`Cache`] broke its contract.
-pub fn wrong_answer() -> Error {
-    Error::Unavailable("the answer does not match the query; this is a bug in Larder".to_owned())
-}
-
-/// The error for an outcome that does not match its operation.
-///
-/// In a session, the client has used one sequence number for two operations. Otherwise [`Cache`]
-/// broke its contract.
-pub fn wrong_outcome(session: Option<SessionId>) -> Error {
-    match session {
-        Some(id) => Error::Invalid(format!(
-            "sequence {} of the session was already used for another operation, which was \
-             applied; this one was not applied; use a new sequence for each write",
-            id.sequence
-        )),
-        None => Error::OutcomeUnknown(
-            "the outcome does not match the operation; this is a bug in Larder".to_owned(),
-        ),
-    }
 }

@@ -1,28 +1,38 @@
 //! The cache as a service, between the protocols (`api`) and the replicated state (`raft`,
 //! `state`).
 //!
-//! [`Cache`] is the seam: everything above works on any implementation, and tests use a fake one.
+//! # Layers
+//! A module imports only from its own row and from those below. `tests/layers.rs` checks the order.
 //!
-//! | part | its job |
+//! | module | its job |
 //! |---|---|
-//! | `request`, `frontend` | what a protocol calls: checked requests, keyspaces by name |
-//! | `operations` | batches, scans, watches, leases and backups |
-//! | `txn` | optimistic transactions: commands that read before they write |
-//! | `auth` | roles, permissions, quotas and the audit log |
-//! | `limits` | admission control: the memory and the CPU time of requests |
-//! | `shards` | [`Cache`] of several shards: routes requests, and moves keyspaces |
-//! | `replication` | [`Cache`] of a Raft node: local reads, and writes through the leader |
+//! | `answering`, `streams` | answers the calls of other shards; opens scans and backups there |
+//! | `auth`, `monitoring` | roles, permissions and the audit log; events and figures of all members |
 //! | `node` | status, administration and background tasks |
-//! | `monitoring` | the events and figures of all members |
+//! | `frontend`, `operations`, `txn`, `cross_shard` | [`Frontend`], which protocols call: single requests; batches, scans, watches and leases; optimistic transactions; requests for other shards |
+//! | `placement` | [`PlacementDriver`]: moves keyspaces between shards |
+//! | `routing` | [`Router`]: takes a request to the shard that has its keyspace |
+//! | `replica` | local reads, and writes through the leader of this shard |
+//! | `request`, `atomic_read`, `response` | checked requests, and their results |
+//!
+//! # Flow
+//! A request passes three implementations of [`Cache`]: [`Guard`] checks its permissions,
+//! [`Routed`] finds its shard, and [`ReplicatedCache`] runs it.
 
+mod answering;
+mod atomic_read;
 mod auth;
+mod cross_shard;
 mod frontend;
 mod monitoring;
 mod node;
 mod operations;
-mod replication;
+mod placement;
+mod replica;
 mod request;
-mod shards;
+mod response;
+mod routing;
+pub(crate) mod streams;
 mod txn;
 
 use std::sync::Arc;
@@ -50,26 +60,32 @@ pub use crate::raft::{
     AnswerRedis, Deliver, Member, NumberedTxn, Published, RaftStatus, Recovered, Role, RunTxns,
     Tail, TxnResult,
 };
+pub use answering::Answering;
+pub use atomic_read::AtomicRead;
 pub use auth::access::{Access, AccountCheck, CredentialLifetime, Login};
 pub use auth::audit::{Refusal, record_command};
 pub use auth::guard::Guard;
-pub use frontend::{Frontend, Got, wrong_answer, wrong_outcome};
+pub use auth::tenants::warn_of_shared_databases;
+#[cfg(any(test, fuzzing))]
+pub(crate) use cross_shard::fuzz;
+pub(crate) use cross_shard::{split::Pieces, watch_starts::WatchStarts};
+pub use frontend::{Frontend, Got};
 pub use monitoring::overview::{MemberFigures, Overview, RecentEvents};
 pub use monitoring::sampler::Sampler;
 pub use node::administration::Administration;
 pub use node::cluster_view::ClusterView;
 pub use node::declared::{DeclaredKeyspace, keep_declared};
 pub use node::defragmentation::defragment;
+pub use node::keyspace_list::{KeyspaceList, KeyspaceUsage};
 pub use node::messaging::Messaging;
 pub use node::node_view::{NodeView, RecoveryRequest};
 pub use node::reclaim::trim_history;
-pub use node::status::{ReadCounts, ReadinessCheck, Status};
-pub use operations::atomic_read::AtomicRead;
+pub use node::status::{ReadinessCheck, Status};
 pub use operations::backup::{FrozenState, Scratch, spread_over};
 pub use operations::backup_stream::RunningBackup;
 pub use operations::batch::RequestBatch;
 pub use operations::bulk_delete::BulkDeleted;
-pub use operations::executor::{BatchDone, BatchResult, Completed, Overflow, too_many_values};
+pub use operations::executor::{BatchDone, BatchResult, Overflow, too_many_values};
 pub use operations::follower::{Followed, PartitionFollower};
 pub use operations::leases::{Fill, LockWait, Locked};
 pub(crate) use operations::reading::{MAX_ATOMIC_READ_BYTES, read_too_large};
@@ -77,23 +93,30 @@ pub use operations::scan::{
     Chunk, ChunkEnd, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, RunningScan, Scan, ScanEntry,
 };
 pub use operations::scan_views::{MAX_VIEWS, ReadPoint};
-pub use operations::watch::{Changes, RunningWatch, Watch, WatchRange};
-pub use replication::deferred::DeferredCache;
-pub use replication::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
+pub use operations::watch::{RunningWatch, Watch, WatchRange};
+pub use placement::{
+    ActiveSetting, DeclaredSpread, KeyspaceMove, PlacedKeyspace, PlacementDriver, RecoveryPlan,
+    ShardStatus, SpreadOptions, SpreadProgress,
+};
+pub use replica::deferred::DeferredCache;
+pub use replica::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
+pub use replica::staging::stage;
 pub use request::{
-    FUNCTIONS_KEYSPACE, KeyspaceName, Read, ReadKeys, Request, SCRIPTS_KEYSPACE, ValuePart, Write,
+    CHECKED_LEVEL, EXPENSIVE, FUNCTIONS_KEYSPACE, KeyspaceName, Read, ReadKeys, Request,
+    SCRIPTS_KEYSPACE, ValuePart, Write, is_expensive,
 };
-#[cfg(any(test, fuzzing))]
-pub(crate) use shards::fuzz;
-pub use shards::{
-    ActiveSetting, Answering, DeclaredSpread, KeyOwner, KeyspaceMove, LINK_PATH, PlacedKeyspace,
-    RecoveryPlan, Repeat, Routed, RunRedis, ShardOptions, ShardStatus, Shards, SpreadOptions,
-    SpreadProgress, consistency_of, freshness,
+pub use response::{Changes, Completed, ReadCounts, wrong_answer, wrong_outcome};
+pub(crate) use routing::forward::route;
+pub use routing::{
+    Router, ShardOptions,
+    link::{LINK_PATH, Repeat},
+    messages::RunRedis,
+    owners::KeyOwner,
+    routed::Routed,
+    wire::{consistency_of, freshness},
 };
-pub(crate) use shards::{Pieces, route};
-pub use txn::batch::{CHECKED_LEVEL, EXPENSIVE, QueuedTxn, RunTxn, Share, Step, is_expensive};
+pub use txn::batch::{QueuedTxn, RunTxn, Share, Step};
 pub use txn::checked::CheckedTxn;
-pub use txn::large::stage;
 pub use txn::reach::Reach;
 pub use txn::solo::ForwardedTxn;
 
@@ -189,12 +212,12 @@ pub trait Cache: Send + Sync + 'static {
     /// All shards, if there are several. Then a read of values, of a view or of changes fails with
     /// [`Rejection::Elsewhere`](crate::error::Rejection::Elsewhere) if another shard has the
     /// keyspace.
-    fn shards(&self) -> Option<&Arc<Shards>> {
+    fn sharded(&self) -> Option<&Arc<Router>> {
         None
     }
 
     /// The same even if there is only one shard, which may have spread keyspaces too.
-    fn installation(&self) -> Option<&Arc<Shards>> {
+    fn router(&self) -> Option<&Arc<Router>> {
         None
     }
 

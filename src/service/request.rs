@@ -8,8 +8,8 @@ use super::{AtomicRead, Consistency};
 use crate::{
     error::{Error, Result},
     state::{
-        CollectionQuery, CollectionResult, DEFAULT_KEYSPACE_NAME, Operation, Outcome, Score,
-        SessionId, TxnOperation, ValueType, Versioned, validate_keyspace_name,
+        CollectionQuery, CollectionResult, DEFAULT_KEYSPACE_NAME, Fields, Operation, Outcome,
+        Score, SessionId, TxnOperation, ValueType, Versioned, validate_keyspace_name,
     },
 };
 
@@ -155,4 +155,18 @@ impl Request {
     pub fn read(Read { keyspace, key, look, part, consistency }: Read) -> Self {
         Self::Read(ReadKeys { keyspace, read: (key, look, part).into(), consistency })
     }
+}
+
+/// A number that no keyspace ever gets: they are assigned from 0 up and never reused.
+pub(crate) const NO_KEYSPACE: u32 = u32::MAX;
+/// From this feature level on, the leader checks the permissions and the watched keys of each
+/// transaction. Earlier releases run only unwatched ones of roles that may write everything.
+pub const CHECKED_LEVEL: u32 = 4;
+/// The name of the first of the [`Fields`] of an encoded transaction, if transactions like it have
+/// taken long.
+pub const EXPENSIVE: &[u8] = b"x";
+
+/// Whether an encoded transaction is marked as [`EXPENSIVE`].
+pub fn is_expensive(message: &[u8]) -> bool {
+    Fields::new(message).next().is_some_and(|first| first.name == EXPENSIVE)
 }

@@ -8,7 +8,7 @@ DECLARATION = re.compile(r"\bconst (\w+) =[^;]*\bat least\b")
 MACRO = Path("crates/base/src/threshold.rs")
 # The thresholds whose slow paths only tests of real processes reach, and why.
 NOT_SIMULATED = {
-    "service::shards::mover::LEAST_STEP_BYTES": "no node has a memory limit",
+    "service::placement::mover::LEAST_STEP_BYTES": "no node has a memory limit",
 }
 
 

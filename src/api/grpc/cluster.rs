@@ -35,7 +35,7 @@ impl Api {
             // Who may guess short values could check a guess by the hash.
             status.state_hash = 0;
         }
-        let shards = self.cluster.installation().map_or(1, |shards| shards.numbers().len() as u32);
+        let shards = self.cluster.router().map_or(1, |shards| shards.numbers().len() as u32);
         let usage = Some(pb::Usage {
             cpu_us: cpu_time().as_micros() as u64,
             cpus: cpus(),
@@ -73,8 +73,8 @@ impl Api {
         ctx: Ctx,
     ) -> Result<pb::FinishUpgradeResponse> {
         self.cluster.finish_upgrade(ctx).await?;
-        if let Some(shards) = self.frontend.shards() {
-            shards.finish_other_upgrades(ctx).await?;
+        if self.frontend.is_sharded() {
+            self.placement()?.finish_other_upgrades(ctx).await?;
         }
         Ok(pb::FinishUpgradeResponse { header: self.current_header() })
     }
@@ -120,7 +120,7 @@ impl Api {
         _: pb::PlanRecoveryRequest,
         _: Ctx,
     ) -> Result<pb::PlanRecoveryResponse> {
-        let RecoveryPlan { outlook, silent } = self.installation()?.plan_recovery().await?;
+        let RecoveryPlan { outlook, silent } = self.placement()?.plan_recovery().await?;
         let partitions = outlook.empty_partitions.into_iter().map(|(keyspace, empty)| {
             pb::EmptyPartitions { keyspace, partitions: empty.iter().collect() }
         });

@@ -1,9 +1,6 @@
 //! [`Api`]: what the methods of all services share.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -16,7 +13,7 @@ use crate::{
     error::{Error, Result},
     observe::{Limit, Metrics, SlowRequest},
     proto::v1 as pb,
-    service::{Access, ClusterView, Ctx, DeclaredKeyspace, Frontend, Guard},
+    service::{Access, ClusterView, Ctx, DeclaredKeyspace, Frontend, Guard, streams::ShardStreams},
     time::UnixMillis,
 };
 
@@ -29,6 +26,7 @@ pub(super) struct Api {
     pub(super) frontend: Arc<Frontend>,
     /// The cache below the frontend.
     pub(super) guard: Arc<Guard>,
+    pub(super) streams: Arc<ShardStreams>,
     pub(super) cluster: Arc<dyn ClusterView>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) limits: Limits,
@@ -38,8 +36,6 @@ pub(super) struct Api {
     /// Cancelled when the server must stop.
     pub(super) stopping: CancellationToken,
     node: pb::Node,
-    /// Set once the node belongs to a cluster.
-    cluster_id: OnceLock<String>,
 }
 
 impl Api {
@@ -47,12 +43,17 @@ impl Api {
         let Deps { cache, cluster, metrics, limits, admission, access, declared, .. } = deps;
         let guard = Guard::new(cache, Arc::clone(&access), Arc::clone(&metrics));
         let node = cluster.node();
+        let frontend =
+            Arc::new(Frontend::new(guard.clone(), Arc::clone(&metrics), limits.scan_view_bytes));
+        let streams = ShardStreams::new(
+            Arc::clone(&frontend),
+            Arc::clone(&cluster),
+            Arc::clone(&admission),
+            limits.scan_view_bytes,
+        );
         Self {
-            frontend: Arc::new(Frontend::new(
-                guard.clone(),
-                Arc::clone(&metrics),
-                limits.scan_view_bytes,
-            )),
+            frontend,
+            streams,
             guard,
             admission,
             access,
@@ -62,23 +63,12 @@ impl Api {
             declared,
             stopping,
             node: pb::Node { id: node.id, name: node.name },
-            cluster_id: OnceLock::new(),
         }
     }
 
     /// The cluster's id; empty before the node belongs to one.
     pub(super) fn cluster_id(&self) -> String {
-        match self.cluster_id.get() {
-            Some(id) => id.clone(),
-            None => {
-                let id = self.cluster.cluster_id();
-                if !id.is_empty() {
-                    // Another request may have set the same id meanwhile.
-                    let _ = self.cluster_id.set(id.clone());
-                }
-                id
-            }
-        }
+        self.streams.cluster_id()
     }
 
     /// The header of an answer at this revision and time.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::{
@@ -19,7 +18,10 @@ use crate::{
     error::Result,
     memory::{self, Usage},
     proto::v1 as pb,
-    service::{BulkDeleted, Ctx, KeyspaceName, MAX_VIEWS, record_command, wrong_answer},
+    service::{
+        BulkDeleted, Ctx, KeyspaceList, KeyspaceName, KeyspaceUsage, MAX_VIEWS, record_command,
+        wrong_answer,
+    },
     state::{
         Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,
@@ -44,7 +46,7 @@ impl Api {
         let ctx = ctx.remaining(begun);
         let done = match shard {
             0 => self.frontend.command(create, ctx).await?,
-            _ => self.installation()?.create_on(shard, create, ctx).await?,
+            _ => self.create_on_shard(shard, create, ctx).await?,
         };
         Ok(pb::CreateKeyspaceResponse { header: self.header(done.revision, done.clock) })
     }
@@ -54,29 +56,19 @@ impl Api {
         _: pb::ListKeyspacesRequest,
         ctx: Ctx,
     ) -> Result<pb::ListKeyspacesResponse> {
-        let begun = Instant::now();
-        let shards = self.frontend.shards();
-        let elsewhere = OptionFuture::from(shards.map(|shards| shards.survey(ctx))).await;
-        let answer = self.frontend.query(Query::Keyspaces, ctx.remaining(begun)).await?;
-        let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
-        let mut reads = self.cluster.reads(ctx.remaining(begun)).await;
-        let mut elsewhere = elsewhere.unwrap_or_default();
-        reads.unanswered.append(&mut elsewhere.unanswered);
-        let keyspaces = keyspaces.into_iter().map(|info| {
-            let shard = shards.map_or(0, |shards| shards.first_owner(info.id));
-            let spread = self.cluster.installation().is_some_and(|all| all.is_spread(info.id));
-            let (here, there) = (reads.of(info.id), elsewhere.of(info.id));
-            let (hits, misses) = match shard == self.cluster.shard() {
-                _ if spread => (here.hits + there.hits, here.misses + there.misses),
-                true => (here.hits, here.misses),
-                false => (there.hits, there.misses),
-            };
-            pb::Keyspace { hits, misses, shard, spread, ..convert::keyspace_info(info) }
-        });
+        let KeyspaceList { revision, clock, keyspaces, unanswered } =
+            KeyspaceList::gather(&self.frontend, &*self.cluster, ctx).await?;
+        let keyspace = |KeyspaceUsage { info, shard, is_spread, hits, misses }| pb::Keyspace {
+            hits,
+            misses,
+            shard,
+            spread: is_spread,
+            ..convert::keyspace_info(info)
+        };
         Ok(pb::ListKeyspacesResponse {
-            header: self.header(answer.revision, answer.clock),
-            keyspaces: keyspaces.collect(),
-            unanswered: reads.unanswered,
+            header: self.header(revision, clock),
+            keyspaces: keyspaces.into_iter().map(keyspace).collect(),
+            unanswered,
         })
     }
 
@@ -131,8 +123,8 @@ impl Api {
         let answer = self.frontend.query(Query::Limits, ctx).await?;
         let Found::Limits(mut limits) = answer.found else { return Err(wrong_answer()) };
         let memory = memory(&limits);
-        if let Some(shards) = self.frontend.shards() {
-            limits = shards.first_limits(ctx).await?;
+        if let Some(first) = self.frontend.limits_of_first_shard(ctx).await? {
+            limits = first;
         }
         Ok(pb::GetLimitsResponse {
             header: self.header(answer.revision, answer.clock),

@@ -8,8 +8,8 @@
 //!    `pieces`.
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
 //! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
-//!    `pipeline`, `events` and `backup`. `context` is what they share. `elsewhere` has
-//!    another shard make a stream, and `merged_scan` merges those of a spread keyspace.
+//!    `pipeline`, `events` and `backup`. `context` is what they share. `relay` passes on a
+//!    stream of another shard.
 //! 6. `convert` turns the outcome into a message, and `errors` an error into a status.
 //!
 //! # Invariants
@@ -30,7 +30,6 @@ mod cluster;
 mod context;
 mod convert;
 mod dispatch;
-mod elsewhere;
 mod errors;
 mod events;
 mod health;
@@ -38,14 +37,13 @@ mod key_samples;
 mod keyspaces;
 mod large_values;
 mod locks;
-mod merged_scan;
 mod methods;
 mod paced;
 mod page_token;
 mod parts;
 mod pieces;
 mod pipeline;
-mod remote_stream;
+mod relay;
 mod requests;
 mod rights;
 mod scan;

@@ -5,17 +5,12 @@
 
 use hyper::{HeaderMap, header::AUTHORIZATION};
 
-use super::{
-    context::Api,
-    elsewhere::{CLUSTER_HEADER, SHARD_HEADER},
-    methods::Method,
-    paced::Caller,
-};
+use super::{context::Api, methods::Method, paced::Caller};
 use crate::{
     admission::Connection,
     error::{Error, Result},
     observe::{Denial, Limit},
-    service::{Login, Refusal},
+    service::{Login, Refusal, streams::SHARD_HEADER},
 };
 
 impl Api {
@@ -27,17 +22,7 @@ impl Api {
     pub(super) fn identify(&self, headers: &HeaderMap, connection: &Connection) -> Result<Login> {
         if let Some(meant) = headers.get(SHARD_HEADER) {
             let login = self.access.admit_node(connection, &self.metrics)?;
-            let own = self.cluster.shard();
-            if *meant != own.to_string() {
-                return Err(Error::Unavailable(format!("this node belongs to shard {own}")));
-            }
-            let cluster = self.cluster.installation().and_then(|shards| shards.own_cluster());
-            return match headers.get(CLUSTER_HEADER).zip(cluster) {
-                Some((meant, own)) if *meant != own.to_string() => {
-                    Err(Error::Unavailable(format!("this node belongs to another cluster, {own}")))
-                }
-                _ => Ok(login),
-            };
+            return self.streams.check_addressee(meant, headers).map(|()| login);
         }
         let token = headers.get(AUTHORIZATION).map(|header| {
             // Schemes are case-insensitive.

@@ -14,17 +14,19 @@ use tonic::{Code, Request, Status};
 use super::{
     context::Api,
     convert::{self, ScanRequest},
-    merged_scan::MergedScan,
     methods::Method,
     paced::Caller,
     page_token::{PageToken, scan_hash},
-    streams::AnswerStream,
+    streams::{AnswerStream, Answers},
 };
 use crate::{
     admission::Permit,
-    error::{Error, Result},
+    error::Result,
     proto::v1 as pb,
-    service::{ChunkEnd, Ctx, RunningScan, Scan, ScanEntry, route},
+    service::{
+        ChunkEnd, Ctx, Frontend, RunningScan, Scan, ScanEntry, route,
+        streams::{LocalScan, MergedScan, needs_elements},
+    },
     state::PartitionSet,
     time::UnixMillis,
 };
@@ -73,11 +75,12 @@ async fn start_here(caller: &Caller, request: &pb::ScanRequest, ctx: Ctx) -> Res
         },
     };
     let Some(scan) = here else {
-        let merged = MergedScan::begin(api, request, (page_of, token), permit, ctx).await?;
+        let merged = MergedAnswers::begin(api, request, page_of, token, permit, ctx).await?;
         api.count(Method::Scan, Code::Ok, begun);
         return Ok(caller.pace(caller.stream(merged)).boxed());
     };
-    let mut stream = ScanStream::new(api, Chunks::new(api, scan, elements), permit, begun);
+    let mut stream =
+        ScanStream::new(api, Chunks::new(&api.frontend, scan, elements), permit, begun);
     stream.page_of = page_of;
     Ok(caller.pace(stream).boxed())
 }
@@ -92,7 +95,7 @@ async fn start_piece(
 ) -> Result<Responses> {
     let (api, begun) = (&caller.api, Instant::now());
     let permit = api.admission.scan(ctx)?;
-    let chunks = Chunks::of_piece(api, request, partitions, ctx).await?;
+    let chunks = Chunks::open(&api.frontend, request, partitions, ctx).await?;
     let next_page_token = chunks.scan.partitions().to_bytes().to_vec().into();
     let rest = ScanStream::new(api, chunks, permit, begun);
     let header = rest.header.clone();
@@ -101,8 +104,8 @@ async fn start_piece(
 }
 
 /// The entries of a scan of this shard.
-pub(super) struct Chunks {
-    pub(super) scan: RunningScan,
+struct Chunks {
+    scan: RunningScan,
     /// Whether the client asked for them.
     elements: bool,
     /// Whether it is a piece of a merged scan, which may end before some of these entries.
@@ -111,30 +114,9 @@ pub(super) struct Chunks {
 }
 
 impl Chunks {
-    fn new(api: &Api, scan: RunningScan, elements: bool) -> Self {
-        let ttl_clock = api.frontend.ttl_clock(scan.point().clock);
+    fn new(frontend: &Frontend, scan: RunningScan, elements: bool) -> Self {
+        let ttl_clock = frontend.ttl_clock(scan.point().clock);
         Self { scan, elements, is_piece: false, ttl_clock }
-    }
-
-    /// Scans those of these partitions that this shard serves. A collection whose elements were not
-    /// asked for is no error here: its entry has an empty list of them.
-    pub(super) async fn of_piece(
-        api: &Api,
-        request: pb::ScanRequest,
-        partitions: PartitionSet,
-        ctx: Ctx,
-    ) -> Result<Self> {
-        let scan = Scan { partitions: Some(partitions), ..ScanRequest::try_from(request)?.scan };
-        let elements = scan.elements;
-        let scan = api.frontend.scan(scan, ctx).await?;
-        Ok(Self { is_piece: true, ..Self::new(api, scan, elements) })
-    }
-
-    /// The next entries, and why they end there.
-    pub(super) fn next(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
-        let chunk = self.scan.next_chunk()?;
-        let entries = chunk.entries.into_iter().map(|entry| self.entry(entry));
-        Ok((entries.collect::<Result<_>>()?, chunk.end))
     }
 
     fn entry(&self, entry: ScanEntry) -> Result<pb::Entry> {
@@ -155,14 +137,81 @@ impl Chunks {
     }
 }
 
-/// The error for a collection in a scan without `elements`. An older client would take its key for
-/// an empty string.
-pub(super) fn needs_elements(key: &[u8]) -> Error {
-    Error::Unimplemented(format!(
-        "the key {:?} has a set, a sorted set, a list or a hash above 1 MiB; ask for `elements`, \
-         or only for keys",
-        String::from_utf8_lossy(key)
-    ))
+impl LocalScan for Chunks {
+    async fn open(
+        frontend: &Frontend,
+        request: pb::ScanRequest,
+        partitions: PartitionSet,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        let scan = Scan { partitions: Some(partitions), ..ScanRequest::try_from(request)?.scan };
+        let elements = scan.elements;
+        let scan = frontend.scan(scan, ctx).await?;
+        Ok(Self { is_piece: true, ..Self::new(frontend, scan, elements) })
+    }
+
+    fn scan(&self) -> &RunningScan {
+        &self.scan
+    }
+
+    fn next_chunk(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
+        let chunk = self.scan.next_chunk()?;
+        let entries = chunk.entries.into_iter().map(|entry| self.entry(entry));
+        Ok((entries.collect::<Result<_>>()?, chunk.end))
+    }
+}
+
+/// The responses of a scan of a spread keyspace.
+struct MergedAnswers {
+    api: Arc<Api>,
+    merged: MergedScan<Chunks>,
+    /// The scan's hash if the client asked for one page, for the token of the next.
+    page_of: Option<u64>,
+    is_done: bool,
+}
+
+impl MergedAnswers {
+    /// Begins a scan, or the page after a token.
+    async fn begin(
+        api: &Arc<Api>,
+        request: &pb::ScanRequest,
+        page_of: Option<u64>,
+        token: Option<PageToken>,
+        permit: Permit,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        let mut request =
+            pb::ScanRequest { page: false, page_token: Bytes::new(), ..request.clone() };
+        let scan = ScanRequest::try_from(request.clone())?.scan;
+        let (is_page, keyspace) = (page_of.is_some(), token.as_ref().map(|it| it.point.keyspace));
+        if let Some(token) = token {
+            request.start_after = token.after;
+        }
+        let merged = MergedScan::begin(&api.streams, request, scan, is_page, keyspace, permit, ctx);
+        Ok(Self { merged: merged.await?, api: Arc::clone(api), page_of, is_done: false })
+    }
+}
+
+impl Answers for MergedAnswers {
+    type Answer = pb::ScanResponse;
+
+    async fn next(&mut self) -> Result<Option<pb::ScanResponse>> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let (entries, end) = self.merged.next().await?;
+        let next_page_token = match (end, self.page_of) {
+            (ChunkEnd::Limit, Some(scan)) => {
+                let (keyspace, after) = self.merged.position();
+                PageToken::of_spread(keyspace, scan, after).encode()
+            }
+            _ => Bytes::new(),
+        };
+        self.is_done = end != ChunkEnd::Full;
+        let (revision, clock) = self.merged.latest();
+        let header = self.api.header(revision, clock);
+        Ok(Some(pb::ScanResponse { header, entries, done: self.is_done, next_page_token }))
+    }
 }
 
 /// The response stream.
@@ -186,7 +235,7 @@ impl ScanStream {
     }
 
     fn respond(&mut self) -> Result<pb::ScanResponse> {
-        let (entries, end) = self.chunks.next()?;
+        let (entries, end) = self.chunks.next_chunk()?;
         let next_page_token = match (end, self.page_of) {
             (ChunkEnd::Limit, Some(scan)) => {
                 let after = self.chunks.scan.pause();

@@ -9,16 +9,26 @@ use crate::{
     error::{Error, Result},
     proto::v1 as pb,
     service::{
-        Ctx, KeyspaceMove, KeyspaceName, PlacedKeyspace, ShardStatus, Shards, SpreadOptions,
-        SpreadProgress,
+        Ctx, KeyspaceMove, KeyspaceName, PlacedKeyspace, PlacementDriver, ShardStatus,
+        SpreadOptions, SpreadProgress,
     },
-    state::DEFAULT_KEYSPACE_NAME,
+    state::{Applied, DEFAULT_KEYSPACE_NAME, Operation},
 };
 
 impl Api {
-    pub(super) fn installation(&self) -> Result<&Arc<Shards>> {
+    pub(super) fn placement(&self) -> Result<&Arc<PlacementDriver>> {
         let none = || Error::Unimplemented("this server has no shards".into());
-        self.cluster.installation().ok_or_else(none)
+        self.cluster.placement().ok_or_else(none)
+    }
+
+    /// Creates a keyspace that begins on another shard than the first.
+    pub(super) async fn create_on_shard(
+        &self,
+        shard: u32,
+        create: Operation,
+        ctx: Ctx,
+    ) -> Result<Applied> {
+        self.placement()?.create_on(shard, create, ctx).await
     }
 
     pub(super) async fn list_shards(
@@ -26,18 +36,18 @@ impl Api {
         _: pb::ListShardsRequest,
         ctx: Ctx,
     ) -> Result<pb::ListShardsResponse> {
-        let shards = self.installation()?;
-        shards.ask_all(false, ctx).await;
+        let placement = self.placement()?;
+        placement.router().ask_all(false, ctx).await;
         let sees_keys = self.access.allows_all(ctx.role);
         let shown = |one: ShardStatus| {
             let one = one.seen_by(|name| self.access.sees(ctx.role, name));
             shard(if sees_keys { one } else { one.without_keys() })
         };
         // The progress first, so that the partitions are at least as far.
-        let spread = shards.spread_progress().into_iter();
+        let spread = placement.spread_progress().into_iter();
         let spread = spread.filter(|one| self.access.sees(ctx.role, &one.name));
         let spread = spread.map(|one| progress(if sees_keys { one } else { one.without_keys() }));
-        let shards = shards.statuses().into_iter().map(shown).collect();
+        let shards = placement.statuses().into_iter().map(shown).collect();
         Ok(pb::ListShardsResponse {
             header: self.current_header(),
             shards,
@@ -54,7 +64,7 @@ impl Api {
         let id = self.frontend.created_keyspace(&keyspace, ctx).await?;
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let target = (!request.cancel).then_some(request.shard);
-        self.installation()?.want((id, name), target, ctx).await?;
+        self.placement()?.want((id, name), target, ctx).await?;
         Ok(pb::MoveKeyspaceResponse { header: self.current_header() })
     }
 
@@ -63,19 +73,19 @@ impl Api {
         request: pb::SpreadKeyspaceRequest,
         ctx: Ctx,
     ) -> Result<pb::SpreadKeyspaceResponse> {
-        let (begun, shards) = (Instant::now(), self.installation()?);
+        let (begun, placement) = (Instant::now(), self.placement()?);
         let keyspace = KeyspaceName::try_from(request.name)?;
         let id = self.frontend.created_keyspace(&keyspace, ctx).await?;
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let mut options = SpreadOptions { cross_slot: 0, splits_multi: request.split_multi };
         if !request.force {
             let (here, elsewhere) =
-                tokio::join!(self.cluster.reads(ctx), shards.ask_all(true, ctx));
+                tokio::join!(self.cluster.reads(ctx), placement.router().ask_all(true, ctx));
             options.cross_slot = here.of(id).cross_slot + elsewhere.of(id).cross_slot;
         }
-        shards.spread_keyspace((id, name), options, ctx.remaining(begun)).await?;
-        shards.ask_all(false, ctx.remaining(begun)).await;
-        let found = shards.spread_progress().into_iter().find(|one| one.name == name);
+        placement.spread_keyspace((id, name), options, ctx.remaining(begun)).await?;
+        placement.router().ask_all(false, ctx.remaining(begun)).await;
+        let found = placement.spread_progress().into_iter().find(|one| one.name == name);
         // Its shard has the request, even if it has not answered since.
         let found =
             found.unwrap_or_else(|| SpreadProgress { name: name.into(), ..Default::default() });

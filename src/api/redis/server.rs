@@ -139,14 +139,12 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
         }
         .boxed()
     }));
-    if let Some(shards) = node.cluster.installation() {
-        let running = Arc::downgrade(&node);
-        shards.on_redis(Box::new(move |command, caller, connection, work, ctx| {
-            let node = running.upgrade().ok_or(Error::Shutdown);
-            let run = remote::proxy_session::run;
-            async move { run(node?, command, caller, connection, work, ctx).await }.boxed()
-        }));
-    }
+    let running = Arc::downgrade(&node);
+    node.cluster.on_proxy_session(Box::new(move |command, caller, connection, work, ctx| {
+        let node = running.upgrade().ok_or(Error::Shutdown);
+        let run = remote::proxy_session::run;
+        async move { run(node?, command, caller, connection, work, ctx).await }.boxed()
+    }));
     let shutdown = shutdown.shared();
     let serve = |listener: Option<TcpListener>, kind| {
         let protocol = Redis(Arc::clone(&node), kind);

@@ -30,7 +30,7 @@ use crate::{
     error::{Error, Result},
     observe::{Denial, Metrics},
     service::{
-        CHECKED_LEVEL, Cache, Consistency, Ctx, Shards, Tail, TxnResult, frontend::NO_KEYSPACE,
+        CHECKED_LEVEL, Cache, Consistency, Ctx, Router, Tail, TxnResult, request::NO_KEYSPACE,
     },
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
@@ -234,12 +234,12 @@ impl Cache for Guard {
         Ok(id)
     }
 
-    fn shards(&self) -> Option<&Arc<Shards>> {
-        self.cache.shards()
+    fn sharded(&self) -> Option<&Arc<Router>> {
+        self.cache.sharded()
     }
 
-    fn installation(&self) -> Option<&Arc<Shards>> {
-        self.cache.installation()
+    fn router(&self) -> Option<&Arc<Router>> {
+        self.cache.router()
     }
 
     fn now(&self) -> Option<UnixMillis> {

@@ -5,3 +5,4 @@ pub(super) mod audit;
 pub(super) mod guard;
 pub(super) mod quota;
 pub(super) mod tables;
+pub(super) mod tenants;

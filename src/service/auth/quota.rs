@@ -14,10 +14,7 @@ use std::{collections::HashMap, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{
-    context::Owner,
-    service::{Ctx, RoleId},
-};
+use crate::context::Owner;
 
 /// The least time between two looks at all parts, because each takes time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,6 +159,7 @@ impl Quota {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::{Ctx, RoleId};
 
     #[tokio::test(start_paused = true)]
     async fn a_part_on_another_shard_counts_until_its_time_is_over() {

@@ -15,7 +15,7 @@ use crate::{
     context::Owner,
     error::{Error, Result},
     observe::{Limit, Metrics},
-    service::{Cache, Consistency, Ctx, RoleId, frontend::wrong_answer},
+    service::{Cache, Consistency, Ctx, RoleId, wrong_answer},
     state::{
         Applied, Command, Found, LimitsInfo, MAX_SESSIONS, Operation, Outcome, Query, TableChange,
     },
@@ -155,7 +155,7 @@ impl Table {
             return Err(wrong_answer());
         };
         let limits =
-            cache.shards().and_then(|shards| shards.limits_for(keyspace)).unwrap_or(limits);
+            cache.sharded().and_then(|router| router.limits_for(keyspace)).unwrap_or(limits);
         if self.shares.take(owner, number, amount, (self.level)(&limits)) {
             return Ok(());
         }
@@ -170,8 +170,8 @@ impl Table {
 
 /// Whether another shard may have the claims of a keyspace.
 fn is_elsewhere(cache: &dyn Cache, keyspace: u32) -> bool {
-    cache.shards().is_some_and(|shards| {
-        shards.partition_map(keyspace).is_some() || shards.shard_of(keyspace) != shards.number()
+    cache.sharded().is_some_and(|router| {
+        router.partition_map(keyspace).is_some() || router.shard_of(keyspace) != router.number()
     })
 }
 

@@ -10,12 +10,7 @@ use prost::Message;
 use tokio::runtime::{Builder, Runtime};
 use tonic::body::Body;
 
-use super::{
-    frames::{Inbox, Outbox},
-    inbound::{Capacity, Inbound, MAX_CALL_BYTES},
-    reads::group_of,
-    wire::{reply, result_of},
-};
+use super::reads::group_of;
 use crate::{
     admission::Connection,
     error::{Error, Rejection},
@@ -23,6 +18,11 @@ use crate::{
     proto::{
         link::{self as pb, Call, Reply, call::Request, redis_command::Work, redis_step::Step},
         parts::has_more_parts,
+    },
+    service::routing::{
+        frames::{Inbox, Outbox},
+        inbound::{Capacity, Inbound, MAX_CALL_BYTES},
+        wire::{reply, result_of},
     },
     state::{TxnOperation, codec::encode_txn_operation},
 };

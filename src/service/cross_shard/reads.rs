@@ -6,26 +6,29 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{
-    Repeat, Shards, consistency_of, freshness, route, unreadable,
-    wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
-};
 use crate::{
     admission::{WorkBudget, offload},
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
     service::{
         AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
-        MAX_ATOMIC_READ_BYTES, Overflow, RequestBatch, ValuePart,
-        operations::{atomic_read::KeyRead, batch::Operations},
+        MAX_ATOMIC_READ_BYTES, Overflow, Repeat, RequestBatch, ValuePart,
+        atomic_read::KeyRead,
+        consistency_of, freshness,
+        operations::batch::Operations,
         read_too_large,
         request::head,
+        route,
+        routing::{
+            unreadable,
+            wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
+        },
         wrong_answer,
     },
     state::{
-        Answer, Applied, Found, Lease, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, Query,
+        Answer, Applied, Found, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, Query,
         TxnOperation, Versioned,
-        codec::{decode_applied, decode_txn_operation, encode_applied, encode_txn_operation},
+        codec::{decode_txn_operation, encode_applied, encode_txn_operation},
     },
     time::UnixMillis,
 };
@@ -73,7 +76,7 @@ fn heads_request(keyspace: &KeyspaceName, consistency: Consistency, keys: &[Byte
 }
 
 /// The reads of a call.
-pub(super) fn group_of(read: pb::Read) -> Result<RequestBatch> {
+pub(crate) fn group_of(read: pb::Read) -> Result<RequestBatch> {
     let mut parts = vec![ValuePart::Whole; read.reads.len()];
     for pb::ValuePart { read, start, end } in read.parts {
         let part = parts.get_mut(read as usize).ok_or_else(|| unreadable("no such read"))?;
@@ -101,7 +104,7 @@ pub(super) fn group_of(read: pb::Read) -> Result<RequestBatch> {
 }
 
 /// The answer to these reads.
-pub(super) fn read_answer(done: BatchResult, value_bytes: usize) -> Bytes {
+pub(crate) fn read_answer(done: BatchResult, value_bytes: usize) -> Bytes {
     let ttl_clock = done.results.first().map_or(done.clock, |first| first.ttl_clock);
     let result = |one: Completed| reply(0, one.outcome.map(encode_outcome));
     encode(&pb::ReadAnswer {
@@ -272,7 +275,7 @@ impl Frontend {
     }
 
     /// Answers the same for another node.
-    pub(super) async fn answer_heads(&self, read: pb::Read, ctx: Ctx) -> Result<Bytes> {
+    pub(crate) async fn answer_heads(&self, read: pb::Read, ctx: Ctx) -> Result<Bytes> {
         let RequestBatch { keyspace, operations: Operations::Reads { consistency, reads, .. } } =
             group_of(read)?
         else {
@@ -286,7 +289,7 @@ impl Frontend {
     }
 
     /// Answers who has a claim, for another node.
-    pub(super) async fn answer_claim(&self, read: pb::ReadClaim, ctx: Ctx) -> Result<Bytes> {
+    pub(crate) async fn answer_claim(&self, read: pb::ReadClaim, ctx: Ctx) -> Result<Bytes> {
         let pb::ReadClaim { keyspace, freshness, is_lock, name } = read;
         let kind = if is_lock { LeaseKind::Lock } else { LeaseKind::Fill };
         let query = Query::Claim { keyspace, kind, name };
@@ -300,31 +303,5 @@ impl Frontend {
             token: claim.map_or(0, |claim| claim.token),
             deadline_ms: claim.map_or(0, |claim| claim.deadline.0),
         }))
-    }
-}
-
-impl Shards {
-    /// Asks another shard who has a claim; `None` if the keyspace has come here.
-    pub(super) async fn claim_elsewhere(
-        &self,
-        shard: u32,
-        query: &Query,
-        consistency: Consistency,
-        ctx: Ctx,
-    ) -> Result<Option<Answer>> {
-        let Query::Claim { keyspace, kind, name } = query.clone() else {
-            return Err(wrong_answer());
-        };
-        let (freshness, is_lock) = (freshness(consistency), kind == LeaseKind::Lock);
-        let request = Request::Claim(pb::ReadClaim { keyspace, freshness, is_lock, name });
-        let Some(answer) = self.forward(shard, &request, Repeat::Safe, ctx).await? else {
-            return Ok(None);
-        };
-        let pb::ClaimAnswer { value, token, deadline_ms } = decode(answer)?;
-        let applied = decode_applied(value).map_err(unreadable)?;
-        let Outcome::Got(value) = applied.outcome else { return Err(wrong_answer()) };
-        let claim = (token != 0).then_some(Lease { token, deadline: UnixMillis(deadline_ms) });
-        let found = Found::Claim { claim, value };
-        Ok(Some(Answer { revision: applied.revision, clock: applied.clock, found }))
     }
 }

@@ -4,34 +4,11 @@
 //! other keyspaces it counts the requests that the rule would refuse, for the operator who wants to
 //! spread one.
 
-use std::time::Duration;
-
-use parking_lot::Mutex;
-use tokio::time::Instant;
-
-use super::Shards;
 use crate::{
     error::{Rejection, Result},
     service::{Ctx, Frontend, KeyspaceName},
     state::{DEFAULT_KEYSPACE_NAME, Operation},
 };
-
-/// How often a node logs such a request.
-const LOG_PAUSE: Duration = Duration::from_secs(60);
-
-/// When this node has last logged one.
-#[derive(Default)]
-pub(super) struct CrossSlots(Mutex<Option<Instant>>);
-
-impl Shards {
-    /// Counts such a request beside the hits and misses. Returns whether to log it.
-    fn count_cross_slot(&self, keyspace: u32) -> bool {
-        self.host.reads().count_cross_slot(keyspace);
-        let mut logged = self.cross_slots.0.lock();
-        logged.take_if(|at| at.elapsed() >= LOG_PAUSE);
-        logged.is_none() && logged.replace(Instant::now()).is_none()
-    }
-}
 
 impl Frontend {
     /// Decides on a request that needs several slots at once.
@@ -44,18 +21,18 @@ impl Frontend {
         (request, refusal): (&str, Rejection),
         ctx: Ctx,
     ) -> Result<()> {
-        let Some(shards) = self.cache.installation() else { return Ok(()) };
+        let Some(router) = self.cache.router() else { return Ok(()) };
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         // A caller without permissions is refused later, and must not learn of the keyspace.
-        let Some(id) = shards.id_of(keyspace).filter(|_| self.cache.sees(name, ctx)) else {
+        let Some(id) = router.id_of(keyspace).filter(|_| self.cache.sees(name, ctx)) else {
             return Ok(());
         };
-        if shards.partition_map(id).is_some_and(|map| map.has_slot_rule()) {
+        if router.partition_map(id).is_some_and(|map| map.has_slot_rule()) {
             return Err(refusal.into());
         }
         // Keys may be secrets, so the log has none.
         if let Some(client) = ctx.from
-            && shards.count_cross_slot(id)
+            && router.count_cross_slot(id)
         {
             tracing::info!(
                 keyspace = name,

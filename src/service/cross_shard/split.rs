@@ -55,8 +55,8 @@ impl Frontend {
     /// Where the partitions of a keyspace are, as far as this node knows; `None` unless it is
     /// spread.
     pub fn partition_map(&self, keyspace: &KeyspaceName) -> Option<Arc<PartitionMap>> {
-        let shards = self.cache.installation()?;
-        shards.partition_map(shards.id_of(keyspace)?)
+        let router = self.cache.router()?;
+        router.partition_map(router.id_of(keyspace)?)
     }
 
     /// Runs work on some partitions, in pieces that each go to one shard, all at the same time.

@@ -9,19 +9,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::{service::Shards, state::Position};
+use crate::{service::Frontend, state::Position};
 
 #[derive(Default)]
-pub(super) struct Starts {
+pub(crate) struct WatchStarts {
     /// The keyspaces of the last look. `None` if the start is unknown or used.
     by_keyspace: BTreeMap<u32, Option<Position>>,
     /// By shard, the position of its listing at that look.
     looked_at: Option<BTreeMap<u32, Position>>,
 }
 
-impl Starts {
+impl WatchStarts {
     /// Takes over from the watch of the only shard. It had all keyspaces at `looked_at`.
-    pub(super) fn after_one_shard(
+    pub(crate) fn after_one_shard(
         shard: u32,
         looked_at: Position,
         watched: impl Iterator<Item = (u32, Position)>,
@@ -30,14 +30,15 @@ impl Starts {
         Self { by_keyspace, looked_at: Some([(shard, looked_at)].into()) }
     }
 
-    pub(super) fn is_before_first_look(&self) -> bool {
+    pub(crate) fn is_before_first_look(&self) -> bool {
         self.looked_at.is_none()
     }
 
     /// Notes the starts of the keyspaces that are new in any listing.
-    pub(super) fn look(&mut self, shards: &Shards) {
+    pub(crate) fn look(&mut self, frontend: &Frontend) {
+        let Some(router) = frontend.cache.router() else { return };
         let (mut all, mut positions) = (BTreeMap::new(), BTreeMap::new());
-        for listing in shards.listings() {
+        for listing in router.listings() {
             positions.insert(listing.shard, listing.position);
             for listed in listing.keyspaces {
                 let found = match (self.by_keyspace.get(&listed.id), &self.looked_at) {
@@ -55,12 +56,12 @@ impl Starts {
         (self.by_keyspace, self.looked_at) = (all, Some(positions));
     }
 
-    pub(super) fn get(&self, id: u32) -> Option<Position> {
+    pub(crate) fn get(&self, id: u32) -> Option<Position> {
         *self.by_keyspace.get(&id)?
     }
 
     /// The same for the last time. A second watch would repeat changes.
-    pub(super) fn take(&mut self, id: u32) -> Option<Position> {
+    pub(crate) fn take(&mut self, id: u32) -> Option<Position> {
         self.by_keyspace.get_mut(&id)?.take()
     }
 }

@@ -7,14 +7,14 @@ use async_trait::async_trait;
 use super::{
     administration::Administration,
     messaging::Messaging,
-    status::{ReadCounts, ReadinessCheck, Status},
+    status::{ReadinessCheck, Status},
 };
 use crate::{
     error::{NodeRef, Result},
     history::{Kind, Page, Position},
     observe::Figures,
     raft::Member,
-    service::{Ctx, Scratch, ShardStatus, Shards},
+    service::{Ctx, PlacementDriver, ReadCounts, Router, RunRedis, Scratch, ShardStatus},
     state::KeyspaceInfo,
 };
 
@@ -77,32 +77,49 @@ pub trait ClusterView: Administration + Messaging {
     /// The same with those of other shards, whose counts are a moment old.
     fn all_keyspaces(&self) -> Vec<KeyspaceInfo> {
         let mut all = self.keyspaces();
-        self.installation().inspect(|shards| shards.add_other_keyspaces(&mut all));
+        self.router().inspect(|router| router.add_other_keyspaces(&mut all));
         all
     }
 
     /// The other nodes of all shards.
     fn other_nodes(&self) -> Vec<NodeRef> {
         let (me, members) = (self.node().id, self.members().into_iter());
-        let elsewhere = self.installation().into_iter().flat_map(|shards| shards.other_nodes());
+        let elsewhere = self.router().into_iter().flat_map(|router| router.other_nodes());
         members.map(|member| member.node).filter(|node| node.id != me).chain(elsewhere).collect()
     }
 
-    /// All shards, even if there is only one; `None` if this view knows no shards.
-    fn installation(&self) -> Option<&Arc<Shards>> {
+    /// What moves keyspaces, even if there is only one shard; `None` if this view knows no shards.
+    fn placement(&self) -> Option<&Arc<PlacementDriver>> {
         None
+    }
+
+    /// What knows where the keyspaces are; `None` if this view knows no shards.
+    fn router(&self) -> Option<&Arc<Router>> {
+        self.placement().map(|placement| placement.router())
+    }
+
+    /// The numbers of the databases that a write would create or use.
+    fn implicit_databases(&self) -> Vec<u32> {
+        self.router().map(|router| router.implicit_databases()).unwrap_or_default()
+    }
+
+    /// Sets how this node runs Redis commands for the clients of other shards.
+    fn on_proxy_session(&self, run: RunRedis) {
+        if let Some(router) = self.router() {
+            router.on_redis(run);
+        }
     }
 
     /// The number of this node's shard.
     fn shard(&self) -> u32 {
-        self.installation().map_or(0, |shards| shards.number())
+        self.router().map_or(0, |router| router.number())
     }
 
     /// All shards by their numbers, as this node knows them: what it says of others is a moment
     /// old. Empty if the installation has only one.
     fn shards(&self) -> Vec<ShardStatus> {
-        let several = self.installation().filter(|shards| shards.are_several());
-        several.map(|shards| shards.statuses()).unwrap_or_default()
+        let several = self.placement().filter(|placement| placement.router().are_several());
+        several.map(|placement| placement.statuses()).unwrap_or_default()
     }
 
     /// The hits and misses of all members. Waits only briefly for a member that does not answer.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     error::{Error, Rejection, Result},
     raft::Node,
-    service::{Consistency, Ctx, Frontend, Write, wrong_answer},
+    service::{Consistency, Ctx, Frontend, PlacementDriver, Write, wrong_answer},
     state::{DEFAULT_KEYSPACE_NAME, Found, KeyspaceInfo, Operation, Policy, Query, is_database},
 };
 
@@ -55,7 +55,12 @@ impl DeclaredKeyspace {
 }
 
 /// Runs on the nodes of shard 0, until the task is aborted.
-pub async fn keep_declared(node: Arc<Node>, frontend: Frontend, declared: Vec<DeclaredKeyspace>) {
+pub async fn keep_declared(
+    node: Arc<Node>,
+    frontend: Frontend,
+    placement: Arc<PlacementDriver>,
+    declared: Vec<DeclaredKeyspace>,
+) {
     let mut refused = BTreeMap::<&str, Instant>::new();
     loop {
         sleep(ROUND).await;
@@ -68,9 +73,9 @@ pub async fn keep_declared(node: Arc<Node>, frontend: Frontend, declared: Vec<De
                 continue;
             }
             let found = existing.iter().find(|one| one.name == wanted.name && !is_database(one.id));
-            let aligned = align(&frontend, wanted, found).await;
-            if let Some(shards) = frontend.cache.installation() {
-                shards.note_refusal(&wanted.name, aligned.as_ref().err());
+            let aligned = align(&frontend, &placement, wanted, found).await;
+            if let Some(router) = frontend.cache.router() {
+                router.note_refusal(&wanted.name, aligned.as_ref().err());
             }
             match aligned {
                 Ok(()) | Err(Error::Rejected(Rejection::KeyspaceExists)) => {}
@@ -94,16 +99,17 @@ async fn existing(frontend: &Frontend) -> Result<Vec<KeyspaceInfo>> {
 
 async fn align(
     frontend: &Frontend,
+    placement: &PlacementDriver,
     wanted: &DeclaredKeyspace,
     found: Option<&KeyspaceInfo>,
 ) -> Result<()> {
     let (DeclaredKeyspace { name, cap, policy, shard }, ctx) = (wanted.clone(), Ctx::default());
     let Some(found) = found else {
         let create = Operation::CreateKeyspace { name, cap, policy };
-        match (shard, frontend.shards()) {
+        match (shard, frontend.is_sharded()) {
             (0, _) => frontend.command(create, ctx).await?,
-            (_, Some(shards)) => shards.create_on(shard, create, ctx).await?,
-            (_, None) => return Err(Error::Invalid(format!("there is no shard {shard}"))),
+            (_, true) => placement.create_on(shard, create, ctx).await?,
+            (_, false) => return Err(Error::Invalid(format!("there is no shard {shard}"))),
         };
         tracing::info!(keyspace = wanted.name, "created a keyspace of the setting `keyspaces`");
         return Ok(());

@@ -4,6 +4,7 @@ pub(super) mod administration;
 pub(super) mod cluster_view;
 pub(super) mod declared;
 pub(super) mod defragmentation;
+pub(super) mod keyspace_list;
 pub mod maintenance;
 pub(super) mod messaging;
 pub(super) mod node_view;

@@ -25,8 +25,8 @@ use crate::{
     raft::{MembershipRequest, Node, PeerHost, Peers, StateDigest, handshake, replay},
     service::{
         Administration, AnswerRedis, ClusterView, Ctx, Deliver, FrozenState, Member, Messaging,
-        Published, ReadCounts, ReadinessCheck, Recovered, RunTxns, Scratch, Shards, Status,
-        operations::backup::no_room_for_copy,
+        PlacementDriver, Published, ReadCounts, ReadinessCheck, Recovered, Router, RunTxns,
+        Scratch, Status, operations::backup::no_room_for_copy,
     },
     state::{KeyspaceInfo, highest_level},
     store::ClusterId,
@@ -62,7 +62,8 @@ pub struct NodeView {
     /// Why the cluster has no leader, if it has none.
     leaderless: watch::Receiver<String>,
     recoveries: mpsc::Sender<RecoveryRequest>,
-    shards: Arc<Shards>,
+    router: Arc<Router>,
+    placement: Arc<PlacementDriver>,
     /// Whether the node has applied every committed entry once.
     caught_up: AtomicBool,
     stopping: AtomicBool,
@@ -78,7 +79,7 @@ impl NodeView {
         waiting_for: watch::Receiver<Option<String>>,
         leaderless: watch::Receiver<String>,
         recoveries: mpsc::Sender<RecoveryRequest>,
-        shards: Arc<Shards>,
+        placement: Arc<PlacementDriver>,
         heartbeat: Heartbeat,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -87,7 +88,8 @@ impl NodeView {
             waiting_for,
             leaderless,
             recoveries,
-            shards,
+            router: Arc::clone(placement.router()),
+            placement,
             caught_up: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             heartbeat,
@@ -150,11 +152,11 @@ impl ClusterView for NodeView {
     }
 
     fn cluster_id(&self) -> String {
-        self.shards.installation().map(|id| ClusterId(id).to_string()).unwrap_or_default()
+        self.router.installation().map(|id| ClusterId(id).to_string()).unwrap_or_default()
     }
 
-    fn installation(&self) -> Option<&Arc<Shards>> {
-        Some(&self.shards)
+    fn placement(&self) -> Option<&Arc<PlacementDriver>> {
+        Some(&self.placement)
     }
 
     fn status(&self) -> Status {
@@ -243,8 +245,8 @@ impl ClusterView for NodeView {
             ReadinessCheck { name: "disk", failing: node.and_then(|node| left_behind(node)) },
             ReadinessCheck { name: "serving", failing: self.heartbeat.why_not_ready() },
         ];
-        if self.shards.are_several() {
-            let failing = self.shards.why_not_ready();
+        if self.router.are_several() {
+            let failing = self.router.why_not_ready();
             checks.push(ReadinessCheck { name: "shards", failing });
         }
         checks
@@ -329,8 +331,8 @@ impl Messaging for NodeView {
                 node.relay(published).await;
             }
         }
-        if self.shards.are_several() {
-            self.shards.publish(published).await;
+        if self.router.are_several() {
+            self.router.publish(published).await;
         }
     }
 
@@ -344,8 +346,8 @@ impl Messaging for NodeView {
         words: Vec<Bytes>,
         timeout: Duration,
     ) -> Result<Vec<Bytes>> {
-        if self.shards.other_nodes().contains(member) {
-            return self.shards.ask_redis(member, words, timeout).await;
+        if self.router.other_nodes().contains(member) {
+            return self.router.ask_redis(member, words, timeout).await;
         }
         self.running()?.client(member).ask_redis(words, Instant::now() + timeout).await
     }

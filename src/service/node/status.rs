@@ -1,8 +1,8 @@
 //! What a node reports about itself.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use crate::{observe::ReadCount, raft::RaftStatus};
+use crate::raft::RaftStatus;
 
 /// The status of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,30 +61,4 @@ pub struct ReadinessCheck {
     pub name: &'static str,
     /// Why the check fails, and what to do; `None` if it passes.
     pub failing: Option<String>,
-}
-
-/// The hits and misses of all members, each since its start.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ReadCounts {
-    /// By the number of the keyspace.
-    pub counts: BTreeMap<u32, ReadCount>,
-    /// The names of the members that did not answer.
-    pub unanswered: Vec<String>,
-}
-
-impl ReadCounts {
-    /// The counts of one keyspace.
-    pub fn of(&self, keyspace: u32) -> ReadCount {
-        self.counts.get(&keyspace).copied().unwrap_or_default()
-    }
-
-    /// Adds the counts of one member.
-    pub fn add(&mut self, counts: impl IntoIterator<Item = (u32, ReadCount)>) {
-        for (keyspace, count) in counts {
-            let sum = self.counts.entry(keyspace).or_default();
-            sum.hits = sum.hits.saturating_add(count.hits);
-            sum.misses = sum.misses.saturating_add(count.misses);
-            sum.cross_slot = sum.cross_slot.saturating_add(count.cross_slot);
-        }
-    }
 }

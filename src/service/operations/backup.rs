@@ -38,10 +38,7 @@ use crate::{
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{DATE_TOLERANCE_MS, Replayed},
-    service::{
-        Consistency, Ctx,
-        frontend::{Frontend, wrong_answer},
-    },
+    service::{Consistency, Ctx, frontend::Frontend, wrong_answer},
     state::{
         Answer, ENTRY_OVERHEAD_BYTES, Found, PartitionMap, PartitionSet, Query, ShardTable, View,
         is_database,
@@ -116,12 +113,12 @@ impl Frontend {
             all = needed.collect();
         }
         let date_ahead_ms = self.date_ahead_ms();
-        let partition_map = |id| self.shards()?.partition_map(id);
+        let partition_map = |id| self.sharded()?.partition_map(id);
         let keyspaces = all.iter().map(|(info, view)| KeyspaceHead {
             name: info.name.clone(),
             cap_bytes: info.cap,
             policy: info.policy.to_string(),
-            shard: self.shards().map_or(0, |shards| shards.number()),
+            shard: self.sharded().map_or(0, |router| router.number()),
             spread_over: 0,
             split_multi: partition_map(info.id).is_some_and(|map| map.splits_multi()),
             database: is_database(info.id),
@@ -236,7 +233,7 @@ impl FrozenState {
 pub fn spread_over(map: &PartitionMap) -> u32 {
     match map.pieces(PartitionSet::ALL).len() {
         ..=1 => 0,
-        shards => shards as u32,
+        router => router as u32,
     }
 }
 

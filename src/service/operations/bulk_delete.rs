@@ -17,8 +17,10 @@ use crate::{
     error::{Error, Result},
     service::{
         Ctx,
-        frontend::{Frontend, accepted, wrong_outcome},
+        frontend::Frontend,
         request::{KeyspaceName, Write},
+        response::accepted,
+        wrong_outcome,
     },
     state::{
         Applied, Command, DEFAULT_KEYSPACE_NAME, DROP_REVISION_LEVEL, Operation, Outcome,
@@ -65,9 +67,9 @@ impl Frontend {
     /// backup must stop to undo it.
     pub async fn flush(&self, keyspace: &KeyspaceName, ctx: Ctx) -> (String, Result<BulkDeleted>) {
         let owners = || {
-            let (shards, all) = (self.shards()?, PartitionSet::ALL.iter());
-            let id = shards.id_of(keyspace)?;
-            Some(Vec::from_iter(all.map(|partition| shards.owner_of(id, partition))))
+            let (router, all) = (self.sharded()?, PartitionSet::ALL.iter());
+            let id = router.id_of(keyspace)?;
+            Some(Vec::from_iter(all.map(|partition| router.owner_of(id, partition))))
         };
         let (before, progress) = (owners(), Progress::default());
         let done = self.delete_pieces(keyspace, Bytes::new(), &progress, ctx).await;
@@ -90,11 +92,11 @@ impl Frontend {
         let begun = Instant::now();
         // One shard commits the drop. The other owners of partitions learn of it at unknown
         // revisions, so the event has their next ones.
-        let (first, mut revisions) = match self.shards().map(|all| (all, all.id_of(keyspace))) {
+        let (first, mut revisions) = match self.sharded().map(|all| (all, all.id_of(keyspace))) {
             None => (Some(0), BTreeMap::new()),
             Some((_, None)) => (None, BTreeMap::new()),
-            Some((shards, Some(id))) => {
-                (Some(shards.first_owner(id)), Box::pin(shards.next_revisions(id, ctx)).await)
+            Some((router, Some(id))) => {
+                (Some(router.first_owner(id)), Box::pin(router.next_revisions(id, ctx)).await)
             }
         };
         let first = first.filter(|_| self.all_have_level(keyspace, DROP_REVISION_LEVEL));
@@ -113,7 +115,7 @@ impl Frontend {
         let mut subject = format!("keyspace {}", keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME));
         for (shard, revision) in revisions {
             subject += &format!(", at revision {revision}");
-            subject.extend(self.shards().map(|_| format!(" of shard {shard}")));
+            subject.extend(self.sharded().map(|_| format!(" of shard {shard}")));
         }
         subject
     }
@@ -158,7 +160,7 @@ impl Frontend {
         let by_name = |operation| Write { keyspace: name.clone(), session: None, operation };
         let (mut keyspace, mut applied) = self.write(by_name(slice(Bytes::new(), 0)), ctx).await?;
         let first = partitions.first().unwrap_or(0);
-        let shard = self.shards().map_or(0, |shards| shards.owner_of(keyspace, first));
+        let shard = self.sharded().map_or(0, |router| router.owner_of(keyspace, first));
         loop {
             let Applied { revision, clock, outcome } = accepted(applied)?;
             let Outcome::SliceDeleted { deleted, next, up_to } = outcome else {

@@ -14,9 +14,10 @@ use crate::{
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
-        Consistency, Ctx,
-        frontend::{Frontend, wrong_answer, wrong_outcome},
+        Completed, Consistency, Ctx,
+        frontend::Frontend,
         request::{KeyspaceName, Request, Write},
+        wrong_answer, wrong_outcome,
     },
     state::{
         ANY_ELEMENT_ROOM, Extent, Found, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation, Outcome,
@@ -41,15 +42,6 @@ pub enum Overflow {
     /// Leave that read and all after it to a second group: [`BatchResult::deferred`]. The first
     /// read of a group always fits.
     Defer,
-}
-
-/// The result of one request.
-#[derive(Debug)]
-pub struct Completed {
-    /// The outcome. A read's is [`Outcome::Got`], or [`Outcome::Txn`] for several keys.
-    pub outcome: Result<Outcome>,
-    /// The time from which remaining TTLs in the outcome count.
-    pub ttl_clock: UnixMillis,
 }
 
 /// The results of a group.
@@ -124,7 +116,7 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        if self.shards().is_none() {
+        if self.sharded().is_none() {
             return self.execute_whole(group, value_bytes, overflow, work, ctx).await;
         }
         Box::pin(self.execute_on_shards(group, (value_bytes, overflow), work, ctx)).await

@@ -16,10 +16,9 @@ use std::{future::poll_fn, mem::take, sync::Arc, task::Poll, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
-use super::watch::Changes;
 use crate::{
     error::{Error, Rejection, Result},
-    service::{Ctx, Frontend},
+    service::{Changes, Ctx, Frontend},
     state::{Cause, KeyChange, PARTITIONS, PartitionSet, Position, WatchedRange, partition},
 };
 
@@ -224,8 +223,8 @@ impl PartitionFollower {
     /// Adds a piece for each shard with some of these partitions. It answers right after the pause.
     fn start(&mut self, partitions: PartitionSet, pause: Duration) {
         for partitions in self.by_owner(partitions) {
-            let shards = self.frontend.shards().filter(|_| self.position_of(partitions).is_none());
-            let fallback = shards.and_then(|all| all.reported_position(self.keyspace, partitions));
+            let router = self.frontend.sharded().filter(|_| self.position_of(partitions).is_none());
+            let fallback = router.and_then(|all| all.reported_position(self.keyspace, partitions));
             let mut read = self.read(partitions, true);
             if !pause.is_zero() {
                 read = sleep(pause).then(|()| read).boxed();
@@ -252,7 +251,7 @@ impl PartitionFollower {
     }
 
     fn by_owner(&self, partitions: PartitionSet) -> Vec<PartitionSet> {
-        match self.frontend.shards().and_then(|shards| shards.partition_map(self.keyspace)) {
+        match self.frontend.sharded().and_then(|router| router.partition_map(self.keyspace)) {
             Some(map) => map.pieces(partitions).into_iter().map(|(_, piece)| piece).collect(),
             None => Some(partitions).filter(|all| !all.is_empty()).into_iter().collect(),
         }

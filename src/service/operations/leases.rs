@@ -13,8 +13,10 @@ use crate::{
     error::{Error, Rejection, Result},
     service::{
         Cache, Consistency, Ctx,
-        frontend::{Frontend, Got, accepted, wrong_answer, wrong_outcome},
+        frontend::{Frontend, Got},
         request::{KeyspaceName, Read, Write},
+        response::accepted,
+        wrong_answer, wrong_outcome,
     },
     state::{
         Applied, Found, LeaseKind, METERED_LEVEL, Operation, Outcome, Query, SessionId, Versioned,
@@ -163,8 +165,8 @@ impl Frontend {
     }
 
     fn longest_pause(&self, keyspace: u32, name: &[u8]) -> Duration {
-        match self.shards() {
-            Some(shards) if shards.shard_of_key(keyspace, name) != shards.number() => {
+        match self.sharded() {
+            Some(router) if router.shard_of_key(keyspace, name) != router.number() => {
                 ELSEWHERE_PAUSE
             }
             _ => LONGEST_PAUSE,

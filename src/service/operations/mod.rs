@@ -1,6 +1,5 @@
 //! The operations beyond single reads and writes: batches, scans, watches, leases and backups.
 
-pub(super) mod atomic_read;
 pub(super) mod backup;
 pub(super) mod backup_stream;
 pub(super) mod batch;

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use tokio::{task::yield_now, time::Instant};
 
-use super::atomic_read::{AtomicRead, KeyRead};
 use crate::{
     admission::{WorkBudget, budget},
     error::{Error, Rejection, Result},
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
-        shards::route, too_many_values, wrong_answer,
+        atomic_read::{AtomicRead, KeyRead},
+        route, too_many_values, wrong_answer,
     },
     state::{
         Answer, CollectionQuery, Elements, Extent, Found, MAX_QUERY_KEYS, Outcome, Query, Right,

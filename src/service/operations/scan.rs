@@ -13,11 +13,7 @@ use super::scan_views::{ReadPoint, ScanView, StreamedView};
 use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
-    service::{
-        Cache, Consistency, Ctx,
-        frontend::{Frontend, wrong_answer},
-        request::KeyspaceName,
-    },
+    service::{Cache, Consistency, Ctx, frontend::Frontend, request::KeyspaceName, wrong_answer},
     state::{
         Extent, Found, PartitionSet, Query, Range, Right, Score, ValueType, View, ViewEntry,
         WatchedRange,

@@ -20,7 +20,7 @@ use crate::{
     error::{Error, Result},
     service::{
         AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
-        MAX_ATOMIC_READ_BYTES, Overflow, read_too_large, shards::Pieces,
+        MAX_ATOMIC_READ_BYTES, Overflow, Pieces, read_too_large,
     },
     state::PartitionSet,
 };

@@ -4,27 +4,18 @@
 //! this node's state. So a slow client costs no memory; it loses its place when the state no longer
 //! keeps the changes that follow.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::{task::yield_now, time::Instant};
 
 use super::polling::Polling;
 use crate::{
     error::{Error, Rejection, Result},
-    service::route,
     service::{
-        Cache, Consistency, Ctx,
-        frontend::{Frontend, wrong_answer},
-        request::KeyspaceName,
+        Cache, Changes, Consistency, Ctx, frontend::Frontend, request::KeyspaceName, route,
+        wrong_answer,
     },
-    state::{
-        Answer, Elements, Found, KeyChange, MAX_WATCHED_RANGES, Position, Query, WatchedRange,
-    },
-    time::UnixMillis,
+    state::{Answer, Found, MAX_WATCHED_RANGES, Position, Query, WatchedRange},
 };
 
 /// Least, default and longest time after which a watch reports its position while its keys do not
@@ -66,24 +57,6 @@ pub struct RunningWatch {
     /// When the caller last got an answer.
     reported: Option<Instant>,
     polling: Polling,
-}
-
-/// Changes, in order.
-#[derive(Debug)]
-pub struct Changes {
-    /// The changes; empty if only the position has moved.
-    pub changes: Vec<KeyChange>,
-    /// The fields of large hashes, by the places of their changes. Only the latest change of a key
-    /// has them.
-    pub hashes: BTreeMap<usize, Elements>,
-    /// The position after them.
-    pub position: Position,
-    /// The state's revision.
-    pub revision: u64,
-    /// The replicated clock.
-    pub clock: UnixMillis,
-    /// Whether they were made on another shard than this node's.
-    pub is_remote: bool,
 }
 
 impl Frontend {
@@ -172,8 +145,8 @@ impl Frontend {
             Changes { changes, hashes, position, revision, clock, is_remote: false }
         };
         route!(here().await.map(position), shard => {
-            let shards = self.shards().ok_or(Rejection::Elsewhere { shard })?;
-            shards.changes_elsewhere(shard, ranges, None, ctx.remaining(begun)).await
+            let router = self.sharded().ok_or(Rejection::Elsewhere { shard })?;
+            router.changes_elsewhere(shard, ranges, None, ctx.remaining(begun)).await
         })
     }
 
@@ -214,11 +187,11 @@ impl RunningWatch {
     /// [`Error::Compacted`] if changes were missed, and as [`Frontend::read`].
     pub async fn next(&mut self) -> Result<Changes> {
         let found = self.next_of_owner().await;
-        let (Err(Error::Compacted { .. }), Some(shards)) = (&found, self.cache.shards()) else {
+        let (Err(Error::Compacted { .. }), Some(router)) = (&found, self.cache.sharded()) else {
             return found;
         };
         // The keyspace may have moved before this watch had its last changes.
-        let last = shards.last_changes(&self.ranges, self.position);
+        let last = router.last_changes(&self.ranges, self.position);
         let Some(last) = Box::pin(last).await else { return found };
         (self.position, self.reported) = (last.position, Some(Instant::now()));
         Ok(last)
@@ -275,12 +248,12 @@ impl RunningWatch {
     /// Waits for the next changes on another shard, if `refusal` names one. `None` if there is
     /// nothing to return yet.
     async fn next_elsewhere(&mut self, refusal: Error) -> Result<Option<Changes>> {
-        let Some((shards, shard)) = self.cache.shards().zip(refusal.elsewhere()) else {
+        let Some((router, shard)) = self.cache.sharded().zip(refusal.elsewhere()) else {
             return Err(refusal);
         };
         let wait = self.until_report().min(LONGEST_CALL);
         let after = Some((self.position, wait));
-        let Some(found) = shards.changes_elsewhere(shard, &self.ranges, after, self.ctx).await?
+        let Some(found) = router.changes_elsewhere(shard, &self.ranges, after, self.ctx).await?
         else {
             return Ok(None);
         };

@@ -7,20 +7,20 @@
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{
-    Repeat, Shards,
-    keeper::{ROUND, STEP},
-    mover::FAILURE_PAUSE,
-    outages::cause,
-    reports::limits_of,
-};
+use super::{PlacementDriver, mover::FAILURE_PAUSE};
 use crate::{
     error::{Error, Rejection, Result},
     raft::{Node, hello},
-    service::Ctx,
+    service::{
+        Repeat,
+        routing::{
+            learning::{ROUND, STEP},
+            outages::cause,
+            reports::limits_of,
+        },
+    },
     state::{Command, Operation, ShardStep, ShardTable},
 };
 
@@ -30,35 +30,21 @@ const SETTING_ROUND: Duration = Duration::from_secs(1);
 /// Reads how many shards should have data. It may block; `None` if it fails.
 pub type ActiveSetting = Arc<dyn Fn() -> Option<u32> + Send + Sync>;
 
-/// What a node keeps about the number of active shards.
-pub(super) struct ActiveShards {
-    setting: ActiveSetting,
-    /// On the leader of shard 0, why the number does not follow the setting. On the leader of an
-    /// inactive shard, why its keyspaces stay.
-    pub(super) waiting: Mutex<Option<String>>,
-}
-
-impl ActiveShards {
-    pub(super) fn new(setting: ActiveSetting) -> Self {
-        Self { setting, waiting: Mutex::default() }
-    }
-}
-
-impl Shards {
+impl PlacementDriver {
     /// Keeps the number of active shards, or drains this shard, for ever.
     pub(super) async fn keep_active(&self) {
         let act = async {
             loop {
                 sleep(ROUND).await;
-                let done = match self.host.node().filter(|node| node.is_leader()) {
-                    Some(node) if self.number == 0 => {
+                let done = match self.router.host.node().filter(|node| node.is_leader()) {
+                    Some(node) if self.router.number == 0 => {
                         self.gather_elsewhere().await.and(self.propose_active(node).await)
                     }
                     Some(_) => self.gather_elsewhere().await.and(self.drain().await),
                     None => Ok(()),
                 };
                 let why = done.err().map(|error| cause(&error));
-                if std::mem::replace(&mut *self.active.waiting.lock(), why.clone()) != why {
+                if std::mem::replace(&mut *self.router.obstacles.drain.lock(), why.clone()) != why {
                     why.iter().for_each(|why| tracing::info!(why, "a rebalance or a drain waits"));
                 }
                 if why.is_some() {
@@ -69,44 +55,25 @@ impl Shards {
         tokio::join!(act, self.read_setting());
     }
 
-    /// Whether a shard is inactive and has no data, as far as this node knows.
-    pub(super) fn is_drained(&self, shard: u32) -> bool {
-        self.with_table(|table| !table.is_active(shard) && !table.used_shards().contains(&shard))
-            == Some(true)
-    }
-
-    /// The numbers of this shard, and of all others that are not drained. Those may be stopped.
-    ///
-    /// # Errors
-    /// `Unavailable` if shard 0 cannot confirm that a shard is still drained.
-    pub async fn undrained(&self, ctx: Ctx) -> Result<Vec<u32>> {
-        let mut all = self.numbers();
-        if all.iter().any(|shard| self.is_drained(*shard)) {
-            self.learn_from(0, ctx).await?;
-            all.retain(|shard| !self.is_drained(*shard));
-        }
-        Ok(all)
-    }
-
     /// Only the setting of shard 0 counts.
     async fn read_setting(&self) {
-        if self.number != 0 || self.configured.len() <= 1 {
-            return self.host.set_active_shards(u32::from(self.number == 0));
+        if self.router.number != 0 || self.router.configured.len() <= 1 {
+            return self.router.host.set_active_shards(u32::from(self.router.number == 0));
         }
         loop {
-            let setting = Arc::clone(&self.active.setting);
+            let setting = Arc::clone(&self.active_setting);
             let shards = spawn_blocking(move || setting()).await.ok().flatten();
-            self.host.set_active_shards(shards.unwrap_or(0));
+            self.router.host.set_active_shards(shards.unwrap_or(0));
             sleep(SETTING_ROUND).await;
         }
     }
 
     /// Proposes the setting of this node, if the table needs it.
     async fn propose_active(&self, node: &Node) -> Result<()> {
-        let wanted = self.host.active_shards();
+        let wanted = self.router.host.active_shards();
         let state = |table: &ShardTable| (table.active_shards(), table.spread_keyspaces().count());
-        let Some((present, spread)) = self.with_table(state) else { return Ok(()) };
-        let drains = wanted > 0 && self.configured.keys().any(|shard| *shard >= wanted);
+        let Some((present, spread)) = self.router.with_table(state) else { return Ok(()) };
+        let drains = wanted > 0 && self.router.configured.keys().any(|shard| *shard >= wanted);
         let is_in_use = present.is_some() || spread > 0;
         if present == Some(wanted) || !is_in_use && !drains {
             return Ok(());
@@ -121,15 +88,15 @@ impl Shards {
             // A shard with data has its settings from the operator.
             if cap > 0 && limits.cap == 0 && limits.bytes == 0 && shard >= present.unwrap_or(1) {
                 let set = Command::new(Operation::SetLimits { cap, evict: false });
-                self.write_on(shard, set, Repeat::Safe, STEP).await.map_err(|error| {
+                self.router.write_on(shard, set, Repeat::Safe, STEP).await.map_err(|error| {
                     let why = cause(&error);
                     Error::Unavailable(format!("shard {shard} cannot take the max memory: {why}"))
                 })?;
             }
         }
-        self.step(ShardStep::SetActive(wanted), STEP).await?;
+        self.router.step(ShardStep::SetActive(wanted), STEP).await?;
         tracing::info!(shards = wanted, "the log has the number of active shards");
-        self.spread(0).await;
+        self.router.spread(0).await;
         Ok(())
     }
 
@@ -157,15 +124,15 @@ impl Shards {
     /// Lets a keyspace that was gathered on a drained shard stay on shard 0, also if that shard
     /// comes back. The owner of partition 0 does.
     async fn gather_elsewhere(&self) -> Result<()> {
-        let step = self.with_table(|table| {
-            let is_own = |id: &u32| table.first_owner(*id) == Some(self.number);
+        let step = self.router.with_table(|table| {
+            let is_own = |id: &u32| table.first_owner(*id) == Some(self.router.number);
             let mut drained = table.spread_keyspaces().filter(|id| table.gathers_at_drained(*id));
             let keyspace = drained.find(is_own)?;
             let splits_multi = table.splits_multi(keyspace)?;
             Some(ShardStep::SetSpread { keyspace, splits_multi, gathers_at: Some(0) })
         });
         let Some(step) = step.flatten() else { return Ok(()) };
-        match self.step(step, STEP).await {
+        match self.router.step(step, STEP).await {
             // Its next owner does it.
             Err(Error::Rejected(Rejection::Frozen | Rejection::Elsewhere { .. })) => Ok(()),
             done => done,
@@ -175,9 +142,9 @@ impl Shards {
     /// If this shard is not active, sends its next ordinary keyspace to the shard with the most
     /// free memory. One at a time, so that the reports are current.
     async fn drain(&self) -> Result<()> {
-        let own = self.with_table(|table| {
-            let active = table.active_shards().filter(|active| self.number >= *active)?;
-            let own = table.placements().filter(|one| one.shard == self.number);
+        let own = self.router.with_table(|table| {
+            let active = table.active_shards().filter(|active| self.router.number >= *active)?;
+            let own = table.placements().filter(|one| one.shard == self.router.number);
             let own = own.filter(|one| !table.is_dividing(one.id));
             let own = own.map(|one| (one.id, one.name.to_owned(), one.target(), one.frozen));
             Some((active, own.collect::<Vec<_>>()))
@@ -203,7 +170,7 @@ impl Shards {
 
     /// The active shards that serve. That with the most free memory comes first.
     fn targets_by_room(&self, active: u32) -> Vec<u32> {
-        let heard = self.heard.lock();
+        let heard = self.router.heard.lock();
         let mut all: Vec<_> =
             heard.range(..active).filter(|(_, it)| it.serving().is_ok()).collect();
         all.sort_by_key(|(_, heard)| {

@@ -1,116 +1,30 @@
-//! What administrators ask of several shards. The caller has checked their rights.
+//! Creates keyspaces on other shards, requests moves, and finishes upgrades. The caller has checked
+//! the permissions.
 
-use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{
-    Repeat, Shards,
-    reports::{REPORT_TIMEOUT, counts, limits_of, table_of},
-    target_disk::check_disks,
-    unreadable,
-};
+use super::PlacementDriver;
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{Report, call::Request},
-    service::{Cache, Ctx, FUNCTIONS_KEYSPACE, SCRIPTS_KEYSPACE, frontend::accepted},
-    state::{
-        Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, ShardStep, ShardTable,
-        codec::{decode_applied, encode_command},
+    service::{
+        Ctx, FUNCTIONS_KEYSPACE, Repeat, SCRIPTS_KEYSPACE,
+        routing::{
+            disks::check_disks,
+            reports::{REPORT_TIMEOUT, counts, table_of},
+        },
     },
+    state::{Applied, Command, DEFAULT_KEYSPACE_NAME, Operation, Outcome, ShardStep, ShardTable},
 };
 
 /// The keyspaces that stay on shard 0, because every node needs them.
 pub(super) const SCRIPTS: [&str; 2] = [SCRIPTS_KEYSPACE, FUNCTIONS_KEYSPACE];
 
-impl Shards {
-    /// Writes on a shard, whichever keyspaces it has. A rejection is an error.
-    pub(super) async fn write_on(
-        &self,
-        shard: u32,
-        command: Command,
-        repeat: Repeat,
-        ctx: Ctx,
-    ) -> Result<Applied> {
-        if shard == self.number {
-            return accepted(self.local.write(command, ctx).await?);
-        }
-        command.validate()?;
-        let request = Request::Write(encode_command(&command));
-        drop(command);
-        accepted(
-            decode_applied(self.call(shard, &request, repeat, ctx).await?).map_err(unreadable)?,
-        )
-    }
-
-    /// Takes a step on a shard.
-    pub(super) async fn step_on(&self, shard: u32, step: ShardStep, ctx: Ctx) -> Result<Applied> {
-        let repeat =
-            if matches!(step, ShardStep::Create { .. }) { Repeat::Never } else { Repeat::Safe };
-        self.write_on(shard, Command::new(Operation::Step(step)), repeat, ctx).await
-    }
-
-    /// Writes on one shard after the other. Returns the result with the highest revision.
-    pub(super) async fn write_everywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
-        let (begun, mut others) = (Instant::now(), self.others());
-        if matches!(command.operation, Operation::RaiseRevision(_)) {
-            // A restore writes nothing to a drained shard, which may be stopped.
-            others = self.undrained(ctx).await?;
-            others.retain(|shard| *shard != self.number);
-        }
-        // What would fail on the way is refused before anything changes.
-        for shard in &others {
-            let limits = limits_of(&self.fresh_report(*shard, ctx.remaining(begun)).await?);
-            if let Operation::SetLimits { cap: cap @ 1.., evict: false } = command.operation
-                && limits.bytes > cap
-            {
-                let (stored, excess) = (limits.bytes, limits.bytes - cap);
-                return Err(Rejection::CapBelowUsage { stored, cap, excess }.into());
-            }
-        }
-        let mut highest =
-            self.write_on(self.number, command.clone(), Repeat::Safe, ctx.remaining(begun)).await?;
-        for shard in others {
-            let written = self.write_on(shard, command.clone(), Repeat::Safe, ctx.remaining(begun));
-            let applied = written.await.map_err(|error| {
-                Error::OutcomeUnknown(format!(
-                    "only some shards have the change, because of this error on shard {shard}: \
-                     {error}; send the request again"
-                ))
-            })?;
-            highest = std::cmp::max_by_key(highest, applied, |one| one.revision);
-        }
-        Ok(highest)
-    }
-
-    /// Whether other shards should learn of an operation before its caller does.
-    pub(super) fn concerns_all(operation: &Operation) -> bool {
-        matches!(
-            operation,
-            Operation::CreateKeyspace { .. }
-                | Operation::DropKeyspace
-                | Operation::CloseSession { .. }
-        )
-    }
-
-    /// Tells the other shards of such an operation. Those that do not answer learn it later.
-    pub(super) async fn announce(&self, operation: &Operation) {
-        let Operation::CloseSession { session } = operation else {
-            return self.spread(self.number).await;
-        };
-        let forget = |shard| {
-            self.step_on(
-                shard,
-                ShardStep::ForgetSessions(vec![*session]),
-                Ctx::within(REPORT_TIMEOUT),
-            )
-        };
-        join_all(self.others().into_iter().map(forget)).await;
-    }
-
+impl PlacementDriver {
     /// The report of a shard that should get a keyspace.
     pub(super) async fn target(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         let report = self.serving_report(shard, ctx).await?;
-        match self.with_table(ShardTable::active_shards).flatten() {
+        match self.router.with_table(ShardTable::active_shards).flatten() {
             Some(active) if shard >= active => Err(Error::Invalid(format!(
                 "shard {shard} takes no data, because it is not among the {active} active shards; \
                  choose a lower number, or raise the setting `active_shards` on shard 0"
@@ -121,17 +35,19 @@ impl Shards {
 
     /// The report of a shard, if that exists and serves.
     pub(super) async fn serving_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
-        if shard != self.number && !self.others().contains(&shard) {
-            let highest = self.others().into_iter().fold(self.number, u32::max);
+        if shard != self.router.number && !self.router.others().contains(&shard) {
+            let highest = self.router.others().into_iter().fold(self.router.number, u32::max);
             return Err(Error::Invalid(format!(
                 "there is no shard {shard}; the highest number is {highest}, and `larder shards` \
                  shows all; docs/shards.md says how to add one"
             )));
         }
-        let own = self.problem().filter(|_| self.with_table(|_| ()).is_none());
-        let report = self.fresh_report(shard, ctx).await?;
+        let own = self.router.problem().filter(|_| self.router.with_table(|_| ()).is_none());
+        let report = self.router.fresh_report(shard, ctx).await?;
         match (own, &report.problem) {
-            (Some(why), _) => Err(Error::Unavailable(format!("shard {}: {why}", self.number))),
+            (Some(why), _) => {
+                Err(Error::Unavailable(format!("shard {}: {why}", self.router.number)))
+            }
             (None, why) if !why.is_empty() => {
                 Err(Error::Unavailable(format!("shard {shard}: {why}")))
             }
@@ -155,18 +71,21 @@ impl Shards {
         {
             return Err(Rejection::CapsTooLarge { available }.into());
         }
-        self.finish_drop(&name, ctx.remaining(begun)).await?;
+        self.router.finish_drop(&name, ctx.remaining(begun)).await?;
         let step = ShardStep::Create { name: name.clone(), cap, policy, shard };
-        let applied = self.step_on(0, step, ctx.remaining(begun)).await;
+        let applied = self.router.step_on(0, step, ctx.remaining(begun)).await;
         if applied == Err(Rejection::KeyspaceExists.into()) {
-            self.check_no_database(&name, shard, ctx.remaining(begun)).await?;
+            self.router.check_no_database(&name, shard, ctx.remaining(begun)).await?;
         }
         let applied = applied?;
         if let Outcome::KeyspaceCreated { id } = applied.outcome {
-            self.confirm_change(id, [0, shard].into(), ctx.remaining(begun)).await?;
+            self.router.confirm_change(id, [0, shard].into(), ctx.remaining(begun)).await?;
         }
         // Each node also finds the keyspace when it is first used.
-        let _ = tokio::join!(self.spread(0), self.learn_from(0, Ctx::within(REPORT_TIMEOUT)));
+        let _ = tokio::join!(
+            self.router.spread(0),
+            self.router.learn_from(0, Ctx::within(REPORT_TIMEOUT))
+        );
         Ok(applied)
     }
 
@@ -177,10 +96,10 @@ impl Shards {
     /// `Invalid` if it cannot move there, and `Unavailable` if a shard does not serve.
     pub async fn want(&self, (id, name): (u32, &str), target: Option<u32>, ctx: Ctx) -> Result<()> {
         let begun = Instant::now();
-        let mut source = self.first_owner(id);
+        let mut source = self.router.first_owner(id);
         // A keyspace has moved at most once for each shard since this node's table was current.
-        for _ in 0..=self.numbers().len() {
-            let report = self.fresh_report(source, ctx.remaining(begun)).await?;
+        for _ in 0..=self.router.numbers().len() {
+            let report = self.router.fresh_report(source, ctx.remaining(begun)).await?;
             let table = table_of(&report)?;
             if table.as_ref().is_some_and(|table| table.is_spread(id)) {
                 return self.gather((id, name), target, ctx.remaining(begun)).await;
@@ -224,7 +143,7 @@ impl Shards {
                 (None, Some(_)) => {}
             }
             let step = ShardStep::Want { keyspace: id, target };
-            match self.step_on(source, step, ctx.remaining(begun)).await {
+            match self.router.step_on(source, step, ctx.remaining(begun)).await {
                 Err(Error::Rejected(Rejection::Elsewhere { shard })) => source = shard,
                 done => return done.map(drop),
             }
@@ -237,11 +156,13 @@ impl Shards {
     /// # Errors
     /// That of the first shard that cannot.
     pub async fn finish_other_upgrades(&self, ctx: Ctx) -> Result<()> {
-        let admitted =
-            |shard: &u32| self.with_table(|table| table.cluster_of(*shard)).flatten().is_some();
+        let admitted = |shard: &u32| {
+            self.router.with_table(|table| table.cluster_of(*shard)).flatten().is_some()
+        };
         // Shard 0 admits nobody before its upgrade is finished. A new shard needs no upgrade.
-        for shard in self.others().into_iter().filter(|shard| *shard == 0 || admitted(shard)) {
-            match self.call(shard, &Request::FinishUpgrade(true), Repeat::Safe, ctx).await {
+        for shard in self.router.others().into_iter().filter(|shard| *shard == 0 || admitted(shard))
+        {
+            match self.router.call(shard, &Request::FinishUpgrade(true), Repeat::Safe, ctx).await {
                 Err(Error::Invalid(why)) => {
                     return Err(Error::Invalid(format!("shard {shard}: {why}")));
                 }

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
-use super::{Shards, SpreadOptions};
+use super::{PlacementDriver, spreading::SpreadOptions};
 use crate::{error::Result, service::Ctx, state::ShardTable};
 
 /// The pause between two comparisons. They read only this node's state.
@@ -24,7 +24,7 @@ pub struct DeclaredSpread {
     pub splits_multi: bool,
 }
 
-impl Shards {
+impl PlacementDriver {
     /// Runs on the nodes of shard 0, until the task is aborted.
     pub async fn keep_spread(self: Arc<Self>, declared: Vec<DeclaredSpread>) {
         loop {
@@ -37,7 +37,7 @@ impl Shards {
                         Some(error.to_string())
                     }
                 };
-                let mut unspread = self.unspread.lock();
+                let mut unspread = self.router.obstacles.unspread.lock();
                 match reason {
                     None => drop(unspread.remove(&wanted.name)),
                     Some(reason) => drop(unspread.insert(wanted.name.clone(), reason)),
@@ -49,7 +49,7 @@ impl Shards {
 
     /// Returns why the keyspace is not as it is declared, if that is so.
     async fn align_spread(&self, wanted: &DeclaredSpread) -> Result<Option<&'static str>> {
-        let (node, name) = (self.node()?, &wanted.name);
+        let (node, name) = (self.router.node()?, &wanted.name);
         let Some(id) = node.state().read().keyspace_id(name) else {
             return Ok(Some("it does not exist; add it to the setting `keyspaces`"));
         };
@@ -57,7 +57,7 @@ impl Shards {
             table.gathers_at(id).is_some()
                 || table.splits_multi(id).is_some_and(|splits| splits || !wanted.splits_multi)
         };
-        if self.with_table(is_done) == Some(true) {
+        if self.router.with_table(is_done) == Some(true) {
             return Ok(None);
         }
         if !node.is_leader() {

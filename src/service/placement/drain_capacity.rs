@@ -4,41 +4,19 @@
 //! draining shards must still send there. All sources judge the same sum, so they cannot each take
 //! the same free memory.
 
-use super::{
-    Shards,
-    mover::Obstacle,
-    rebalance::usable,
-    reports::{Heard, counts},
-    spreading::own_bytes,
-};
+use super::{PlacementDriver, rebalance::usable};
 use crate::{
     history::size,
     raft::Node,
-    state::{Machine, Policy, ShardTable},
+    service::routing::{
+        keyspaces::{draining_partitions, own_bytes},
+        obstacles::Obstacle,
+        reports::{Heard, counts},
+    },
+    state::{Policy, ShardTable},
 };
 
-/// The target and the counted bytes of each partition that a drain must still move from here.
-fn draining_partitions(machine: &Machine, id: u32) -> impl Iterator<Item = (u32, u64)> {
-    let table = machine.shard_table().filter(|table| !table.is_active(table.shard()));
-    let own = table.into_iter().flat_map(move |table| {
-        table.partitions(id).filter(move |part| part.shard == table.shard())
-    });
-    own.filter_map(move |part| {
-        Some((part.target()?, machine.bytes_of_partition(id, part.partition?)))
-    })
-}
-
-/// The sums of these bytes, indexed by their target.
-pub(super) fn draining_bytes(machine: &Machine, id: u32) -> Vec<u64> {
-    let mut sums = Vec::new();
-    for (target, bytes) in draining_partitions(machine, id) {
-        sums.resize(sums.len().max(target as usize + 1), 0);
-        sums[target as usize] += bytes;
-    }
-    sums
-}
-
-impl Shards {
+impl PlacementDriver {
     /// Checks that the drain of a spread keyspace into a shard evicts nothing, or may evict.
     pub(super) fn check_drain(
         &self,
@@ -46,7 +24,7 @@ impl Shards {
         id: u32,
         target: u32,
     ) -> Result<(), Obstacle> {
-        if table.is_active(self.number) || self.drain_evicts {
+        if table.is_active(self.router.number) || self.router.drain_evicts {
             return Ok(());
         }
         let (info, own): (_, Vec<_>) = {
@@ -54,7 +32,7 @@ impl Shards {
             let info = machine.keyspaces().into_iter().find(|info| info.id == id);
             (info, draining_partitions(&machine, id).collect())
         };
-        let heard = self.heard.lock();
+        let heard = self.router.heard.lock();
         let Some((info, there)) = info.zip(heard.get(&target)) else { return Ok(()) };
         let has_ttls = |heard: &Heard| counts(&heard.report, id).is_some_and(|it| it.expiring > 0);
         let can_evict = match info.policy {
@@ -75,7 +53,9 @@ impl Shards {
             !table.is_active(shard)
                 && table.partitions(id).any(|it| it.shard == shard && it.target() == Some(target))
         };
-        for shard in table.addresses().keys().filter(|it| **it != self.number && is_source(**it)) {
+        for shard in
+            table.addresses().keys().filter(|it| **it != self.router.number && is_source(**it))
+        {
             let knows_plan = |heard: &&Heard| {
                 heard.table.as_ref().is_some_and(|told| table.agrees_with(told, id))
             };

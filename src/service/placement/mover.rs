@@ -17,18 +17,22 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{
-    Repeat, Shards,
-    keeper::{ROUND, STEP},
-    outages::cause,
-};
+use super::PlacementDriver;
 use crate::{
     error::{Error, Rejection, Result},
     history::Kind,
     memory::Hold,
     proto::link::call::Request,
     raft::Node,
-    service::Ctx,
+    service::{
+        Ctx, Repeat,
+        routing::{
+            disks::check_disks,
+            learning::{ROUND, STEP},
+            obstacles::Obstacle,
+            outages::cause,
+        },
+    },
     state::{Command, CopyBatch, CopyRun, Departing, Operation, ShardStep, ShardTable},
     threshold,
 };
@@ -73,24 +77,6 @@ impl Moved {
     }
 }
 
-/// Why a move does not go on, for operators.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Obstacle {
-    pub(super) why: String,
-    /// False if the move only waits for its turn.
-    pub(super) is_stalled: bool,
-}
-
-impl Obstacle {
-    pub(super) fn stalled(why: String) -> Self {
-        Self { why, is_stalled: true }
-    }
-
-    pub(super) fn queued(why: String) -> Self {
-        Self { why, is_stalled: false }
-    }
-}
-
 /// How fast a copy goes. It gets faster while the keyspace changes too fast for it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Throttle {
@@ -127,7 +113,7 @@ impl Throttle {
 
 /// A copy in progress.
 struct Copying<'a> {
-    shards: &'a Shards,
+    driver: &'a PlacementDriver,
     node: &'a Node,
     moved: Moved,
     target: u32,
@@ -139,13 +125,13 @@ struct Copying<'a> {
     latest_ms: i64,
 }
 
-impl Shards {
+impl PlacementDriver {
     /// Moves the keyspaces that should, for ever.
     pub(super) async fn move_keyspaces(&self, turn: &Semaphore) {
         let (mut busy, mut moves) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let node = tokio::select! {
-                node = self.next_round_as_leader() => node,
+                node = self.router.next_round_as_leader() => node,
                 Some(ended) = moves.next() => {
                     busy.remove(&ended);
                     continue;
@@ -155,15 +141,17 @@ impl Shards {
                 let all = table.placements().filter(|one| one.target().is_some());
                 all.map(|one| one.id).collect::<Vec<_>>()
             };
-            let new = self.with_table(leaving).into_iter().flatten().filter(|id| busy.insert(*id));
+            let new =
+                self.router.with_table(leaving).into_iter().flatten().filter(|id| busy.insert(*id));
             moves.extend(new.map(|id| self.move_keyspace(node, id, turn)));
         }
     }
 
     /// Tries until a keyspace has moved, the move is given up, or this node leads no more.
     async fn move_keyspace(&self, node: &Node, id: u32, turn: &Semaphore) -> u32 {
-        let note = |obstacle| self.obstacles.lock().insert(id, obstacle).map(|last| last.why);
-        let name = self.with_table(|table| Some(table.placement(id)?.name.to_owned()));
+        let note =
+            |obstacle| self.router.obstacles.moves.lock().insert(id, obstacle).map(|last| last.why);
+        let name = self.router.with_table(|table| Some(table.placement(id)?.name.to_owned()));
         let (keyspace, mut throttle) = (name.flatten().unwrap_or_default(), Throttle::first());
         let whole = Moved::whole(id);
         while let Some((target, frozen)) = self.destination(whole).filter(|_| node.is_leader()) {
@@ -187,20 +175,20 @@ impl Shards {
             let is_frozen = self.destination(whole).is_some_and(|(_, frozen)| frozen.is_some());
             sleep(if is_frozen { ROUND / 10 } else { FAILURE_PAUSE }).await;
         }
-        self.obstacles.lock().remove(&id);
-        let shard = self.shard_of(id);
-        let exists = self.with_table(|table| table.placement(id).is_some()) == Some(true);
-        if exists && shard != self.number && node.is_leader() {
-            self.history.record(Kind::KeyspaceMoved { keyspace, shard });
+        self.router.obstacles.moves.lock().remove(&id);
+        let shard = self.router.shard_of(id);
+        let exists = self.router.with_table(|table| table.placement(id).is_some()) == Some(true);
+        if exists && shard != self.router.number && node.is_leader() {
+            self.router.history.record(Kind::KeyspaceMoved { keyspace, shard });
         }
         id
     }
 
     /// Where a keyspace or a partition of this shard goes, and the number of its freeze if any.
     pub(super) fn destination(&self, moved: Moved) -> Option<(u32, Option<u64>)> {
-        self.with_table(|table| {
+        self.router.with_table(|table| {
             let placement = table.placement_at(moved.keyspace, moved.partition);
-            let placement = placement.filter(|one| one.shard == self.number)?;
+            let placement = placement.filter(|one| one.shard == self.router.number)?;
             Some((placement.target()?, placement.frozen.map(|(number, _)| number)))
         })?
     }
@@ -230,10 +218,14 @@ impl Shards {
 
     /// Has the target drop its copy, which an earlier leader may have made.
     async fn drop_copy(&self, Moved { keyspace, partition }: Moved, target: u32) -> Result<()> {
-        let Some(run) = self.ask(target, false, STEP).await?.copy_run(keyspace, partition) else {
+        let Some(run) = self.router.ask(target, false, STEP).await?.copy_run(keyspace, partition)
+        else {
             return Ok(());
         };
-        self.step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP).await.map(drop)
+        self.router
+            .step_on(target, ShardStep::DropCopy { keyspace, partition, run }, STEP)
+            .await
+            .map(drop)
     }
 
     async fn run_copy(
@@ -243,11 +235,13 @@ impl Shards {
         target: u32,
         throttle: &mut Throttle,
     ) -> Result<()> {
-        self.call(target, &Request::LearnFrom(self.number), Repeat::Safe, STEP).await?;
+        self.router
+            .call(target, &Request::LearnFrom(self.router.number), Repeat::Safe, STEP)
+            .await?;
         let Moved { keyspace, partition } = moved;
         let run = Some(CopyRun::new(run, 0));
         let (revision, latest_ms) = (0, i64::MIN);
-        let mut copy = Copying { shards: self, node, moved, target, run, revision, latest_ms };
+        let mut copy = Copying { driver: self, node, moved, target, run, revision, latest_ms };
         let (begun, mut before) = (Instant::now(), usize::MAX);
         loop {
             copy.compare_clocks().await?;
@@ -267,11 +261,12 @@ impl Shards {
         }
         let late = copy.compare_clocks().await?;
         let frozen_at = Instant::now();
-        self.step(
-            ShardStep::Freeze { keyspace, partition, target, target_revision: copy.revision },
-            STEP,
-        )
-        .await?;
+        self.router
+            .step(
+                ShardStep::Freeze { keyspace, partition, target, target_revision: copy.revision },
+                STEP,
+            )
+            .await?;
         // A key that has just expired here must not come back there.
         let expired_there = Instant::now() + late;
         let Some((_, Some(number))) = self.destination(moved) else {
@@ -286,12 +281,15 @@ impl Shards {
         let (took, frozen) = (begun.elapsed(), frozen_at.elapsed());
         completed?;
         let is_here = |table: &ShardTable| {
-            table.placement_at(keyspace, partition).is_some_and(|one| one.shard == self.number)
+            table
+                .placement_at(keyspace, partition)
+                .is_some_and(|one| one.shard == self.router.number)
         };
-        if self.with_table(is_here) == Some(true) {
+        if self.router.with_table(is_here) == Some(true) {
             return Err(Error::Unavailable("its copy was not complete; copying again".into()));
         }
-        let keyspace = self.with_table(|table| table.name(keyspace).map(str::to_owned)).flatten();
+        let keyspace =
+            self.router.with_table(|table| table.name(keyspace).map(str::to_owned)).flatten();
         if partition.is_some() {
             tracing::debug!(keyspace, partition, target, ?took, ?frozen, "a partition has moved");
         } else {
@@ -303,25 +301,41 @@ impl Shards {
                 "a keyspace has moved to another shard"
             );
         }
-        self.spread(target).await;
+        self.router.spread(target).await;
         Ok(())
     }
 
     /// Has the target decide a move, and learns the decision.
     pub(super) async fn decide(&self, moved: Moved, number: u64, target: u32) -> Result<()> {
         let Moved { keyspace, partition } = moved;
-        let cluster = self.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
-        let step = ShardStep::Decide { keyspace, partition, number, shard: self.number, cluster };
-        match self.step_on(target, step, STEP).await {
+        let cluster = self.router.with_table(ShardTable::cluster).ok_or(Rejection::OutOfStep)?;
+        let step =
+            ShardStep::Decide { keyspace, partition, number, shard: self.router.number, cluster };
+        match self.router.step_on(target, step, STEP).await {
             // It may have decided before.
             Ok(_) | Err(Error::Rejected(Rejection::OutOfStep)) => {}
             Err(error) => return Err(error),
         }
-        self.learn(self.ask(target, false, STEP).await?, STEP).await?;
+        self.router.learn(self.router.ask(target, false, STEP).await?, STEP).await?;
         match self.destination(moved) {
             Some((_, frozen)) if frozen == Some(number) => Err(Rejection::OutOfStep.into()),
             _ => Ok(()),
         }
+    }
+
+    /// On the source, checks by the target's last report that a copy may begin.
+    fn check_target_disks(&self, node: &Node, moved: Moved, target: u32) -> Result<()> {
+        let Moved { keyspace, partition } = moved;
+        let bytes = match partition {
+            Some(partition) => node.state().read().bytes_of_partition(keyspace, partition),
+            None => {
+                let all = node.state().read().keyspaces();
+                all.iter().find(|info| info.id == keyspace).map_or(0, |info| info.bytes)
+            }
+        };
+        let heard = self.router.heard.lock();
+        let Some(heard) = heard.get(&target) else { return Ok(()) };
+        check_disks(target, &heard.report, keyspace, bytes).map_err(Error::ResourceExhausted)
     }
 }
 
@@ -329,7 +343,7 @@ impl Copying<'_> {
     /// Finds the offset for the deadlines of the next round, because the clocks drift during a long
     /// copy. It errs on the late side. Returns how much later than here a key may expire there.
     async fn compare_clocks(&mut self) -> Result<Duration> {
-        let (hold, ahead) = (Hold::frozen(), self.shards.clock_ahead_ms(self.target, STEP));
+        let (hold, ahead) = (Hold::frozen(), self.driver.router.clock_ahead_ms(self.target, STEP));
         let (least, most) = unless_in_the_way(&hold, ahead).await?.into_inner();
         self.run.iter_mut().for_each(|run| run.set_later_ms(most));
         self.latest_ms = self.latest_ms.max(most);
@@ -378,14 +392,14 @@ impl Copying<'_> {
             let large_key = batch.large_key();
             let (begun, command) = (Instant::now(), Command::new(Operation::Copy(Box::new(batch))));
             let ctx = if is_frozen { STEP } else { BATCH };
-            let written = self.shards.write_on(self.target, command, Repeat::Safe, ctx);
+            let written = self.driver.router.write_on(self.target, command, Repeat::Safe, ctx);
             self.revision = match (unless_in_the_way(&hold, written).await, large_key) {
                 (Err(Error::Invalid(why)), Some(key)) => return Err(self.too_large(&key, &why)),
                 (written, _) => written?.revision,
             };
             // A slow batch usually means a slow disk, which a rest does not help.
             rest = begun.elapsed().min(ROUND / 5).mul_f64(throttle.rest);
-            self.shards.obstacles.lock().remove(&self.moved.keyspace);
+            self.driver.router.obstacles.moves.lock().remove(&self.moved.keyspace);
         }
         self.run = making.await.ok().flatten();
         Ok(bytes)
@@ -399,7 +413,7 @@ impl Copying<'_> {
 
     /// Checks that the copy may go on.
     fn check(&self) -> Result<()> {
-        let is_wanted = self.shards.destination(self.moved) == Some((self.target, None));
+        let is_wanted = self.driver.destination(self.moved) == Some((self.target, None));
         if self.node.is_leader() && is_wanted { Ok(()) } else { Err(Rejection::OutOfStep.into()) }
     }
 }

@@ -4,15 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::sleep;
 
-use super::{
-    Shards,
-    keeper::{ROUND, STEP},
-    mover::hide_key,
-    reports::counts,
-    status::Reports,
-};
+use super::{PlacementDriver, mover::hide_key, status::Reports};
 use crate::{
     history::Kind,
+    service::routing::{
+        learning::{ROUND, STEP},
+        reports::counts,
+    },
     state::{Placement, ShardTable},
 };
 
@@ -46,7 +44,7 @@ impl SpreadProgress {
     }
 }
 
-impl Shards {
+impl PlacementDriver {
     /// The keyspaces that are spread or being divided, sorted by name, by the last reports.
     pub fn spread_progress(&self) -> Vec<SpreadProgress> {
         let mut all = self.with_reports(|reports| {
@@ -64,21 +62,21 @@ impl Shards {
     pub(super) async fn record_spreads(&self) {
         // What was complete when this node began to lead is no news.
         let mut known: Option<BTreeMap<u32, Kind>> = None;
-        if self.number != 0 {
+        if self.router.number != 0 {
             return;
         }
         loop {
             sleep(ROUND).await;
-            let leads = self.host.node().is_some_and(|node| node.is_leader());
-            if !leads || known.is_none() && self.with_table(|_| ()).is_some() {
-                let is_current = leads && self.catch_up(STEP).await.is_ok();
-                known = self.with_table(ended_moves).filter(|_| is_current);
+            let leads = self.router.host.node().is_some_and(|node| node.is_leader());
+            if !leads || known.is_none() && self.router.with_table(|_| ()).is_some() {
+                let is_current = leads && self.router.catch_up(STEP).await.is_ok();
+                known = self.router.with_table(ended_moves).filter(|_| is_current);
                 continue;
             }
             let known = known.get_or_insert_default();
-            for (id, event) in self.with_table(ended_moves).unwrap_or_default() {
+            for (id, event) in self.router.with_table(ended_moves).unwrap_or_default() {
                 if known.insert(id, event.clone()).as_ref() != Some(&event) {
-                    self.history.record(event);
+                    self.router.history.record(event);
                 }
             }
         }

@@ -16,15 +16,14 @@ use tokio::{
 };
 
 use super::{
-    Shards,
-    keeper::ROUND,
-    mover::{FAILURE_PAUSE, Moved, Obstacle, Throttle, obstacle},
-    reports::Heard,
+    PlacementDriver,
+    mover::{FAILURE_PAUSE, Moved, Throttle, obstacle},
 };
 use crate::{
     error::{Error, Rejection},
     history::size,
     raft::Node,
+    service::routing::{learning::ROUND, obstacles::Obstacle, reports::Heard},
     state::{Placement, Policy, ShardTable},
 };
 
@@ -39,7 +38,7 @@ const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 /// Failed attempts by keyspace and target, each with the time of the next one, and its cause.
 type Failures = BTreeMap<(u32, u32), (Instant, String)>;
 
-impl Shards {
+impl PlacementDriver {
     /// Moves the partitions that should, for ever.
     pub(super) async fn move_partitions(&self, turn: &Semaphore) {
         let sending = Mutex::new(None);
@@ -49,7 +48,7 @@ impl Shards {
     async fn send_partitions(&self, turn: &Semaphore, sending: &Mutex<Option<Moved>>) {
         let mut failures = Failures::new();
         loop {
-            let node = self.next_round_as_leader().await;
+            let node = self.router.next_round_as_leader().await;
             while let Some((moved, target)) = self.next_partition(node, &mut failures) {
                 // A whole keyspace moves first.
                 let Ok(_turn) = turn.try_acquire() else { break };
@@ -75,15 +74,15 @@ impl Shards {
         };
         let decide = |(moved, (number, target)): (Moved, (u64, u32))| async move {
             match self.decide(moved, number, target).await {
-                Ok(()) => self.spread(target).await,
+                Ok(()) => self.router.spread(target).await,
                 Err(error) => {
                     self.note_obstacle(moved.keyspace, Obstacle::stalled(obstacle(target, error)))
                 }
             }
         };
         loop {
-            let node = self.next_round_as_leader().await;
-            while let Some(all) = self.with_table(frozen).filter(|all| !all.is_empty())
+            let node = self.router.next_round_as_leader().await;
+            while let Some(all) = self.router.with_table(frozen).filter(|all| !all.is_empty())
                 && node.is_leader()
             {
                 join_all(all.into_iter().map(decide)).await;
@@ -95,12 +94,15 @@ impl Shards {
     /// The first misplaced partition that can move now, and its target. Notes why others cannot.
     fn next_partition(&self, node: &Node, failures: &mut Failures) -> Option<(Moved, u32)> {
         failures.retain(|_, (next, _)| Instant::now() < *next);
-        let is_misplaced = |one: &Placement<'_>| one.shard == self.number && one.target().is_some();
-        let table = self.with_table(|table| {
+        let is_misplaced =
+            |one: &Placement<'_>| one.shard == self.router.number && one.target().is_some();
+        let table = self.router.with_table(|table| {
             let has_work =
                 |id| node.is_leader() && table.partitions(id).any(|it| is_misplaced(&it));
             let busy: Vec<u32> = table.spread_keyspaces().filter(|id| has_work(*id)).collect();
-            self.obstacles
+            self.router
+                .obstacles
+                .moves
                 .lock()
                 .retain(|id, _| busy.contains(id) || table.placement(*id).is_some());
             (!busy.is_empty() && table.unheard().is_empty()).then(|| table.clone())
@@ -113,7 +115,7 @@ impl Shards {
                 let bytes = node.state().read().bytes_of_partition(id, partition);
                 let failed =
                     failures.get(&(id, target)).map(|(_, why)| Obstacle::stalled(why.clone()));
-                let checked = check_move(&table, &self.heard.lock(), &one, target, bytes);
+                let checked = check_move(&table, &self.router.heard.lock(), &one, target, bytes);
                 let check_drain = || self.check_drain((node, &table), id, target);
                 let checked =
                     checked.and_then(|()| drains.entry(target).or_insert_with(check_drain).clone());
@@ -132,12 +134,15 @@ impl Shards {
     fn note_obstacle(&self, id: u32, obstacle: Obstacle) {
         let (why, is_stalled) = (obstacle.why.clone(), obstacle.is_stalled);
         if self
+            .router
             .obstacles
+            .moves
             .lock()
             .insert(id, obstacle)
             .is_none_or(|last| is_stalled && !last.is_stalled)
         {
-            let keyspace = self.with_table(|table| table.name(id).map(str::to_owned)).flatten();
+            let keyspace =
+                self.router.with_table(|table| table.name(id).map(str::to_owned)).flatten();
             tracing::info!(keyspace, why, "the partitions of a keyspace wait for their moves");
         }
     }

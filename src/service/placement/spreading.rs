@@ -1,24 +1,20 @@
 //! What administrators ask of a spread keyspace. The caller has checked their rights.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    Shards,
-    commands::SCRIPTS,
-    rebalance::usable,
-    reports::{REPORT_TIMEOUT, counts, limits_of, table_of},
-};
+use super::{PlacementDriver, commands::SCRIPTS, rebalance::usable};
 use crate::{
     error::{Bounded, Error, Rejection, Result},
     history::size,
     proto::link::Report,
-    service::{Ctx, Frontend, Write},
-    state::{
-        Applied, MAX_SPREAD, Operation, Policy, SPREAD_LEVEL, ShardStep, ShardTable, most_given,
+    service::{
+        Ctx,
+        routing::{keyspaces::own_bytes, reports::table_of},
     },
+    state::{MAX_SPREAD, Policy, SPREAD_LEVEL, ShardStep, ShardTable},
 };
 
 /// The pause before a step is tried again, because partition 0 moves.
@@ -33,7 +29,7 @@ pub struct SpreadOptions {
     pub splits_multi: Option<bool>,
 }
 
-impl Shards {
+impl PlacementDriver {
     /// Lets a keyspace spread over the active shards. Returns once its owners have committed that.
     ///
     /// # Errors
@@ -61,9 +57,9 @@ impl Shards {
                 Rejection::TooMany { what: Bounded::Spread, limit: MAX_SPREAD as u64 }.into()
             );
         }
-        if self.with_table(|_| ()).is_none() {
-            let cluster = self.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
-            self.step(ShardStep::BeginTable(cluster), ctx.remaining(begun)).await?;
+        if self.router.with_table(|_| ()).is_none() {
+            let cluster = self.router.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
+            self.router.step(ShardStep::BeginTable(cluster), ctx.remaining(begun)).await?;
         }
         let step = |table: &ShardTable| step_to_spread(table, (id, name), options);
         self.step_at_owner(id, step, ctx.remaining(begun)).await
@@ -86,7 +82,7 @@ impl Shards {
         };
         let there = self.target(target, ctx).await?;
         let cap = there.spread.iter().find(|one| one.id == id).map_or(0, |one| one.cap);
-        let reports = self.reports_of_owners(id, ctx.remaining(begun)).await?;
+        let reports = self.router.reports_of_owners(id, ctx.remaining(begun)).await?;
         let bytes: u64 = reports.iter().map(|report| own_bytes(report, id)).sum();
         let step = |table: &ShardTable| {
             let elsewhere = table.partitions(id).find(|one| one.shard != target);
@@ -119,7 +115,7 @@ impl Shards {
 
     /// The reports of all shards, if they serve, and can read a table with partitions.
     pub(super) async fn upgraded_reports(&self, ctx: Ctx) -> Result<Vec<Report>> {
-        let shards = 0..=self.numbers().into_iter().fold(0, u32::max);
+        let shards = 0..=self.router.numbers().into_iter().fold(0, u32::max);
         let check = |shard| async move {
             let report = self.serving_report(shard, ctx).await?;
             if report.feature_level >= SPREAD_LEVEL {
@@ -141,15 +137,15 @@ impl Shards {
         ctx: Ctx,
     ) -> Result<()> {
         use Rejection::{Elsewhere, Frozen, OutOfStep};
-        let (begun, mut shard) = (Instant::now(), self.first_owner(id));
+        let (begun, mut shard) = (Instant::now(), self.router.first_owner(id));
         loop {
-            let report = self.fresh_report(shard, ctx.remaining(begun)).await?;
+            let report = self.router.fresh_report(shard, ctx.remaining(begun)).await?;
             let table = table_of(&report)?.ok_or(OutOfStep)?;
             let owner = table.first_owner(id).ok_or(Rejection::NoKeyspace)?;
             let done = if owner == shard {
                 // An earlier attempt may have reached only this shard.
                 let Some(step) = step(&table)? else { break };
-                self.step_on(shard, step, ctx.remaining(begun)).await
+                self.router.step_on(shard, step, ctx.remaining(begun)).await
             } else {
                 Err(Elsewhere { shard: owner }.into())
             };
@@ -162,84 +158,10 @@ impl Shards {
             shard = owner;
             sleep(RETRY_PAUSE).await;
         }
-        self.confirm_change(id, [shard].into(), ctx.remaining(begun)).await?;
-        self.tell_all(shard).await;
+        self.router.confirm_change(id, [shard].into(), ctx.remaining(begun)).await?;
+        self.router.tell_all(shard).await;
         Ok(())
     }
-
-    /// The shard that has a keyspace, or partition 0 of a spread one, as far as this node knows.
-    pub fn first_owner(&self, id: u32) -> u32 {
-        self.with_table(|table| table.first_owner(id)).flatten().unwrap_or(0)
-    }
-
-    /// Whether a keyspace is spread, as far as this node knows.
-    pub fn is_spread(&self, id: u32) -> bool {
-        self.with_table(|table| table.is_spread(id)) == Some(true)
-    }
-
-    /// Has all shards learn from one. Those that do not answer learn it later.
-    async fn tell_all(&self, from: u32) {
-        let _ = tokio::join!(self.spread(from), self.learn_from(from, Ctx::within(REPORT_TIMEOUT)));
-    }
-
-    /// The reports of the shards that have partitions of a keyspace.
-    async fn reports_of_owners(&self, id: u32, ctx: Ctx) -> Result<Vec<Report>> {
-        let owners = |table: &ShardTable| table.partitions(id).map(|one| one.shard).collect();
-        let owners: BTreeSet<u32> = self.with_table(owners).unwrap_or_default();
-        try_join_all(owners.into_iter().map(|shard| self.fresh_report(shard, ctx))).await
-    }
-
-    /// Checks a new cap on each shard of a spread keyspace. They learn it, and cannot refuse.
-    async fn check_cap(&self, id: u32, cap: u64, evict: bool, ctx: Ctx) -> Result<()> {
-        for report in self.reports_of_owners(id, ctx).await? {
-            let (stored, present) = (own_bytes(&report, id), counts(&report, id));
-            let present = present.map_or(0, |counts| counts.cap);
-            // Eviction frees what keyspaces without a cap use, but not the caps of the others.
-            let given: u64 = report.keyspaces.iter().map(|counts| counts.cap).sum();
-            let unassigned = most_given(limits_of(&report).effective_cap).saturating_sub(given);
-            let more = report.available_bytes.map(|free| if evict { unassigned } else { free });
-            let available = more.map(|more| present + more);
-            if let Some(available) = available.filter(|most| cap == 0 || cap > *most) {
-                return Err(Rejection::CapsTooLarge { available }.into());
-            }
-            if !evict && (1..stored).contains(&cap) {
-                return Err(Rejection::CapBelowUsage { stored, cap, excess: stored - cap }.into());
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Frontend {
-    /// Changes the cap or the policy of a keyspace, on all its shards.
-    ///
-    /// # Errors
-    /// As [`Self::change_keyspace`].
-    pub async fn set_keyspace(&self, change: Write, ctx: Ctx) -> Result<Applied> {
-        let begun = Instant::now();
-        let spread = |shards: &Arc<Shards>| {
-            let id = shards.with_table(|table| {
-                let name = change.keyspace.other();
-                table.spread_keyspaces().find(|id| table.name(*id).filter(|_| *id > 0) == name)
-            });
-            Some((Arc::clone(shards), id.flatten()?))
-        };
-        let Some((shards, id)) = self.shards().and_then(spread) else {
-            return self.change_keyspace(change, ctx).await;
-        };
-        if let (1.., &Operation::SetKeyspace { cap: Some(cap), evict, .. }) =
-            (id, &change.operation)
-        {
-            shards.check_cap(id, cap, evict, ctx).await?;
-        }
-        let applied = self.change_keyspace(change, ctx.remaining(begun)).await?;
-        shards.tell_all(shards.first_owner(id)).await;
-        Ok(applied)
-    }
-}
-
-pub(super) fn own_bytes(report: &Report, id: u32) -> u64 {
-    counts(report, id).filter(|counts| !counts.is_copy).map_or(0, |counts| counts.bytes)
 }
 
 /// The step that spreads a keyspace, by the table of its shard; `None` if nothing would change.

@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    Shards, databases,
-    mover::hide_key,
-    progress::misplaced,
-    reports::{Heard, counts, limits_of},
-};
+use super::{PlacementDriver, mover::hide_key, progress::misplaced};
 use crate::{
     error::NodeRef,
     proto::link::{self as pb, Report},
     raft::Member,
-    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, PartitionSet, Placement, Policy, ShardTable},
+    service::routing::{
+        keyspaces::{info_of, whole_keyspaces},
+        reports::{Heard, counts, limits_of},
+    },
+    state::{KeyspaceInfo, PartitionSet, Placement, ShardTable},
 };
 
 /// A shard, as one node knows it.
@@ -176,34 +175,12 @@ impl Reports<'_> {
     }
 }
 
-impl Shards {
-    /// Adds the keyspaces of the other shards to those of this one, with their last known counts.
-    /// A spread keyspace gets the sums over its shards.
-    pub fn add_other_keyspaces(&self, all: &mut Vec<KeyspaceInfo>) {
-        let Some(table) = self.with_table(ShardTable::clone) else { return };
-        let heard = self.heard.lock();
-        let report = |shard: u32| heard.get(&shard).map(|heard| &heard.report);
-        let others = whole_keyspaces(&table, report(0)).filter(|one| one.shard != self.number);
-        let others: Vec<_> = others
-            .filter(|one| all.iter().all(|own| own.id != one.id))
-            .map(|one| info_of(one, report(one.shard)))
-            .collect();
-        all.extend(others);
-        for first in table.spread_keyspaces().filter_map(|id| table.placement_at(id, Some(0))) {
-            let own = all.iter().position(|own| own.id == first.id).map(|at| all.remove(at));
-            let mut sum = own.unwrap_or_else(|| info_of(first, None));
-            let owners: BTreeSet<u32> = table.partitions(first.id).map(|one| one.shard).collect();
-            let parts = owners.into_iter().filter_map(|shard| counts(report(shard)?, first.id));
-            parts.filter(|part| !part.is_copy).for_each(|part| add(&mut sum, part));
-            all.push(sum);
-        }
-        all.sort_by(|one, other| one.name.cmp(&other.name));
-    }
-
+impl PlacementDriver {
     /// On shard 0 of several, the shards that have data or are about to get some. Else none.
     pub fn used(&self) -> BTreeSet<u32> {
-        let known = self.with_table(ShardTable::used_shards);
-        let Some(known) = known.filter(|_| self.number == 0 && self.are_several()) else {
+        let known = self.router.with_table(ShardTable::used_shards);
+        let Some(known) = known.filter(|_| self.router.number == 0 && self.router.are_several())
+        else {
             return BTreeSet::new();
         };
         let placed = self.statuses().into_iter().flat_map(|shard| shard.keyspaces);
@@ -213,19 +190,24 @@ impl Shards {
     /// Looks at the last reports of all shards.
     pub(super) fn with_reports<T>(&self, look: impl FnOnce(&Reports<'_>) -> T) -> T {
         let own = Heard {
-            report: self.report(false).unwrap_or_default(),
-            table: self.node().ok().and_then(|node| node.state().read().told()),
-            silence: self.node().err().map(|error| error.to_string()),
+            report: self.router.report(false).unwrap_or_default(),
+            table: self.router.node().ok().and_then(|node| node.state().read().told()),
+            silence: self.router.node().err().map(|error| error.to_string()),
             ..Heard::default()
         };
         let unasked =
             Heard { silence: Some("it has not responded yet".into()), ..Heard::default() };
-        look(&Reports { number: self.number, own, others: &self.heard.lock(), unasked })
+        look(&Reports {
+            number: self.router.number,
+            own,
+            others: &self.router.heard.lock(),
+            unasked,
+        })
     }
 
     /// All shards by their numbers, by their last reports.
     pub fn statuses(&self) -> Vec<ShardStatus> {
-        let numbers = self.numbers();
+        let numbers = self.router.numbers();
         self.with_reports(|all| numbers.into_iter().map(|shard| self.status(all, shard)).collect())
     }
 
@@ -234,8 +216,8 @@ impl Shards {
         let port = u16::try_from(report.http_port).ok().filter(|port| *port > 0);
         let mut keyspaces = match reports.own_table() {
             Some(table) => reports.keyspaces(table, number),
-            None if number == self.number => {
-                let all = self.node().map(|node| node.state().read().keyspaces());
+            None if number == self.router.number => {
+                let all = self.router.node().map(|node| node.state().read().keyspaces());
                 all.into_iter().flatten().map(at_rest).collect()
             }
             None => Vec::new(),
@@ -264,65 +246,6 @@ impl Shards {
 
 fn at_rest(info: KeyspaceInfo) -> PlacedKeyspace {
     PlacedKeyspace { info, moving: None, partitions: PartitionSet::EMPTY, moves_left: 0 }
-}
-
-/// Adds what one shard has of a spread keyspace.
-fn add(sum: &mut KeyspaceInfo, part: &pb::Keyspace) {
-    sum.effective_cap += part.effective_cap;
-    sum.keys += part.keys;
-    sum.expiring += part.expiring;
-    sum.bytes += part.bytes;
-    sum.evictions += part.evictions;
-    sum.expirations += part.expirations;
-}
-
-/// All keyspaces that are not spread. Only shard 0 knows the databases and their settings.
-fn whole_keyspaces<'a>(
-    table: &'a ShardTable,
-    of_first: Option<&'a Report>,
-) -> impl Iterator<Item = Placement<'a>> {
-    let (name, policy) = (DEFAULT_KEYSPACE_NAME, table.default_policy());
-    let first = Placement {
-        id: 0,
-        partition: None,
-        name,
-        cap: 0,
-        policy,
-        shard: 0,
-        wanted: None,
-        frozen: None,
-    };
-    let databases = of_first.into_iter().flat_map(|report| databases::reported(table, report));
-    Some(first)
-        .filter(|_| !table.is_spread(0))
-        .into_iter()
-        .chain(table.placements())
-        .chain(databases)
-}
-
-fn info_of(placement: Placement<'_>, report: Option<&Report>) -> KeyspaceInfo {
-    let Placement { id, name, cap, policy, .. } = placement;
-    let found = report.and_then(|report| counts(report, id)).cloned();
-    let known = found.as_ref().filter(|found| !found.is_copy);
-    let policies = [Policy::NoEviction, Policy::AllKeys, Policy::Volatile, Policy::VolatileTtl];
-    let named = |name: &str| policies.into_iter().find(|policy| policy.as_str() == name);
-    let (cap, policy) =
-        known.and_then(|one| Some((one.cap, named(&one.policy)?))).unwrap_or((cap, policy));
-    let pb::Keyspace { effective_cap, keys, expiring, bytes, evictions, expirations, .. } =
-        found.unwrap_or_default();
-    let name = name.to_owned();
-    KeyspaceInfo {
-        id,
-        name,
-        cap,
-        effective_cap,
-        policy,
-        keys,
-        expiring,
-        bytes,
-        evictions,
-        expirations,
-    }
 }
 
 fn member_of(member: &pb::Member) -> Member {

@@ -4,3 +4,4 @@ pub(super) mod deferred;
 pub(super) mod forwarding;
 mod release_0_5;
 pub(super) mod replicated;
+pub(super) mod staging;

@@ -37,12 +37,7 @@ use crate::{
         Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
         wait_for_memory_in_turn,
     },
-    service::{
-        Cache, Consistency, Ctx,
-        frontend::{wrong_answer, wrong_outcome},
-        is_expensive,
-        txn::large::stage,
-    },
+    service::{Cache, Consistency, Ctx, is_expensive, stage, wrong_answer, wrong_outcome},
     state::{
         Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_BYTES,
         MAX_TXN_OPERATIONS, METERED_LEVEL, Machine, Operation, Outcome, Query, ValueLimit,

@@ -1,4 +1,4 @@
-//! Changes of keyspaces that are on other shards: both ends of each call.
+//! Asks for the changes of keyspaces that are on other shards, and encodes those of this one.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -6,15 +6,16 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 
 use super::{
-    Repeat, Shards,
-    keeper::STEP,
+    Router,
+    learning::STEP,
+    link::Repeat,
     unreadable,
     wire::{decode, encode},
 };
 use crate::{
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
-    service::{Changes, Ctx, Frontend, wrong_answer},
+    service::{Changes, Ctx, wrong_answer},
     state::{
         Answer, Found, PartitionSet, Position, ShardTable, WatchedRange,
         codec::{decode_changes, encode_changes},
@@ -22,7 +23,7 @@ use crate::{
     time::UnixMillis,
 };
 
-impl Shards {
+impl Router {
     /// Asks another shard for the changes after a position, or for its present one. It waits so
     /// long for the first change. `None` if the keyspaces have come here.
     pub(crate) async fn changes_elsewhere(
@@ -105,7 +106,7 @@ impl Shards {
     }
 
     /// The same for another node, which may know of a freeze that this one has not applied yet.
-    pub(super) async fn last_changes_for(
+    pub(crate) async fn last_changes_for(
         &self,
         read: &pb::ReadChanges,
         ctx: Ctx,
@@ -137,7 +138,7 @@ fn read_changes(ranges: &[WatchedRange], at: Option<Position>) -> pb::ReadChange
     pb::ReadChanges { ranges: ranges.iter().map(range).collect(), after, wait_ms: 0, keys_only }
 }
 
-fn ranges_of(read: &pb::ReadChanges) -> Arc<[WatchedRange]> {
+pub(crate) fn ranges_of(read: &pb::ReadChanges) -> Arc<[WatchedRange]> {
     let range = |range: &pb::Range| {
         let pb::Range { keyspace, prefix, start, end, partitions } = range.clone();
         let partitions = PartitionSet::from_bytes(&partitions);
@@ -155,26 +156,12 @@ fn changes_in(answer: Bytes) -> Result<Option<Changes>> {
     Ok(Some(Changes { changes, hashes, position, revision, clock, is_remote: true }))
 }
 
-fn position_of(position: pb::Position) -> Position {
+pub(crate) fn position_of(position: pb::Position) -> Position {
     Position { revision: position.revision, changes: position.changes }
 }
 
-impl Frontend {
-    /// The changes that another node asks for.
-    pub(super) async fn changes_for(&self, read: &pb::ReadChanges, ctx: Ctx) -> Result<Changes> {
-        let ranges = ranges_of(read);
-        match read.after.map(position_of) {
-            Some(after) => {
-                let wait = Duration::from_millis(read.wait_ms).min(ctx.timeout);
-                self.resume_watch(ranges, after, wait, ctx).next().await
-            }
-            None => self.present_position(&ranges, ctx).await,
-        }
-    }
-}
-
 /// The answer with these changes.
-pub(super) fn changes_answer(found: &Changes, keys_only: bool) -> Bytes {
+pub(crate) fn changes_answer(found: &Changes, keys_only: bool) -> Bytes {
     let Changes {
         changes,
         hashes,

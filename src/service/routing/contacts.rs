@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::{Shards, wire::decode};
+use super::{Router, wire::decode};
 use crate::{
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
@@ -54,7 +54,7 @@ enum Durability {
     Failed,
 }
 
-impl Shards {
+impl Router {
     /// Notes that a cluster served after `at`. `None` if another one is admitted in its place.
     fn note_contact(&self, shard: u32, cluster: [u8; 16], at: Instant) -> Option<Durability> {
         // The check is under the lock, so that a report after the admission has the contact.
@@ -100,7 +100,7 @@ impl Shards {
     }
 
     /// Tries to commit the contacts with a shard that followed a gap.
-    pub(super) async fn save_contacts(&self, shard: u32, limit: Duration) {
+    pub(crate) async fn save_contacts(&self, shard: u32, limit: Duration) {
         let is_unsaved =
             |of: u32, contact: &Contact| of == shard && contact.durability != Durability::Saved;
         let next = || {

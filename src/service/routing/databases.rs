@@ -1,17 +1,12 @@
 //! The numbered databases that need no creation. They are on shard 0, and in no table of shards, so
 //! the other shards know the used ones only from its reports.
 
-use tokio::time::Instant;
-
-use super::{Shards, reports::counts};
+use super::{Router, reports::counts};
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::Report,
-    service::{Ctx, Frontend, KeyspaceName, wrong_answer},
-    state::{
-        DATABASES, Found, Placement, Policy, Query, ShardTable, database_id, database_number,
-        is_database,
-    },
+    service::Ctx,
+    state::{DATABASES, Placement, ShardTable, database_id, database_number, is_database},
 };
 
 const NAMES: [&str; DATABASES as usize] =
@@ -37,7 +32,7 @@ pub(super) fn reported<'a>(
     placements.filter(|database| table.all_placements().all(|one| one.name != database.name))
 }
 
-impl Shards {
+impl Router {
     /// Whether the setting `keyspaces` has this name of a database.
     pub(super) fn declares_database(&self, name: &str) -> bool {
         database_id(name).is_some_and(|id| self.declared_databases.contains(&id))
@@ -72,7 +67,7 @@ impl Shards {
     }
 
     /// The same after this node has learned all that shard 0 knows.
-    async fn current_id(&self, name: &str, ctx: Ctx) -> Result<u32> {
+    pub(crate) async fn current_id(&self, name: &str, ctx: Ctx) -> Result<u32> {
         self.learn_from(0, ctx).await?;
         let id = self.node()?.state().read().resolve(name);
         let exists = |id: &u32| !is_database(*id) || self.is_used_database(*id);
@@ -80,7 +75,7 @@ impl Shards {
     }
 
     /// Explains why a keyspace that should begin on another shard is said to exist.
-    pub(super) async fn check_no_database(&self, name: &str, shard: u32, ctx: Ctx) -> Result<()> {
+    pub(crate) async fn check_no_database(&self, name: &str, shard: u32, ctx: Ctx) -> Result<()> {
         if database_id(name).is_none() || !self.current_id(name, ctx).await.is_ok_and(is_database) {
             return Ok(());
         }
@@ -88,42 +83,6 @@ impl Shards {
             "cannot create the keyspace {name} on shard {shard}: the database {name} has keys or \
              locks on shard 0; create the keyspace there, which keeps them, and then move it: \
              larder keyspace move {name} --shard {shard}"
-        )))
-    }
-}
-
-impl Frontend {
-    /// The policy that the databases share with "default" at present.
-    ///
-    /// # Errors
-    /// As [`Frontend::query`], and `Unavailable` if shard 0 does not serve.
-    pub async fn policy_of_databases(&self, ctx: Ctx) -> Result<Policy> {
-        let begun = Instant::now();
-        if let Some(shards) = self.shards() {
-            Box::pin(shards.learn_from(0, ctx)).await?;
-        }
-        let listed = self.query(Query::Keyspaces, ctx.remaining(begun)).await?.found;
-        let Found::Keyspaces(all) = listed else { return Err(wrong_answer()) };
-        all.iter().find(|one| one.id == 0).map(|default| default.policy).ok_or_else(wrong_answer)
-    }
-
-    /// The number of a keyspace that has settings of its own.
-    ///
-    /// # Errors
-    /// As [`Frontend::keyspace`], and `Invalid` for a database that shares those of "default".
-    pub async fn created_keyspace(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<u32> {
-        let mut id = self.keyspace(keyspace, ctx).await?;
-        let Some(name) = keyspace.other().filter(|_| is_database(id)) else { return Ok(id) };
-        if let Some(shards) = self.cache.installation() {
-            id = Box::pin(shards.current_id(name, ctx)).await?;
-        }
-        if !is_database(id) {
-            return Ok(id);
-        }
-        Err(Error::Invalid(format!(
-            "the database {name} shares the max memory and the eviction policy of \"default\" on \
-             shard 0; first make it a keyspace of its own, which keeps its keys and its policy: \
-             `larder keyspace create {name} --max-memory SIZE`"
         )))
     }
 }

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    Shards,
+    Router,
     link::Link,
     reports::{REPORT_TIMEOUT, table_of},
     takeover::ABANDONED,
@@ -46,7 +46,7 @@ struct Candidate {
     link: Arc<Link>,
 }
 
-impl Shards {
+impl Router {
     /// The id of this node's cluster; `None` until it has one.
     pub fn own_cluster(&self) -> Option<ClusterId> {
         self.host.peers().cluster()
@@ -58,7 +58,7 @@ impl Shards {
     }
 
     /// Whether this node knows that its cluster was replaced.
-    pub(super) fn is_replaced(&self) -> bool {
+    pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Relaxed) || self.with_table(ShardTable::is_fenced) == Some(true)
     }
 
@@ -68,14 +68,14 @@ impl Shards {
     }
 
     /// Makes this node refuse requests. If it leads, it also commits that with its settings.
-    pub(super) fn fence(&self) {
+    pub(crate) fn fence(&self) {
         if !planted::has(Bug::ReplacedReturns) && !self.is_replaced.swap(true, Relaxed) {
             tracing::warn!("{}", self.why_fenced());
         }
     }
 
     /// Refuses a request after [`Self::fence`]. Needs no quorum, and passes without a lock.
-    pub(super) fn check_fence(&self) -> Result<()> {
+    pub(crate) fn check_fence(&self) -> Result<()> {
         match self.is_replaced.load(Relaxed) {
             true => {
                 Err(Error::Unavailable(format!("shard {}: {}", self.number, self.why_fenced())))
@@ -145,7 +145,7 @@ impl Shards {
     }
 
     /// Whether a majority of this cluster replies at any known address of its shard.
-    pub(super) async fn has_quorum(&self, shard: u32, cluster: [u8; 16], ctx: Ctx) -> bool {
+    pub(crate) async fn has_quorum(&self, shard: u32, cluster: [u8; 16], ctx: Ctx) -> bool {
         let all = self.candidates(shard, ctx).await;
         all.iter().any(|candidate| candidate.table.cluster() == cluster)
     }

@@ -1,15 +1,15 @@
-//! Routing: finds the shard of a keyspace, and forwards requests there.
+//! Finds the shard of a keyspace, and forwards requests there.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Repeat, Shards, nearest::is_local_read, wire::decode};
+use super::{Router, link::Repeat, nearest::is_local_read, wire::decode};
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
-    service::{Cache, Consistency, Ctx, Frontend, TxnResult, frontend::NO_KEYSPACE},
+    service::{Cache, Consistency, Ctx, TxnResult, request::NO_KEYSPACE},
     state::{Command, Machine, PartitionSet, Query, is_database},
 };
 
@@ -89,7 +89,7 @@ impl Needs<'_> {
     }
 }
 
-impl Shards {
+impl Router {
     /// Whether this shard serves what a request needs, by the state of this node.
     pub(super) fn serves<'a>(&self, needs: impl Into<Needs<'a>>) -> Result<(), Rejection> {
         let machine = self.host.node().ok_or(Rejection::NotOpen)?.state().read();
@@ -98,7 +98,7 @@ impl Shards {
     }
 
     /// Waits until this node has applied all that its shard has acknowledged.
-    pub(super) async fn catch_up(&self, ctx: Ctx) -> Result<()> {
+    pub(crate) async fn catch_up(&self, ctx: Ctx) -> Result<()> {
         self.local.read(Query::Limits, Consistency::Linearizable, ctx).await.map(drop)
     }
 
@@ -174,7 +174,7 @@ impl Shards {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub(super) async fn forward(
+    pub(crate) async fn forward(
         &self,
         mut shard: u32,
         request: &Request,
@@ -213,27 +213,5 @@ impl Shards {
                 sleep(CIRCLE_PAUSE).await;
             }
         }
-    }
-}
-
-impl Frontend {
-    /// All shards, if there are several and this frontend forwards requests to them.
-    pub fn shards(&self) -> Option<&Arc<Shards>> {
-        self.cache.shards()
-    }
-
-    /// As [`Shards::forward`]. The caller has checked the client's permissions.
-    ///
-    /// # Errors
-    /// That of the shard, or [`Rejection::Elsewhere`] if this frontend does not forward.
-    pub(crate) async fn forward(
-        &self,
-        shard: u32,
-        request: &Request,
-        repeat: Repeat,
-        ctx: Ctx,
-    ) -> Result<Option<Bytes>> {
-        let shards = self.shards().ok_or(Rejection::Elsewhere { shard })?;
-        shards.forward(shard, request, repeat, ctx).await
     }
 }

@@ -25,7 +25,7 @@ const MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The messages that wait for a stream. Those that are ready together leave in one frame.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     waiting: Mutex<Waiting>,
     changed: Notify,
 }
@@ -64,7 +64,7 @@ impl Drop for Sending {
 
 impl Outbox {
     /// Adds a message. It keeps its permits until it is written to the socket.
-    pub(super) fn push(
+    pub(crate) fn push(
         &self,
         message: &impl Message,
         permits: impl IntoIterator<Item = ResponsePermit>,
@@ -102,18 +102,18 @@ impl Outbox {
     }
 
     /// The bytes that wait.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.waiting.lock().bytes
     }
 
     /// Ends the stream after the messages that wait.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.waiting.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// The body with all messages.
-    pub(super) fn body(self: Arc<Self>) -> Body {
+    pub(crate) fn body(self: Arc<Self>) -> Body {
         Body::new(StreamBody::new(unfold(Sending(self), async |outbox| {
             let part = outbox.0.next().await?;
             Some((Ok::<_, Infallible>(Frame::data(part)), outbox))
@@ -140,19 +140,19 @@ impl Outbox {
 
 /// The messages that arrive in a body. Each method returns `None` once the stream has ended, or is
 /// broken.
-pub(super) struct Inbox {
+pub(crate) struct Inbox {
     body: Body,
     /// What is left of the last frame.
     rest: Bytes,
 }
 
 impl Inbox {
-    pub(super) fn new(body: Body) -> Self {
+    pub(crate) fn new(body: Body) -> Self {
         Self { body, rest: Bytes::new() }
     }
 
     /// The next reply. The caller of a write cannot know its size, so a large one waits for memory.
-    pub(super) async fn reply(&mut self) -> Option<Reply> {
+    pub(crate) async fn reply(&mut self) -> Option<Reply> {
         let length = self.length().await.filter(|length| *length <= MAX_REPLY_BYTES)?;
         if ResponsePermit::is_needed(length) {
             let _ = Box::pin(timeout(MEMORY_TIMEOUT, wait_for_memory(length as u64))).await;
@@ -161,17 +161,17 @@ impl Inbox {
     }
 
     /// The length of the next message.
-    pub(super) async fn length(&mut self) -> Option<usize> {
+    pub(crate) async fn length(&mut self) -> Option<usize> {
         Some(u32::from_be_bytes(self.take(LENGTH_BYTES).await?[..].try_into().ok()?) as usize)
     }
 
     /// Whether so many bytes have arrived.
-    pub(super) fn has(&self, length: usize) -> bool {
+    pub(crate) fn has(&self, length: usize) -> bool {
         length <= self.rest.len()
     }
 
     /// Reads so many bytes without keeping them.
-    pub(super) async fn skip(&mut self, mut length: usize) -> Option<()> {
+    pub(crate) async fn skip(&mut self, mut length: usize) -> Option<()> {
         while !self.has(length) {
             length -= self.rest.len();
             self.rest = self.frame().await?;
@@ -181,7 +181,7 @@ impl Inbox {
     }
 
     /// The next so many bytes.
-    pub(super) async fn take(&mut self, length: usize) -> Option<Bytes> {
+    pub(crate) async fn take(&mut self, length: usize) -> Option<Bytes> {
         if self.rest.is_empty() && length > 0 {
             self.rest = self.frame().await?;
         }

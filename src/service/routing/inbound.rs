@@ -20,13 +20,13 @@ use crate::{
 };
 
 /// The longest call: the largest write of any cluster, with room to spare.
-pub(super) const MAX_CALL_BYTES: usize = 192 * 1024 * 1024;
+pub(crate) const MAX_CALL_BYTES: usize = 192 * 1024 * 1024;
 /// Every node takes a call of this size, also those of earlier releases.
 pub(super) const USUAL_CALL_BYTES: usize = 32 * 1024 * 1024;
 /// The most parts of a call. Such a transaction has up to half as many arguments.
 const MAX_PARTS: usize = 512 * 1024;
 /// What a call counts besides its bytes. It includes a reply of this size.
-pub(super) const CALL_BYTES: usize = 1024;
+pub(crate) const CALL_BYTES: usize = 1024;
 /// The first field of a call, its id, has at most so many bytes.
 pub(super) const ID_BYTES: usize = 11;
 /// How long a large call waits for room. All behind it wait too, so it is then refused.
@@ -36,7 +36,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The room for the calls of all other nodes.
 #[derive(Clone)]
-pub(super) struct Capacity {
+pub(crate) struct Capacity {
     all: ResponseBudget,
     large: ResponseBudget,
 }
@@ -44,34 +44,34 @@ pub(super) struct Capacity {
 impl Capacity {
     /// Large calls get so many bytes. The others get twice that, because many of them only wait
     /// for changes.
-    pub(super) fn new(bytes: usize) -> Self {
+    pub(crate) fn new(bytes: usize) -> Self {
         Self { all: ResponseBudget::new(2 * bytes), large: ResponseBudget::new(bytes) }
     }
 }
 
 /// A call that has arrived.
-pub(super) struct InboundCall {
-    pub(super) id: u64,
+pub(crate) struct InboundCall {
+    pub(crate) id: u64,
     /// The call, or why it is refused.
-    pub(super) call: Result<Call>,
+    pub(crate) call: Result<Call>,
     /// The reply must keep this.
-    pub(super) permit: ResponsePermit,
+    pub(crate) permit: ResponsePermit,
 }
 
 /// The calls on one stream.
-pub(super) struct Inbound {
+pub(crate) struct Inbound {
     inbox: Inbox,
     room: Capacity,
     connection: Arc<Connection>,
 }
 
 impl Inbound {
-    pub(super) fn new(body: Body, room: Capacity, connection: Arc<Connection>) -> Self {
+    pub(crate) fn new(body: Body, room: Capacity, connection: Arc<Connection>) -> Self {
         Self { inbox: Inbox::new(body), room, connection }
     }
 
     /// The next call; `None` once the stream has ended, is broken, or stalls within a call.
-    pub(super) async fn next(&mut self) -> Option<InboundCall> {
+    pub(crate) async fn next(&mut self) -> Option<InboundCall> {
         let length = self.inbox.length().await.filter(|length| *length <= MAX_CALL_BYTES)?;
         let is_large = ResponsePermit::is_needed(length);
         let counted = CALL_BYTES + if is_large { 0 } else { length };

@@ -22,7 +22,7 @@ use tonic::{
 };
 
 use super::{
-    Shards,
+    Router,
     contacts::acknowledges_write,
     fencing::not_admitted,
     frames::{Inbox, Outbox},
@@ -40,11 +40,11 @@ use crate::{
 /// The path of the stream.
 pub const LINK_PATH: &str = "/larder.link.v1/Link";
 /// The request header with the highest feature level of the caller. Release 0.4 has none.
-pub(super) const LEVEL_HEADER: &str = "larder-level";
+pub(crate) const LEVEL_HEADER: &str = "larder-level";
 /// The response header with the node's cluster id, which may be empty. Release 0.4 has none.
-pub(super) const CLUSTER_HEADER: &str = "larder-cluster";
+pub(crate) const CLUSTER_HEADER: &str = "larder-cluster";
 /// The response header with the node's first [`LogEnd`], from feature level 6.
-pub(super) const LOG_END_HEADER: &str = "larder-log-end";
+pub(crate) const LOG_END_HEADER: &str = "larder-log-end";
 
 /// After so much silence the node gets a ping, and has so long to answer it.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
@@ -216,7 +216,7 @@ impl Link {
     /// The call's number gets the node's term, or is dropped if the node has named none.
     pub(super) async fn call(
         &self,
-        from: &Shards,
+        from: &Router,
         mut call: Call,
         deadline: Instant,
     ) -> Result<Bytes, Failed> {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use super::{
-    Shards,
+    Router,
     link::{Failed, Link, Repeat, lost_write},
     lost_replies::{Recovered, WriteNumbers},
     nearest::is_local_read,
@@ -36,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The links to the nodes of all other shards.
-pub(super) struct Links {
+pub(crate) struct Links {
     /// For each shard, in the order of preference.
     by_shard: RwLock<BTreeMap<u32, Vec<Arc<Link>>>>,
     resolver: Arc<dyn Resolver>,
@@ -62,7 +62,7 @@ impl Links {
     }
 
     /// Sets the nodes of a shard. Links to those that stay are kept.
-    pub(super) fn set(&self, shard: u32, members: &[Member], configured: &[String]) {
+    pub(crate) fn set(&self, shard: u32, members: &[Member], configured: &[String]) {
         let mut members: Vec<_> = members.iter().collect();
         members.sort_by_key(|member| (!member.leader, !member.voter));
         let members = members.iter().map(|one| (&one.client_address, one.last_ip.parse().ok()));
@@ -134,7 +134,7 @@ impl Links {
     }
 }
 
-impl Shards {
+impl Router {
     /// The best node of another shard, and whether all have failed lately.
     pub(super) fn best_link(&self, shard: u32) -> Result<(Arc<Link>, bool)> {
         let set = || {
@@ -167,7 +167,7 @@ impl Shards {
     /// # Errors
     /// Those of the node. `Unavailable` if none serves in time, and `OutcomeUnknown` if the answer
     /// to a call that may not be repeated is lost, and no member has its outcome.
-    pub(super) async fn call(
+    pub(crate) async fn call(
         &self,
         shard: u32,
         request: &Request,

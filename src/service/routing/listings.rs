@@ -1,6 +1,6 @@
 //! The keyspaces that each shard knew at one of its revisions.
 
-use super::Shards;
+use super::Router;
 use crate::state::{Machine, Position, ShardTable, is_database};
 
 /// What one shard knew at one moment.
@@ -45,7 +45,7 @@ impl Listing {
     }
 }
 
-impl Shards {
+impl Router {
     /// The last listing of each shard that has answered, and the own one once this node has caught
     /// up.
     pub(crate) fn listings(&self) -> Vec<Listing> {

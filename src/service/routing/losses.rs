@@ -1,8 +1,6 @@
 //! A shard that has lost its data: which keyspaces begin empty, and its max memory.
 
-use futures::future::join_all;
-
-use super::{Shards, keeper::STEP, reports::limits_of};
+use super::{Router, reports::limits_of};
 use crate::{
     error::{Error, Result},
     history::Kind,
@@ -10,30 +8,7 @@ use crate::{
     state::{Command, Operation, Outlook, ShardTable},
 };
 
-/// What a recovery of this node would keep.
-#[derive(Debug)]
-pub struct RecoveryPlan {
-    /// By what the shards that answer know.
-    pub outlook: Outlook,
-    /// The shards that do not answer. They may know of more keyspaces.
-    pub silent: Vec<u32>,
-}
-
-impl Shards {
-    /// Finds out what a recovery of this node would keep. Needs no leader in this shard.
-    ///
-    /// # Errors
-    /// `Unavailable` if the node is starting, or its log cannot be applied.
-    pub async fn plan_recovery(&self) -> Result<RecoveryPlan> {
-        let (node, others) = (self.node()?, self.others());
-        let answers = join_all(others.iter().map(|shard| self.ask(*shard, false, STEP))).await;
-        let silent = others.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
-        let silent = silent.map(|(shard, _)| *shard).collect();
-        let told: Vec<_> = answers.into_iter().flatten().collect();
-        let outlook = node.after_whole_log(move |machine| machine.outlook(&told)).await?;
-        Ok(RecoveryPlan { outlook, silent })
-    }
-
+impl Router {
     /// The keyspaces that begin empty when this shard learns a table. While it waits for a shard,
     /// it may also learn of them from one that it has heard before.
     pub(super) fn lost_by(&self, told: &ShardTable) -> Option<Outlook> {

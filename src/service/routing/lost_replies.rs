@@ -19,7 +19,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Shards,
+    Router,
     link::{Failed, Link},
     wire::{decode, encode},
 };
@@ -30,7 +30,7 @@ use crate::{
     raft::{FIRST_FORWARDED, KeptOutcome, TxnResult, Verdict},
     service::{
         Cache, Ctx,
-        replication::replicated::{LOST_ANSWER, term_is_over},
+        replica::replicated::{LOST_ANSWER, term_is_over},
     },
     state::{METERED_LEVEL, WriteNumber, codec::encode_applied},
 };
@@ -71,9 +71,9 @@ pub(super) enum Recovered {
     Unknown,
 }
 
-impl Shards {
+impl Router {
     /// How far this node's log is, for the numbers of a caller. `None` below feature level 6.
-    pub(super) fn log_end(&self) -> Option<LogEnd> {
+    pub(crate) fn log_end(&self) -> Option<LogEnd> {
         let node = self.host.node().filter(|_| self.local.feature_level() >= METERED_LEVEL)?;
         Some(LogEnd { term: node.write_term(), applied: node.state().applied() })
     }
@@ -82,7 +82,7 @@ impl Shards {
     ///
     /// # Errors
     /// `Unavailable` if its term is over. The reply names the new one.
-    pub(super) fn check_number(&self, number: pb::WriteNumber) -> Result<WriteNumber> {
+    pub(crate) fn check_number(&self, number: pb::WriteNumber) -> Result<WriteNumber> {
         match self.node()?.write_term() == number.term {
             true => Ok(number_of(number)),
             false => Err(term_is_over()),
@@ -94,7 +94,7 @@ impl Shards {
     ///
     /// # Errors
     /// `OutcomeUnknown` if this node cannot tell.
-    pub(super) async fn answer_outcome(&self, asked: AskOutcome, ctx: Ctx) -> Result<Bytes> {
+    pub(crate) async fn answer_outcome(&self, asked: AskOutcome, ctx: Ctx) -> Result<Bytes> {
         let unknown = || Error::OutcomeUnknown("the node does not have the outcome".into());
         let is_ours = self.own_cluster().is_some_and(|own| own.0[..] == asked.cluster[..]);
         let write = asked.write.filter(|_| is_ours).map(number_of).ok_or_else(unknown)?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{Shards, link::Failed, wire::decode};
+use super::{Router, link::Failed, wire::decode};
 use crate::{
     admission::{Connection, WorkBudget},
     error::{Error, NodeRef, Result},
@@ -29,7 +29,7 @@ pub type RunRedis = Box<
         + Sync,
 >;
 
-impl Shards {
+impl Router {
     /// Runs commands of Redis clients in this way from now on. Only the first call counts.
     pub fn on_redis(&self, run: RunRedis) {
         let _ = self.run_redis.set(run);

@@ -1,9 +1,9 @@
 //! The declared keyspaces that do not exist or are not spread, for `larder check`.
 
-use super::Shards;
+use super::Router;
 use crate::{error::Error, proto::link::MissingKeyspace};
 
-impl Shards {
+impl Router {
     /// Notes why a declared keyspace was not created, or that nothing prevents it.
     pub(crate) fn note_refusal(&self, name: &str, error: Option<&Error>) {
         if let Some(reason) = self.declared.lock().get_mut(name) {
@@ -16,7 +16,7 @@ impl Shards {
         let Some(node) = self.host.node().filter(|_| self.number == 0) else { return Vec::new() };
         let (declared, machine) = (self.declared.lock(), node.state().read());
         let missing = declared.iter().filter(|(name, _)| machine.keyspace_id(name).is_none());
-        let unspread = self.unspread.lock();
+        let unspread = self.obstacles.unspread.lock();
         let missing = missing.map(|one| (one, false)).chain(unspread.iter().map(|one| (one, true)));
         let named = |((name, reason), not_spread): ((&String, &String), bool)| MissingKeyspace {
             name: name.clone(),

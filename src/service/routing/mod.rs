@@ -1,84 +1,37 @@
-//! Several shards: takes each request to the shard that has its keyspace, and moves keyspaces.
+//! Routing: takes each request to the shard that has its keyspace.
 //!
 //! The replicated state decides who has a keyspace (`state::shards`). A node asks its own state
-//! first. If that names another shard, the node passes the request on, and that shard's state has
+//! first. If that names another shard, the node forwards the request, and that shard's state has
 //! the last word. So an outdated table costs a hop, and never gives a wrong answer.
 //!
 //! | file | its job |
 //! |---|---|
-//! | `routed`, `routing` | the cache above all shards; where a keyspace is, and how to get there |
-//! | `reads`, `changes` | reads and watches of keyspaces that are elsewhere |
-//! | `split`, `slot_rule` | requests with keys of several shards; those that are refused |
+//! | `routed`, `forward` | the cache above all shards; where a keyspace is, and how to get there |
+//! | `writes`, `claims`, `changes` | writes, leases and watches on other shards |
+//! | `sessions` | sessions of shard 0 on the other shards |
+//! | `propagation` | waits until every owner has a change of a keyspace |
+//! | `messages` | channels and Redis clients on other shards |
 //! | `link`, `links` | calls to one node of another shard; which of its nodes to call |
+//! | `nearest`, `outages` | which node gets `local` reads; refusals while a shard is down |
 //! | `lost_replies` | what became of a write whose reply is lost |
-//! | `nearest` | which of them gets `local` reads |
-//! | `frames`, `wire` | the bytes of calls |
-//! | `inbound`, `answers` | which calls a node has room for; what it does with one |
-//! | `reports`, `status` | what shards say about themselves, and how operators see it |
+//! | `frames`, `wire`, `inbound` | the bytes of calls; how calls arrive |
+//! | `reports`, `learning` | what shards say about themselves; how the table follows that |
+//! | `obstacles`, `missing`, `disks`, `cross_slots` | parts of a report |
+//! | `keyspaces`, `databases` | the keyspaces of all shards; the databases, which no table lists |
 //! | `listings` | the keyspaces that each shard knew at one of its revisions |
-//! | `keeper` | lets the table of this shard follow its settings and the other shards |
+//! | `owners` | the owners of partitions, for clients of Redis Cluster |
 //! | `fencing` | keeps requests away from a cluster that was replaced |
 //! | `takeover`, `contacts` | whether a recovered cluster may serve; the evidence against that |
 //! | `losses` | keyspaces that begin empty after a loss of data |
-//! | `mover` | takes a keyspace or a partition to another shard |
-//! | `rebalance`, `active` | which partition moves next; how many shards have data, and drains |
-//! | `drain_capacity` | whether a drain would evict keys |
-//! | `databases` | the numbered databases, which no table lists |
-//! | `tenants` | warns of roles whose databases share their memory |
-//! | `declared`, `missing` | spreads declared keyspaces; those that are not as declared |
-//! | `spreading`, `progress` | what administrators ask of a spread keyspace; how far that is |
-//! | `sessions` | sessions of shard 0 on the other shards |
-//! | `commands` | what administrators ask of several shards |
-//! | `propagation` | waits until every owner has a change of a keyspace |
-//! | `owners` | the owners of partitions, for clients of Redis Cluster |
-//! | `messages` | channels and Redis clients on other shards |
 //!
 //! # Invariants
 //! - The node of the client checks its rights. Only nodes may make calls.
-//! - A node never passes on a call. It names the shard, and the caller goes there.
+//! - A node never forwards a call. It names the shard, and the caller goes there.
 //! - A write is sent again only if it had no effect.
-
-mod active;
-mod answers;
-mod changes;
-mod commands;
-mod contacts;
-mod databases;
-mod declared;
-mod drain_capacity;
-mod fencing;
-mod frames;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
-mod inbound;
-mod keeper;
-mod link;
-mod links;
-mod listings;
-mod losses;
-mod lost_replies;
-mod messages;
-mod missing;
-mod mover;
-mod nearest;
-mod outages;
-mod owners;
-mod progress;
-mod propagation;
-mod reads;
-mod rebalance;
-mod reports;
-mod routed;
-mod routing;
-mod sessions;
-mod slot_rule;
-mod split;
-mod spreading;
-mod status;
-mod takeover;
-mod target_disk;
-mod tenants;
-mod wire;
+//!
+//! # Not here
+//! Moves (`placement`), requests that need several shards (`cross_shard`), and the other end of a
+//! call (`answering`).
 
 use std::{
     collections::BTreeMap,
@@ -91,32 +44,49 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub use active::ActiveSetting;
-pub use answers::Answering;
-pub use declared::DeclaredSpread;
-pub use link::{LINK_PATH, Repeat};
-pub use losses::RecoveryPlan;
-pub use messages::RunRedis;
-pub use owners::KeyOwner;
-pub use progress::SpreadProgress;
-pub(crate) use reads::ReadAnywhere;
-pub use routed::Routed;
-pub(crate) use routing::route;
-pub(crate) use split::Pieces;
-pub use spreading::SpreadOptions;
-pub use status::{KeyspaceMove, PlacedKeyspace, ShardStatus};
-pub use wire::{consistency_of, freshness};
-
-use self::{inbound::Capacity, links::Links, reports::Heard, slot_rule::CrossSlots};
-use super::{DeferredCache, KeyspaceName};
+use self::{
+    cross_slots::CrossSlots, inbound::Capacity, links::Links, messages::RunRedis, reports::Heard,
+};
 use crate::{
     admission::ResponseBudget,
     error::{Error, Result},
     history::History,
     net::{DialTls, Resolver},
     raft::{Node, PeerHost, Relay},
+    service::{DeferredCache, KeyspaceName},
     state::{MAX_SHARDS, PartitionMap, ShardTable, database_id},
 };
+
+pub(super) mod changes;
+mod claims;
+mod contacts;
+mod cross_slots;
+mod databases;
+pub(super) mod disks;
+mod fencing;
+pub(super) mod forward;
+pub(super) mod frames;
+pub(super) mod inbound;
+pub(super) mod keyspaces;
+pub(super) mod learning;
+pub(super) mod link;
+mod links;
+mod listings;
+mod losses;
+mod lost_replies;
+pub(super) mod messages;
+mod missing;
+mod nearest;
+pub(super) mod obstacles;
+pub(super) mod outages;
+pub(super) mod owners;
+mod propagation;
+pub(super) mod reports;
+pub(super) mod routed;
+mod sessions;
+mod takeover;
+pub(super) mod wire;
+mod writes;
 
 /// What a node is told about shards.
 pub struct ShardOptions {
@@ -124,8 +94,6 @@ pub struct ShardOptions {
     pub number: u32,
     /// Client addresses of all shards; empty if there is only one.
     pub addresses: BTreeMap<u32, Vec<String>>,
-    /// Reads how many of them should have data.
-    pub active: ActiveSetting,
     /// Whether a drain may evict keys.
     pub drain_evicts: bool,
     /// The names in the setting `keyspaces`.
@@ -140,54 +108,49 @@ pub struct ShardOptions {
     pub history: History,
 }
 
-/// All shards, as one node sees them.
-pub struct Shards {
-    number: u32,
-    configured: BTreeMap<u32, Vec<String>>,
-    host: Arc<PeerHost>,
+/// Knows where each keyspace is, and calls the other shards.
+pub struct Router {
+    pub(super) number: u32,
+    pub(super) configured: BTreeMap<u32, Vec<String>>,
+    pub(super) host: Arc<PeerHost>,
     /// The cache of this shard.
-    local: Arc<DeferredCache>,
+    pub(super) local: Arc<DeferredCache>,
     /// Whether there are other shards. Without any, requests do not look at the table.
-    are_several: AtomicBool,
+    pub(super) are_several: AtomicBool,
     /// Whether this node has heard that its cluster was replaced.
     is_replaced: AtomicBool,
     /// Whether this node has given up the takeover of its recovered cluster.
     is_abandoned: AtomicBool,
     contacts: contacts::Contacts,
-    links: Links,
+    pub(super) links: Links,
     local_reads: nearest::LocalReads,
     /// For the calls of other nodes.
-    calls: Capacity,
+    pub(super) calls: Capacity,
     /// What the other shards have said last.
-    heard: Mutex<BTreeMap<u32, Heard>>,
+    pub(super) heard: Mutex<BTreeMap<u32, Heard>>,
     /// For each shard, when this node began the last question whose answer it has learned.
     learned: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
     /// For each shard that is down, when a request last asked whether it is back.
     probed: [tokio::sync::Mutex<Option<Instant>>; MAX_SHARDS as usize],
-    /// Why moves do not go on, by keyspace.
-    obstacles: Mutex<BTreeMap<u32, mover::Obstacle>>,
-    drain_evicts: bool,
+    pub(super) obstacles: obstacles::Obstacles,
+    pub(super) drain_evicts: bool,
     /// The declared keyspaces by name, each with the reason of its last refusal.
     declared: Mutex<BTreeMap<String, String>>,
     /// The fixed ids of the databases that have one of these names.
     declared_databases: Vec<u32>,
-    /// Those that are declared as spread and are not, each with the reason.
-    unspread: Mutex<BTreeMap<String, String>>,
     cross_slots: CrossSlots,
-    active: active::ActiveShards,
     /// Published messages for the nodes of other shards.
     relay: Relay,
-    run_redis: OnceLock<RunRedis>,
-    history: History,
+    pub(super) run_redis: OnceLock<RunRedis>,
+    pub(super) history: History,
 }
 
-impl Shards {
+impl Router {
     /// The shards beside `local`, the cache of the node behind `host`.
     pub fn new(options: ShardOptions, host: Arc<PeerHost>, local: Arc<DeferredCache>) -> Arc<Self> {
         let ShardOptions {
             number,
             addresses,
-            active,
             drain_evicts,
             declared,
             resolver,
@@ -210,13 +173,11 @@ impl Shards {
             heard: Mutex::default(),
             learned: Default::default(),
             probed: Default::default(),
-            obstacles: Mutex::default(),
+            obstacles: obstacles::Obstacles::default(),
             drain_evicts,
             declared_databases: declared.iter().filter_map(|name| database_id(name)).collect(),
             declared: Mutex::new(declared.into_iter().map(|name| (name, String::new())).collect()),
-            unspread: Mutex::default(),
             cross_slots: CrossSlots::default(),
-            active: active::ActiveShards::new(active),
             relay: Relay::default(),
             run_redis: OnceLock::new(),
             history,
@@ -240,7 +201,7 @@ impl Shards {
     }
 
     /// The numbers of the other shards.
-    fn others(&self) -> Vec<u32> {
+    pub(super) fn others(&self) -> Vec<u32> {
         self.addresses().into_keys().filter(|shard| *shard != self.number).collect()
     }
 
@@ -263,12 +224,12 @@ impl Shards {
         self.host.peers().cluster().filter(|_| is_first).map(|cluster| cluster.0)
     }
 
-    fn node(&self) -> Result<&Arc<Node>> {
+    pub(super) fn node(&self) -> Result<&Arc<Node>> {
         self.host.node().ok_or_else(|| self.local.starting())
     }
 
     /// Looks at the table that this node has applied; `None` if there is none.
-    fn with_table<T>(&self, look: impl FnOnce(&ShardTable) -> T) -> Option<T> {
+    pub(super) fn with_table<T>(&self, look: impl FnOnce(&ShardTable) -> T) -> Option<T> {
         self.host.node()?.state().read().shard_table().map(look)
     }
 
@@ -304,6 +265,6 @@ impl Shards {
 }
 
 /// The error for bytes from another shard that make no sense.
-fn unreadable(why: impl std::fmt::Display) -> Error {
+pub(super) fn unreadable(why: impl std::fmt::Display) -> Error {
     Error::OutcomeUnknown(format!("a message between shards cannot be read: {why}"))
 }

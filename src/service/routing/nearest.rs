@@ -23,9 +23,10 @@ use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
 use super::{
-    Shards, consistency_of,
-    keeper::ROUND,
+    Router,
+    learning::ROUND,
     link::{Failed, Link},
+    wire::consistency_of,
 };
 use crate::{
     error::{Error, Result},
@@ -68,9 +69,9 @@ impl RoundTrips {
     }
 }
 
-impl Shards {
+impl Router {
     /// Measures the round trips to the members of the other shards, for ever.
-    pub(super) async fn measure_distances(&self) {
+    pub(crate) async fn measure_distances(&self) {
         loop {
             sleep(ROUND).await;
             let is_replica = is_read_replica(self.host.peers().local_node().incarnation);

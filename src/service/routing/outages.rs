@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::{Shards, consistency_of, reports::REPORT_TIMEOUT};
+use super::{Router, reports::REPORT_TIMEOUT, wire::consistency_of};
 use crate::{
     error::{Error, Result},
     proto::link::call::Request,
@@ -21,9 +21,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The time in which no quorum of a shard has answered.
 #[derive(Debug, Clone)]
-pub(super) struct Outage {
+pub(crate) struct Outage {
     pub(super) since: Instant,
-    pub(super) error: Error,
+    pub(crate) error: Error,
 }
 
 /// Whether a request fails without a quorum.
@@ -51,7 +51,7 @@ pub(super) fn needs_quorum(request: &Request) -> bool {
     }
 }
 
-impl Shards {
+impl Router {
     /// The error of a shard that has been down for long. With `needs_quorum` false, one node that
     /// answers is enough.
     fn long_outage(&self, shard: u32, needs_quorum: bool) -> Option<Error> {
@@ -111,7 +111,7 @@ impl Shards {
 }
 
 /// The cause of an error, without the advice for clients.
-pub(super) fn cause(error: &Error) -> String {
+pub(crate) fn cause(error: &Error) -> String {
     match error {
         Error::Unavailable(why)
         | Error::ResourceExhausted(why)

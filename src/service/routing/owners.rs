@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Shards;
+use super::Router;
 use crate::{
     service::KeyspaceName,
     state::{Machine, PartitionMap, partition},
@@ -19,7 +19,7 @@ pub enum KeyOwner {
     Arriving,
 }
 
-impl Shards {
+impl Router {
     /// Whether this node knows of a spread keyspace, and of other shards.
     pub fn has_spread_keyspaces(&self) -> bool {
         self.with_shards(|machine| machine.spread_keyspaces().next()).is_some()

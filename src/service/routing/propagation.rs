@@ -13,7 +13,8 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Repeat, Shards,
+    Router,
+    link::Repeat,
     outages::cause,
     reports::{REPORT_TIMEOUT, table_of},
 };
@@ -40,7 +41,7 @@ fn unconfirmed(error: &Error) -> Error {
     ))
 }
 
-impl Shards {
+impl Router {
     /// Runs `commit`, which changes or drops a keyspace, and waits until all owners have that.
     pub(super) async fn change_on_all_owners<F: Future<Output = Result<Applied>>>(
         &self,
@@ -88,7 +89,7 @@ impl Shards {
     ///
     /// # Errors
     /// `OutcomeUnknown`.
-    pub(super) async fn confirm_change(
+    pub(crate) async fn confirm_change(
         &self,
         id: u32,
         shards: BTreeSet<u32>,

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    Repeat, Shards, drain_capacity::draining_bytes, outages::Outage, unreadable, wire::decode,
+    Router, keyspaces::draining_bytes, link::Repeat, outages::Outage, unreadable, wire::decode,
 };
 use crate::{
     error::{Error, Result},
@@ -23,29 +23,29 @@ use crate::{
 };
 
 /// How long a shard may take for a report that nobody waits for, or that only people read.
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that has not answered its leader for so long counts as down.
 const SILENT: Duration = Duration::from_secs(2);
 /// The feature level that has shards.
-pub(super) const LEVEL: u32 = 3;
+pub(crate) const LEVEL: u32 = 3;
 
 /// What another shard has said last.
 #[derive(Default)]
-pub(super) struct Heard {
-    pub(super) report: Report,
+pub(crate) struct Heard {
+    pub(crate) report: Report,
     /// The client address of the node that has sent it.
-    pub(super) address: String,
+    pub(crate) address: String,
     /// The last table that its majority has confirmed.
-    pub(super) table: Option<ShardTable>,
+    pub(crate) table: Option<ShardTable>,
     /// Why the last question got no answer.
-    pub(super) silence: Option<String>,
+    pub(crate) silence: Option<String>,
     /// Set while no quorum of it answers.
-    pub(super) outage: Option<Outage>,
+    pub(crate) outage: Option<Outage>,
 }
 
 impl Heard {
     /// Its table, if it answers and serves. `Err` says why not.
-    pub(super) fn serving(&self) -> Result<&ShardTable, &str> {
+    pub(crate) fn serving(&self) -> Result<&ShardTable, &str> {
         match (&self.silence, self.report.problem.as_str()) {
             (Some(why), _) => Err(why),
             (None, "") => self.table.as_ref().ok_or("it is starting"),
@@ -54,14 +54,14 @@ impl Heard {
     }
 
     /// What it says about a keyspace that is spread or being divided.
-    pub(super) fn spread(&self, id: u32) -> Option<&pb::Spread> {
+    pub(crate) fn spread(&self, id: u32) -> Option<&pb::Spread> {
         self.report.spread.iter().find(|one| one.id == id)
     }
 }
 
-impl Shards {
+impl Router {
     /// What this shard says about itself. Only a confirmed report has the table.
-    pub(super) fn report(&self, is_confirmed: bool) -> Result<Report> {
+    pub(crate) fn report(&self, is_confirmed: bool) -> Result<Report> {
         self.report_at_level(is_confirmed, FEATURE_LEVEL)
     }
 
@@ -79,7 +79,7 @@ impl Shards {
     }
 
     /// The report for a node that can read this feature level.
-    pub(super) fn report_at_level(&self, is_confirmed: bool, level: u32) -> Result<Report> {
+    pub(crate) fn report_at_level(&self, is_confirmed: bool, level: u32) -> Result<Report> {
         let is_confirmed = is_confirmed && !self.is_replaced();
         let node = self.node()?;
         let member = |member: Member| pb::Member {
@@ -97,13 +97,13 @@ impl Shards {
             node.membership_view().into_iter().flat_map(|view| view.members.into_values());
         let silent = progress.filter(|member| member.silent_for.is_none_or(|time| time >= SILENT));
         let silent = silent.map(|member| member.name).collect();
-        let (problem, obstacles) = (self.problem(), self.obstacles.lock().clone());
+        let (problem, obstacles) = (self.problem(), self.obstacles.moves.lock().clone());
         // Without a running clock, the estimate is the time of the last entry.
         let is_confirmed = is_confirmed && node.peers().clock().is_settled();
         let (cluster, now_ms) = (node.peers().cluster(), node.clock_estimate().0);
         let (date_ahead_ms, feature_level) =
             (self.local.date_ahead_ms(), self.local.feature_level());
-        let waiting = self.active.waiting.lock().clone().unwrap_or_default();
+        let waiting = self.obstacles.drain.lock().clone().unwrap_or_default();
         let missing_keyspaces = self.missing_keyspaces();
         let (contacts, recovery_age_ms) = (self.contacts(), self.recovery_age_ms());
         let machine = node.state().read();
@@ -190,7 +190,7 @@ impl Shards {
     }
 
     /// Why this shard does not serve its keyspaces.
-    pub(super) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         let node = self.host.node()?;
         if self.is_replaced() {
             return Some(self.why_fenced().into());
@@ -231,12 +231,12 @@ impl Shards {
     ///
     /// # Errors
     /// `Unavailable` unless a majority of the shard confirms the table.
-    pub(super) async fn ask(&self, shard: u32, with_reads: bool, ctx: Ctx) -> Result<ShardTable> {
+    pub(crate) async fn ask(&self, shard: u32, with_reads: bool, ctx: Ctx) -> Result<ShardTable> {
         Ok(self.ask_for_report(shard, with_reads, ctx).await?.0)
     }
 
     /// The same with the whole report. Another question may have replaced the noted one by now.
-    pub(super) async fn ask_for_report(
+    pub(crate) async fn ask_for_report(
         &self,
         shard: u32,
         with_reads: bool,
@@ -334,7 +334,7 @@ impl Shards {
     }
 
     /// A report of any shard that is as of now.
-    pub(super) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
+    pub(crate) async fn fresh_report(&self, shard: u32, ctx: Ctx) -> Result<Report> {
         if shard == self.number {
             self.catch_up(ctx).await?;
             return self.report(true);
@@ -344,7 +344,7 @@ impl Shards {
     }
 
     /// A report with nothing but the clock, as a majority confirms it.
-    pub(super) async fn clock_report(&self, ctx: Ctx) -> Result<Report> {
+    pub(crate) async fn clock_report(&self, ctx: Ctx) -> Result<Report> {
         let node = self.node()?;
         self.catch_up(ctx).await?;
         check_clock(node)?;
@@ -364,7 +364,7 @@ impl Shards {
     }
 
     /// How far the clock of another shard is ahead, in milliseconds. A slow call widens the range.
-    pub(super) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<RangeInclusive<i64>> {
+    pub(crate) async fn clock_ahead_ms(&self, shard: u32, ctx: Ctx) -> Result<RangeInclusive<i64>> {
         /// A wider range is worth another call, because keys would expire so much later.
         const NARROW_MS: i64 = 20;
         const CALLS: usize = 3;
@@ -413,7 +413,7 @@ fn check_clock(node: &Node) -> Result<()> {
 }
 
 /// Puts the counts of a shard's members into its report.
-pub(super) fn add_reads(report: &mut Report, reads: ReadCounts) {
+pub(crate) fn add_reads(report: &mut Report, reads: ReadCounts) {
     for keyspace in &mut report.keyspaces {
         let ReadCount { hits, misses, .. } = reads.of(keyspace.id);
         (keyspace.hits, keyspace.misses) = (hits, misses);
@@ -424,12 +424,12 @@ pub(super) fn add_reads(report: &mut Report, reads: ReadCounts) {
 }
 
 /// The table in a report, if it has one.
-pub(super) fn table_of(report: &Report) -> Result<Option<ShardTable>> {
+pub(crate) fn table_of(report: &Report) -> Result<Option<ShardTable>> {
     let table = (!report.table.is_empty()).then(|| decode_table(report.table.clone()));
     table.transpose().map_err(unreadable)
 }
 
-pub(super) fn counts(report: &Report, keyspace: u32) -> Option<&pb::Keyspace> {
+pub(crate) fn counts(report: &Report, keyspace: u32) -> Option<&pb::Keyspace> {
     report.keyspaces.iter().find(|one| one.id == keyspace)
 }
 
@@ -455,7 +455,7 @@ fn reported_limits(mut limits: LimitsInfo) -> Vec<u64> {
     numbers_of(&mut limits).into_iter().map(|number| *number).chain([value_bytes]).collect()
 }
 
-pub(super) fn limits_of(report: &Report) -> LimitsInfo {
+pub(crate) fn limits_of(report: &Report) -> LimitsInfo {
     let (mut limits, mut reported) = (LimitsInfo::default(), report.limits.iter().copied());
     numbers_of(&mut limits).into_iter().zip(&mut reported).for_each(|(to, from)| *to = from);
     // A node of release 0.4 does not report it.

@@ -9,7 +9,12 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{sync::watch, time::Instant};
 
-use super::{Repeat, Shards, route, routing::Needs, unreadable};
+use super::{
+    Router,
+    forward::{Needs, route},
+    link::Repeat,
+    unreadable,
+};
 use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
@@ -29,41 +34,41 @@ const FROZEN_PAUSE: Duration = Duration::from_millis(5);
 /// The cache of all shards. With only one, it adds nothing to a request.
 #[derive(Clone)]
 pub struct Routed {
-    shards: Arc<Shards>,
+    router: Arc<Router>,
     /// False for the calls of other nodes, which go to the next shard themselves.
     forwards: bool,
 }
 
 impl Routed {
     /// The cache for the clients of this node.
-    pub fn new(shards: Arc<Shards>) -> Arc<Self> {
-        Arc::new(Self { shards, forwards: true })
+    pub fn new(router: Arc<Router>) -> Arc<Self> {
+        Arc::new(Self { router, forwards: true })
     }
 
     /// The cache for the calls of other nodes.
-    pub(super) fn for_calls(shards: Arc<Shards>) -> Arc<Self> {
-        Arc::new(Self { shards, forwards: false })
+    pub(crate) fn for_calls(router: Arc<Router>) -> Arc<Self> {
+        Arc::new(Self { router, forwards: false })
     }
 
     /// Makes sure that this node is not behind when it names another shard to a node.
     async fn locate(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
-        self.shards.node()?;
-        self.shards.check_fence()?;
-        self.shards.hear_of(needs.keyspace(), ctx).await?;
-        if !self.forwards && self.shards.serves(needs).is_err_and(|why| is_misdirected(&why)) {
-            self.shards.catch_up(ctx).boxed().await?;
+        self.router.node()?;
+        self.router.check_fence()?;
+        self.router.hear_of(needs.keyspace(), ctx).await?;
+        if !self.forwards && self.router.serves(needs).is_err_and(|why| is_misdirected(&why)) {
+            self.router.catch_up(ctx).boxed().await?;
         }
         Ok(())
     }
 
     async fn write_anywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
-        let (shards, begun) = (&self.shards, Instant::now());
+        let (router, begun) = (&self.router, Instant::now());
         if !command.operation.has_placement() {
             return match command.operation {
                 Operation::SetLimits { .. } | Operation::RaiseRevision(_) if self.forwards => {
-                    shards.write_everywhere(command, ctx).boxed().await
+                    router.write_everywhere(command, ctx).boxed().await
                 }
-                _ => shards.local.write(command, ctx).await,
+                _ => router.local.write(command, ctx).await,
             };
         }
         let written = match &command.operation {
@@ -71,11 +76,11 @@ impl Routed {
                 if self.forwards && !planted::has(Bug::UnconfirmedDrop) =>
             {
                 let commit = |ctx| self.write_at_owner(&command, ctx);
-                shards.change_on_all_owners(command.keyspace, commit, ctx).boxed().await
+                router.change_on_all_owners(command.keyspace, commit, ctx).boxed().await
             }
             Operation::CreateKeyspace { name, .. } if self.forwards => {
                 command.validate()?;
-                shards.finish_drop(name, ctx).boxed().await?;
+                router.finish_drop(name, ctx).boxed().await?;
                 self.write_at_owner(&command, ctx.remaining(begun)).boxed().await
             }
             _ => self.write_at_owner(&command, ctx).await,
@@ -83,39 +88,39 @@ impl Routed {
         // The caller sends the write of an adopted database again, in the same session.
         let is_dropped = is_gone(&written) && !is_database(command.keyspace);
         if self.forwards && command.session.is_some() && is_dropped {
-            return shards.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
+            return router.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
         }
         written
     }
 
     async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
-        let (shards, begun) = (&self.shards, Instant::now());
+        let (router, begun) = (&self.router, Instant::now());
         // The node that has numbered a write looks for its outcome on this shard.
         let forwards = self.forwards && command.number.is_none();
         route!(self.write_here(command, ctx.remaining(begun)).await, shard if forwards => {
             command.validate_write(ValueLimit::MOST)?;
             let request = Request::Write(encode_command(command));
-            let answer = shards.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
+            let answer = router.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
             answer.await?.map(|answer| decode_applied(answer).map_err(unreadable)).transpose()
         })
     }
 
     /// Writes on this shard, once it serves the keyspace.
     async fn write_here(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
-        let (shards, begun) = (&self.shards, Instant::now());
-        let mut unadopted = command.session.filter(|_| shards.number != 0);
+        let (router, begun) = (&self.router, Instant::now());
+        let mut unadopted = command.session.filter(|_| router.number != 0);
         let needs = Needs::Command(command);
         self.locate(needs, ctx).await?;
         loop {
-            if !planted::has(Bug::FrozenWrites) || shards.serves(needs) != Err(Rejection::Frozen) {
-                shards.wait_for(needs, ctx.remaining(begun)).await?;
+            if !planted::has(Bug::FrozenWrites) || router.serves(needs) != Err(Rejection::Frozen) {
+                router.wait_for(needs, ctx.remaining(begun)).await?;
             }
-            let written = shards.local.write(command.clone(), ctx.remaining(begun)).await;
+            let written = router.local.write(command.clone(), ctx.remaining(begun)).await;
             let (Ok(Applied { outcome: Outcome::Rejected(rejection), .. })
             | Err(Error::Rejected(rejection))) = &written
             else {
-                if written.is_ok() && Shards::concerns_all(&command.operation) {
-                    shards.announce(&command.operation).boxed().await;
+                if written.is_ok() && Router::concerns_all(&command.operation) {
+                    router.announce(&command.operation).boxed().await;
                 }
                 return written;
             };
@@ -128,16 +133,16 @@ impl Routed {
                     | Rejection::AwaitingShards,
                     _,
                 ) => {
-                    shards.catch_up(ctx).boxed().await?;
+                    router.catch_up(ctx).boxed().await?;
                     // A new keyspace needs all shards, which its placement does not show.
                     let creates = matches!(command.operation, Operation::CreateKeyspace { .. });
-                    if creates && shards.serves(needs).is_ok() {
+                    if creates && router.serves(needs).is_ok() {
                         return Err(rejection.clone().into());
                     }
                 }
                 (Rejection::SessionExpired, Some(id)) => {
                     unadopted = None;
-                    shards.adopt(id.session, ctx).boxed().await?;
+                    router.adopt(id.session, ctx).boxed().await?;
                 }
                 _ => return written,
             }
@@ -145,25 +150,25 @@ impl Routed {
     }
 
     async fn read_anywhere(&self, query: Query, fresh: Consistency, ctx: Ctx) -> Result<Answer> {
-        let (shards, begun) = (&self.shards, Instant::now());
-        if query == Query::Sessions && shards.number != 0 {
-            return shards.sessions_of_first(ctx).boxed().await;
+        let (router, begun) = (&self.router, Instant::now());
+        if query == Query::Sessions && router.number != 0 {
+            return router.sessions_of_first(ctx).boxed().await;
         }
         let mut answer = route!(
             self.read_here(&query, fresh, ctx.remaining(begun)).await,
             shard if self.forwards && matches!(query, Query::Claim { .. }) => {
-                shards.claim_elsewhere(shard, &query, fresh, ctx.remaining(begun)).boxed().await
+                router.claim_elsewhere(shard, &query, fresh, ctx.remaining(begun)).boxed().await
             }
         )?;
         if let Found::Keyspaces(all) = &mut answer.found {
-            shards.add_other_keyspaces(all);
+            router.add_other_keyspaces(all);
         }
         Ok(answer)
     }
 
     /// Reads on this shard, once it serves the keyspace.
     async fn read_here(&self, query: &Query, mut fresh: Consistency, ctx: Ctx) -> Result<Answer> {
-        let (shards, begun) = (&self.shards, Instant::now());
+        let (router, begun) = (&self.router, Instant::now());
         let keyspace = match query {
             Query::Get { keyspace, .. }
             | Query::Claim { keyspace, .. }
@@ -178,34 +183,34 @@ impl Routed {
         // What a new node knows of the shards is as old as its keys.
         let needs_table = needs.is_some() || *query == Query::Keyspaces;
         if needs_table && matches!(fresh, Consistency::Local { .. }) {
-            shards.node()?.leader_view().check_caught_up()?;
+            router.node()?.leader_view().check_caught_up()?;
         }
         if let Some(needs) = needs {
             self.locate(needs, ctx).await?;
-            if let Err(refusal) = shards.serves(needs)
+            if let Err(refusal) = router.serves(needs)
                 && (is_misdirected(&refusal) || refusal == Rejection::NotOpen)
             {
                 query.validate()?;
                 return Err(refusal.into());
             }
-        } else if *query == Query::Keyspaces && shards.installation().is_none() {
-            shards.node()?;
+        } else if *query == Query::Keyspaces && router.installation().is_none() {
+            router.node()?;
             return Err(Rejection::AwaitingShards.into());
         }
         // The revision may be that of another shard, which this one never reaches.
         if let Consistency::Local { min_revision: least @ 1.., .. } = fresh
-            && shards.node()?.state().read().revision() < least
+            && router.node()?.state().read().revision() < least
         {
             fresh = Consistency::Linearizable;
         }
         loop {
             let ctx = ctx.remaining(begun);
-            match shards.local.read(query.clone(), fresh, ctx).await {
+            match router.local.read(query.clone(), fresh, ctx).await {
                 Err(Error::Rejected(Rejection::Frozen | Rejection::AwaitingShards))
                     if ctx.timeout > FROZEN_PAUSE =>
                 {
-                    match needs.filter(|needs| shards.serves(*needs).is_err()) {
-                        Some(needs) => shards.wait_for(needs, ctx).await?,
+                    match needs.filter(|needs| router.serves(*needs).is_err()) {
+                        Some(needs) => router.wait_for(needs, ctx).await?,
                         None => tokio::time::sleep(FROZEN_PAUSE).await,
                     }
                 }
@@ -216,11 +221,11 @@ impl Routed {
 
     /// Reads the state at the time of the call, or later if the keyspace moves.
     async fn read_soon(&self, query: Query, ctx: Ctx) -> Result<Answer> {
-        self.shards.check_fence()?;
-        if self.shards.serves(0) == Err(Rejection::NotOpen) {
+        self.router.check_fence()?;
+        if self.router.serves(0) == Err(Rejection::NotOpen) {
             return Err(Rejection::NotOpen.into());
         }
-        match self.shards.local.read_at_call(query.clone(), ctx).await {
+        match self.router.local.read_at_call(query.clone(), ctx).await {
             Err(Error::Rejected(rejection)) if rejection.passes() => {
                 self.read_anywhere(query, Consistency::Linearizable, ctx).await
             }
@@ -229,28 +234,28 @@ impl Routed {
     }
 
     async fn find(&self, name: &str, ctx: Ctx) -> Result<u32> {
-        let (shards, begun) = (&self.shards, Instant::now());
-        let found = shards.local.keyspace(name, ctx).await;
+        let (router, begun) = (&self.router, Instant::now());
+        let found = router.local.keyspace(name, ctx).await;
         if found != Err(Rejection::NoKeyspace.into()) {
             return found;
         }
-        let learned = shards.learn_keyspaces(ctx.remaining(begun)).boxed().await;
-        let found = shards.node()?.state().read().resolve(name);
+        let learned = router.learn_keyspaces(ctx.remaining(begun)).boxed().await;
+        let found = router.node()?.state().read().resolve(name);
         found.ok_or_else(|| learned.err().unwrap_or(Rejection::NoKeyspace.into()))
     }
 
     /// The same for a database that the settings declare. No write may create it, because it would
     /// have the wrong cap and policy.
     async fn find_declared(&self, name: &str, ctx: Ctx) -> Result<u32> {
-        let (shards, begun) = (&self.shards, Instant::now());
-        let id = match shards.are_several() {
+        let (router, begun) = (&self.router, Instant::now());
+        let id = match router.are_several() {
             true => self.find(name, ctx).await?,
-            false => shards.local.keyspace(name, ctx).await?,
+            false => router.local.keyspace(name, ctx).await?,
         };
         if !is_database(id) {
             return Ok(id);
         }
-        shards.unless_unused(name, id, ctx.remaining(begun)).boxed().await
+        router.unless_unused(name, id, ctx.remaining(begun)).boxed().await
     }
 }
 
@@ -270,9 +275,9 @@ fn is_gone(written: &Result<Applied>) -> bool {
 // them.
 impl Cache for Routed {
     fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
-        match self.shards.are_several() {
+        match self.router.are_several() {
             true => self.write_anywhere(command, ctx).boxed(),
-            false => self.shards.local.write(command, ctx),
+            false => self.router.local.write(command, ctx),
         }
     }
 
@@ -282,7 +287,7 @@ impl Cache for Routed {
         caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<TxnResult>> {
-        self.shards.local.run_on_leader(commands, caller, ctx)
+        self.router.local.run_on_leader(commands, caller, ctx)
     }
 
     fn commit_batch<'a: 'f, 'f>(
@@ -291,7 +296,7 @@ impl Cache for Routed {
         term: u64,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<Applied>> {
-        self.shards.local.commit_batch(round, term, ctx)
+        self.router.local.commit_batch(round, term, ctx)
     }
 
     fn read<'a: 'f, 'f>(
@@ -300,16 +305,16 @@ impl Cache for Routed {
         consistency: Consistency,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<Answer>> {
-        match self.shards.are_several() {
+        match self.router.are_several() {
             true => self.read_anywhere(query, consistency, ctx).boxed(),
-            false => self.shards.local.read(query, consistency, ctx),
+            false => self.router.local.read(query, consistency, ctx),
         }
     }
 
     fn read_at_call<'a: 'f, 'f>(&'a self, query: Query, ctx: Ctx) -> BoxFuture<'f, Result<Answer>> {
-        match self.shards.are_several() {
+        match self.router.are_several() {
             true => self.read_soon(query, ctx).boxed(),
-            false => self.shards.local.read_at_call(query, ctx),
+            false => self.router.local.read_at_call(query, ctx),
         }
     }
 
@@ -318,50 +323,50 @@ impl Cache for Routed {
         name: &'b str,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<u32>> {
-        match self.shards.are_several() {
-            _ if self.shards.declares_database(name) => self.find_declared(name, ctx).boxed(),
+        match self.router.are_several() {
+            _ if self.router.declares_database(name) => self.find_declared(name, ctx).boxed(),
             true => self.find(name, ctx).boxed(),
-            false => self.shards.local.keyspace(name, ctx),
+            false => self.router.local.keyspace(name, ctx),
         }
     }
 
-    fn shards(&self) -> Option<&Arc<Shards>> {
-        Some(&self.shards).filter(|shards| self.forwards && shards.are_several())
+    fn sharded(&self) -> Option<&Arc<Router>> {
+        Some(&self.router).filter(|router| self.forwards && router.are_several())
     }
 
-    fn installation(&self) -> Option<&Arc<Shards>> {
-        Some(&self.shards).filter(|_| self.forwards)
+    fn router(&self) -> Option<&Arc<Router>> {
+        Some(&self.router).filter(|_| self.forwards)
     }
 
     fn now(&self) -> Option<UnixMillis> {
-        self.shards.local.now()
+        self.router.local.now()
     }
 
     fn date_ahead_ms(&self) -> i64 {
-        self.shards.local.date_ahead_ms()
+        self.router.local.date_ahead_ms()
     }
 
     fn feature_level(&self) -> u32 {
-        self.shards.local.feature_level()
+        self.router.local.feature_level()
     }
 
     fn value_limit(&self) -> ValueLimit {
-        self.shards.local.value_limit()
+        self.router.local.value_limit()
     }
 
     fn tail(&self) -> Option<&Arc<Tail>> {
-        self.shards.local.tail()
+        self.router.local.tail()
     }
 
     fn has_slow_network(&self) -> bool {
-        self.shards.local.has_slow_network()
+        self.router.local.has_slow_network()
     }
 
     fn changes(&self) -> Option<watch::Receiver<u64>> {
-        self.shards.local.changes()
+        self.router.local.changes()
     }
 
     fn released(&self) -> Option<watch::Receiver<u64>> {
-        self.shards.local.released()
+        self.router.local.released()
     }
 }

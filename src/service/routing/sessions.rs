@@ -9,19 +9,20 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::{
-    Repeat, Shards,
-    keeper::STEP,
+    Router,
+    learning::STEP,
+    link::Repeat,
     wire::{decode, encode},
 };
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
-    service::{Cache, Consistency, Ctx, frontend::NO_KEYSPACE, wrong_answer},
+    service::{Cache, Consistency, Ctx, request::NO_KEYSPACE, wrong_answer},
     state::{Answer, Applied, Command, Found, Query, SessionInfo, ShardStep},
     time::UnixMillis,
 };
 
-impl Shards {
+impl Router {
     /// The sessions of this shard.
     async fn own_sessions(&self, consistency: Consistency, ctx: Ctx) -> Result<pb::Sessions> {
         let Answer { revision, clock, found } =
@@ -44,7 +45,7 @@ impl Shards {
     }
 
     /// Answers another shard, and keeps the sessions open that are used there.
-    pub(super) async fn answer_sessions(&self, used: Vec<pb::Session>, ctx: Ctx) -> Result<Bytes> {
+    pub(crate) async fn answer_sessions(&self, used: Vec<pb::Session>, ctx: Ctx) -> Result<Bytes> {
         let mut all = self.own_sessions(Consistency::Linearizable, ctx).await?;
         if used.is_empty() {
             return Ok(encode(&all));
@@ -115,7 +116,7 @@ impl Shards {
     }
 
     /// Lets the sessions of this shard end with those of shard 0, for ever.
-    pub(super) async fn keep_sessions(&self) {
+    pub(crate) async fn keep_sessions(&self) {
         if self.number == 0 {
             return;
         }

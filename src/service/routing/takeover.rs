@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::Instant;
 
-use super::{Shards, reports::REPORT_TIMEOUT};
+use super::{Router, reports::REPORT_TIMEOUT};
 use crate::{
     error::{Error, Result},
     proto::link::{Contact, Report},
@@ -29,9 +29,9 @@ pub(super) const ABANDONED: &str = "the recovery was given up, because the old c
     an empty data directory; if they say that they were replaced, first run `larder recover` on one \
     of them; if they are lost for good, run `larder recover` here again, which loses those writes";
 
-impl Shards {
+impl Router {
     /// The time since this cluster's recovery; `None` unless it waits for its takeover.
-    pub(super) fn recovery_age_ms(&self) -> Option<u64> {
+    pub(crate) fn recovery_age_ms(&self) -> Option<u64> {
         let recovered_at = self.with_table(ShardTable::recovered_at)??;
         let now = self.host.peers().clock().wall();
         Some(now.0.saturating_sub(recovered_at.0).max(0).cast_unsigned())
@@ -39,7 +39,7 @@ impl Shards {
 
     /// Whether the cluster of another shard was recovered before this node's last contact with its
     /// predecessor.
-    pub(super) fn is_outdated(
+    pub(crate) fn is_outdated(
         &self,
         claimant: (u32, [u8; 16]),
         report: &Report,
@@ -53,7 +53,7 @@ impl Shards {
 
     /// Checks this cluster's takeover against a report. `age_ms` is [`Self::recovery_age_ms`] from
     /// before the question. The leader gives up if the check fails.
-    pub(super) fn check_takeover(&self, report: &Report, age_ms: Option<u64>) -> Result<()> {
+    pub(crate) fn check_takeover(&self, report: &Report, age_ms: Option<u64>) -> Result<()> {
         let Some((own, age_ms)) = self.own_cluster().zip(age_ms) else { return Ok(()) };
         if !has_rival(&report.contacts, (self.number, own.0), age_ms) {
             return Ok(());
@@ -78,7 +78,7 @@ impl Shards {
     }
 
     /// Whether this node knows that its cluster has given up its takeover.
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         self.is_abandoned.load(Relaxed)
             || self.with_table(ShardTable::cluster) == Some(ShardTable::ABANDONED)
     }

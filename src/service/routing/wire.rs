@@ -20,24 +20,24 @@ use crate::{
 /// How the refusal of a misdirected call begins. Release 0.4 matches on this text.
 const MISDIRECTED: &str = "the node belongs to";
 
-pub(super) fn encode(message: &impl Message) -> Bytes {
+pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-pub(super) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M> {
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M> {
     M::decode(bytes).map_err(unreadable)
 }
 
-pub(super) fn encode_outcome(outcome: Outcome) -> Bytes {
+pub(crate) fn encode_outcome(outcome: Outcome) -> Bytes {
     encode_applied(&Applied { revision: 0, clock: UnixMillis(0), outcome })
 }
 
-pub(super) fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
+pub(crate) fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
     Ok(decode_applied(bytes).map_err(unreadable)?.outcome)
 }
 
 /// The reply to a call.
-pub(super) fn reply(id: u64, result: Result<Bytes>) -> Reply {
+pub(crate) fn reply(id: u64, result: Result<Bytes>) -> Reply {
     let error = match result {
         Ok(answer) => return Reply { id, answer, ..Reply::default() },
         Err(error) => error,
@@ -74,7 +74,7 @@ pub(super) fn reply(id: u64, result: Result<Bytes>) -> Reply {
 }
 
 /// The refusal of a misdirected call. `owner` names this node's shard or installation.
-pub(super) fn misdirected_reply(id: u64, owner: &str) -> Reply {
+pub(crate) fn misdirected_reply(id: u64, owner: &str) -> Reply {
     let text = format!("{MISDIRECTED} {owner}; correct the setting `shards`");
     // A new reason would mean an unknown outcome to release 0.4.
     let refusal = reply(id, Err(Error::Unavailable(text)));
@@ -89,7 +89,7 @@ pub(super) fn is_misdirected(failure: &Failure) -> bool {
 }
 
 /// What a reply says. All errors that concern only the called node become `Unavailable`.
-pub(super) fn result_of(reply: Reply) -> Result<Bytes> {
+pub(crate) fn result_of(reply: Reply) -> Result<Bytes> {
     let Some(Failure { reason, text, rejection, revision, .. }) = reply.failure else {
         return Ok(reply.answer);
     };

@@ -14,20 +14,14 @@ use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    context::Api,
-    convert::ScanRequest,
-    elsewhere::{RETRY_PAUSE, failure},
-    page_token::PageToken,
-    remote_stream::RemoteStream,
-    scan::{Chunks, needs_elements},
-    streams::Answers,
-};
+use super::{RETRY_PAUSE, ShardStreams, failure, remote_stream::RemoteStream};
 use crate::{
     admission::Permit,
     error::{Error, Rejection, Result},
     proto::v1 as pb,
-    service::{ChunkEnd, Consistency, Ctx, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, Scan},
+    service::{
+        ChunkEnd, Consistency, Ctx, Frontend, MAX_CHUNK_BYTES, MAX_CHUNK_ENTRIES, RunningScan, Scan,
+    },
     state::PartitionSet,
     time::UnixMillis,
 };
@@ -35,110 +29,146 @@ use crate::{
 /// How often pieces may break while the scan returns no key.
 const MOST_BREAKS: usize = 8;
 
+/// The scan of this node's own shard, with entries as the other shards send them.
+pub(crate) trait LocalScan: Sized + Send {
+    /// Scans those of these partitions that this shard serves. A collection whose elements were not
+    /// asked for is no error here: its entry has an empty list of them.
+    fn open(
+        frontend: &Frontend,
+        request: pb::ScanRequest,
+        partitions: PartitionSet,
+        ctx: Ctx,
+    ) -> impl Future<Output = Result<Self>> + Send;
+
+    fn scan(&self) -> &RunningScan;
+
+    /// The next entries, and why they end there.
+    fn next_chunk(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)>;
+}
+
 /// A scan in progress.
-pub(super) struct MergedScan {
-    api: Arc<Api>,
+pub(crate) struct MergedScan<L> {
+    streams: Arc<ShardStreams>,
     ctx: Ctx,
     /// The request for a piece. Its `start_after` is the last key that was returned.
     request: pb::ScanRequest,
     scan: Scan,
     keyspace: u32,
-    /// The scan's hash if the client asked for one page, for the token of the next.
-    page_of: Option<u64>,
+    /// Whether the client asked for one page.
+    is_page: bool,
     /// How many more keys to return; `None` for all.
     left: Option<u64>,
-    pieces: Vec<Piece>,
+    pieces: Vec<Piece<L>>,
     permits: Vec<Permit>,
     /// The highest revision of a piece, with its clock.
     latest: (u64, UnixMillis),
     /// Whether the last entry continues in the next one.
     is_within_key: bool,
     breaks: usize,
-    is_done: bool,
 }
 
 /// The keys of some partitions.
-struct Piece {
+struct Piece<L> {
     partitions: PartitionSet,
     point: (u64, UnixMillis),
-    source: Source,
+    source: Source<L>,
     /// Read, but not returned yet.
     entries: VecDeque<pb::Entry>,
     /// Whether those are the last ones.
     is_done: bool,
 }
 
-enum Source {
-    Own(Box<Chunks>),
+enum Source<L> {
+    Own(Box<L>),
     Other(u32, Box<RemoteStream<pb::ScanResponse>>),
 }
 
-impl MergedScan {
-    /// Begins a scan, or the page after a token.
-    pub(super) async fn begin(
-        api: &Arc<Api>,
-        request: &pb::ScanRequest,
-        (page_of, token): (Option<u64>, Option<PageToken>),
+impl<L: LocalScan> MergedScan<L> {
+    /// Begins a scan. `scan` is what `request` asks for, which has neither `page` nor a token.
+    /// `keyspace_of_token` is set if the scan continues after a page.
+    pub(crate) async fn begin(
+        streams: &Arc<ShardStreams>,
+        request: pb::ScanRequest,
+        scan: Scan,
+        is_page: bool,
+        keyspace_of_token: Option<u32>,
         permit: Permit,
         ctx: Ctx,
     ) -> Result<Self> {
-        let mut request =
-            pb::ScanRequest { page: false, page_token: Bytes::new(), ..request.clone() };
-        let scan = ScanRequest::try_from(request.clone())?.scan;
-        let (keyspace, keys) = (api.frontend.keyspace(&scan.keyspace, ctx).await?, scan.keys());
-        api.frontend.check_range(&scan.keyspace, keys.extent(), ctx).await?;
-        if let Some(PageToken { point, after, .. }) = token {
-            if point.keyspace != keyspace {
-                return Err(Rejection::NoKeyspace.into());
-            }
-            request.start_after = after;
+        let (keyspace, keys) = (streams.frontend.keyspace(&scan.keyspace, ctx).await?, scan.keys());
+        streams.frontend.check_range(&scan.keyspace, keys.extent(), ctx).await?;
+        if keyspace_of_token.is_some_and(|id| id != keyspace) {
+            return Err(Rejection::NoKeyspace.into());
         }
         let mut merged = Self {
-            api: Arc::clone(api),
+            streams: Arc::clone(streams),
             ctx,
             request,
             left: scan.limit,
             scan,
             keyspace,
-            page_of,
+            is_page,
             pieces: Vec::new(),
             permits: vec![permit],
             latest: (0, UnixMillis(0)),
             is_within_key: false,
             breaks: 0,
-            is_done: false,
         };
         merged.open(keys.needed_partitions()).await?;
         Ok(merged)
     }
 
+    /// The next entries, and why they end there.
+    pub(crate) async fn next(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
+        let (entries, end) = self.chunk().await?;
+        // The caller may have lost its rights since.
+        let (keyspace, keys) = (&self.scan.keyspace, self.scan.keys());
+        self.streams.frontend.check_range(keyspace, keys.extent(), self.ctx).await?;
+        if end != ChunkEnd::Full {
+            self.pieces.clear();
+        }
+        Ok((entries, end))
+    }
+
+    /// The id of the keyspace, and the last key that was returned.
+    pub(crate) fn position(&self) -> (u32, Bytes) {
+        (self.keyspace, self.request.start_after.clone())
+    }
+
+    /// The highest revision of a piece, with its clock.
+    pub(crate) fn latest(&self) -> (u64, UnixMillis) {
+        self.latest
+    }
+
     /// Opens pieces until they have these partitions.
     async fn open(&mut self, mut lacking: PartitionSet) -> Result<()> {
-        let (api, begun) = (Arc::clone(&self.api), Instant::now());
-        let shards = api.installation()?;
+        let (streams, begun) = (Arc::clone(&self.streams), Instant::now());
+        let router = streams.router()?;
         // One more key tells whether another page follows.
-        let further = u64::from(self.page_of.is_some());
+        let further = u64::from(self.is_page);
         self.request.limit = self.left.map_or(0, |left| left.saturating_add(further));
         loop {
             let ctx = self.ctx.remaining(begun);
-            if api.frontend.keyspace(&self.scan.keyspace, ctx).await? != self.keyspace {
+            if streams.frontend.keyspace(&self.scan.keyspace, ctx).await? != self.keyspace {
                 return Err(Rejection::NoKeyspace.into());
             }
-            if shards.partition_map(self.keyspace).is_none() {
+            if router.partition_map(self.keyspace).is_none() {
                 // Another node has made the token, and has heard of the spread before this one.
                 // One shard that answers is enough.
-                drop(shards.learn_from_all(ctx).await);
+                drop(router.learn_from_all(ctx).await);
             }
-            let map = shards.partition_map(self.keyspace).ok_or(Rejection::OutOfStep)?;
+            let map = router.partition_map(self.keyspace).ok_or(Rejection::OutOfStep)?;
             let asked = map.pieces(lacking);
             while 2 * self.permits.len() < self.pieces.len() + asked.len() {
-                self.permits.push(api.admission.scan(ctx)?);
+                self.permits.push(streams.admission.scan(ctx)?);
             }
             let needs_quorum = !matches!(self.scan.consistency, Consistency::Local { .. });
-            for (shard, _) in asked.iter().filter(|(shard, _)| *shard != shards.number()) {
-                shards.check_up(*shard, needs_quorum).await?;
+            for (shard, _) in asked.iter().filter(|(shard, _)| *shard != router.number()) {
+                router.check_up(*shard, needs_quorum).await?;
             }
-            let opened = asked.iter().map(|piece| Piece::open(&api, *piece, &self.request, ctx));
+            let opened = asked.iter().map(|&(shard, wanted)| {
+                Piece::<L>::open(&streams, shard, wanted, &self.request, ctx)
+            });
             let mut obstacle = Error::from(Rejection::Frozen);
             for opened in join_all(opened).await {
                 match opened {
@@ -163,7 +193,7 @@ impl MergedScan {
             sleep(RETRY_PAUSE).await;
             let (refusing, ctx) = (map.pieces(lacking).into_iter(), self.ctx.remaining(begun));
             // If a shard does not answer, the next attempt says why.
-            join_all(refusing.map(|(shard, _)| shards.learn_from(shard, ctx))).await;
+            join_all(refusing.map(|(shard, _)| router.learn_from(shard, ctx))).await;
         }
     }
 
@@ -193,11 +223,11 @@ impl MergedScan {
         }
     }
 
-    /// The next entries, and why they end there.
+    /// Merges the next entries.
     async fn chunk(&mut self) -> Result<(Vec<pb::Entry>, ChunkEnd)> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         loop {
-            if self.left == Some(0) && self.page_of.is_none() {
+            if self.left == Some(0) && !self.is_page {
                 return Ok((entries, ChunkEnd::Limit));
             }
             self.fill().await?;
@@ -235,46 +265,21 @@ fn may_pass(error: &Error) -> bool {
     }
 }
 
-impl Answers for MergedScan {
-    type Answer = pb::ScanResponse;
-
-    async fn next(&mut self) -> Result<Option<pb::ScanResponse>> {
-        if self.is_done {
-            return Ok(None);
-        }
-        let (entries, end) = self.chunk().await?;
-        // The caller may have lost its rights since.
-        let (keyspace, keys) = (&self.scan.keyspace, self.scan.keys());
-        self.api.frontend.check_range(keyspace, keys.extent(), self.ctx).await?;
-        let next_page_token = match (end, self.page_of) {
-            (ChunkEnd::Limit, Some(scan)) => {
-                PageToken::of_spread(self.keyspace, scan, self.request.start_after.clone()).encode()
-            }
-            _ => Bytes::new(),
-        };
-        self.is_done = end != ChunkEnd::Full;
-        if self.is_done {
-            self.pieces.clear();
-        }
-        let header = self.api.header(self.latest.0, self.latest.1);
-        Ok(Some(pb::ScanResponse { header, entries, done: self.is_done, next_page_token }))
-    }
-}
-
-impl Piece {
+impl<L: LocalScan> Piece<L> {
     /// Opens a piece with those of these partitions that the shard serves.
     async fn open(
-        api: &Api,
-        (shard, wanted): (u32, PartitionSet),
+        streams: &ShardStreams,
+        shard: u32,
+        wanted: PartitionSet,
         request: &pb::ScanRequest,
         ctx: Ctx,
     ) -> Result<Self> {
-        let (partitions, point, source) = if shard == api.cluster.shard() {
-            let chunks = Chunks::of_piece(api, request.clone(), wanted, ctx).await?;
-            let (partitions, point) = (chunks.scan.partitions(), chunks.scan.point());
+        let (partitions, point, source) = if shard == streams.cluster.shard() {
+            let chunks = L::open(&streams.frontend, request.clone(), wanted, ctx).await?;
+            let (partitions, point) = (chunks.scan().partitions(), chunks.scan().point());
             (partitions, (point.revision, point.clock), Source::Own(Box::new(chunks)))
         } else {
-            let opened = api.open_at(shard, request, Some(wanted.to_string()), ctx).await;
+            let opened = streams.open_at(shard, request, Some(wanted.to_string()), ctx).await;
             let mut stream = Box::new(opened.map_err(|status| failure(shard, &status))?);
             let first = receive(shard, &mut stream, ctx).await?;
             let partitions = PartitionSet::from_bytes(&first.next_page_token)
@@ -290,7 +295,9 @@ impl Piece {
     async fn read(&mut self, ctx: Ctx) -> Result<()> {
         let entries;
         (entries, self.is_done) = match &mut self.source {
-            Source::Own(chunks) => chunks.next().map(|(all, end)| (all, end != ChunkEnd::Full))?,
+            Source::Own(chunks) => {
+                chunks.next_chunk().map(|(all, end)| (all, end != ChunkEnd::Full))?
+            }
             Source::Other(shard, stream) => {
                 receive(*shard, stream, ctx).await.map(|next| (next.entries, next.done))?
             }
@@ -312,4 +319,14 @@ async fn receive(
 
 fn broken(shard: u32, why: &str) -> Error {
     Error::Unavailable(format!("the scan of shard {shard} has failed: {why}"))
+}
+
+/// The error for a collection in a scan without `elements`. An older client would take its key for
+/// an empty string.
+pub(crate) fn needs_elements(key: &[u8]) -> Error {
+    Error::Unimplemented(format!(
+        "the key {:?} has a set, a sorted set, a list or a hash above 1 MiB; ask for `elements`, \
+         or only for keys",
+        String::from_utf8_lossy(key)
+    ))
 }

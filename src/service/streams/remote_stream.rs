@@ -15,10 +15,11 @@ use parking_lot::Mutex;
 use prost::Message;
 use tonic::{Code, Status, body::Body, codegen::Service, transport::Channel};
 
-use super::requests::PREFIX_BYTES;
+/// The bytes before a message: one flag for compression, and the length in four bytes.
+const PREFIX_BYTES: usize = 5;
 
 /// Messages of the type `A`. After a method was cancelled, the stream must be dropped.
-pub(super) struct RemoteStream<A> {
+pub(crate) struct RemoteStream<A> {
     /// `None` after the trailers. The mutex only makes it `Sync`.
     body: Option<Mutex<Body>>,
     /// The rest of the last frame.
@@ -55,7 +56,7 @@ impl<A: Message + Default> RemoteStream<A> {
     }
 
     /// The same, but the message stays in the stream's window until `admit` returns a permit.
-    pub(super) async fn message_after<F: Future>(
+    pub(crate) async fn message_after<F: Future>(
         &mut self,
         admit: impl FnOnce(usize) -> F,
     ) -> Result<Option<(A, F::Output)>, Status> {

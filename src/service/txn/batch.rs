@@ -60,8 +60,7 @@ use crate::{
     },
     shortcuts::Shortcut,
     state::{
-        Command, Fields, LogPosition, LoggedAnswer, Operation, OptimisticTxn, Outcome, View,
-        WriteNumber,
+        Command, LogPosition, LoggedAnswer, Operation, OptimisticTxn, Outcome, View, WriteNumber,
     },
     threshold,
 };
@@ -83,19 +82,6 @@ threshold! {
 /// client's node in time. But each transaction may wait for [`MIN_WAIT`].
 const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
 const MIN_WAIT: Duration = Duration::from_millis(100);
-
-/// From this feature level on, the leader checks the permissions and the watched keys of each
-/// transaction. Earlier releases run only unwatched ones of roles that may write everything.
-pub const CHECKED_LEVEL: u32 = 4;
-
-/// The name of the first of the [`Fields`] of an encoded transaction, if transactions like it have
-/// taken long.
-pub const EXPENSIVE: &[u8] = b"x";
-
-/// Whether an encoded transaction is marked as [`EXPENSIVE`].
-pub fn is_expensive(message: &[u8]) -> bool {
-    Fields::new(message).next().is_some_and(|first| first.name == EXPENSIVE)
-}
 
 /// The transaction of a client.
 pub struct QueuedTxn {

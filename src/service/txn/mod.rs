@@ -8,22 +8,20 @@
 //!
 //!   commands, role,  ----------->  batch: many transactions   --+
 //!   watched keys                   on one copy, in one entry    |
-//!                                     |                         +--> large --> log
+//!                                     |                         +--> log
 //!   solo: one transaction  <----------+ fallback: long work,    |
 //!   on its own copy                     or a denied key         |
 //!      +--------------------------------------------------------+
 //! ```
 //!
 //! `checked` checks each key against the caller's role, in both cases. A transaction that only
-//! reads runs solo at once. `retry_queue` orders the solo transactions that conflict. `large`
-//! splits a write set that exceeds one log entry.
+//! reads runs solo at once. `retry_queue` orders the solo transactions that conflict.
 //! Transactions wait in `batch_queues`, and `overlap` has the batches in flight. In a spread
 //! keyspace, a transaction stays within its `reach`.
 
 pub(super) mod batch;
 pub(super) mod batch_queues;
 pub(super) mod checked;
-pub(super) mod large;
 mod overlap;
 pub(super) mod reach;
 pub(super) mod retry_queue;

@@ -15,9 +15,7 @@ use crate::{
     planted::{self, Bug},
     raft::number_forwarded,
     service::{
-        Consistency, Ctx,
-        frontend::{Frontend, wrong_answer, wrong_outcome},
-        request::KeyspaceName,
+        Consistency, Ctx, frontend::Frontend, request::KeyspaceName, wrong_answer, wrong_outcome,
     },
     shortcuts::Shortcut,
     state::{

@@ -152,7 +152,7 @@ fn cluster<'a>(
 ) -> BoxFuture<'a, Result<Reply, Reply>> {
     async move {
         let (topology, cluster) = (topology(client)?, &*client.node.cluster);
-        let spread = || cluster.installation()?.partitions_of(client.keyspace());
+        let spread = || cluster.router()?.partitions_of(client.keyspace());
         let name = subcommand(arguments);
         if matches!(name.as_str(), "countkeysinslot" | "getkeysinslot") {
             let id = spread().map(|(id, _)| id);

@@ -179,7 +179,7 @@ fn sections(client: &Client) -> [(&'static str, Lines); 9] {
 /// The keyspaces with the keys that DBSIZE counts. A cluster client adds up those of all primaries.
 fn counted_here(client: &Client, all: &[KeyspaceInfo]) -> Vec<KeyspaceInfo> {
     let cluster = &client.node.cluster;
-    let Some(shards) = cluster.installation().filter(|_| client.port != Port::Usual) else {
+    let Some(shards) = cluster.router().filter(|_| client.port != Port::Usual) else {
         return all.to_vec();
     };
     let is_spread = |keyspace: &KeyspaceInfo| {
@@ -200,8 +200,8 @@ pub(super) fn saved_until(client: &Client) -> i64 {
 /// so the sums do not tell how much more fits.
 fn memory_by_shard(client: &Client) -> Lines {
     let name = client.keyspace().other().unwrap_or(DEFAULT_KEYSPACE_NAME);
-    let shards = client.node.cluster.installation().filter(|shards| shards.has_spread_keyspaces());
-    let statuses = shards.into_iter().flat_map(|shards| shards.statuses());
+    let placement = client.node.cluster.placement().filter(|it| it.router().has_spread_keyspaces());
+    let statuses = placement.into_iter().flat_map(|placement| placement.statuses());
     let lines = statuses.filter_map(|shard| {
         let placed = shard.keyspaces.into_iter().find(|placed| placed.info.name == name);
         let placed = placed.filter(|placed| !placed.partitions.is_empty())?;

@@ -32,15 +32,15 @@ impl Client {
         let (Port::Cluster { reads_here }, Some(topology)) = (self.port, topology) else {
             return Ok(());
         };
-        let shards = cluster.installation().filter(|shards| shards.has_spread_keyspaces());
+        let router = cluster.router().filter(|router| router.has_spread_keyspaces());
         let own_leader = topology.leader_elsewhere(&**cluster);
-        if shards.is_none() && own_leader.is_none() && !cluster.is_cut_off() {
+        if router.is_none() && own_leader.is_none() && !cluster.is_cut_off() {
             return Ok(());
         }
         // A command without keys runs on every node.
         let keys = table::keys_of(arguments).unwrap_or_default();
         let Some(key) = keys.first() else { return Ok(()) };
-        let leader = match shards.and_then(|shards| shards.key_owner(&self.keyspace, key)) {
+        let leader = match router.and_then(|router| router.key_owner(&self.keyspace, key)) {
             Some(KeyOwner::Shard(shard)) => topology.other_shards.leader(shard),
             Some(KeyOwner::Arriving) => None,
             _ if self.is_down(command) => {
@@ -63,8 +63,8 @@ impl Client {
         let Node { cluster, consistency, .. } = &*self.node;
         let name = self.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let is_unused_here = || {
-            let first = cluster.installation().filter(|shards| shards.number() == 0);
-            first.is_some_and(|shards| shards.implicit_databases().contains(&self.database))
+            let first = cluster.router().filter(|router| router.number() == 0);
+            first.is_some_and(|router| router.implicit_databases().contains(&self.database))
         };
         let is_here = || cluster.keyspaces().iter().any(|keyspace| keyspace.name == name);
         cluster.is_cut_off()

@@ -94,8 +94,8 @@ impl OtherShards {
 
     /// Asks the nodes, if any keyspace is spread.
     pub(crate) async fn ask(&self, cluster: &dyn ClusterView) {
-        if let Some(shards) = cluster.installation().filter(|one| one.has_spread_keyspaces()) {
-            self.asked.ask(self.ask_nodes(cluster, shards.other_nodes())).await;
+        if let Some(router) = cluster.router().filter(|one| one.has_spread_keyspaces()) {
+            self.asked.ask(self.ask_nodes(cluster, router.other_nodes())).await;
         }
     }
 

@@ -520,9 +520,7 @@ impl Client {
 
     /// The same with all that exist now, even if this shard has missed their creation.
     pub(crate) async fn current_keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
-        if let Some(shards) = self.node.frontend.shards() {
-            Box::pin(shards.learn_keyspaces(self.ctx())).await?;
-        }
+        self.node.frontend.learn_keyspaces(self.ctx()).await?;
         self.keyspaces(Consistency::Linearizable).await
     }
 

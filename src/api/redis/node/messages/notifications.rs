@@ -32,7 +32,6 @@ use tokio::{
 use super::{
     channels::{Channels, Notice},
     spread::{Demand, SpreadNotifier},
-    starts::Starts,
     tracking::{Tracking, keyspace_name},
 };
 use crate::{
@@ -42,7 +41,9 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     planted::{self, Bug},
-    service::{ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange},
+    service::{
+        ClusterView, Ctx, Frontend, Published, RunningWatch, Watch, WatchRange, WatchStarts,
+    },
     state::{
         Cause, KeyChange, PartitionSet, Position, ValueType, Versioned, WatchedRange,
         database_number, is_database,
@@ -125,8 +126,8 @@ impl Notifications {
         let turn = time::timeout(timeout, self.is_running.lock()).await;
         let mut is_running = turn.map_err(|_| not_yet())?;
         if !*is_running {
-            if self.frontend.shards().is_some() {
-                let mut apart = Apart::new(self, Starts::default());
+            if self.frontend.is_sharded() {
+                let mut apart = Apart::new(self, WatchStarts::default());
                 apart.add(timeout.min(SHARD_PATIENCE)).await;
                 tokio::spawn(apart.run());
             } else {
@@ -142,7 +143,7 @@ impl Notifications {
     /// The numbers that SELECT takes now.
     fn databases(&self) -> Vec<u32> {
         let mut all: Vec<_> = self.keyspaces().into_iter().map(|(database, _)| database).collect();
-        all.extend(self.cluster.installation().iter().flat_map(|one| one.implicit_databases()));
+        all.extend(self.cluster.implicit_databases());
         all.sort_unstable();
         all.dedup();
         all
@@ -168,11 +169,6 @@ impl Notifications {
             end();
         }
         !*is_running
-    }
-
-    /// Whether the partitions of a keyspace may be on several shards.
-    fn is_spread(&self, keyspace: u32) -> bool {
-        self.frontend.shards().is_some_and(|shards| shards.partition_map(keyspace).is_some())
     }
 
     /// Tells the clients that cache keys how far the changes have arrived.
@@ -212,24 +208,24 @@ struct Apart {
     shared: Arc<Notifications>,
     /// Each task ends with its database.
     tasks: BTreeMap<u32, JoinHandle<()>>,
-    starts: Starts,
+    starts: WatchStarts,
 }
 
 impl Apart {
-    fn new(shared: &Arc<Notifications>, starts: Starts) -> Self {
+    fn new(shared: &Arc<Notifications>, starts: WatchStarts) -> Self {
         Self { shared: Arc::clone(shared), tasks: BTreeMap::new(), starts }
     }
 
     /// Watches the databases that have no watch, as far as that is possible now.
     async fn add(&mut self, timeout: Duration) {
-        let Some(shards) = self.shared.cluster.installation() else { return };
         self.tasks.retain(|_, task| !task.is_finished());
         // No client has subscribed before the first look, so its watches begin now.
         let (all, is_first) = (self.shared.keyspaces(), self.starts.is_before_first_look());
-        self.starts.look(shards);
+        self.starts.look(&self.shared.frontend);
         let new = all.into_iter().filter(|(database, _)| !self.tasks.contains_key(database));
         let (shared, starts) = (&self.shared, &mut self.starts);
-        let (spread, new): (Vec<_>, Vec<_>) = new.partition(|(_, id)| shared.is_spread(*id));
+        let (spread, new): (Vec<_>, Vec<_>) =
+            new.partition(|(_, id)| shared.frontend.may_span_shards(*id));
         for (database, id) in spread {
             let after = starts.take(id).unwrap_or(Position::after(0));
             let notifier = SpreadNotifier::new(shared, database, id, (!is_first).then_some(after));
@@ -326,9 +322,13 @@ impl Notifier {
     /// Notifies of all databases until no client wants it.
     async fn run(mut self) {
         loop {
-            if let Some(shards) = self.shared.frontend.shards() {
+            if self.shared.frontend.is_sharded() {
                 let watched = self.numbers.keys().map(|id| (*id, self.watch.position()));
-                let starts = Starts::after_one_shard(shards.number(), self.looked_at.1, watched);
+                let starts = WatchStarts::after_one_shard(
+                    self.shared.cluster.shard(),
+                    self.looked_at.1,
+                    watched,
+                );
                 let mut apart = Apart::new(&self.shared, starts);
                 apart.add(Ctx::DEFAULT_TIMEOUT).await;
                 drop(self);
@@ -353,7 +353,7 @@ impl Notifier {
     async fn run_alone(mut self) {
         while self.notify_next().await || self.follow_adoption().await {
             let (database, id) = (self.databases[0], self.watch.ranges()[0].keyspace);
-            if self.is_spread || self.shared.is_spread(id) {
+            if self.is_spread || self.shared.frontend.may_span_shards(id) {
                 let after = Some(self.watch.position());
                 let next = SpreadNotifier::new(&self.shared, database, id, after);
                 drop(self);
@@ -373,7 +373,7 @@ impl Notifier {
             return false;
         };
         let id = next.watch.ranges()[0].keyspace;
-        let is_adopted = self.shared.frontend.shards().is_some_and(|all| all.shard_of(id) == 0);
+        let is_adopted = self.shared.frontend.is_on_first_shard(id);
         if is_adopted {
             *self = next;
         }
@@ -390,7 +390,7 @@ impl Notifier {
                 self.shared.channels.pace_notifications().await;
                 return true;
             }
-            Err(error) if error.apart().is_some() && self.shared.frontend.shards().is_some() => {
+            Err(error) if error.apart().is_some() && self.shared.frontend.is_sharded() => {
                 self.is_spread = true;
                 return true;
             }
@@ -433,7 +433,7 @@ impl Notifier {
     async fn skip_gap(&mut self) {
         let Some(next) = self.successor(self.databases.clone(), None).await else { return };
         let mut lost = self.salvage(next.watch.position()).await;
-        if self.shared.frontend.shards().is_none() {
+        if !self.shared.frontend.is_sharded() {
             // The first changes of a new database may be in the gap.
             let all = self.shared.databases().into_iter();
             lost.extend(all.filter(|database| !self.databases.contains(database)));

@@ -1,0 +1,267 @@
+//! The backup of all shards.
+//!
+//! This node reads one backup after the other, and joins them. Then it looks for the keyspaces and
+//! partitions that have moved meanwhile to a shard that it has read already.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::{RETRY_PAUSE, ShardStreams, failure, remote_stream::RemoteStream};
+use crate::{
+    admission::Permit,
+    backup::{BackupSection, Decoder, Head, Joining, Lacking, join_heads},
+    error::{Error, Rejection, Result},
+    proto::v1 as pb,
+    service::{Ctx, KeyspaceName, Router, RunningBackup, spread_over},
+    state::PartitionSet,
+};
+
+/// How often the node asks all shards for their heads while keyspaces move.
+const MOST_LOOKS: usize = 3;
+
+impl ShardStreams {
+    /// Begins a backup of this node's shard.
+    pub(crate) async fn begin_backup(
+        &self,
+        permit: Permit,
+        lacking: Option<&Lacking>,
+        ctx: Ctx,
+    ) -> Result<RunningBackup> {
+        let state = self.frontend.freeze(self.cluster_id(), self.view_bytes, lacking, ctx).await?;
+        let scratch = self.cluster.scratch(state.bytes());
+        RunningBackup::start(state, scratch, permit)
+    }
+}
+
+/// The partitions of a keyspace that are on these shards, as far as this node knows.
+fn partitions_on(router: &Router, id: u32, numbers: &[u32]) -> PartitionSet {
+    match router.partition_map(id) {
+        Some(map) => numbers.iter().flat_map(|shard| map.of_shard(*shard).iter()).collect(),
+        None if numbers.contains(&router.shard_of(id)) => PartitionSet::ALL,
+        None => PartitionSet::EMPTY,
+    }
+}
+
+pub(crate) fn backup_failed(error: impl std::fmt::Display) -> Error {
+    Error::Unavailable(format!("the backup has failed: {error}"))
+}
+
+/// The shards that a backup has.
+async fn included(router: &Router, without: &[u32], ctx: Ctx) -> Result<Vec<u32>> {
+    // Only shard 0 knows for sure which are drained.
+    let mut all =
+        if without.contains(&0) { router.numbers() } else { router.undrained(ctx).await? };
+    all.retain(|shard| !without.contains(shard));
+    Ok(all)
+}
+
+/// The head with the keyspaces of all shards that are not left out.
+async fn head_of_all(streams: &ShardStreams, without: &[u32], ctx: Ctx) -> Result<Head> {
+    let router = streams.router()?;
+    let everything = Lacking::default();
+    for _ in 0..MOST_LOOKS {
+        let (before, mut heads) = (streams.cluster.all_keyspaces(), Vec::new());
+        for shard in included(router, without, ctx).await? {
+            heads.push(match shard == router.number() {
+                true => {
+                    streams
+                        .frontend
+                        .freeze(streams.cluster_id(), 0, Some(&everything), ctx)
+                        .await?
+                        .head
+                }
+                false => head_of(streams, shard, ctx).await?,
+            });
+        }
+        let mut head = Head { without_shards: without.to_vec(), ..join_heads(heads) };
+        // One that has moved between two questions is in neither answer.
+        let mut is_whole = true;
+        for known in &before {
+            let left_out = partitions_on(router, known.id, without);
+            let found = head.keyspaces.iter_mut().find(|one| one.name == known.name);
+            is_whole &= found.is_some() || left_out == PartitionSet::ALL;
+            if let Some((found, map)) = found.zip(router.partition_map(known.id))
+                && !left_out.is_empty()
+            {
+                found.spread_over = spread_over(&map);
+            }
+        }
+        if is_whole {
+            return Ok(head);
+        }
+    }
+    Err(keep_moving())
+}
+
+async fn head_of(streams: &ShardStreams, shard: u32, ctx: Ctx) -> Result<Head> {
+    let mut backup = OfShard::open(streams, shard, true, &Lacking::default(), ctx).await?;
+    let mut decoder = Decoder::default();
+    while let Some(bytes) = backup.next().await? {
+        decoder.push(&bytes);
+    }
+    match decoder.next_part().map_err(backup_failed)? {
+        Some(BackupSection::Head(head)) => Ok(head),
+        _ => Err(backup_failed(format!("shard {shard} has sent no head"))),
+    }
+}
+
+fn keep_moving() -> Error {
+    backup_failed(
+        "keyspaces keep moving between the shards; repeat the backup when no move is in progress",
+    )
+}
+
+/// The backup of one shard.
+enum OfShard {
+    Own(RunningBackup),
+    Other(u32, Box<RemoteStream<pb::BackupResponse>>),
+}
+
+impl OfShard {
+    async fn open(
+        streams: &ShardStreams,
+        shard: u32,
+        head_only: bool,
+        lacking: &Lacking,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        streams.router()?.check_up(shard, true).await?;
+        let request = pb::BackupRequest { head_only, ..Default::default() };
+        let opened = streams.open_at(shard, &request, Some(lacking.to_string()), ctx).await;
+        Ok(Self::Other(shard, Box::new(opened.map_err(|status| failure(shard, &status))?)))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        match self {
+            Self::Own(backup) => backup.next().await,
+            Self::Other(shard, stream) => {
+                let next = stream.message().await.map_err(|status| failure(*shard, &status))?;
+                Ok(next.map(|response| response.data))
+            }
+        }
+    }
+}
+
+/// The backup of all shards.
+pub(crate) struct AllShards {
+    joining: Joining,
+    present: Option<OfShard>,
+    /// The shards whose turn has not come.
+    later: VecDeque<u32>,
+    without: Vec<u32>,
+    /// How many partitions were missing at the last look, and since when.
+    stalled: Option<(usize, Instant)>,
+    ctx: Ctx,
+}
+
+impl AllShards {
+    /// The head of such a backup.
+    pub(crate) fn head(
+        streams: &ShardStreams,
+        without: &[u32],
+        ctx: Ctx,
+    ) -> impl Future<Output = Result<Head>> {
+        head_of_all(streams, without, ctx)
+    }
+
+    /// The last bytes, after [`Self::next`] has returned `None`.
+    pub(crate) fn finish(self) -> Result<Bytes> {
+        Ok(self.joining.finish().map_err(backup_failed)?.into())
+    }
+
+    pub(crate) async fn begin(
+        streams: &ShardStreams,
+        without: Vec<u32>,
+        permit: Permit,
+        ctx: Ctx,
+    ) -> Result<Self> {
+        let router = streams.router()?;
+        let joining =
+            Joining::begin(head_of_all(streams, &without, ctx).await?).map_err(backup_failed)?;
+        let present =
+            Some(OfShard::Own(streams.begin_backup(permit, Some(&joining.lacking()), ctx).await?));
+        let all = included(router, &without, ctx).await?.into_iter();
+        let later = all.filter(|shard| *shard != router.number()).collect();
+        Ok(Self { joining, present, later, without, stalled: None, ctx })
+    }
+
+    /// The next bytes, or `None` if only the end is missing.
+    pub(crate) async fn next(&mut self, streams: &ShardStreams) -> Result<Option<Bytes>> {
+        loop {
+            let Some(present) = &mut self.present else {
+                let Some((shard, lacking)) = self.next_shard(streams).await? else {
+                    return Ok(None);
+                };
+                self.present = Some(match shard == streams.cluster.shard() {
+                    true => {
+                        let permit = streams.admission.backup()?;
+                        OfShard::Own(streams.begin_backup(permit, Some(&lacking), self.ctx).await?)
+                    }
+                    false => OfShard::open(streams, shard, false, &lacking, self.ctx).await?,
+                });
+                continue;
+            };
+            match present.next().await? {
+                Some(bytes) => self.joining.push(&bytes).map_err(backup_failed)?,
+                None => {
+                    self.joining.end_shard().map_err(backup_failed)?;
+                    self.present = None;
+                }
+            }
+            let bytes = self.joining.take();
+            if !bytes.is_empty() {
+                return Ok(Some(bytes.into()));
+            }
+        }
+    }
+
+    /// The next shard, and what to ask of it. After all shards, those come again to which a missing
+    /// keyspace or partition has moved.
+    async fn next_shard(&mut self, streams: &ShardStreams) -> Result<Option<(u32, Lacking)>> {
+        if let Some(shard) = self.later.pop_front() {
+            return Ok(Some((shard, self.joining.lacking())));
+        }
+        let (router, known) = (streams.router()?, streams.cluster.all_keyspaces());
+        let missing = self.joining.missing().map(|(name, all)| {
+            let id = known.iter().find(|one| one.name == name).map(|one| one.id);
+            let left_out = id.map(|id| partitions_on(router, id, &self.without));
+            (name.to_owned(), all - left_out.unwrap_or(PartitionSet::EMPTY))
+        });
+        let missing: Vec<_> = missing.filter(|(_, all)| !all.is_empty()).collect();
+        if missing.is_empty() {
+            return Ok(None);
+        }
+        self.wait_if_stalled(missing.iter().map(|(_, all)| all.len()).sum()).await?;
+        router.learn_from_all_but(&self.without, self.ctx).await?;
+        let (mut next, mut names) = (None, Vec::new());
+        for (name, partitions) in missing {
+            let id =
+                streams.frontend.keyspace(&KeyspaceName::try_from(name.clone())?, self.ctx).await;
+            let id = match id {
+                // It was dropped, and the backup has no more of it.
+                Err(Error::Rejected(Rejection::NoKeyspace)) => continue,
+                id => id?,
+            };
+            let shard = match router.partition_map(id).zip(partitions.first()) {
+                Some((map, partition)) => map.owner(partition),
+                None => router.shard_of(id),
+            };
+            if *next.get_or_insert(shard) == shard {
+                names.push(name);
+            }
+        }
+        Ok(next.map(|shard| (shard, self.joining.lacking_of(&names))))
+    }
+
+    /// Pauses if the last look has found nothing, as for a partition that is frozen.
+    async fn wait_if_stalled(&mut self, missing: usize) -> Result<()> {
+        match self.stalled.filter(|(before, _)| *before == missing) {
+            Some((_, since)) if since.elapsed() >= self.ctx.timeout => return Err(keep_moving()),
+            Some((_, since)) => sleep(RETRY_PAUSE.max(since.elapsed() / 2)).await,
+            None => self.stalled = Some((missing, Instant::now())),
+        }
+        Ok(())
+    }
+}
