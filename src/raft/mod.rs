@@ -14,6 +14,7 @@
 //! | `members` | membership changes, and recovery from a lost quorum |
 //! | `divergence` | finding members whose states differ |
 //! | `peers` | connections to the other nodes, and both ends of their calls |
+//! | `error_texts` | the causes that peers tell each other only by text |
 //! | `milestones` | the moments at which the simulation strikes |
 //!
 //! # Invariants
@@ -29,6 +30,7 @@
 mod clock;
 mod convert;
 mod divergence;
+pub(crate) mod error_texts;
 mod leadership;
 mod members;
 mod milestones;
@@ -48,6 +50,7 @@ pub use clock::record::keep_clock;
 pub use clock::{ClockSample, SlewedClock};
 pub use divergence::comparison::{DifferingMember, FingerprintKind};
 pub use divergence::digest::StateDigest;
+pub use error_texts::is_disk_full;
 pub use larder_client::node::{Member, RaftStatus, Role};
 pub use leadership::view::{LeaderTransfer, LeaderView, Leadership, LeadershipChanges};
 pub use members::membership::{JoinError, MemberProgress, MembershipView, request_join};
@@ -62,7 +65,7 @@ pub use peers::host::{AnswerRedis, Deliver, PeerHost};
 pub use peers::port::serve_peers;
 pub use peers::relay::{Published, Relay};
 pub use peers::round_trips::RoundTrips;
-pub use peers::service::{MAX_FORWARDED, OUTCOME_IN_LOG};
+pub use peers::service::MAX_FORWARDED;
 pub use peers::{Directory, GROUP, LocalNode, Peers};
 pub use reads::acks::Witness;
 pub use reads::reader::{ReadIndex, ReadIndexRound};
@@ -78,7 +81,6 @@ pub use replication::tail::Tail;
 pub use replication::turns::Turn;
 pub use replication::window::{Slot, Window};
 pub use start::Hooks;
-pub use storage::disk_admission::is_disk_full;
 pub use storage::replay::{Replayed, replay};
 pub use storage::state_machine::{SharedState, SnapshotEvent, SnapshotEventKind};
 pub use types::{Outcomes, PeerNode, Proposal, TypeConfig};

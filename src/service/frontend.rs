@@ -9,12 +9,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::{
     BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
     cross_shard::reads::ReadAnywhere,
     operations::scan_views::ScanViews,
+    queries::{TypedAnswer, TypedQuery, ask, typed},
     request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, Write},
     response::{accepted, wrong_answer},
     route,
@@ -72,7 +74,11 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Cache::read`].
-    pub async fn query(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+    pub async fn query<Q: TypedQuery>(
+        &self,
+        query: Q,
+        ctx: Ctx,
+    ) -> Result<TypedAnswer<Q::Response>> {
         self.query_with(query, Consistency::Linearizable, ctx).await
     }
 
@@ -80,13 +86,13 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Cache::read`].
-    pub async fn query_with(
+    pub async fn query_with<Q: TypedQuery>(
         &self,
-        query: Query,
+        query: Q,
         consistency: Consistency,
         ctx: Ctx,
-    ) -> Result<Answer> {
-        self.cache.read(query, consistency, ctx).await
+    ) -> Result<TypedAnswer<Q::Response>> {
+        ask(&*self.cache, query, consistency, ctx).await
     }
 
     /// Runs an operation that belongs to no keyspace.
@@ -103,7 +109,7 @@ impl Frontend {
     /// # Errors
     /// As [`Cache::keyspace`].
     pub async fn check_keyspace(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<()> {
-        if !self.cache.allows_all(ctx) {
+        if !self.cache.permissions().allows_all(ctx) {
             self.cache.keyspace(keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME), ctx).await?;
         }
         Ok(())
@@ -122,7 +128,7 @@ impl Frontend {
         is_checked: bool,
         ctx: Ctx,
     ) -> Result<TxnResult> {
-        let is_checked = is_checked || !self.cache.allows_all(ctx);
+        let is_checked = is_checked || !self.cache.permissions().allows_all(ctx);
         // The node that has numbered a write looks for its outcome on this shard.
         if let Some(router) = self.sharded().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
@@ -283,6 +289,18 @@ impl Frontend {
         Ok((current, cache.read(query(current), consistency, ctx.remaining(begun)).await?))
     }
 
+    /// The same for a query whose type names its response.
+    pub(crate) fn read_typed<Q: TypedQuery>(
+        &self,
+        name: &KeyspaceName,
+        query: impl Fn(u32) -> Q,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> impl Future<Output = Result<(u32, TypedAnswer<Q::Response>)>> {
+        let read = self.read(name, move |id| query(id).into_query(), consistency, ctx);
+        read.map(|read| read.and_then(|(id, answer)| Ok((id, typed::<Q>(answer)?))))
+    }
+
     /// The same for a linearizable read, if possible of the state at the time of the call.
     ///
     /// # Errors
@@ -364,13 +382,13 @@ impl Frontend {
     /// The replicated clock stands still while nothing is written, so this estimates its current
     /// value.
     pub fn ttl_clock(&self, clock: UnixMillis) -> UnixMillis {
-        self.cache.now().map_or(clock, |now| now.max(clock))
+        self.cache.replica().now().map_or(clock, |now| now.max(clock))
     }
 
     /// How far the date is ahead of the replicated clock, in milliseconds. Absolute times of
     /// clients count by the date.
     pub fn date_ahead_ms(&self) -> i64 {
-        self.cache.date_ahead_ms()
+        self.cache.replica().date_ahead_ms()
     }
 
     /// The same for the shard of a key.
@@ -381,17 +399,17 @@ impl Frontend {
 
     /// The feature level of the cluster, or a lower one if it has just risen.
     pub fn feature_level(&self) -> u32 {
-        self.cache.feature_level()
+        self.cache.replica().feature_level()
     }
 
     /// The limit for new values on this shard. It needs a lock, so only large requests ask.
     pub fn value_limit(&self) -> ValueLimit {
-        self.cache.value_limit()
+        self.cache.replica().value_limit()
     }
 
-    /// See [`Cache::has_slow_network`].
+    /// See [`ReplicaInfo::has_slow_network`](super::ReplicaInfo::has_slow_network).
     pub fn has_slow_network(&self) -> bool {
-        self.cache.has_slow_network()
+        self.cache.replica().has_slow_network()
     }
 
     /// Counts the write if `error` says that the state refused it at a limit.

@@ -18,7 +18,7 @@ async fn server() -> Server {
 
 async fn server_at(feature_level: u32) -> Server {
     let cache = MachineCache::at_level(feature_level);
-    assert_eq!(cache.feature_level(), feature_level);
+    assert_eq!(cache.replica().feature_level(), feature_level);
     with_roles(Server::start_with(cache, Default::default()).await)
 }
 

@@ -30,8 +30,8 @@ use larder::{
     },
     service::{
         Access, Administration, AnswerRedis, Cache, ClusterView, Consistency, Ctx, Deliver, Member,
-        Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered, Role, Scratch,
-        Status, stage,
+        Messaging, Published, RaftStatus, ReadCounts, ReadinessCheck, Recovered, ReplicaInfo, Role,
+        Scratch, Status, stage,
     },
     state::{
         Answer, Applied, Command, FEATURE_LEVEL, Found, KeyspaceInfo, LogPosition, Machine,
@@ -254,6 +254,12 @@ impl Cache for MachineCache {
         self.machine.lock().unwrap().resolve(name).ok_or_else(|| Rejection::NoKeyspace.into())
     }
 
+    fn replica(&self) -> &dyn ReplicaInfo {
+        self
+    }
+}
+
+impl ReplicaInfo for MachineCache {
     fn feature_level(&self) -> u32 {
         self.machine.lock().unwrap().feature_level()
     }

@@ -115,7 +115,7 @@ async fn time_advances_for_readers_without_writes() {
         // Every node has heard the leader's clock, before or after the hour.
         converges("an hour to have passed", async || {
             let (now, applied) =
-                (fleet.cache(ordinal).now().unwrap().0, fleet.status(ordinal).clock_ms);
+                (fleet.cache(ordinal).replica().now().unwrap().0, fleet.status(ordinal).clock_ms);
             let late = fleet.world.now_ms() - now;
             // The applied clock stands still because nothing is due.
             if late.abs() < 60_000 && now - applied > 50 * 60_000 {

@@ -19,14 +19,14 @@ use crate::{
     memory::{self, Usage},
     proto::v1 as pb,
     service::{
-        BulkDeleted, Ctx, KeyspaceList, KeyspaceName, KeyspaceUsage, MAX_VIEWS, record_command,
-        wrong_answer,
+        BulkDeleted, Ctx, KeyspaceList, KeyspaceName, KeyspaceUsage, MAX_VIEWS, queries::GetLimits,
+        record_command,
     },
     state::{
-        Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
+        LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,
         MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_TTL_MS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
-        MAX_WATCHED_RANGES, Operation, Policy, Query, SESSION_IDLE_MS, database_id,
+        MAX_WATCHED_RANGES, Operation, Policy, SESSION_IDLE_MS, database_id,
     },
 };
 
@@ -120,8 +120,8 @@ impl Api {
         _: pb::GetLimitsRequest,
         ctx: Ctx,
     ) -> Result<pb::GetLimitsResponse> {
-        let answer = self.frontend.query(Query::Limits, ctx).await?;
-        let Found::Limits(mut limits) = answer.found else { return Err(wrong_answer()) };
+        let answer = self.frontend.query(GetLimits {}, ctx).await?;
+        let mut limits = answer.found;
         let memory = memory(&limits);
         if let Some(first) = self.frontend.limits_of_first_shard(ctx).await? {
             limits = first;

@@ -8,8 +8,8 @@ use super::{context::Api, convert};
 use crate::{
     error::{Error, Rejection, Result},
     proto::v1 as pb,
-    service::{Ctx, wrong_answer},
-    state::{Found, MAX_SESSIONS, Operation, Query, SessionInfo},
+    service::{Ctx, queries::ListSessions},
+    state::{MAX_SESSIONS, Operation, SessionInfo},
 };
 
 /// How many sessions are closed at once. They share log entries.
@@ -21,8 +21,8 @@ impl Api {
         _: pb::ListSessionsRequest,
         ctx: Ctx,
     ) -> Result<pb::ListSessionsResponse> {
-        let answer = self.frontend.query(Query::Sessions, ctx).await?;
-        let Found::Sessions(sessions) = answer.found else { return Err(wrong_answer()) };
+        let answer = self.frontend.query(ListSessions {}, ctx).await?;
+        let sessions = answer.found;
         let now = self.frontend.ttl_clock(answer.clock);
         let session = |SessionInfo { id, idle_ms, deadline, outcomes, bytes }| {
             let (role, address) = self.guard.opener(id).unzip();

@@ -26,12 +26,13 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::request::{MembershipRequest, Newcomer, PendingRequest, is_unknown_change};
+use super::request::{MembershipRequest, Newcomer, PendingRequest};
 use crate::{
     error::{Error, NodeRef, Result},
     proto::raft as pb,
     raft::{
         convert,
+        error_texts::is_unknown_change,
         node::Node,
         peers::{Peers, client::MemberClient},
         types::{LogId, PeerNode},

@@ -8,28 +8,18 @@ use tonic::Status;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result},
+    error::Result,
     proto::raft as pb,
-    raft::peers::handshake::{NodeIdentity, is_member_name},
+    raft::{
+        error_texts::UNKNOWN_CHANGE,
+        peers::handshake::{NodeIdentity, is_member_name},
+    },
     store::{is_read_replica, raft_id},
 };
-
-/// The message for a change that a node does not know. Release 0.4 matches on this text.
-const UNKNOWN_CHANGE: &str = "the request names no change";
 
 /// The refusal of a change that only a later release knows.
 pub(crate) fn unknown_change() -> Status {
     Status::unimplemented(UNKNOWN_CHANGE)
-}
-
-/// Whether the member, or the leader to which it forwarded the request, does not know the change.
-pub(super) fn is_unknown_change(error: &Error) -> bool {
-    match error {
-        Error::Unimplemented(_) => true,
-        // Releases up to 0.4 send no code for this cause.
-        Error::Unavailable(message) => message.ends_with(UNKNOWN_CHANGE),
-        _ => false,
-    }
 }
 
 /// A node that asks to join the cluster.
@@ -137,7 +127,7 @@ pub(crate) fn from_pb(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{convert, peers::client::failed_change};
+    use crate::raft::{convert, error_texts::is_unknown_change, peers::client::failed_change};
 
     #[test]
     fn an_unknown_change_is_recognized_across_releases() {

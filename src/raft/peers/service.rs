@@ -28,6 +28,7 @@ use crate::{
     proto::raft::{self as pb, peer_server},
     raft::{
         convert,
+        error_texts::OUTCOME_IN_LOG,
         leadership::view::LeaderTransfer,
         members::request::{self, MembershipRequest},
         milestones::Milestone,
@@ -45,8 +46,6 @@ use crate::{
 
 /// The most commands in one forwarded message.
 pub const MAX_FORWARDED: usize = 1024;
-/// Why a forwarded command gets no outcome. Its sender finds it in the log.
-pub const OUTCOME_IN_LOG: &str = "it was applied, but this node has not got its large result yet";
 /// The longest that a call may wait, whatever its sender asks for.
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::{
     error::{Error, Result},
-    raft::node::Node,
+    raft::{error_texts::DISK_FULL, node::Node},
     state::{DiskUse, codec::decode_command},
 };
 
@@ -19,13 +19,6 @@ use crate::{
 const ALLOWANCE_BYTES: u64 = 512 * 1024;
 /// About what a log entry takes besides its command.
 const ENTRY_BYTES: u64 = 64;
-/// The beginning of every refusal.
-const DISK_FULL: &str = "the disk of the leader or of a majority is nearly full";
-
-/// Whether a leader has refused a command because disks are full.
-pub fn is_disk_full(error: &Error) -> bool {
-    matches!(error, Error::ResourceExhausted(why) if why.contains(DISK_FULL))
-}
 
 /// The used part of the allowance, in bytes.
 #[derive(Default)]

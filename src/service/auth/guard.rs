@@ -23,20 +23,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
-use tokio::sync::watch;
 
 use super::{access::Access, audit::Refusal, tables::Tables};
 use crate::{
     error::{Error, Result},
     observe::{Denial, Metrics},
     service::{
-        CHECKED_LEVEL, Cache, Consistency, Ctx, Router, Tail, TxnResult, request::NO_KEYSPACE,
+        CHECKED_LEVEL, Cache, Consistency, Ctx, Permissions, ReplicaInfo, Router, TxnResult,
+        request::NO_KEYSPACE,
     },
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Extent, Found, Query, Right, Touched,
-        ValueLimit, WriteNumber,
+        WriteNumber,
     },
-    time::UnixMillis,
 };
 
 /// A cache that does only what the caller's role may do.
@@ -181,7 +180,7 @@ impl Cache for Guard {
         caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> Result<TxnResult> {
-        if !self.allows_all(ctx) && self.feature_level() < CHECKED_LEVEL {
+        if !self.allows_all(ctx) && self.replica().feature_level() < CHECKED_LEVEL {
             let why = "the leader may run a release that checks no permissions";
             return Err(Error::Unimplemented(why.into()));
         }
@@ -211,18 +210,6 @@ impl Cache for Guard {
         self.cache.read_at_call(query, ctx).await
     }
 
-    fn check_right(&self, id: u32, part: &Extent<'_>, right: Right, ctx: Ctx) -> Result<()> {
-        self.check(ctx, id, [part.clone()], right)
-    }
-
-    fn allows_all(&self, ctx: Ctx) -> bool {
-        self.access.allows_all(ctx.role)
-    }
-
-    fn sees(&self, keyspace: &str, ctx: Ctx) -> bool {
-        self.access.sees(ctx.role, keyspace)
-    }
-
     async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32> {
         self.check_name(name, ctx)?;
         let id = self.cache.keyspace(name, ctx).await?;
@@ -234,43 +221,29 @@ impl Cache for Guard {
         Ok(id)
     }
 
-    fn sharded(&self) -> Option<&Arc<Router>> {
-        self.cache.sharded()
-    }
-
     fn router(&self) -> Option<&Arc<Router>> {
         self.cache.router()
     }
 
-    fn now(&self) -> Option<UnixMillis> {
-        self.cache.now()
+    fn replica(&self) -> &dyn ReplicaInfo {
+        self.cache.replica()
     }
 
-    fn date_ahead_ms(&self) -> i64 {
-        self.cache.date_ahead_ms()
+    fn permissions(&self) -> &dyn Permissions {
+        self
+    }
+}
+
+impl Permissions for Guard {
+    fn check_right(&self, id: u32, part: &Extent<'_>, right: Right, ctx: Ctx) -> Result<()> {
+        self.check(ctx, id, [part.clone()], right)
     }
 
-    fn feature_level(&self) -> u32 {
-        self.cache.feature_level()
+    fn allows_all(&self, ctx: Ctx) -> bool {
+        self.access.allows_all(ctx.role)
     }
 
-    fn value_limit(&self) -> ValueLimit {
-        self.cache.value_limit()
-    }
-
-    fn tail(&self) -> Option<&Arc<Tail>> {
-        self.cache.tail()
-    }
-
-    fn has_slow_network(&self) -> bool {
-        self.cache.has_slow_network()
-    }
-
-    fn changes(&self) -> Option<watch::Receiver<u64>> {
-        self.cache.changes()
-    }
-
-    fn released(&self) -> Option<watch::Receiver<u64>> {
-        self.cache.released()
+    fn sees(&self, keyspace: &str, ctx: Ctx) -> bool {
+        self.access.sees(ctx.role, keyspace)
     }
 }

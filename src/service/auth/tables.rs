@@ -15,7 +15,11 @@ use crate::{
     context::Owner,
     error::{Error, Result},
     observe::{Limit, Metrics},
-    service::{Cache, Consistency, Ctx, RoleId, wrong_answer},
+    service::{
+        Cache, Consistency, Ctx, RoleId,
+        queries::{GetLimits, ask},
+        wrong_answer,
+    },
     state::{
         Applied, Command, Found, LimitsInfo, MAX_SESSIONS, Operation, Outcome, Query, TableChange,
     },
@@ -151,9 +155,8 @@ impl Table {
             };
             self.shares.retain(|number| open.contains(&number));
         }
-        let Found::Limits(limits) = look(cache, Query::Limits, ctx).await? else {
-            return Err(wrong_answer());
-        };
+        let own = Ctx::within(ctx.timeout);
+        let limits = ask(cache, GetLimits {}, Consistency::LOCAL, own).await?.found;
         let limits =
             cache.sharded().and_then(|router| router.limits_for(keyspace)).unwrap_or(limits);
         if self.shares.take(owner, number, amount, (self.level)(&limits)) {

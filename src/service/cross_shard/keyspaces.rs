@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use crate::{
     error::{Error, Result},
-    service::{Ctx, Frontend, KeyspaceName, Router, Write, wrong_answer},
-    state::{Applied, Found, LimitsInfo, Operation, Policy, Query, is_database},
+    service::{Ctx, Frontend, KeyspaceName, Router, Write, queries::ListKeyspaces, wrong_answer},
+    state::{Applied, LimitsInfo, Operation, Policy, is_database},
 };
 
 impl Frontend {
@@ -53,8 +53,7 @@ impl Frontend {
         if let Some(router) = self.sharded() {
             Box::pin(router.learn_from(0, ctx)).await?;
         }
-        let listed = self.query(Query::Keyspaces, ctx.remaining(begun)).await?.found;
-        let Found::Keyspaces(all) = listed else { return Err(wrong_answer()) };
+        let all = self.query(ListKeyspaces {}, ctx.remaining(begun)).await?.found;
         all.iter().find(|one| one.id == 0).map(|default| default.policy).ok_or_else(wrong_answer)
     }
 

@@ -16,6 +16,7 @@ use crate::{
         atomic_read::KeyRead,
         consistency_of, freshness,
         operations::batch::Operations,
+        queries::{GetLease, TypedAnswer},
         read_too_large,
         request::head,
         route,
@@ -292,10 +293,9 @@ impl Frontend {
     pub(crate) async fn answer_claim(&self, read: pb::ReadClaim, ctx: Ctx) -> Result<Bytes> {
         let pb::ReadClaim { keyspace, freshness, is_lock, name } = read;
         let kind = if is_lock { LeaseKind::Lock } else { LeaseKind::Fill };
-        let query = Query::Claim { keyspace, kind, name };
-        let Answer { revision, clock, found } =
-            self.cache.read(query, consistency_of(freshness), ctx).await?;
-        let Found::Claim { claim, value } = found else { return Err(wrong_answer()) };
+        let query = GetLease { keyspace, kind, name };
+        let TypedAnswer { revision, clock, found: (claim, value) } =
+            self.query_with(query, consistency_of(freshness), ctx).await?;
         // Who waits for a lock has no use for a value with its name.
         let outcome = Outcome::Got(value.filter(|_| !is_lock));
         Ok(encode(&pb::ClaimAnswer {

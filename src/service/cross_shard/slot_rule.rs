@@ -24,7 +24,8 @@ impl Frontend {
         let Some(router) = self.cache.router() else { return Ok(()) };
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         // A caller without permissions is refused later, and must not learn of the keyspace.
-        let Some(id) = router.id_of(keyspace).filter(|_| self.cache.sees(name, ctx)) else {
+        let Some(id) = router.id_of(keyspace).filter(|_| self.cache.permissions().sees(name, ctx))
+        else {
             return Ok(());
         };
         if router.partition_map(id).is_some_and(|map| map.has_slot_rule()) {

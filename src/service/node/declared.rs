@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use crate::{
     error::{Error, Rejection, Result},
     raft::Node,
-    service::{Consistency, Ctx, Frontend, PlacementDriver, Write, wrong_answer},
-    state::{DEFAULT_KEYSPACE_NAME, Found, KeyspaceInfo, Operation, Policy, Query, is_database},
+    service::{Consistency, Ctx, Frontend, PlacementDriver, Write, queries::ListKeyspaces},
+    state::{DEFAULT_KEYSPACE_NAME, KeyspaceInfo, Operation, Policy, is_database},
 };
 
 /// The pause between two comparisons. They read only this node's state.
@@ -91,10 +91,7 @@ pub async fn keep_declared(
 }
 
 async fn existing(frontend: &Frontend) -> Result<Vec<KeyspaceInfo>> {
-    match frontend.cache.read(Query::Keyspaces, Consistency::LOCAL, Ctx::default()).await?.found {
-        Found::Keyspaces(all) => Ok(all),
-        _ => Err(wrong_answer()),
-    }
+    Ok(frontend.query_with(ListKeyspaces {}, Consistency::LOCAL, Ctx::default()).await?.found)
 }
 
 async fn align(

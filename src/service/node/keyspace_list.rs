@@ -5,8 +5,8 @@ use tokio::time::Instant;
 
 use crate::{
     error::Result,
-    service::{ClusterView, Ctx, Frontend, wrong_answer},
-    state::{Found, KeyspaceInfo, Query},
+    service::{ClusterView, Ctx, Frontend, queries::ListKeyspaces},
+    state::KeyspaceInfo,
     time::UnixMillis,
 };
 
@@ -47,12 +47,11 @@ impl KeyspaceList {
         let begun = Instant::now();
         let router = frontend.sharded();
         let elsewhere = OptionFuture::from(router.map(|router| router.survey(ctx))).await;
-        let answer = frontend.query(Query::Keyspaces, ctx.remaining(begun)).await?;
-        let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
+        let answer = frontend.query(ListKeyspaces {}, ctx.remaining(begun)).await?;
         let mut reads = cluster.reads(ctx.remaining(begun)).await;
         let mut elsewhere = elsewhere.unwrap_or_default();
         reads.unanswered.append(&mut elsewhere.unanswered);
-        let keyspaces = keyspaces.into_iter().map(|info| {
+        let keyspaces = answer.found.into_iter().map(|info| {
             let shard = router.map_or(0, |router| router.first_owner(info.id));
             let spread = cluster.router().is_some_and(|all| all.is_spread(info.id));
             let (here, there) = (reads.of(info.id), elsewhere.of(info.id));

@@ -38,11 +38,12 @@ use crate::{
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{DATE_TOLERANCE_MS, Replayed},
-    service::{Consistency, Ctx, frontend::Frontend, wrong_answer},
-    state::{
-        Answer, ENTRY_OVERHEAD_BYTES, Found, PartitionMap, PartitionSet, Query, ShardTable, View,
-        is_database,
+    service::{
+        Consistency, Ctx,
+        frontend::Frontend,
+        queries::{FreezeAll, TypedAnswer},
     },
+    state::{ENTRY_OVERHEAD_BYTES, PartitionMap, PartitionSet, ShardTable, View, is_database},
     store::ClusterId,
     threshold,
     time::UnixMillis,
@@ -95,15 +96,14 @@ impl Frontend {
         lacking: Option<&Lacking>,
         ctx: Ctx,
     ) -> Result<FrozenState> {
-        let released = self.cache.released().filter(|_| memory::watermarks().is_none());
+        let released = self.cache.replica().released().filter(|_| memory::watermarks().is_none());
         let since = released.as_ref().map_or(0, |released| *released.borrow());
         let fresh = match planted::has(Bug::StaleBackup) {
             true => Consistency::Local { min_revision: 0, max_staleness: None },
             false => Consistency::Linearizable,
         };
-        let Answer { revision, clock, found } =
-            self.query_with(Query::Everything, fresh, ctx).await?;
-        let Found::Everything(mut all, limits) = found else { return Err(wrong_answer()) };
+        let TypedAnswer { revision, clock, found: (mut all, limits) } =
+            self.query_with(FreezeAll {}, fresh, ctx).await?;
         let keys: u64 = all.iter().map(|(info, _)| info.keys).sum();
         if let Some(lacking) = lacking {
             let needed = all.into_iter().filter_map(|(info, view)| {

@@ -226,7 +226,7 @@ impl Frontend {
         check: impl Fn(u32, usize) -> Result<()>,
         ctx: Ctx,
     ) -> Result<Vec<(usize, Error)>> {
-        if count == 1 || self.cache.allows_all(ctx) {
+        if count == 1 || self.cache.permissions().allows_all(ctx) {
             return Ok(Vec::new());
         }
         let id = self.keyspace(keyspace, ctx).await?;
@@ -241,7 +241,7 @@ impl Frontend {
     fn check_one(&self, keyspace: u32, operation: &TxnOperation, ctx: Ctx) -> Result<()> {
         match operation {
             TxnOperation::Get(key) | TxnOperation::Query(key, _) => {
-                self.cache.check_right(keyspace, &Extent::key(key), Right::Read, ctx)
+                self.cache.permissions().check_right(keyspace, &Extent::key(key), Right::Read, ctx)
             }
             TxnOperation::Write(write) => self.check_write(keyspace, write, ctx),
         }
@@ -252,7 +252,7 @@ impl Frontend {
         // What needs other rights never shares a command.
         write.touches(&mut |touched| {
             if let (Ok(()), Touched::Data(extent, right)) = (&checked, touched) {
-                checked = self.cache.check_right(keyspace, &extent, right, ctx);
+                checked = self.cache.permissions().check_right(keyspace, &extent, right, ctx);
             }
         });
         checked
@@ -281,7 +281,7 @@ impl Frontend {
         operations: &[TxnOperation],
         ctx: Ctx,
     ) -> Result<()> {
-        if self.cache.allows_all(ctx) {
+        if self.cache.permissions().allows_all(ctx) {
             return Ok(());
         }
         let id = self.keyspace(keyspace, ctx).await?;

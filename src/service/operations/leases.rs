@@ -14,13 +14,12 @@ use crate::{
     service::{
         Cache, Consistency, Ctx,
         frontend::{Frontend, Got},
+        queries::GetLease,
         request::{KeyspaceName, Read, Write},
         response::accepted,
-        wrong_answer, wrong_outcome,
+        wrong_outcome,
     },
-    state::{
-        Applied, Found, LeaseKind, METERED_LEVEL, Operation, Outcome, Query, SessionId, Versioned,
-    },
+    state::{Applied, LeaseKind, METERED_LEVEL, Operation, Outcome, SessionId, Versioned},
     time::UnixMillis,
 };
 
@@ -84,7 +83,7 @@ impl Frontend {
     ) -> Result<(Got, Option<u64>)> {
         let begun = Instant::now();
         let Read { keyspace, key, mut consistency, .. } = read;
-        let mut polling = Polling::new(self.cache.changes(), &self.waiting);
+        let mut polling = Polling::new(self.cache.replica().changes(), &self.waiting);
         let mut place = None;
         loop {
             let left = ctx.remaining(begun);
@@ -95,10 +94,10 @@ impl Frontend {
             polling.begin().await;
             let query = |keyspace| {
                 let (kind, name) = (LeaseKind::Fill, key.clone());
-                Query::Claim { keyspace, kind, name }
+                GetLease { keyspace, kind, name }
             };
-            let (id, answer) = self.read(&keyspace, query, consistency, left).await?;
-            let Found::Claim { claim, value } = answer.found else { return Err(wrong_answer()) };
+            let (id, answer) = self.read_typed(&keyspace, query, consistency, left).await?;
+            let (claim, value) = answer.found;
             polling.pause();
             let got = |value| self.got(id, answer.revision, answer.clock, value);
             let is_filled = value.as_ref().is_some_and(|value| {
@@ -224,16 +223,16 @@ impl Frontend {
         let end = begun + (*wait).min(ctx.timeout - ctx.timeout / 10);
         let keep_after = Duration::from_millis(*ttl_ms) / 3;
         let mut kept = Instant::now();
-        let mut polling = Polling::new(self.cache.changes(), &self.waiting);
+        let mut polling = Polling::new(self.cache.replica().changes(), &self.waiting);
         loop {
             polling.begin().await;
             let query = |keyspace| {
                 let (kind, name) = (LeaseKind::Lock, name.clone());
-                Query::Claim { keyspace, kind, name }
+                GetLease { keyspace, kind, name }
             };
-            let read = self.read(keyspace, query, Polling::FRESH, ctx.remaining(begun));
+            let read = self.read_typed(keyspace, query, Polling::FRESH, ctx.remaining(begun));
             let (id, answer) = read.await?;
-            let Found::Claim { claim, .. } = answer.found else { return Err(wrong_answer()) };
+            let claim = answer.found.0;
             polling.pause();
             let now = Instant::now();
             let is_over = now >= end;

@@ -101,7 +101,7 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        if !self.cache.allows_all(ctx) {
+        if !self.cache.permissions().allows_all(ctx) {
             let id = self.keyspace(keyspace, ctx).await?;
             reads.iter().try_for_each(|read| self.check_read(id, read, ctx))?;
         }
@@ -125,7 +125,9 @@ impl Frontend {
 
     pub(super) fn check_read(&self, keyspace: u32, read: &AtomicRead, ctx: Ctx) -> Result<()> {
         let mut keys = read.keys().iter().map(|(key, ..)| Extent::key(key));
-        keys.try_for_each(|key| self.cache.check_right(keyspace, &key, Right::Read, ctx))
+        keys.try_for_each(|key| {
+            self.cache.permissions().check_right(keyspace, &key, Right::Read, ctx)
+        })
     }
 
     /// The results up to the first deferred read. Counts their hits and misses.

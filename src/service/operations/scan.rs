@@ -164,7 +164,7 @@ impl Frontend {
         let since = self.released();
         let query = |keyspace| scan.query(keyspace);
         let (keyspace, answer) = self.read(&scan.keyspace, query, scan.consistency, ctx).await?;
-        self.cache.check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
+        self.cache.permissions().check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
         let Found::View(view) = answer.found else { return Err(wrong_answer()) };
         let view = match scan.partitions {
             // This node has not applied the spread yet, and has keys that may be elsewhere now.
@@ -187,7 +187,12 @@ impl Frontend {
         range: Extent<'_>,
         ctx: Ctx,
     ) -> Result<()> {
-        self.cache.check_right(self.keyspace(keyspace, ctx).await?, &range, Right::Read, ctx)
+        self.cache.permissions().check_right(
+            self.keyspace(keyspace, ctx).await?,
+            &range,
+            Right::Read,
+            ctx,
+        )
     }
 
     /// Continues a scan after the key `after`, at the point where it started. `scan` must be the
@@ -213,7 +218,7 @@ impl Frontend {
         if keyspace != point.keyspace {
             return Err(Error::PageExpired { revision: point.revision });
         }
-        self.cache.check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
+        self.cache.permissions().check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
         let view = match self.views.take_up(point) {
             Some(view) => view,
             None => self.view_at(&scan, point, ctx.remaining(begun)).await?,
@@ -242,7 +247,7 @@ impl Frontend {
     }
 
     fn released(&self) -> u64 {
-        self.cache.released().map_or(0, |released| *released.borrow())
+        self.cache.replica().released().map_or(0, |released| *released.borrow())
     }
 
     fn run(
@@ -256,7 +261,7 @@ impl Frontend {
         let cursor = Cursor { left: scan.limit, part: 0, after, scan };
         let partitions = view.view.partitions().unwrap_or(PartitionSet::ALL);
         let (cache, view) =
-            (Arc::clone(&self.cache), self.views.stream(view, self.cache.released()));
+            (Arc::clone(&self.cache), self.views.stream(view, self.cache.replica().released()));
         RunningScan { cache, ctx, view, point, partitions, cursor }
     }
 }
@@ -279,7 +284,7 @@ impl RunningScan {
     /// as [`Cache::check_right`], because the caller may have lost its rights.
     pub fn next_chunk(&mut self) -> Result<Chunk> {
         let part = self.cursor.scan.extent();
-        self.cache.check_right(self.point.keyspace, &part, Right::Read, self.ctx)?;
+        self.cache.permissions().check_right(self.point.keyspace, &part, Right::Read, self.ctx)?;
         let view = self.view.view().ok_or(Error::PageExpired { revision: self.point.revision })?;
         Ok(self.cursor.next(&view))
     }

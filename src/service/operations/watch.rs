@@ -158,7 +158,7 @@ impl Frontend {
         report_pause: Duration,
         ctx: Ctx,
     ) -> RunningWatch {
-        let polling = Polling::new(self.cache.changes(), &self.waiting);
+        let polling = Polling::new(self.cache.replica().changes(), &self.waiting);
         let (cache, reported) = (Arc::clone(&self.cache), Some(Instant::now()));
         RunningWatch { cache, ctx, ranges, position, report_pause, reported, polling }
     }

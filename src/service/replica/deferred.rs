@@ -11,9 +11,8 @@ use tokio::sync::watch;
 
 use crate::{
     error::{Error, Result},
-    service::{Cache, Consistency, Ctx, Tail, TxnResult},
-    state::{Answer, Applied, Command, Query, ValueLimit, WriteNumber},
-    time::UnixMillis,
+    service::{Cache, Consistency, Ctx, ReplicaInfo, TxnResult},
+    state::{Answer, Applied, Command, Query, WriteNumber},
 };
 
 /// Refuses requests, with the reason, until the node runs. Then it passes them on.
@@ -96,35 +95,19 @@ impl Cache for DeferredCache {
         self.pass_on(|cache| cache.keyspace(name, ctx))
     }
 
-    fn now(&self) -> Option<UnixMillis> {
-        self.cache.get()?.now()
+    fn replica(&self) -> &dyn ReplicaInfo {
+        match self.cache.get() {
+            Some(cache) => cache.replica(),
+            None => &NotRunning,
+        }
     }
+}
 
-    fn date_ahead_ms(&self) -> i64 {
-        self.cache.get().map_or(0, |cache| cache.date_ahead_ms())
-    }
+/// The replica of a node that has not joined its cluster yet.
+struct NotRunning;
 
+impl ReplicaInfo for NotRunning {
     fn feature_level(&self) -> u32 {
-        self.cache.get().map_or(1, |cache| cache.feature_level())
-    }
-
-    fn value_limit(&self) -> ValueLimit {
-        self.cache.get().map(|cache| cache.value_limit()).unwrap_or_default()
-    }
-
-    fn tail(&self) -> Option<&Arc<Tail>> {
-        self.cache.get()?.tail()
-    }
-
-    fn has_slow_network(&self) -> bool {
-        self.cache.get().is_some_and(|cache| cache.has_slow_network())
-    }
-
-    fn changes(&self) -> Option<watch::Receiver<u64>> {
-        self.cache.get()?.changes()
-    }
-
-    fn released(&self) -> Option<watch::Receiver<u64>> {
-        self.cache.get()?.released()
+        1
     }
 }

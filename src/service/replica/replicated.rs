@@ -34,10 +34,12 @@ use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
-        Node, NumberedTxn, OUTCOME_IN_LOG, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
-        wait_for_memory_in_turn,
+        Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
+        error_texts::is_outcome_in_log, wait_for_memory_in_turn,
     },
-    service::{Cache, Consistency, Ctx, is_expensive, stage, wrong_answer, wrong_outcome},
+    service::{
+        Cache, Consistency, Ctx, ReplicaInfo, is_expensive, stage, wrong_answer, wrong_outcome,
+    },
     state::{
         Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_BYTES,
         MAX_TXN_OPERATIONS, METERED_LEVEL, Machine, Operation, Outcome, Query, ValueLimit,
@@ -187,7 +189,7 @@ impl ReplicatedCache {
                 Ok(applied) if applied.outcome == Outcome::Rejected(Rejection::TooLate) => {
                     return never();
                 }
-                Err(Error::OutcomeUnknown(why)) if why.contains(OUTCOME_IN_LOG) => {
+                Err(Error::OutcomeUnknown(why)) if is_outcome_in_log(&why) => {
                     let in_log = timeout_at(deadline, write.outcome_in_log()).boxed().await;
                     in_log.ok().flatten().ok_or(Error::OutcomeUnknown(why))?
                 }
@@ -673,6 +675,12 @@ impl Cache for ReplicatedCache {
         known().ok_or_else(|| Rejection::NoKeyspace.into())
     }
 
+    fn replica(&self) -> &dyn ReplicaInfo {
+        self
+    }
+}
+
+impl ReplicaInfo for ReplicatedCache {
     fn now(&self) -> Option<UnixMillis> {
         Some(self.node.clock_estimate())
     }

@@ -28,7 +28,7 @@ pub async fn stage<C: Cache + ?Sized>(
     mut command: Command,
     ctx: Ctx,
 ) -> Result<Command> {
-    if !needs_stage(&command) || cache.value_limit().allows_large() {
+    if !needs_stage(&command) || cache.replica().value_limit().allows_large() {
         return Ok(command);
     }
     let Operation::Txn(txn) = &mut command.operation else { return Ok(command) };

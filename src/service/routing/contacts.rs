@@ -132,7 +132,7 @@ impl Router {
     }
 
     async fn commit_contact(&self, shard: u32, cluster: [u8; 16], at: Instant) -> Option<()> {
-        self.admitted(shard).filter(|_| self.local.feature_level() >= TOMBSTONE_LEVEL)?;
+        self.admitted(shard).filter(|_| self.local.replica().feature_level() >= TOMBSTONE_LEVEL)?;
         self.host.node()?.live_leader()?;
         let at = UnixMillis(self.settled_clock()?.0 - at.elapsed().as_millis() as i64);
         let command = Command::new(Operation::Step(ShardStep::Served { shard, cluster, at }));

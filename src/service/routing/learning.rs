@@ -99,7 +99,7 @@ impl Router {
 
     /// Takes over what another shard has told, if it is news.
     pub(crate) async fn learn(&self, told: ShardTable, ctx: Ctx) -> Result<()> {
-        let told = told.at_level(self.local.feature_level());
+        let told = told.at_level(self.local.replica().feature_level());
         if self.with_table(|own| is_news(own, &told)) == Some(true) {
             let begun = Instant::now();
             self.step(ShardStep::Learn(Box::new(told)), ctx).await?;

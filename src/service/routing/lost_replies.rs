@@ -74,7 +74,8 @@ pub(super) enum Recovered {
 impl Router {
     /// How far this node's log is, for the numbers of a caller. `None` below feature level 6.
     pub(crate) fn log_end(&self) -> Option<LogEnd> {
-        let node = self.host.node().filter(|_| self.local.feature_level() >= METERED_LEVEL)?;
+        let node =
+            self.host.node().filter(|_| self.local.replica().feature_level() >= METERED_LEVEL)?;
         Some(LogEnd { term: node.write_term(), applied: node.state().applied() })
     }
 

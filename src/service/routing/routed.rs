@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     Router,
@@ -19,13 +19,12 @@ use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
     proto::link::call::Request,
-    service::{Cache, Consistency, Ctx, Tail, TxnResult},
+    service::{Cache, Consistency, Ctx, ReplicaInfo, TxnResult},
     state::{
         Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit, WriteNumber,
         codec::{decode_applied, encode_command},
         is_database,
     },
-    time::UnixMillis,
 };
 
 /// The pause before a query of all keyspaces is tried again, because one of them is frozen.
@@ -330,43 +329,11 @@ impl Cache for Routed {
         }
     }
 
-    fn sharded(&self) -> Option<&Arc<Router>> {
-        Some(&self.router).filter(|router| self.forwards && router.are_several())
-    }
-
     fn router(&self) -> Option<&Arc<Router>> {
         Some(&self.router).filter(|_| self.forwards)
     }
 
-    fn now(&self) -> Option<UnixMillis> {
-        self.router.local.now()
-    }
-
-    fn date_ahead_ms(&self) -> i64 {
-        self.router.local.date_ahead_ms()
-    }
-
-    fn feature_level(&self) -> u32 {
-        self.router.local.feature_level()
-    }
-
-    fn value_limit(&self) -> ValueLimit {
-        self.router.local.value_limit()
-    }
-
-    fn tail(&self) -> Option<&Arc<Tail>> {
-        self.router.local.tail()
-    }
-
-    fn has_slow_network(&self) -> bool {
-        self.router.local.has_slow_network()
-    }
-
-    fn changes(&self) -> Option<watch::Receiver<u64>> {
-        self.router.local.changes()
-    }
-
-    fn released(&self) -> Option<watch::Receiver<u64>> {
-        self.router.local.released()
+    fn replica(&self) -> &dyn ReplicaInfo {
+        self.router.local.replica()
     }
 }

@@ -17,18 +17,21 @@ use super::{
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
-    service::{Cache, Consistency, Ctx, request::NO_KEYSPACE, wrong_answer},
-    state::{Answer, Applied, Command, Found, Query, SessionInfo, ShardStep},
+    service::{
+        Cache, Consistency, Ctx,
+        queries::{ListSessions, TypedAnswer, ask},
+        request::NO_KEYSPACE,
+    },
+    state::{Answer, Applied, Command, Found, SessionInfo, ShardStep},
     time::UnixMillis,
 };
 
 impl Router {
     /// The sessions of this shard.
     async fn own_sessions(&self, consistency: Consistency, ctx: Ctx) -> Result<pb::Sessions> {
-        let Answer { revision, clock, found } =
-            self.local.read(Query::Sessions, consistency, ctx).await?;
-        let Found::Sessions(all) = found else { return Err(wrong_answer()) };
-        let clock_ms = self.local.now().unwrap_or(clock).max(clock).0;
+        let TypedAnswer { revision, clock, found: all } =
+            ask(&*self.local, ListSessions {}, consistency, ctx).await?;
+        let clock_ms = self.local.replica().now().unwrap_or(clock).max(clock).0;
         let session = |SessionInfo { id, idle_ms, deadline, outcomes, bytes }| pb::Session {
             id,
             left_ms: deadline.0 - clock_ms,
@@ -69,7 +72,7 @@ impl Router {
     pub(super) async fn sessions_of_first(&self, ctx: Ctx) -> Result<Answer> {
         let pb::Sessions { open, revision, clock_ms } =
             self.ask_for_sessions(Vec::new(), ctx).await?;
-        let now = self.local.now().unwrap_or(UnixMillis(clock_ms));
+        let now = self.local.replica().now().unwrap_or(UnixMillis(clock_ms));
         let info = |pb::Session { id, left_ms, idle_ms, outcomes, bytes }| SessionInfo {
             id,
             idle_ms,

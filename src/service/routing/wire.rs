@@ -9,6 +9,7 @@ use super::unreadable;
 use crate::{
     error::{Error, Result},
     proto::link::{Failure, Freshness, Reply},
+    raft::error_texts::{MISDIRECTED, says_misdirected},
     service::Consistency,
     state::{
         Applied, Outcome,
@@ -16,9 +17,6 @@ use crate::{
     },
     time::UnixMillis,
 };
-
-/// How the refusal of a misdirected call begins. Release 0.4 matches on this text.
-const MISDIRECTED: &str = "the node belongs to";
 
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
@@ -84,7 +82,7 @@ pub(crate) fn misdirected_reply(id: u64, owner: &str) -> Reply {
 
 /// Whether the call has reached a node of another shard or installation.
 pub(super) fn is_misdirected(failure: &Failure) -> bool {
-    let by_text = || failure.reason == "UNAVAILABLE" && failure.text.starts_with(MISDIRECTED);
+    let by_text = || says_misdirected(&failure.reason, &failure.text);
     failure.misdirected.unwrap_or_else(by_text)
 }
 

@@ -303,7 +303,7 @@ impl Frontend {
         keyspace: &KeyspaceName,
         is_idle: bool,
     ) -> Option<(VecDeque<WaitingTxn>, Option<Turn>)> {
-        let turn = match self.cache.tail() {
+        let turn = match self.cache.replica().tail() {
             Some(tail) if Shortcut::Turns.is_on() && self.batch_queues.wants_turn(keyspace) => {
                 tail.turn().await
             }
@@ -320,7 +320,7 @@ impl Frontend {
         needs_quorum: bool,
         ctx: Ctx,
     ) -> Result<(u32, View, Proof)> {
-        if let Some((tail, term)) = self.cache.tail().zip(tail_term) {
+        if let Some((tail, term)) = self.cache.replica().tail().zip(tail_term) {
             // This checks that the shard serves the keyspace.
             let (id, _) = self.frozen(keyspace, None, Consistency::Lease, ctx).await?;
             if let Some((view, at)) = tail.view(id, term) {

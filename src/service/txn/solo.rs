@@ -223,7 +223,8 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<T> {
-        let check = |part: &Extent<'_>, right| self.cache.check_right(id, part, right, ctx);
+        let check =
+            |part: &Extent<'_>, right| self.cache.permissions().check_right(id, part, right, ctx);
         let (now, mut aborted) = (optimistic.clock(), None);
         let done = work.run(|| {
             change(&mut CheckedTxn::new(optimistic, &check, &mut aborted).within(reach), now)
@@ -303,6 +304,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::{
+        Permissions, ReplicaInfo,
         error::Rejection,
         observe::Metrics,
         service::Cache,
@@ -371,15 +373,27 @@ pub(crate) mod tests {
             Ok(0)
         }
 
-        fn now(&self) -> Option<UnixMillis> {
-            Some(self.now)
+        fn replica(&self) -> &dyn ReplicaInfo {
+            self
         }
 
+        fn permissions(&self) -> &dyn Permissions {
+            self
+        }
+    }
+
+    impl Permissions for Node {
         fn check_right(&self, _: u32, part: &Extent<'_>, _: Right, _: Ctx) -> Result<()> {
             match *part == Extent::key(&self.hidden) {
                 true => Err(Error::PermissionDenied("hidden".into())),
                 false => Ok(()),
             }
+        }
+    }
+
+    impl ReplicaInfo for Node {
+        fn now(&self) -> Option<UnixMillis> {
+            Some(self.now)
         }
     }
 

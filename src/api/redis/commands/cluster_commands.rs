@@ -23,10 +23,10 @@ use crate::{
     },
     error::{Error, Rejection},
     net::HostPort,
-    service::{ClusterView, wrong_answer},
+    service::{ClusterView, queries::FreezePartitions},
     state::{
-        DEFAULT_KEYSPACE_NAME, Found, PartitionMap, PartitionSet, Query, Range, Right, SLOTS,
-        SLOTS_OF_PARTITION, View, partition_of_slot, slot,
+        DEFAULT_KEYSPACE_NAME, PartitionMap, PartitionSet, Range, Right, SLOTS, SLOTS_OF_PARTITION,
+        View, partition_of_slot, slot,
     },
 };
 
@@ -294,12 +294,10 @@ async fn own_partition(
     partition: u8,
 ) -> Result<Option<View>, Error> {
     let only = PartitionSet::of(partition);
-    let query = Query::Partitions { keyspace, partitions: Some(only) };
+    let query = FreezePartitions { keyspace, partitions: Some(only) };
     let read = client.node.frontend.query_with(query, client.own_consistency(), client.ctx());
     match read.await.map(|answer| answer.found) {
-        Ok(Found::View(view)) => Ok(Some(view.within(only))),
-        Ok(Found::NoKeyspace) => Err(Rejection::NoKeyspace.into()),
-        Ok(_) => Err(wrong_answer()),
+        Ok(view) => Ok(Some(view.within(only))),
         Err(Error::Rejected(Rejection::Elsewhere { .. })) => Ok(None),
         Err(error) => Err(error),
     }

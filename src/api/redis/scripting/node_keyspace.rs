@@ -10,11 +10,12 @@ use crate::{
     api::redis::session::client::Client,
     error::{Error, Rejection, Result},
     service::{
-        Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write, wrong_answer, wrong_outcome,
+        Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write, queries::ListKeyspaces,
+        wrong_outcome,
     },
     state::{
-        Compare, Found, KeyspaceInfo, MAX_VALUE_BYTES, Operation, Outcome, PLACEHOLDER_CAP, Policy,
-        Query, Relation, Test, Txn, TxnOperation, Versioned, is_database,
+        Compare, KeyspaceInfo, MAX_VALUE_BYTES, Operation, Outcome, PLACEHOLDER_CAP, Policy,
+        Relation, Test, Txn, TxnOperation, Versioned, is_database,
     },
 };
 
@@ -42,9 +43,8 @@ impl NodeKeyspace {
         if !matches!(consistency, Consistency::Local { .. }) {
             return Ok(false);
         }
-        let read = client.node.frontend.query_with(Query::Keyspaces, consistency, as_node(client));
-        let found = read.await?.found;
-        Ok(matches!(found, Found::Keyspaces(all) if all.iter().all(|one| one.name != self.name)))
+        let read = client.node.frontend.query_with(ListKeyspaces {}, consistency, as_node(client));
+        Ok(read.await?.found.iter().all(|one| one.name != self.name))
     }
 
     pub(crate) async fn get(
@@ -194,8 +194,7 @@ fn reduced_cap<T>(result: &Result<T>) -> Option<u64> {
 }
 
 async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceInfo>> {
-    let found = client.node.frontend.query(Query::Keyspaces, as_node(client)).await?.found;
-    let Found::Keyspaces(keyspaces) = found else { return Err(wrong_answer()) };
+    let keyspaces = client.node.frontend.query(ListKeyspaces {}, as_node(client)).await?.found;
     Ok(keyspaces)
 }
 

@@ -26,10 +26,10 @@ use crate::{
     error::{Error, Result},
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Refusal, RoleId, record_command,
-        wrong_answer,
+        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Refusal, RoleId,
+        queries::ListKeyspaces, record_command,
     },
-    state::{Extent, Found, KeyspaceInfo, Query, Right},
+    state::{Extent, KeyspaceInfo, Right},
 };
 
 /// How long a command may take. Some clients wait three seconds and then send it again, so the
@@ -513,9 +513,8 @@ impl Client {
     /// The keyspaces that the client may use.
     pub(crate) async fn keyspaces(&self, consistency: Consistency) -> Result<Vec<KeyspaceInfo>> {
         let answer =
-            self.node.frontend.query_with(Query::Keyspaces, consistency, self.ctx()).await?;
-        let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
-        Ok(keyspaces)
+            self.node.frontend.query_with(ListKeyspaces {}, consistency, self.ctx()).await?;
+        Ok(answer.found)
     }
 
     /// The same with all that exist now, even if this shard has missed their creation.
