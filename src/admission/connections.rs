@@ -48,7 +48,7 @@ pub(crate) use self::receive_queues::ReceiveQueues;
 use self::{
     budget::Budget,
     log_rate::LogRate,
-    places::{Chosen, Place},
+    places::{Chosen, Standing},
     stalls::Looks,
 };
 pub use self::{
@@ -148,7 +148,7 @@ pub struct Connection {
     /// Calls with a stream.
     streams: AtomicUsize,
     opened: Instant,
-    place: Place,
+    place: Standing,
     wrong_tokens: AtomicUsize,
     /// Requests in progress.
     requests: AtomicUsize,
@@ -242,7 +242,7 @@ impl Connections {
             aged: OnceLock::new(),
             streams: AtomicUsize::new(0),
             opened: Instant::now(),
-            place: Place::default(),
+            place: Standing::default(),
             wrong_tokens: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             turns: Mutex::default(),

@@ -55,7 +55,7 @@ pub use self::{
     redis::{RedisLogin, RedisTarget},
     report::{Latency, Progress, Report},
     routed::{Routed, Routes},
-    search::{Search, Step},
+    search::{Search, Trial},
     servers::{Bottleneck, NodeLoad, Probe, Reading, Servers},
     target::{ErrorKind, Pipe, Target},
     timeline::Point,

@@ -19,7 +19,7 @@ const LEAST_RATE: f64 = 10.0;
 
 /// One rate that was tried.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Step {
+pub struct Trial {
     /// Requests that were due per second.
     pub rate: f64,
     /// Operations that were completed per second.
@@ -34,7 +34,7 @@ pub struct Step {
     pub passed: bool,
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { rate, ops_per_s, p99_ms, errors, passed, .. } = self;
         let verdict = if *passed { "passed" } else { "failed" };
@@ -53,7 +53,7 @@ pub struct Search {
     /// The highest rate that has passed.
     pub rate: Option<f64>,
     /// In the order in which they ran.
-    pub steps: Vec<Step>,
+    pub steps: Vec<Trial>,
     #[serde(skip)]
     first: f64,
 }
@@ -83,14 +83,14 @@ impl Search {
     }
 
     /// Notes the result of a step.
-    pub fn add(&mut self, rate: f64, report: &Report) -> Step {
+    pub fn add(&mut self, rate: f64, report: &Report) -> Trial {
         let (ops_per_s, errors) = (report.throughput_ops_per_s, report.error_count());
         let (p50_ms, p99_ms) = (report.latency_ms.p50, report.latency_ms.p99);
         let passed = p99_ms <= self.max_p99_ms && errors == 0 && report.rate_reached == Some(true);
-        self.note(Step { rate, ops_per_s, p50_ms, p99_ms, errors, passed })
+        self.note(Trial { rate, ops_per_s, p50_ms, p99_ms, errors, passed })
     }
 
-    fn note(&mut self, step: Step) -> Step {
+    fn note(&mut self, step: Trial) -> Trial {
         self.steps.push(step);
         self.rate = step.passed.then_some(step.rate).or(self.rate);
         step
@@ -130,7 +130,7 @@ impl Search {
         let limit = y(self.max_p99_ms);
         chart.line([SIDES[0], limit], [SIDES[1], limit], "bad");
         chart.text(SIDES[0] + 6.0, limit - 6.0, "start", "bad", "limit");
-        let median: fn(&Step) -> f64 = |step| step.p50_ms;
+        let median: fn(&Trial) -> f64 = |step| step.p50_ms;
         let curves = [("median", "two", 156.0, median), ("p99", "three", 58.0, |step| step.p99_ms)];
         for (name, class, from_right, ms) in curves {
             let (left, top, line) =
@@ -171,7 +171,7 @@ mod tests {
         while let Some(rate) = search.next_rate() {
             let (passed, ops_per_s) = (rate <= capacity, rate.min(capacity));
             let p99_ms = if passed { 2.0 } else { 500.0 };
-            search.note(Step { rate, ops_per_s, p50_ms: 1.0, p99_ms, errors: 0, passed });
+            search.note(Trial { rate, ops_per_s, p50_ms: 1.0, p99_ms, errors: 0, passed });
             assert!(search.steps.len() < 30, "{search:?}");
         }
         search

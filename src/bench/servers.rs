@@ -9,7 +9,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{Info, RedisTarget, Report, search::Step};
+use super::{Info, RedisTarget, Report, search::Trial};
 use crate::{
     client::{Client, Endpoint, Usage},
     observe::{cpu_time, cpus},
@@ -223,7 +223,7 @@ impl Servers {
     }
 
     /// Takes the bottleneck of a search from the lowest rate that has failed.
-    pub fn blame(&mut self, failed: Self, Step { rate, p99_ms, .. }: &Step) {
+    pub fn blame(&mut self, failed: Self, Trial { rate, p99_ms, .. }: &Trial) {
         self.bottleneck = failed.bottleneck;
         self.verdict = match failed.bottleneck {
             Bottleneck::None => format!(

@@ -10,7 +10,7 @@
 //! * [`ShardSamples`]: those of shards and moves, if there are several shards;
 //! * [`Traffic`] and [`LastHour`]: latencies, and an hour of figures, for the status page;
 //! * [`SlowLog`]: the latest requests that took long;
-//! * [`Step`] and [`Parents`]: the spans of requests, for OpenTelemetry;
+//! * [`StepSpans`] and [`Parents`]: the spans of requests, for OpenTelemetry;
 //! * [`tracing`]: level and format of the log on standard error.
 //!
 //! The HTTP endpoints are in `api`. It refreshes the Raft gauges from the node's status at each
@@ -48,6 +48,6 @@ pub use reads::{ReadCount, Reads};
 pub use redis::{RedisRoute, RedisTraffic};
 pub use shards::{MoveSample, ShardSamples, ShardsSample};
 pub use slow_log::{SlowEntry, SlowLog, SlowRequest};
-pub use spans::{Parents, Step, step};
+pub use spans::{Parents, StepSpans, step};
 pub use traffic::{Latencies, Traffic};
 pub use usage::{cpu_time, cpus};

@@ -1,7 +1,7 @@
 //! The spans of a request, which show where it has waited.
 //!
-//! A protocol begins a trace with [`Step::request`]. The layers below add a [`step`] wherever they
-//! wait. Many requests share a message to the leader and a log entry, so such work has several
+//! A protocol begins a trace with [`StepSpans::request`]. The layers below add a [`step`] wherever
+//! they wait. Many requests share a message to the leader and a log entry, so such work has several
 //! [`Parents`], and adds a span to the trace of each.
 //!
 //! # Invariants
@@ -107,10 +107,10 @@ impl Parents {
     }
 
     /// Begins a span below each parent.
-    pub fn step(&self, name: &'static str) -> Step {
-        let Some(spans) = &self.0 else { return Step::default() };
+    pub fn step(&self, name: &'static str) -> StepSpans {
+        let Some(spans) = &self.0 else { return StepSpans::default() };
         let spans = spans.iter().map(|parent| begin(name, "internal", context_of(parent)));
-        Step(Some(spans.collect()))
+        StepSpans(Some(spans.collect()))
     }
 
     /// Makes these the [current](Self::current) parents while `work` runs.
@@ -140,16 +140,16 @@ fn begin(name: &'static str, kind: &'static str, parent: Context) -> Span {
 }
 
 /// Begins a step of the present request.
-pub fn step(name: &'static str) -> Step {
+pub fn step(name: &'static str) -> StepSpans {
     Parents::current().step(name)
 }
 
 /// A span in each of some traces. They end when this is dropped.
 #[derive(Debug, Default)]
 #[must_use = "the spans end when the step is dropped"]
-pub struct Step(Option<Box<[Span]>>);
+pub struct StepSpans(Option<Box<[Span]>>);
 
-impl Step {
+impl StepSpans {
     /// Begins a request, if the sampler chooses it. It continues the `traceparent` in `headers`.
     pub fn request(name: &'static str, headers: Option<&HeaderMap>) -> Self {
         if !IS_ON.load(Relaxed) {

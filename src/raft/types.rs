@@ -16,7 +16,7 @@ use openraft::{
 pub use crate::state::MemberNode as PeerNode;
 use crate::{
     error::NodeRef,
-    observe::{Parents, Step},
+    observe::{Parents, StepSpans},
     state::Applied,
 };
 
@@ -53,7 +53,7 @@ pub struct Reply<T> {
     answer: Box<dyn FnOnce(T) + Send>,
     parents: Parents,
     /// What the proposal waits for.
-    step: Step,
+    step: StepSpans,
 }
 
 impl<T> Reply<T> {

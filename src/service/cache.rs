@@ -32,9 +32,9 @@ pub trait Cache: Send + Sync + 'static {
     /// this node.
     async fn write(&self, command: Command, ctx: Ctx) -> Result<Applied>;
 
-    /// Has the leader run a transaction of a client, because it must read before it writes. The protocol
-    /// of the client has encoded it, and [sets](super::Messaging::on_run) how it runs. `caller` is the
-    /// number that a node of another shard has given to it.
+    /// Has the leader run a transaction of a client, because it must read before it writes. The
+    /// protocol of the client has encoded it, and [sets](super::Messaging::on_run) how it runs.
+    /// `caller` is the number that a node of another shard has given to it.
     ///
     /// # Errors
     /// As [`Self::write`]. `Unimplemented` if this node must run the transaction itself.
@@ -100,7 +100,7 @@ impl dyn Cache {
     /// The router, if there are several shards. Then a read of values, of a view or of changes
     /// fails with [`Rejection::Elsewhere`](crate::error::Rejection::Elsewhere) if another shard has
     /// the keyspace.
-    pub(crate) fn sharded(&self) -> Option<&Arc<Router>> {
+    pub(super) fn sharded(&self) -> Option<&Arc<Router>> {
         self.router().filter(|router| router.are_several())
     }
 }
@@ -162,9 +162,9 @@ impl ReplicaInfo for NoReplica {}
 
 /// The permissions of callers.
 pub trait Permissions: Send + Sync {
-    /// Checks that the caller has a right to a part of a keyspace. Transactions call it, because they
-    /// work on a view that was taken before. Scans call it for each part of their answer, because
-    /// the caller may have lost its rights since.
+    /// Checks that the caller has a right to a part of a keyspace. Transactions call it, because
+    /// they work on a view that was taken before. Scans call it for each part of their answer,
+    /// because the caller may have lost its rights since.
     ///
     /// # Errors
     /// [`Error::PermissionDenied`].

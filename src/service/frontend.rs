@@ -17,7 +17,7 @@ use super::{
     cross_shard::reads::ReadAnywhere,
     operations::scan_views::ScanViews,
     queries::{TypedAnswer, TypedQuery, ask, typed},
-    request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, Write},
+    request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, ReadScope, Write},
     response::{accepted, wrong_answer},
     route,
     txn::{batch_queues::BatchQueues, retry_queue::RetryQueues},
@@ -46,7 +46,7 @@ pub struct Frontend {
 
 /// The answer to a [`Read`].
 #[derive(Debug)]
-pub struct Got {
+pub struct GetResult {
     /// The state's revision.
     pub revision: u64,
     /// The replicated clock at that revision.
@@ -123,8 +123,10 @@ impl Frontend {
     /// As [`Cache::run_on_leader`].
     pub async fn run_on_leader(
         &self,
-        (keyspace, partition): (&KeyspaceName, u8),
-        (commands, caller): (Bytes, Option<WriteNumber>),
+        keyspace: &KeyspaceName,
+        partition: u8,
+        commands: Bytes,
+        caller: Option<WriteNumber>,
         is_checked: bool,
         ctx: Ctx,
     ) -> Result<TxnResult> {
@@ -132,7 +134,7 @@ impl Frontend {
         // The node that has numbered a write looks for its outcome on this shard.
         if let Some(router) = self.sharded().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
-            let elsewhere = router.run_elsewhere((id, partition), &commands, is_checked, ctx);
+            let elsewhere = router.run_elsewhere(id, partition, &commands, is_checked, ctx);
             if let Some(ran) = Box::pin(elsewhere).await? {
                 return Ok(ran);
             }
@@ -333,7 +335,7 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Frontend::read`].
-    pub async fn get(&self, read: Read, ctx: Ctx) -> Result<Got> {
+    pub async fn get(&self, read: Read, ctx: Ctx) -> Result<GetResult> {
         let Read { keyspace, key, consistency, .. } = read;
         let query = |keyspace| Query::Get { keyspace, keys: vec![key.clone()] };
         let (begun, mut left) = (Instant::now(), ctx);
@@ -341,7 +343,7 @@ impl Frontend {
             self.read(&keyspace, query, consistency, left).await.map(ReadAnywhere::Here),
             shard => {
                 let one = (key.clone(), None, ValuePart::Whole).into();
-                let (of, reads) = ((&keyspace, consistency), [&one]);
+                let (of, reads) = (ReadScope { keyspace: &keyspace, consistency }, [&one]);
                 // One value has a limit of its own.
                 let (mut all, mut work) = (usize::MAX, WorkBudget::default());
                 let limit = (&mut all, Overflow::Refuse);
@@ -369,12 +371,12 @@ impl Frontend {
         revision: u64,
         clock: UnixMillis,
         found: Option<Versioned>,
-    ) -> Got {
+    ) -> GetResult {
         let hit = u64::from(found.is_some());
         self.metrics.reads.count(keyspace, hit, 1 - hit);
         let expires = found.as_ref().is_some_and(|found| found.deadline.is_some());
         let ttl_clock = if expires { self.ttl_clock(clock) } else { clock };
-        Got { revision, clock, ttl_clock, found }
+        GetResult { revision, clock, ttl_clock, found }
     }
 
     /// The time from which remaining TTLs count, for a read answered at `clock`.
@@ -430,10 +432,12 @@ impl Frontend {
 }
 
 /// The answer of another shard to the read of one key.
-fn got_elsewhere(BatchResult { revision, clock, mut results, .. }: BatchResult) -> Result<Got> {
+fn got_elsewhere(
+    BatchResult { revision, clock, mut results, .. }: BatchResult,
+) -> Result<GetResult> {
     let Completed { outcome, ttl_clock } = results.pop().ok_or_else(wrong_answer)?;
     let Outcome::Got(found) = outcome? else { return Err(wrong_answer()) };
-    Ok(Got { revision, clock, ttl_clock, found })
+    Ok(GetResult { revision, clock, ttl_clock, found })
 }
 
 fn is_no_keyspace(error: &Error) -> bool {

@@ -57,8 +57,8 @@ pub use auth::tenants::warn_of_shared_databases;
 pub use cache::{Cache, Permissions, ReplicaInfo};
 #[cfg(any(test, fuzzing))]
 pub(crate) use cross_shard::fuzz;
-pub(crate) use cross_shard::{split::Pieces, watch_starts::WatchStarts};
-pub use frontend::{Frontend, Got};
+pub(crate) use cross_shard::{split::PendingPartitions, watch_starts::WatchStarts};
+pub use frontend::{Frontend, GetResult};
 pub use monitoring::overview::{MemberFigures, Overview, RecentEvents};
 pub use monitoring::sampler::Sampler;
 pub use node::administration::Administration;
@@ -104,7 +104,7 @@ pub use routing::{
     routed::Routed,
     wire::{consistency_of, freshness},
 };
-pub use txn::batch::{QueuedTxn, RunTxn, Share, Step};
+pub use txn::batch::{QueuedTxn, RunTxn, Share, TxnOutcome};
 pub use txn::checked::CheckedTxn;
 pub use txn::reach::Reach;
 pub use txn::solo::ForwardedTxn;

@@ -42,6 +42,13 @@ impl TryFrom<String> for KeyspaceName {
     }
 }
 
+/// Where some keys are read, and how fresh they must be.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadScope<'a> {
+    pub(crate) keyspace: &'a KeyspaceName,
+    pub(crate) consistency: Consistency,
+}
+
 /// A read of one key.
 #[derive(Debug)]
 pub struct Read {

@@ -118,7 +118,8 @@ fn writes_of(operation: &Operation) -> Vec<&Operation> {
 /// The encoded commands that carry a command, given with its encoding, in pieces of this size. The
 /// outcome of the last one is that of the command. `memory` is its [`Cost`](super::Cost).
 pub fn in_pieces(
-    (command, whole): (Command, Bytes),
+    command: Command,
+    whole: Bytes,
     id: u64,
     piece_bytes: usize,
     memory: u64,

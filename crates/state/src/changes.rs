@@ -12,7 +12,7 @@ use super::{
     garbage::Dismantle,
     history::{KeyChange, WatchedRange},
     key_event::KeyEvent,
-    keyspace::Place,
+    keyspace::TreeGroup,
     shards::partitions_at,
 };
 use crate::{
@@ -40,7 +40,7 @@ const SHOWN_HASH_BYTES: u64 = 4 * MAX_VALUE_BYTES as u64;
 #[derive(Debug)]
 pub(super) struct Departure {
     keyspace: u32,
-    place: Place,
+    place: TreeGroup,
     /// It has all changes after this position, up to the freeze at `end`.
     floor: Position,
     end: Position,
@@ -75,7 +75,8 @@ fn select(change: &KeyChange, ranges: &[WatchedRange]) -> (Position, Option<KeyC
 /// counts. `None` if the watch needs values that are gone.
 fn page(
     all: impl Iterator<Item = (Position, Option<KeyChange>)>,
-    (mut position, end): (Position, Position),
+    mut position: Position,
+    end: Position,
     ranges: &[WatchedRange],
     fields_of: impl Fn(&KeyChange) -> Option<Elements>,
 ) -> Option<Found> {
@@ -142,11 +143,11 @@ impl Machine {
         });
         let kept = self.history.since(position.max(floor)).into_iter().flatten();
         let since = dropped.chain(kept.map(|change| select(change, ranges)));
-        page(since, (position, now), ranges, |one| self.present_fields(one)).unwrap_or(compacted)
+        page(since, position, now, ranges, |one| self.present_fields(one)).unwrap_or(compacted)
     }
 
     /// The keyspace of a range, or the partitions that it needs of a spread one.
-    fn places_of(&self, range: &WatchedRange) -> impl Iterator<Item = (u32, Place)> + use<> {
+    fn places_of(&self, range: &WatchedRange) -> impl Iterator<Item = (u32, TreeGroup)> + use<> {
         let (id, is_spread) = (range.keyspace, self.partition_map(range.keyspace).is_some());
         let needed = if is_spread { range.needed_partitions() } else { PartitionSet::EMPTY };
         let places = needed.iter().map(Some).chain((!is_spread).then_some(None));
@@ -170,7 +171,7 @@ impl Machine {
                 let Departure { changes, hashes, end, .. } = &**departure;
                 let since = changes[changes.partition_point(|one| one.at <= after)..].iter();
                 let since = since.map(|change| select(change, ranges));
-                page(since, (after, *end), ranges, |one| hashes.get(&one.at).cloned())?
+                page(since, after, *end, ranges, |one| hashes.get(&one.at).cloned())?
             }
             None => self.freeze_of(id, place).map(|_| self.changes(ranges, Some(after)))?,
         };
@@ -183,7 +184,7 @@ impl Machine {
     }
 
     /// The revision at which a keyspace of this shard was frozen.
-    fn freeze_of(&self, keyspace: u32, place: Place) -> Option<u64> {
+    fn freeze_of(&self, keyspace: u32, place: TreeGroup) -> Option<u64> {
         self.shard_table()?.freeze(keyspace, place).map(|(number, _)| number)
     }
 
@@ -199,7 +200,7 @@ impl Machine {
     }
 
     /// Keeps the last changes of a keyspace that is about to be discarded, if it is frozen.
-    pub(super) fn keep_departure(&mut self, id: u32, place: Place) {
+    pub(super) fn keep_departure(&mut self, id: u32, place: TreeGroup) {
         let Some((freeze, keyspace)) = self.freeze_of(id, place).zip(self.visible(id)) else {
             return;
         };

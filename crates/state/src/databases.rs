@@ -135,7 +135,8 @@ impl Machine {
     /// Inserts the keyspace `id` with all that a used database has. Returns its cap.
     pub(super) fn adopt_database(
         &mut self,
-        (database, id): (u32, u32),
+        database: u32,
+        id: u32,
         cap: u64,
         policy: Policy,
     ) -> Result<u64, Rejection> {
@@ -228,7 +229,7 @@ impl Machine {
     /// Removes a database whose name a keyspace has taken. If it still has keys, this is a
     /// recovered cluster that lacked the adoption. The keyspace then gets the keys of the
     /// partitions that this shard has. The other keys are stale copies, which
-    /// [`Outlook::stale_keys`](super::Outlook::stale_keys) reports.
+    /// [`RecoveryPreview::stale_keys`](super::RecoveryPreview::stale_keys) reports.
     fn replace_database(&mut self, number: u32) {
         let database = BASE_ID + number;
         if !self.keyspaces.contains_key(&database) {

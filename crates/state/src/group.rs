@@ -306,7 +306,7 @@ impl Machine {
             let random = xxh3_64_with_seed(&step.to_le_bytes(), self.revision);
             let Some((chosen, nth)) = choose(&mut candidates, random) else { return };
             let Some(member) = self.keyspaces.get_mut(&chosen.id) else { return };
-            match member.step_hand((nth, random >> 32), passed >= MAX_PASSED) {
+            match member.step_hand(nth, random >> 32, passed >= MAX_PASSED) {
                 None => passed += 1,
                 Some(victim) if spared(&victim) => {
                     chosen.spared += 1;

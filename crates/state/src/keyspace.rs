@@ -44,7 +44,7 @@ use super::{
 use crate::time::UnixMillis;
 
 pub use {defragment::Defragmentation, value_size::ValueSize};
-pub(super) use {defragment::Moved, divided::Place, drain::Parts, trees::Trees};
+pub(super) use {defragment::Moved, divided::TreeGroup, drain::Parts, trees::Trees};
 
 /// From this feature level on, small collections count as packed, and snapshots and the history
 /// have them in that form. In memory they are packed at every level.
@@ -303,7 +303,7 @@ impl Keyspace {
 
     /// The records at a place with an order below `order`, from the highest order down, including
     /// expired ones.
-    pub(super) fn before(&self, place: Place, order: u64) -> impl Iterator<Item = &Record> {
+    pub(super) fn before(&self, place: TreeGroup, order: u64) -> impl Iterator<Item = &Record> {
         self.trees(place).into_iter().flat_map(move |trees| trees.before(order))
     }
 
@@ -618,7 +618,7 @@ pub(super) fn record_of(
     let summary = elements.summary();
     if summary.is_small() {
         let packed = elements.to_packed();
-        return Record::with_elements(key, (&summary, &packed), version, deadline, order);
+        return Record::with_elements(key, &summary, &packed, version, deadline, order);
     }
     let buffer = &mut Summary::buffer();
     Record::new(key, summary.encode(buffer), summary.value_type, version, deadline, order)

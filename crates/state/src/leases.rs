@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //! 1. `map` and `deadlines` hold the same records. `bytes` is their counted size.
-//! 2. A record's key is its [`Place`], and its version is the token.
+//! 2. A record's key is its [`LeaseKey`], and its version is the token.
 
 use std::ops::Bound;
 
@@ -68,9 +68,9 @@ impl AllLeases {
 /// The places of the claims with a name: the keyspace, the kind, and the name. The claims of a lock
 /// follow in the order of their tokens, so its name needs its length before it.
 #[derive(Debug, Clone)]
-pub(super) struct Place(Vec<u8>);
+pub(super) struct LeaseKey(Vec<u8>);
 
-impl Place {
+impl LeaseKey {
     pub(super) fn new(keyspace: u32, kind: LeaseKind, name: &[u8]) -> Self {
         let mut place = Vec::with_capacity(16 + name.len());
         place.extend(keyspace.to_be_bytes());
@@ -119,13 +119,13 @@ impl Leases {
 
     /// The right to fill a key, if a client has it.
     pub(super) fn fill(&self, keyspace: u32, key: &[u8], clock: UnixMillis) -> Option<Lease> {
-        let found = self.map.get(&Place::new(keyspace, LeaseKind::Fill, key).0)?;
+        let found = self.map.get(&LeaseKey::new(keyspace, LeaseKind::Fill, key).0)?;
         claim(found, clock)
     }
 
     /// The claim that holds a lock.
     pub(super) fn holder(&self, keyspace: u32, name: &[u8], clock: UnixMillis) -> Option<Lease> {
-        let place = Place::new(keyspace, LeaseKind::Lock, name);
+        let place = LeaseKey::new(keyspace, LeaseKind::Lock, name);
         let end = place.of_lock(u64::MAX);
         let queue = self.map.range(Bound::Included(&place.0), Bound::Included(&end));
         queue.filter_map(|record| claim(record, clock)).next()
@@ -134,7 +134,7 @@ impl Leases {
     /// Removes the ended claims at the front of a lock's queue. Each change of a lock does so
     /// first, so that it never passes over many.
     pub(super) fn settle(&mut self, keyspace: u32, name: &[u8], clock: UnixMillis) {
-        let place = Place::new(keyspace, LeaseKind::Lock, name);
+        let place = LeaseKey::new(keyspace, LeaseKind::Lock, name);
         let end = place.of_lock(u64::MAX);
         loop {
             let mut queue = self.map.range(Bound::Included(&place.0), Bound::Included(&end));
@@ -153,13 +153,13 @@ impl Leases {
         token: u64,
         clock: UnixMillis,
     ) -> Option<Lease> {
-        let place = Place::new(keyspace, LeaseKind::Lock, name).of_lock(token);
+        let place = LeaseKey::new(keyspace, LeaseKind::Lock, name).of_lock(token);
         self.map.get(&place).and_then(|record| claim(record, clock))
     }
 
     /// Adds a claim, or changes its deadline.
     pub(super) fn put(&mut self, keyspace: u32, kind: LeaseKind, name: &[u8], new: Lease) {
-        let place = Place::new(keyspace, kind, name);
+        let place = LeaseKey::new(keyspace, kind, name);
         let place = if kind == LeaseKind::Lock { place.of_lock(new.token) } else { place.0 };
         self.insert(&place, new);
     }
@@ -175,12 +175,12 @@ impl Leases {
 
     /// Ends the right to fill a key. Returns whether a client had it.
     pub(super) fn end_fill(&mut self, keyspace: u32, key: &[u8]) -> bool {
-        !self.is_empty() && self.take(&Place::new(keyspace, LeaseKind::Fill, key).0)
+        !self.is_empty() && self.take(&LeaseKey::new(keyspace, LeaseKind::Fill, key).0)
     }
 
     /// Ends a claim to a lock.
     pub(super) fn end_lock(&mut self, keyspace: u32, name: &[u8], token: u64) {
-        self.take(&Place::new(keyspace, LeaseKind::Lock, name).of_lock(token));
+        self.take(&LeaseKey::new(keyspace, LeaseKind::Lock, name).of_lock(token));
     }
 
     /// The keys with a prefix that a client may fill, from a bound on.
@@ -190,7 +190,7 @@ impl Leases {
         prefix: &[u8],
         from: Bound<&[u8]>,
     ) -> impl Iterator<Item = &[u8]> {
-        let all = Place::new(keyspace, LeaseKind::Fill, b"").0;
+        let all = LeaseKey::new(keyspace, LeaseKind::Fill, b"").0;
         let skipped = all.len();
         let place = |key: &[u8]| [&all[..], key].concat();
         let start = from.map(place);
@@ -214,7 +214,8 @@ impl Leases {
     pub(super) fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,
-        (keyspace, partitions): (u32, PartitionSet),
+        keyspace: u32,
+        partitions: PartitionSet,
     ) -> impl Iterator<Item = (Option<&'a Record>, Option<&'a Record>)> {
         self.map.changes_since(&earlier.map).filter(move |(old, new)| {
             old.or(*new).is_some_and(|claim| is_claim_of(claim.key(), keyspace, partitions))

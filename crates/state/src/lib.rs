@@ -121,7 +121,7 @@ pub use optimistic_txn::{OptimisticTxn, repeatable::ResultDigest};
 pub use partitions::*;
 pub(crate) use shards::LOST_SHARD_REVISIONS;
 pub use shards::{
-    CopyBatch, CopyRun, Departing, Outlook, PartitionMap, Placement, ShardStep, ShardTable,
+    CopyBatch, CopyRun, Departing, PartitionMap, Placement, RecoveryPreview, ShardStep, ShardTable,
     TOMBSTONE_LEVEL, layout,
 };
 pub use snapshot::{Frozen, MAX_SECTION_BYTES, Sections, SnapshotDecoder, SnapshotError};

@@ -39,7 +39,7 @@ fn get(machine: &Machine, key: &'static str) -> Option<Bytes> {
 fn cut(operation: Operation, id: u64, piece_bytes: usize) -> (Vec<Operation>, Operation) {
     let command = Command::new(operation);
     let whole = encode_command(&command);
-    let (pieces, last) = in_pieces((command, whole), id, piece_bytes, 0);
+    let (pieces, last) = in_pieces(command, whole, id, piece_bytes, 0);
     let decode = |bytes| decode_command(bytes).unwrap().operation;
     (pieces.map(decode).collect(), decode(last))
 }

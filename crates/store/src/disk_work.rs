@@ -38,13 +38,13 @@ impl DiskWork {
     }
 
     /// Begins a piece of work. It ends when the result is dropped.
-    pub(super) fn begin(&self) -> Piece<'_> {
+    pub(super) fn begin(&self) -> WorkInProgress<'_> {
         let at = self.clock.monotonic();
         let mut begun = self.lock();
         begun.next += 1;
         let number = begun.next;
         begun.at.insert(number, at);
-        Piece { work: self, number }
+        WorkInProgress { work: self, number }
     }
 
     /// For how long the disk has hung. `None` while it works.
@@ -58,12 +58,12 @@ impl DiskWork {
 
 /// A piece of work in progress.
 #[derive(Debug)]
-pub(super) struct Piece<'a> {
+pub(super) struct WorkInProgress<'a> {
     work: &'a DiskWork,
     number: u64,
 }
 
-impl Drop for Piece<'_> {
+impl Drop for WorkInProgress<'_> {
     fn drop(&mut self) {
         self.work.lock().at.remove(&self.number);
     }

@@ -1,7 +1,7 @@
 //! The free memory of a node, which all its clients share.
 //!
 //! Each use of memory has a small guaranteed part, so that it makes progress on a full node
-//! (`service::limits`). Beyond that, all uses borrow from this budget. Its size is measured, so
+//! (`permits`). Beyond that, all uses borrow from this budget. Its size is measured, so
 //! memory that nobody has declared makes it smaller. [`super::pressure`] takes loans back.
 //!
 //! # Invariants

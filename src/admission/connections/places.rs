@@ -33,7 +33,7 @@ const SILENT: &str = "the port is at its limit of connections, and this one has 
 
 /// What decides whether a connection keeps its place.
 #[derive(Default)]
-pub(super) struct Place {
+pub(super) struct Standing {
     /// Unset while the client is silent.
     beginning: OnceLock<Beginning>,
     /// The interval of the coarse clock in which its last request began or ended.
@@ -282,7 +282,7 @@ impl Connection {
     }
 
     fn loss(&self) -> Loss {
-        let Place { last_used, is_listening, .. } = &self.place;
+        let Standing { last_used, is_listening, .. } = &self.place;
         let intervals =
             self.port.group.intervals.load(Relaxed).saturating_sub(last_used.load(Relaxed));
         let idle = INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);

@@ -12,8 +12,8 @@ use crate::{
     error::{Error, Result},
     proto::v1 as pb,
     service::{
-        BatchDone, BulkDeleted, Completed, Ctx, Got, Overflow, Read, Request, RequestBatch, Write,
-        wrong_answer, wrong_outcome,
+        BatchDone, BulkDeleted, Completed, Ctx, GetResult, Overflow, Read, Request, RequestBatch,
+        Write, wrong_answer, wrong_outcome,
     },
     state::{
         ANY_ELEMENT_ROOM, Applied, LARGEST_ELEMENT_BYTES, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
@@ -35,7 +35,7 @@ impl Api {
         }
         let read: Read = request.try_into()?;
         self.sample_read(&read.keyspace, &read.key);
-        let Got { revision, clock, ttl_clock, found } = self.frontend.get(read, ctx).await?;
+        let GetResult { revision, clock, ttl_clock, found } = self.frontend.get(read, ctx).await?;
         let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
         large_values::check_read(response.value.len(), ctx).map(|()| response)
     }

@@ -40,7 +40,7 @@ use crate::{
     admission::{AddressPlace, Connection, StreamPlace},
     error::{Error, Result},
     net::{Handler, RequestBody},
-    observe::Step,
+    observe::StepSpans,
     proto::{LARGE_VALUES_HEADER, v1::DESCRIPTORS},
     service::{Answering, Ctx, LINK_PATH, Login, record_command},
 };
@@ -161,7 +161,7 @@ impl Route {
     {
         match self.caller.authorize(method) {
             Ok(()) => {
-                let step = Step::request(method.path(), Some(request.headers()));
+                let step = StepSpans::request(method.path(), Some(request.headers()));
                 let call = unary::call(self.caller.clone(), request, method.needs_permit(), run);
                 self.traced(method, Box::pin(call), step)
             }
@@ -256,7 +256,7 @@ impl Route {
             .and_then(|()| caller.api.admission.place(&caller.connection));
         match placed.and_then(|place| Ok((place, caller.api.stay_open(&caller.connection)?))) {
             Ok((place, stream)) => {
-                let step = Step::request(method.path(), Some(request.headers()));
+                let step = StepSpans::request(method.path(), Some(request.headers()));
                 let caller = Caller { permits: StreamPermits::of_stream(), ..caller.clone() };
                 let (head, body) = request.into_parts();
                 let metadata = MetadataMap::from_headers(head.headers);
@@ -325,7 +325,7 @@ impl Route {
     }
 
     /// A call that is counted, and whose waits are steps within `step`.
-    fn traced(&self, method: Method, pending: Pending, step: Step) -> Call {
+    fn traced(&self, method: Method, pending: Pending, step: StepSpans) -> Call {
         let parents = step.parents();
         let pending = if parents.is_empty() { pending } else { parents.scope(pending).boxed() };
         let counted = Some(Counted { method, begun: Instant::now(), step });
@@ -334,7 +334,7 @@ impl Route {
 
     fn refuse(&self, method: Method, error: &Error) -> Call {
         let response = self.caller.api.status(error).into_http().map(Reply::tonic);
-        self.traced(method, Box::pin(ready((errors::code(error), response))), Step::default())
+        self.traced(method, Box::pin(ready((errors::code(error), response))), StepSpans::default())
     }
 
     pub(super) fn unknown_method(&self, path: &str) -> Call {
@@ -376,7 +376,7 @@ fn reflection_alpha<T: v1alpha::ServerReflection>(
 struct Counted {
     method: Method,
     begun: Instant,
-    step: Step,
+    step: StepSpans,
 }
 
 impl Counted {

@@ -7,7 +7,7 @@ use crate::{
     admission::Connection,
     error::{Error, Result},
     proto::v1::{self as pb, keep_fill_request::Action},
-    service::{Ctx, Fill, Got, KeyspaceName, LockWait, Locked, Read},
+    service::{Ctx, Fill, GetResult, KeyspaceName, LockWait, Locked, Read},
     state::{Applied, validate_key},
 };
 
@@ -33,7 +33,8 @@ impl Api {
         let read: Read = request.try_into()?;
         self.sample_read(&read.keyspace, &read.key);
         let filled = self.frontend.get_or_claim(read, fill, || self.stay_open(connection), ctx);
-        let (Got { revision, clock, ttl_clock, found }, token) = self.until_stopped(filled).await?;
+        let (GetResult { revision, clock, ttl_clock, found }, token) =
+            self.until_stopped(filled).await?;
         let response = convert::get_response(self.header(revision, clock), found, ttl_clock)?;
         super::large_values::check_read(response.value.len(), ctx)?;
         Ok(pb::GetResponse { fill_token: token.unwrap_or(0), ..response })

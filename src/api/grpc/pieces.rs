@@ -39,14 +39,14 @@ fn put_fields(data: &mut BytesMut, message: &impl Message) {
 }
 
 /// The frames of a message.
-pub(super) struct Pieces {
+pub(super) struct MessageFrames {
     rest: VecDeque<Bytes>,
     /// The last frame keeps these until it is written to the socket. So the client has one turn for
     /// the whole message.
     held: Option<(Vec<ResponsePermit>, ClientsTurn)>,
 }
 
-impl Pieces {
+impl MessageFrames {
     /// A message that follows the data in `before`.
     pub(super) fn new(
         before: BytesMut,
@@ -214,7 +214,7 @@ mod tests {
         (value, copies): (&Bytes, usize),
     ) {
         let (before, turn) = (BytesMut::from("before"), Connection::alone().wait());
-        let mut pieces = Pieces::new(before, message.clone(), Vec::new(), turn);
+        let mut pieces = MessageFrames::new(before, message.clone(), Vec::new(), turn);
         let frames = std::iter::from_fn(|| (!pieces.is_empty()).then(|| pieces.next_frame()));
         let frames: Vec<Bytes> = frames.collect();
         let shared = frames.iter().filter(|frame| frame.as_ptr() == value.as_ptr()).count();

@@ -64,7 +64,7 @@ impl Api {
         let id = self.frontend.created_keyspace(&keyspace, ctx).await?;
         let name = keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
         let target = (!request.cancel).then_some(request.shard);
-        self.placement()?.want((id, name), target, ctx).await?;
+        self.placement()?.request_move(id, name, target, ctx).await?;
         Ok(pb::MoveKeyspaceResponse { header: self.current_header() })
     }
 
@@ -83,7 +83,7 @@ impl Api {
                 tokio::join!(self.cluster.reads(ctx), placement.router().ask_all(true, ctx));
             options.cross_slot = here.of(id).cross_slot + elsewhere.of(id).cross_slot;
         }
-        placement.spread_keyspace((id, name), options, ctx.remaining(begun)).await?;
+        placement.spread_keyspace(id, name, options, ctx.remaining(begun)).await?;
         placement.router().ask_all(false, ctx.remaining(begun)).await;
         let found = placement.spread_progress().into_iter().find(|one| one.name == name);
         // Its shard has the request, even if it has not answered since.

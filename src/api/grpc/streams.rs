@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 
 use super::{
     paced::Caller,
-    pieces::{self, Pieces},
+    pieces::{self, MessageFrames},
 };
 use crate::{admission::ResponsePermit, error::Result};
 
@@ -33,7 +33,7 @@ pub(super) type Start<Q, F> = fn(Caller, Request<Q>) -> F;
 pub(super) struct Encoded<S> {
     phase: Phase<S>,
     /// The rest of a large message.
-    pieces: Option<Box<Pieces>>,
+    pieces: Option<Box<MessageFrames>>,
     caller: Caller,
 }
 
@@ -60,7 +60,7 @@ impl<A: Message + 'static, S: Stream<Item = Result<A, Status>>> Encoded<S> {
             match next.map(|message| (message.encoded_len(), message)) {
                 Ok((length, message)) if ResponsePermit::is_needed(length) => {
                     let (permits, turn) = (caller.permits.take(), caller.connection.wait());
-                    *pieces = Some(Pieces::new(data.split(), message, permits, turn));
+                    *pieces = Some(MessageFrames::new(data.split(), message, permits, turn));
                 }
                 Ok((length, message)) => pieces::append(&mut data, &message, length),
                 Err(status) => *phase = Phase::Trailers(status),

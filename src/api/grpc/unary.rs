@@ -24,7 +24,7 @@ use super::{
     errors,
     paced::Caller,
     parts,
-    pieces::{self, Pieces},
+    pieces::{self, MessageFrames},
     requests::{Received, Requests},
 };
 use crate::{
@@ -62,7 +62,12 @@ where
             // A client that does not read its answers gets no more.
             let reply = if let Some(permit) = caller.reserve(length).await {
                 let turn = caller.connection.wait();
-                Reply::Pieces(Pieces::new(BytesMut::new(), answer, vec![permit], turn))
+                Reply::MessageFrames(MessageFrames::new(
+                    BytesMut::new(),
+                    answer,
+                    vec![permit],
+                    turn,
+                ))
             } else {
                 let mut data = BytesMut::new();
                 pieces::append(&mut data, &answer, length);
@@ -114,7 +119,7 @@ pub(super) enum Reply {
     /// Send this message, then the trailers.
     Message(Bytes),
     /// The same for a large one.
-    Pieces(Box<Pieces>),
+    MessageFrames(Box<MessageFrames>),
     /// Send the trailers.
     Trailers,
     /// Everything has been sent.
@@ -140,7 +145,7 @@ impl hyper::body::Body for Reply {
         let this = self.get_mut();
         let (next, frame) = match this {
             Self::Message(message) => (Self::Trailers, Frame::data(std::mem::take(message))),
-            Self::Pieces(pieces) => {
+            Self::MessageFrames(pieces) => {
                 let frame = Frame::data(pieces.next_frame());
                 if !pieces.is_empty() {
                     return Poll::Ready(Some(Ok(frame)));
@@ -161,7 +166,7 @@ impl hyper::body::Body for Reply {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Message(_) | Self::Pieces(_) | Self::Trailers => false,
+            Self::Message(_) | Self::MessageFrames(_) | Self::Trailers => false,
             Self::End => true,
             Self::Tonic { body, .. } => body.is_end_stream(),
         }

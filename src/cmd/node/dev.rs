@@ -16,7 +16,7 @@ use std::{
 use clap::Args;
 use tokio::time::sleep;
 
-use self::{nodes::Nodes, places::Place};
+use self::{nodes::Nodes, places::NodeName};
 use super::StopSignal;
 use crate::{
     cmd::{Failure, Global, output::complain},
@@ -142,7 +142,7 @@ fn say(text: &str) {
     thread::spawn(move || drop(io::stdout().write_all(text.as_bytes())));
 }
 
-fn port(args: &DevArgs, place: Place, offset: u16) -> u16 {
+fn port(args: &DevArgs, place: NodeName, offset: u16) -> u16 {
     args.base_port + place.port_offset() + offset
 }
 
@@ -205,8 +205,8 @@ fn configs(
     dir: &Path,
     keys_dir: Option<&Path>,
     global: &Global,
-) -> Result<Vec<(Place, ServeConfig)>, Error> {
-    let local = |place: Place, offset: u16| format!("127.0.0.1:{}", port(args, place, offset));
+) -> Result<Vec<(NodeName, ServeConfig)>, Error> {
+    let local = |place: NodeName, offset: u16| format!("127.0.0.1:{}", port(args, place, offset));
     let shards: Vec<String> =
         places::all(args).map(|place| format!("{}={}", place.shard, local(place, 0))).collect();
     places::all(args)

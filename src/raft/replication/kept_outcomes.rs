@@ -14,7 +14,7 @@
 //! - Nothing here is replicated, or survives a restart.
 //!
 //! # Not here
-//! Numbering a write, and asking for its outcome (`service::shards::lost_replies`).
+//! Numbering a write, and asking for its outcome (`service::routing::lost_replies`).
 
 use std::{
     collections::VecDeque,
@@ -249,7 +249,7 @@ mod tests {
     }
 
     /// Applies an entry of term 2 with one write.
-    fn apply(kept: &KeptOutcomes, index: u64, (nth, answer): (u64, &'static str), done: Outcome) {
+    fn apply(kept: &KeptOutcomes, index: u64, nth: u64, answer: &'static str, done: Outcome) {
         let mut command = Command::new(Operation::Open);
         number_forwarded(&mut command, write(nth), answer.into());
         let (at, writes) = (LogPosition { term: 2, index }, Forwarded::among(&[command]));
@@ -270,13 +270,13 @@ mod tests {
     fn only_the_attempt_with_an_effect_counts() {
         let kept = KeptOutcomes::default();
         let txn = |succeeded| Outcome::Txn { succeeded, results: Vec::new() };
-        apply(&kept, 10, (1, ""), Outcome::Rejected(Rejection::Frozen));
-        apply(&kept, 11, (2, "stale"), txn(false));
-        apply(&kept, 12, (3, ""), txn(false));
+        apply(&kept, 10, 1, "", Outcome::Rejected(Rejection::Frozen));
+        apply(&kept, 11, 2, "stale", txn(false));
+        apply(&kept, 12, 3, "", txn(false));
         for nth in [1, 2, 4] {
             assert_eq!(kept.verdict(write(nth), 10), Verdict::Pending(13));
         }
-        apply(&kept, 13, (2, "reply"), txn(true));
+        apply(&kept, 13, 2, "reply", txn(true));
         end_term(&kept);
         let answered = KeptOutcome::Answered(TxnResult { revision: 9, answer: "reply".into() });
         let otherwise = KeptOutcome::Encoded(encode_applied(&applied(txn(false))));
@@ -297,12 +297,12 @@ mod tests {
             let kept = KeptOutcomes::default();
             match cause {
                 "snapshot" => kept.replaced(Some(LogPosition { term: 2, index: 10 })),
-                _ => apply(&kept, 10, (0, ""), pop(5 << 20)),
+                _ => apply(&kept, 10, 0, "", pop(5 << 20)),
             }
             match cause {
                 "count" => (1..=MAX_COUNT as u64)
-                    .for_each(|nth| apply(&kept, 10 + nth, (nth, ""), Outcome::Done)),
-                "bytes" => apply(&kept, 11, (1, ""), pop(12 << 20)),
+                    .for_each(|nth| apply(&kept, 10 + nth, nth, "", Outcome::Done)),
+                "bytes" => apply(&kept, 11, 1, "", pop(12 << 20)),
                 _ => tokio::time::advance(2 * MAX_AGE).await,
             }
             kept.drop_old();
@@ -325,8 +325,8 @@ mod tests {
     #[test]
     fn the_largest_pop_stays_beside_thousands_of_writes() {
         let kept = KeptOutcomes::default();
-        apply(&kept, 0, (0, ""), pop(12 << 20));
-        (1..10_000).for_each(|nth| apply(&kept, nth, (nth, ""), Outcome::Done));
+        apply(&kept, 0, 0, "", pop(12 << 20));
+        (1..10_000).for_each(|nth| apply(&kept, nth, nth, "", Outcome::Done));
         assert!(matches!(kept.verdict(write(0), 0), Verdict::Applied(KeptOutcome::Large(_))));
     }
 }

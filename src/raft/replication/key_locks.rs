@@ -129,7 +129,7 @@ impl KeyLocks {
             return false;
         }
         let Ok(command) = decode_command(command.clone()) else { return false };
-        let (keys, node) = (touched_keys(&command), node_of_draft(&command));
+        let (keys, node) = (touched_keys(&command), node_of_optimistic(&command));
         self.with(|holds| {
             let first = holds.present.iter().find(|hold| !hold.keys.is_disjoint(&keys));
             first.is_some_and(|hold| node != Some(hold.node))
@@ -174,7 +174,7 @@ impl Dependent {
     /// The changes among the commands of an entry.
     pub(crate) fn among(commands: &[Command]) -> Vec<Self> {
         let dependent = |(place, command)| {
-            let node = node_of_draft(command)?;
+            let node = node_of_optimistic(command)?;
             let is_large = matches!(
                 &command.operation, Operation::Txn(txn) if txn.staged.is_some() || txn.is_large()
             );
@@ -187,10 +187,13 @@ impl Dependent {
 /// The node that will try the change again if a key has changed. `None` for other commands.
 ///
 /// The leader's batches count as another node. Otherwise they would starve its long scripts.
-fn node_of_draft(command: &Command) -> Option<u64> {
-    let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
+fn node_of_optimistic(command: &Command) -> Option<u64> {
+    let is_optimistic = matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
     let is_batch = is_batch(command);
-    command.number.filter(|_| is_draft).map(|number| number.start ^ (u64::from(is_batch) << 63))
+    command
+        .number
+        .filter(|_| is_optimistic)
+        .map(|number| number.start ^ (u64::from(is_batch) << 63))
 }
 
 /// The hashes of the keys that a command writes or compares.
@@ -228,14 +231,14 @@ mod tests {
         time::UnixMillis,
     };
 
-    fn write(node: u64, key: &str, is_draft: bool) -> Command {
+    fn write(node: u64, key: &str, is_optimistic: bool) -> Command {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let test = Test::Unchanged { version: 1, deadline: None };
         let compares = vec![Compare { key: key.clone(), test }];
         let plain = Operation::Increment { key, delta: 1, initial: 0, ttl_ms: None };
-        let draft =
+        let txn =
             Txn { compares, then: vec![TxnOperation::Write(plain.clone())], ..Txn::default() };
-        let operation = if is_draft { Operation::Txn(draft) } else { plain };
+        let operation = if is_optimistic { Operation::Txn(txn) } else { plain };
         let number = Some(WriteNumber { start: node, number: 1, term: 1 });
         Command { number, ..Command::new(operation) }
     }
@@ -254,8 +257,8 @@ mod tests {
         held.applied(Dependent::among(&[write(node, key, true)]), &[applied]);
     }
 
-    fn is_stopped(held: &KeyLocks, node: u64, key: &str, is_draft: bool) -> bool {
-        held.stop(&encode_command(&write(node, key, is_draft)))
+    fn is_stopped(held: &KeyLocks, node: u64, key: &str, is_optimistic: bool) -> bool {
+        held.stop(&encode_command(&write(node, key, is_optimistic)))
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl Node {
             dependent = Dependent::among(std::slice::from_ref(&whole));
             let piece_bytes = piece_bytes(last.len(), WHOLE_BYTES.get());
             let (pieces, assemble) =
-                in_pieces((whole, last), rand::random(), piece_bytes, cost.memory as u64);
+                in_pieces(whole, last, rand::random(), piece_bytes, cost.memory as u64);
             last = assemble;
             for piece in pieces {
                 if self.prepare(piece, deadline).await? != Outcome::Done {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     error::Result,
-    observe::{Parents, Step},
+    observe::{Parents, StepSpans},
     state::{Applied, MAX_BATCH_BYTES},
     threshold,
 };
@@ -52,7 +52,7 @@ pub(crate) struct Queued {
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<Result<Applied>>,
     pub(crate) parents: Parents,
-    pub(crate) _step: Step,
+    pub(crate) _step: StepSpans,
 }
 
 /// The commands in their order, except for those whose keys are held for others.

@@ -18,7 +18,7 @@ use crate::{
         operations::batch::Operations,
         queries::{GetLease, TypedAnswer},
         read_too_large,
-        request::head,
+        request::{ReadScope, head},
         route,
         routing::{
             unreadable,
@@ -149,7 +149,7 @@ impl Frontend {
     pub(crate) async fn read_elsewhere(
         &self,
         shard: u32,
-        of: (&KeyspaceName, Consistency),
+        of: ReadScope<'_>,
         reads: &[&AtomicRead],
         (value_bytes, overflow): (&mut usize, Overflow),
         work: &mut WorkBudget,
@@ -171,7 +171,7 @@ impl Frontend {
     async fn read_from_release_0_4(
         &self,
         shard: u32,
-        of: (&KeyspaceName, Consistency),
+        of: ReadScope<'_>,
         reads: &[&AtomicRead],
         (value_bytes, overflow): (&mut usize, Overflow),
         work: &mut WorkBudget,
@@ -213,7 +213,7 @@ impl Frontend {
     async fn call_read(
         &self,
         shard: u32,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
+        ReadScope { keyspace, consistency }: ReadScope<'_>,
         reads: &[&AtomicRead],
         (value_bytes, overflow): (&mut usize, Overflow),
         work: &mut WorkBudget,

@@ -18,7 +18,8 @@ impl Frontend {
     pub fn allow_cross_slot(
         &self,
         keyspace: &KeyspaceName,
-        (request, refusal): (&str, Rejection),
+        request: &str,
+        refusal: Rejection,
         ctx: Ctx,
     ) -> Result<()> {
         let Some(router) = self.cache.router() else { return Ok(()) };
@@ -53,7 +54,7 @@ impl Frontend {
         ctx: Ctx,
     ) -> Result<()> {
         match (operation.keys().count() != 1).then(|| operation.slot()) {
-            Some(Err(refusal)) => self.allow_cross_slot(keyspace, ("gRPC", refusal), ctx),
+            Some(Err(refusal)) => self.allow_cross_slot(keyspace, "gRPC", refusal, ctx),
             _ => Ok(()),
         }
     }

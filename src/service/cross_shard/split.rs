@@ -15,9 +15,9 @@ use crate::{
 };
 
 /// The pieces of some work that have not begun. That of this shard comes first.
-pub(crate) struct Pieces(VecDeque<PartitionSet>);
+pub(crate) struct PendingPartitions(VecDeque<PartitionSet>);
 
-impl Pieces {
+impl PendingPartitions {
     /// One piece for each shard.
     pub(crate) fn of(partitions: PartitionSet, map: Option<&PartitionMap>) -> Self {
         let Some(map) = map else { return Self([partitions].into()) };
@@ -43,7 +43,7 @@ impl Pieces {
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for PendingPartitions {
     type Item = PartitionSet;
 
     fn next(&mut self) -> Option<PartitionSet> {
@@ -70,7 +70,7 @@ impl Frontend {
         run: impl Fn(PartitionSet) -> F,
     ) -> Vec<(PartitionSet, Result<T>)> {
         let map = || self.partition_map(keyspace);
-        let mut pieces = Pieces::of(partitions, map().as_deref());
+        let mut pieces = PendingPartitions::of(partitions, map().as_deref());
         let (mut running, mut done) = (FuturesUnordered::new(), Vec::new());
         loop {
             for piece in &mut pieces {
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn refusals_end_with_each_partition_in_one_piece() {
-        let (mut pieces, mut served) = (Pieces::of(PartitionSet::ALL, None), Vec::new());
+        let (mut pieces, mut served) = (PendingPartitions::of(PartitionSet::ALL, None), Vec::new());
         let elsewhere: PartitionSet = (100..200).collect();
         while let Some(piece) = pieces.next() {
             let refusal =

@@ -131,7 +131,7 @@ impl Frontend {
         let partitions =
             if is_spread { PartitionSet::of_prefix(&prefix) } else { PartitionSet::ALL };
         let run =
-            |piece| self.delete_slices(keyspace, (piece, &prefix), progress, ctx.remaining(begun));
+            |piece| self.delete_slices(keyspace, piece, &prefix, progress, ctx.remaining(begun));
         let pieces = self.split(keyspace, partitions, run).await;
         let deleted = progress.deleted.load(Relaxed);
         let errors = pieces.iter().filter_map(|(_, done)| done.as_ref().err());
@@ -147,7 +147,8 @@ impl Frontend {
     async fn delete_slices(
         &self,
         keyspace: &KeyspaceName,
-        (partitions, prefix): (PartitionSet, &Bytes),
+        partitions: PartitionSet,
+        prefix: &Bytes,
         progress: &Progress,
         ctx: Ctx,
     ) -> Result<(u64, UnixMillis)> {

@@ -16,7 +16,7 @@ use crate::{
     service::{
         Completed, Consistency, Ctx,
         frontend::Frontend,
-        request::{KeyspaceName, Request, Write},
+        request::{KeyspaceName, ReadScope, Request, Write},
         wrong_answer, wrong_outcome,
     },
     state::{
@@ -142,7 +142,8 @@ impl Frontend {
                 let check = |id, at: usize| self.check_read(id, &reads[at], ctx);
                 let refused = self.refused(&keyspace, reads.len(), check, ctx).await?;
                 let allowed = without(reads.iter().collect(), &refused);
-                let (of, limit) = ((&keyspace, consistency), (value_bytes, overflow));
+                let of = ReadScope { keyspace: &keyspace, consistency };
+                let limit = (value_bytes, overflow);
                 let BatchResult { revision, clock, results, .. } =
                     self.read_anywhere(of, &allowed, limit, work, ctx).await?;
                 let results = merge(results, refused);

@@ -37,7 +37,7 @@ pub struct PartitionFollower {
     positions: Box<[Option<Position>; PARTITIONS]>,
     /// The partitions whose changes until they begin must be reported as missed.
     gaps: PartitionSet,
-    pieces: Vec<Piece>,
+    pieces: Vec<PartitionRead>,
     merged_at: Instant,
 }
 
@@ -58,7 +58,7 @@ pub struct Followed {
 }
 
 /// A read of partitions that have all begun, or have all not.
-struct Piece {
+struct PartitionRead {
     partitions: PartitionSet,
     /// Its position in the last round.
     previous: Option<Position>,
@@ -132,7 +132,7 @@ impl PartitionFollower {
     }
 
     /// Takes what a piece has read, and lets it go on.
-    fn advance(&mut self, piece: &Piece, found: Changes) -> Followed {
+    fn advance(&mut self, piece: &PartitionRead, found: Changes) -> Followed {
         let (partitions, Changes { mut changes, position, is_remote, .. }) =
             (piece.partitions, found);
         changes.retain(|change| {
@@ -144,7 +144,7 @@ impl PartitionFollower {
         });
         let has_missed = self.reach(partitions, position);
         let read = self.read(partitions, false);
-        self.add(Piece { partitions, previous: piece.previous, fallback: None, read });
+        self.add(PartitionRead { partitions, previous: piece.previous, fallback: None, read });
         Followed { partitions, changes, is_remote, position: Some(position), has_missed }
     }
 
@@ -160,7 +160,7 @@ impl PartitionFollower {
     }
 
     /// Replaces a piece whose read has failed. `None` if the caller need not know.
-    fn recover(&mut self, piece: &Piece, error: &Error) -> Option<Followed> {
+    fn recover(&mut self, piece: &PartitionRead, error: &Error) -> Option<Followed> {
         let (mut partitions, mut has_missed) = (piece.partitions, false);
         let alone = match error {
             Error::Rejected(Rejection::Apart { partition }) => PartitionSet::of(*partition),
@@ -202,10 +202,10 @@ impl PartitionFollower {
     fn merge(&mut self) {
         self.merged_at = Instant::now();
         for owned in self.by_owner(self.wanted) {
-            let is_owned = |piece: &Piece| (piece.partitions - owned).is_empty();
+            let is_owned = |piece: &PartitionRead| (piece.partitions - owned).is_empty();
             let of_shard = || self.pieces.iter().filter(|piece| is_owned(piece));
             let passed = of_shard().filter_map(|piece| piece.previous).max();
-            let is_level = |piece: &&Piece| {
+            let is_level = |piece: &&PartitionRead| {
                 piece.previous.is_some() && self.position_of(piece.partitions) >= passed
             };
             let level: Vec<_> = of_shard().filter(is_level).map(|one| one.partitions).collect();
@@ -229,11 +229,11 @@ impl PartitionFollower {
             if !pause.is_zero() {
                 read = sleep(pause).then(|()| read).boxed();
             }
-            self.add(Piece { partitions, previous: None, fallback, read });
+            self.add(PartitionRead { partitions, previous: None, fallback, read });
         }
     }
 
-    fn add(&mut self, piece: Piece) {
+    fn add(&mut self, piece: PartitionRead) {
         debug_assert!(
             (piece.partitions - self.wanted).is_empty(),
             "a piece reads an unwanted partition"

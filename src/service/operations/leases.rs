@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Rejection, Result},
     service::{
         Cache, Consistency, Ctx,
-        frontend::{Frontend, Got},
+        frontend::{Frontend, GetResult},
         queries::GetLease,
         request::{KeyspaceName, Read, Write},
         response::accepted,
@@ -80,7 +80,7 @@ impl Frontend {
         fill: Fill,
         may_wait: impl Fn() -> Result<P>,
         ctx: Ctx,
-    ) -> Result<(Got, Option<u64>)> {
+    ) -> Result<(GetResult, Option<u64>)> {
         let begun = Instant::now();
         let Read { keyspace, key, mut consistency, .. } = read;
         let mut polling = Polling::new(self.cache.replica().changes(), &self.waiting);

@@ -11,6 +11,7 @@ use crate::{
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
         atomic_read::{AtomicRead, KeyRead},
+        request::ReadScope,
         route, too_many_values, wrong_answer,
     },
     state::{
@@ -49,7 +50,7 @@ impl Frontend {
     /// The results of these reads, up to the first deferred one, from whichever shard has them.
     pub(super) async fn read_anywhere(
         &self,
-        of: (&KeyspaceName, Consistency),
+        of: ReadScope<'_>,
         reads: &[&AtomicRead],
         (value_bytes, overflow): Room<'_>,
         work: &mut WorkBudget,
@@ -69,7 +70,7 @@ impl Frontend {
 
     async fn read_here(
         &self,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
+        ReadScope { keyspace, consistency }: ReadScope<'_>,
         reads: &[&AtomicRead],
         room: Room<'_>,
         work: &mut WorkBudget,
@@ -77,7 +78,7 @@ impl Frontend {
     ) -> Result<BatchResult> {
         let count = reads.iter().map(|read| read.keys().len()).sum();
         if QUERY_KEYS.reached_if(count > QUERY_KEYS.get()) {
-            return Box::pin(self.read_view((keyspace, consistency), reads, room, work, ctx)).await;
+            return Box::pin(self.read_view(keyspace, consistency, reads, room, work, ctx)).await;
         }
         let query = |keyspace| Query::Get { keyspace, keys: keys_of(reads, count) };
         let (id, Answer { revision, clock, found }) =
@@ -95,7 +96,8 @@ impl Frontend {
     /// Reads from a frozen view, because a query of so many keys would lock the state for too long.
     async fn read_view(
         &self,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
+        keyspace: &KeyspaceName,
+        consistency: Consistency,
         reads: &[&AtomicRead],
         room: Room<'_>,
         work: &mut WorkBudget,

@@ -281,7 +281,8 @@ impl RunningScan {
     ///
     /// # Errors
     /// [`Error::PageExpired`] if the view was dropped because too much has been written since, and
-    /// as [`Cache::check_right`], because the caller may have lost its rights.
+    /// as [`Permissions::check_right`](crate::service::Permissions::check_right), because the
+    /// caller may have lost its rights.
     pub fn next_chunk(&mut self) -> Result<Chunk> {
         let part = self.cursor.scan.extent();
         self.cache.permissions().check_right(self.point.keyspace, &part, Right::Read, self.ctx)?;

@@ -20,15 +20,15 @@ use crate::{
     error::{Error, Result},
     service::{
         AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
-        MAX_ATOMIC_READ_BYTES, Overflow, Pieces, read_too_large,
+        MAX_ATOMIC_READ_BYTES, Overflow, PendingPartitions, read_too_large,
     },
     state::PartitionSet,
 };
 
 /// The partition of each request of a group.
-struct Places(Vec<u8>);
+struct RequestPartitions(Vec<u8>);
 
-impl Places {
+impl RequestPartitions {
     fn partitions(&self) -> PartitionSet {
         self.0.iter().copied().collect()
     }
@@ -94,7 +94,7 @@ struct Reads<'a> {
     keyspace: &'a KeyspaceName,
     consistency: Consistency,
     all: &'a [AtomicRead],
-    places: Places,
+    places: RequestPartitions,
 }
 
 impl<'a> Reads<'a> {
@@ -104,7 +104,7 @@ impl<'a> Reads<'a> {
             "a read of several partitions goes to the shard of only one"
         );
         let places = all.iter().map(|read| read.partitions().first().unwrap_or(0));
-        Self { keyspace, consistency, all, places: Places(places.collect()) }
+        Self { keyspace, consistency, all, places: RequestPartitions(places.collect()) }
     }
 
     /// A group of those at these places.
@@ -183,8 +183,7 @@ impl Frontend {
         let (room, ctx) = ((value_bytes, overflow), ctx.remaining(begun));
         match copy {
             Some(Operations::Reads { consistency, reads, .. }) if reads.len() == 1 => {
-                Box::pin(self.read_by_slot((keyspace, consistency), &reads[0], room, work, ctx))
-                    .await
+                Box::pin(self.read_by_slot(keyspace, consistency, &reads[0], room, work, ctx)).await
             }
             Some(operations) if has_wide_read(&operations) => {
                 Ok(BatchResult::deferring(RequestBatch { keyspace, operations }.singly()))
@@ -203,7 +202,8 @@ impl Frontend {
     /// Answers a read of several slots that was planned before the keyspace was spread.
     async fn read_by_slot(
         &self,
-        (keyspace, consistency): (KeyspaceName, Consistency),
+        keyspace: KeyspaceName,
+        consistency: Consistency,
         read: &AtomicRead,
         (value_bytes, overflow): Room<'_>,
         work: &mut WorkBudget,
@@ -239,7 +239,7 @@ impl Frontend {
         (value_bytes, overflow): Room<'_>,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        let places = Places(writes.operations.iter().map(partition_of).collect());
+        let places = RequestPartitions(writes.operations.iter().map(partition_of).collect());
         let (begun, room) = (Instant::now(), *value_bytes);
         let run = async |piece| {
             let (own, mut left) = (places.of(piece), room);
@@ -334,7 +334,7 @@ impl Frontend {
             && !work.must_wait()
         {
             let mut of_shards =
-                Pieces::of(left - alone, self.partition_map(reads.keyspace).as_deref());
+                PendingPartitions::of(left - alone, self.partition_map(reads.keyspace).as_deref());
             let piece = of_shards.find(|one| one.has(first)).unwrap_or(PartitionSet::of(first));
             let mut own = places.of(piece);
             own.retain(|place| *place < end);

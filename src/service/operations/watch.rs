@@ -121,7 +121,7 @@ impl Frontend {
             if seen.insert(range.keyspace)
                 && let Err(refusal) = range.check_slot_rule(&ranges)
             {
-                self.allow_cross_slot(keyspace, ("Watch", refusal), ctx)?;
+                self.allow_cross_slot(keyspace, "Watch", refusal, ctx)?;
             }
         }
         Ok(ranges.into())

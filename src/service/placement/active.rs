@@ -154,12 +154,16 @@ impl PlacementDriver {
         if let Some((id, name, Some(target), frozen)) = own.iter().find(|one| one.2.is_some()) {
             // Its target may be down, or drained too by now.
             let has_better = frozen.is_none() && !targets.is_empty() && !targets.contains(target);
-            return if has_better { self.want((*id, name), None, STEP).await } else { Ok(()) };
+            return if has_better {
+                self.request_move(*id, name, None, STEP).await
+            } else {
+                Ok(())
+            };
         }
         // A keyspace that fits nowhere does not hold up the others.
         let mut first_error = None;
         for (id, name, ..) in &own {
-            match self.want((*id, name), targets.first().copied().or(Some(0)), STEP).await {
+            match self.request_move(*id, name, targets.first().copied().or(Some(0)), STEP).await {
                 Ok(()) => return Ok(()),
                 Err(error @ Error::Invalid(_)) => _ = first_error.get_or_insert(error),
                 Err(error) => return Err(error),

@@ -94,7 +94,13 @@ impl PlacementDriver {
     ///
     /// # Errors
     /// `Invalid` if it cannot move there, and `Unavailable` if a shard does not serve.
-    pub async fn want(&self, (id, name): (u32, &str), target: Option<u32>, ctx: Ctx) -> Result<()> {
+    pub async fn request_move(
+        &self,
+        id: u32,
+        name: &str,
+        target: Option<u32>,
+        ctx: Ctx,
+    ) -> Result<()> {
         let begun = Instant::now();
         let mut source = self.router.first_owner(id);
         // A keyspace has moved at most once for each shard since this node's table was current.
@@ -102,7 +108,7 @@ impl PlacementDriver {
             let report = self.router.fresh_report(source, ctx.remaining(begun)).await?;
             let table = table_of(&report)?;
             if table.as_ref().is_some_and(|table| table.is_spread(id)) {
-                return self.gather((id, name), target, ctx.remaining(begun)).await;
+                return self.gather(id, name, target, ctx.remaining(begun)).await;
             }
             if table.as_ref().is_some_and(|table| table.is_dividing(id)) {
                 return Err(Error::Invalid(format!(

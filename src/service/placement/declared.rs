@@ -65,7 +65,7 @@ impl PlacementDriver {
         }
         let options =
             SpreadOptions { cross_slot: 0, splits_multi: wanted.splits_multi.then_some(true) };
-        self.spread_keyspace((id, name), options, Ctx::default()).await?;
+        self.spread_keyspace(id, name, options, Ctx::default()).await?;
         tracing::info!(keyspace = name, "spread a keyspace of the setting `spread_keyspaces`");
         Ok(None)
     }

@@ -20,7 +20,8 @@ impl PlacementDriver {
     /// Checks that the drain of a spread keyspace into a shard evicts nothing, or may evict.
     pub(super) fn check_drain(
         &self,
-        (node, table): (&Node, &ShardTable),
+        node: &Node,
+        table: &ShardTable,
         id: u32,
         target: u32,
     ) -> Result<(), Obstacle> {

@@ -202,7 +202,7 @@ impl PlacementDriver {
         throttle: &mut Throttle,
     ) -> Result<()> {
         self.check_target_disks(node, moved, target)?;
-        let copied = self.run_copy(node, (moved, rand::random()), target, throttle).await;
+        let copied = self.run_copy(node, moved, rand::random(), target, throttle).await;
         if let Err(Error::Rejected(
             Rejection::NoRoom { .. }
             | Rejection::CapBelowUsage { .. }
@@ -231,7 +231,8 @@ impl PlacementDriver {
     async fn run_copy(
         &self,
         node: &Node,
-        (moved, run): (Moved, u64),
+        moved: Moved,
+        run: u64,
         target: u32,
         throttle: &mut Throttle,
     ) -> Result<()> {

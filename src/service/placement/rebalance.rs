@@ -116,7 +116,7 @@ impl PlacementDriver {
                 let failed =
                     failures.get(&(id, target)).map(|(_, why)| Obstacle::stalled(why.clone()));
                 let checked = check_move(&table, &self.router.heard.lock(), &one, target, bytes);
-                let check_drain = || self.check_drain((node, &table), id, target);
+                let check_drain = || self.check_drain(node, &table, id, target);
                 let checked =
                     checked.and_then(|()| drains.entry(target).or_insert_with(check_drain).clone());
                 match checked.err().or(failed) {

@@ -3,13 +3,13 @@
 use futures::future::join_all;
 
 use super::PlacementDriver;
-use crate::{error::Result, service::routing::learning::STEP, state::Outlook};
+use crate::{error::Result, service::routing::learning::STEP, state::RecoveryPreview};
 
 /// What a recovery of this node would keep.
 #[derive(Debug)]
 pub struct RecoveryPlan {
     /// By what the shards that answer know.
-    pub outlook: Outlook,
+    pub outlook: RecoveryPreview,
     /// The shards that do not answer. They may know of more keyspaces.
     pub silent: Vec<u32>,
 }

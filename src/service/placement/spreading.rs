@@ -36,7 +36,8 @@ impl PlacementDriver {
     /// `Invalid` if it cannot be spread, and `Unavailable` if a shard does not serve.
     pub async fn spread_keyspace(
         &self,
-        (id, name): (u32, &str),
+        id: u32,
+        name: &str,
         options: SpreadOptions,
         ctx: Ctx,
     ) -> Result<()> {
@@ -61,14 +62,15 @@ impl PlacementDriver {
             let cluster = self.router.host.peers().cluster().ok_or(Rejection::NotOpen)?.0;
             self.router.step(ShardStep::BeginTable(cluster), ctx.remaining(begun)).await?;
         }
-        let step = |table: &ShardTable| step_to_spread(table, (id, name), options);
+        let step = |table: &ShardTable| step_to_spread(table, id, name, options);
         self.step_at_owner(id, step, ctx.remaining(begun)).await
     }
 
     /// Lets all partitions of a keyspace move to one shard.
     pub(super) async fn gather(
         &self,
-        (id, name): (u32, &str),
+        id: u32,
+        name: &str,
         target: Option<u32>,
         ctx: Ctx,
     ) -> Result<()> {
@@ -167,7 +169,8 @@ impl PlacementDriver {
 /// The step that spreads a keyspace, by the table of its shard; `None` if nothing would change.
 fn step_to_spread(
     table: &ShardTable,
-    (keyspace, name): (u32, &str),
+    keyspace: u32,
+    name: &str,
     SpreadOptions { cross_slot, splits_multi }: SpreadOptions,
 ) -> Result<Option<ShardStep>> {
     if let Some(target) = table.placement(keyspace).and_then(|one| one.target()) {

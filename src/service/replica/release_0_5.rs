@@ -148,7 +148,7 @@ impl ReplicatedCache {
                     bytes: encode_command(&command),
                     cost: Cost::of(&command, || self.state()),
                     answer_bytes: MAX_BATCH_OPERATIONS,
-                    is_draft: false,
+                    is_optimistic: false,
                     is_in_order: false,
                 };
                 match self.write_once(&command, deadline).await {

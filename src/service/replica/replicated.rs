@@ -67,9 +67,10 @@ pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
 pub struct ReplicatedCache {
     node: Arc<Node>,
     forward: Forwarder<(Bytes, Parents)>,
-    /// For [drafts](crate::state::Txn::is_draft). The leader may hold back other commands until one
+    /// For [optimistic transactions](crate::state::Txn::is_optimistic).
+    /// The leader may hold back other commands until one
     /// of these has arrived, so they need messages of their own.
-    forward_drafts: Forwarder<(Bytes, Parents)>,
+    forward_optimistic: Forwarder<(Bytes, Parents)>,
     /// For commands that must stay [in order](Ctx::in_order).
     forward_in_order: Forwarder<(Bytes, Parents)>,
     /// For commands that no message shares with others, and the turn to encode and send one.
@@ -93,8 +94,8 @@ pub(crate) struct Encoded {
     pub(crate) cost: Cost,
     /// The most bytes that its answer may have.
     pub(crate) answer_bytes: usize,
-    /// See [`Txn::is_draft`](crate::state::Txn::is_draft).
-    pub(crate) is_draft: bool,
+    /// See [`Txn::is_optimistic`](crate::state::Txn::is_optimistic).
+    pub(crate) is_optimistic: bool,
     /// See [`Ctx::in_order`].
     pub(crate) is_in_order: bool,
 }
@@ -106,7 +107,7 @@ const SMALL_ANSWER_BYTES: usize = 64;
 impl ReplicatedCache {
     /// A cache on a running node. `on_forward` is called for each command sent to the leader.
     pub fn new(node: Arc<Node>, on_forward: Arc<dyn Fn() + Send + Sync>) -> Arc<Self> {
-        let (forward, forward_drafts) =
+        let (forward, forward_optimistic) =
             (Forwarder::start(node.clone()), Forwarder::start(node.clone()));
         let forward_changes = [(); 2].map(|()| Forwarder::start(node.clone()));
         let remote = |lease: bool| {
@@ -130,7 +131,7 @@ impl ReplicatedCache {
             returned_copies: ReturnedCopies::default(),
             node,
             forward,
-            forward_drafts,
+            forward_optimistic,
             forward_changes,
             remote_rounds,
             remote_leases,
@@ -162,9 +163,9 @@ impl ReplicatedCache {
             return Err(Error::NotLeader { leader: None });
         }
         (self.on_forward)();
-        let queue = match command.is_draft {
+        let queue = match command.is_optimistic {
             _ if command.bytes.len() > MAX_BATCH_BYTES => &self.forward_large,
-            true => &self.forward_drafts,
+            true => &self.forward_optimistic,
             false if command.is_in_order => &self.forward_in_order,
             false => &self.forward,
         };
@@ -521,7 +522,8 @@ impl Cache for ReplicatedCache {
             (None, _) => usize::MAX,
         };
         let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
-        let is_draft = matches!(&command.operation, Operation::Txn(txn) if txn.is_draft());
+        let is_optimistic =
+            matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
         // Only a write from another shard has a number already.
         let only_term = command.number.map(|caller| caller.term);
         loop {
@@ -532,7 +534,7 @@ impl Cache for ReplicatedCache {
             }
             let encoded = {
                 let (bytes, is_in_order) = (encode_command(&command), ctx.in_order.is_some());
-                Encoded { bytes, cost, answer_bytes, is_draft, is_in_order }
+                Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order }
             };
             // Frees the key and value, which would otherwise be in memory twice during the write.
             drop(command);

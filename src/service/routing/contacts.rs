@@ -84,7 +84,8 @@ impl Router {
     /// `OutcomeUnknown` if the cluster was replaced meanwhile.
     pub(super) async fn note_write(
         &self,
-        (shard, cluster): (u32, [u8; 16]),
+        shard: u32,
+        cluster: [u8; 16],
         sent_at: Instant,
         deadline: Instant,
     ) -> Result<()> {

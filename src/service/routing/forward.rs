@@ -155,7 +155,8 @@ impl Router {
     /// Has the leader of another shard run transactions. `None` if this shard has the keyspace.
     pub(crate) async fn run_elsewhere(
         &self,
-        (keyspace, partition): (u32, u8),
+        keyspace: u32,
+        partition: u8,
         commands: &Bytes,
         is_checked: bool,
         ctx: Ctx,

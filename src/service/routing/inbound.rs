@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::{
         proto::link::{Words, call::Request},
-        service::shards::frames::Outbox,
+        service::routing::frames::Outbox,
     };
 
     const ROOM: usize = 100 * 1024;

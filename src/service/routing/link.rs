@@ -288,7 +288,7 @@ impl Link {
             Failed::Undecided(unknown, Box::new(AskOutcome { write, from_index, cluster }))
         })?;
         if let Some(&cluster) = open.cluster.get().filter(|_| acknowledges(&answer)) {
-            from.note_write((shard, cluster), sent_at, deadline).await.map_err(Failed::Refused)?;
+            from.note_write(shard, cluster, sent_at, deadline).await.map_err(Failed::Refused)?;
         }
         Ok(answer)
     }

@@ -244,7 +244,7 @@ impl Router {
                 }
                 Err(Failed::Undecided(unknown, question)) => {
                     link.fail();
-                    match Box::pin(self.recover((shard, request), *question, deadline)).await {
+                    match Box::pin(self.recover(shard, request, *question, deadline)).await {
                         Recovered::Answer(answer) => return Ok((answer, link)),
                         Recovered::Never => "its leader has changed".into(),
                         Recovered::Unknown => return Err(unknown),

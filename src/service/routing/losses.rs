@@ -5,13 +5,13 @@ use crate::{
     error::{Error, Result},
     history::Kind,
     service::{Cache, Ctx},
-    state::{Command, Operation, Outlook, ShardTable},
+    state::{Command, Operation, RecoveryPreview, ShardTable},
 };
 
 impl Router {
     /// The keyspaces that begin empty when this shard learns a table. While it waits for a shard,
     /// it may also learn of them from one that it has heard before.
-    pub(super) fn lost_by(&self, told: &ShardTable) -> Option<Outlook> {
+    pub(super) fn lost_by(&self, told: &ShardTable) -> Option<RecoveryPreview> {
         let machine = self.host.node()?.state().read();
         let waits = !machine.shard_table()?.unheard().is_empty();
         waits.then(|| machine.outlook(std::slice::from_ref(told)))
@@ -35,8 +35,8 @@ impl Router {
         }
     }
 
-    pub(super) fn record_losses(&self, outlook: Outlook) {
-        let Outlook { empty, empty_partitions, stale_keys, .. } = outlook;
+    pub(super) fn record_losses(&self, outlook: RecoveryPreview) {
+        let RecoveryPreview { empty, empty_partitions, stale_keys, .. } = outlook;
         for (database, keys) in stale_keys {
             tracing::warn!(
                 database,

@@ -125,7 +125,8 @@ impl Router {
     /// Asks all members of a shard for the outcome of a request, until one of them answers.
     pub(super) async fn recover(
         &self,
-        (shard, request): (u32, &Request),
+        shard: u32,
+        request: &Request,
         question: AskOutcome,
         deadline: Instant,
     ) -> Recovered {

@@ -68,7 +68,7 @@ impl Router {
         Ok(encode(&all))
     }
 
-    /// The answer to [`Query::Sessions`].
+    /// The answer to [`ListSessions`].
     pub(super) async fn sessions_of_first(&self, ctx: Ctx) -> Result<Answer> {
         let pb::Sessions { open, revision, clock_ms } =
             self.ask_for_sessions(Vec::new(), ctx).await?;

@@ -58,7 +58,7 @@ pub(crate) struct MergedScan<L> {
     is_page: bool,
     /// How many more keys to return; `None` for all.
     left: Option<u64>,
-    pieces: Vec<Piece<L>>,
+    pieces: Vec<ShardScan<L>>,
     permits: Vec<Permit>,
     /// The highest revision of a piece, with its clock.
     latest: (u64, UnixMillis),
@@ -68,7 +68,7 @@ pub(crate) struct MergedScan<L> {
 }
 
 /// The keys of some partitions.
-struct Piece<L> {
+struct ShardScan<L> {
     partitions: PartitionSet,
     point: (u64, UnixMillis),
     source: Source<L>,
@@ -167,7 +167,7 @@ impl<L: LocalScan> MergedScan<L> {
                 router.check_up(*shard, needs_quorum).await?;
             }
             let opened = asked.iter().map(|&(shard, wanted)| {
-                Piece::<L>::open(&streams, shard, wanted, &self.request, ctx)
+                ShardScan::<L>::open(&streams, shard, wanted, &self.request, ctx)
             });
             let mut obstacle = Error::from(Rejection::Frozen);
             for opened in join_all(opened).await {
@@ -265,7 +265,7 @@ fn may_pass(error: &Error) -> bool {
     }
 }
 
-impl<L: LocalScan> Piece<L> {
+impl<L: LocalScan> ShardScan<L> {
     /// Opens a piece with those of these partitions that the shard serves.
     async fn open(
         streams: &ShardStreams,

@@ -27,7 +27,7 @@
 //! - If the leader dies before it replies, the client's node finds the reply in the log.
 //! - No result depends on the leader's lease: a quorum confirms a batch that only reads.
 //! - A transaction that has not begun shortly before its deadline is refused, and not applied.
-//! - No transaction of a batch takes long. Long work runs solo ([`Step::Fallback`]).
+//! - No transaction of a batch takes long. Long work runs solo ([`TxnOutcome::Fallback`]).
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -97,7 +97,7 @@ pub struct QueuedTxn {
 }
 
 /// Runs a transaction on a copy of its keyspace, perhaps several times.
-pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, Share) -> Step + Send>;
+pub type RunTxn = Box<dyn FnMut(&mut OptimisticTxn, Share) -> TxnOutcome + Send>;
 
 /// What a transaction has of its batch.
 #[derive(Debug, Clone, Copy)]
@@ -110,7 +110,7 @@ pub struct Share {
 
 /// The result of a transaction on a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum TxnOutcome {
     /// The answer to the client, once the writes are applied. It is not empty.
     Done(Bytes),
     /// The node of the client must run the transaction. What it did on the copy is forgotten.
@@ -152,7 +152,8 @@ impl Lanes {
     async fn run(
         &mut self,
         optimistic: &mut OptimisticTxn,
-        (term, has_turn): (Option<u64>, bool),
+        term: Option<u64>,
+        has_turn: bool,
         conflicts: impl Fn(&OptimisticTxn) -> bool,
     ) -> (Ran, usize) {
         let (begun, longest) = (Instant::now(), if has_turn { LONGEST_TURN } else { LONGEST });
@@ -178,8 +179,8 @@ impl Lanes {
             let share = Share { time, goes_first: has_turn };
             let done = optimistic.attempt(|optimistic| match (next.txn.run)(optimistic, share) {
                 // A reply that the log cannot hold would be lost with this leader.
-                Step::Done(answer) if answer.len() <= MAX_RUN_ANSWER_BYTES => Ok(answer),
-                Step::Done(_) | Step::Fallback => Err(()),
+                TxnOutcome::Done(answer) if answer.len() <= MAX_RUN_ANSWER_BYTES => Ok(answer),
+                TxnOutcome::Done(_) | TxnOutcome::Fallback => Err(()),
             });
             let ended = Instant::now();
             self.used[usize::from(next.txn.is_expensive)] += ended - started;
@@ -369,7 +370,7 @@ impl Frontend {
         let turn = turn.filter(|_| is_tail);
         let conflicts = |copy: &OptimisticTxn| !is_tail && in_flight.conflicts_with(copy);
         let (mut optimistic, mut lanes) = (OptimisticTxn::new(view), Lanes::of(txns));
-        let (ran, answered) = lanes.run(&mut optimistic, (term, is_tail), conflicts).await;
+        let (ran, answered) = lanes.run(&mut optimistic, term, is_tail, conflicts).await;
         self.batch_queues.put_back(keyspace, lanes.waiting.into_iter().flatten().collect());
         if conflicts(&optimistic) {
             drop(optimistic);
@@ -534,9 +535,9 @@ mod tests {
     }
 
     /// Counts in a key that all transactions use.
-    fn count(optimistic: &mut OptimisticTxn) -> Step {
+    fn count(optimistic: &mut OptimisticTxn) -> TxnOutcome {
         match optimistic.write(visit()) {
-            Ok(Outcome::Incremented { value, .. }) => Step::Done(value.to_string().into()),
+            Ok(Outcome::Incremented { value, .. }) => TxnOutcome::Done(value.to_string().into()),
             other => panic!("{other:?}"),
         }
     }
@@ -604,7 +605,7 @@ mod tests {
         let node = Node::open();
         let apart = |optimistic: &mut OptimisticTxn, _| {
             count(optimistic);
-            Step::Fallback
+            TxnOutcome::Fallback
         };
         let txns = vec![
             txn(0, 1, Box::new(apart)),
@@ -617,7 +618,7 @@ mod tests {
     async fn a_transaction_whose_reply_exceeds_the_log_runs_on_the_node_of_its_client() {
         let large = |optimistic: &mut OptimisticTxn, _| {
             count(optimistic);
-            Step::Done(vec![b'x'; MAX_RUN_ANSWER_BYTES + 1].into())
+            TxnOutcome::Done(vec![b'x'; MAX_RUN_ANSWER_BYTES + 1].into())
         };
         let txns = vec![
             txn(0, 1, Box::new(large)),
@@ -653,7 +654,7 @@ mod tests {
             node.was_suspended = true;
             node.apply(visit());
             let read = move |optimistic: &mut OptimisticTxn, _| {
-                Step::Done(sees_the_key(optimistic).to_string().into())
+                TxnOutcome::Done(sees_the_key(optimistic).to_string().into())
             };
             assert_eq!(answers(run(&node, vec![txn(0, 1, Box::new(read))]).await), ["true"]);
         }
@@ -691,7 +692,7 @@ mod tests {
                 let watched = watched.clone();
                 let run = move |copy: &mut OptimisticTxn, _| match copy.holds(&watched) {
                     true => count(copy),
-                    false => Step::Done("aborted".into()),
+                    false => TxnOutcome::Done("aborted".into()),
                 };
                 // As on a node that does not lead.
                 QueuedTxn { number: None, ..txn(n, 1, Box::new(run)) }

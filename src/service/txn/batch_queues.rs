@@ -48,7 +48,7 @@ pub(super) struct WaitingTxn {
     /// Whether its state must be frozen without the lease.
     pub(super) needs_quorum: bool,
     /// Lasts until it is answered.
-    pub(super) step: observe::Step,
+    pub(super) step: observe::StepSpans,
 }
 
 impl WaitingTxn {

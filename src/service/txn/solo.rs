@@ -121,7 +121,7 @@ impl Frontend {
         let (id, view) = self.frozen_within(keyspace, reach, consistency, ctx).await?;
         work.begin_attempt().await;
         let mut optimistic = OptimisticTxn::new(view);
-        let done = self.run_change((id, reach), &mut optimistic, &change, work, ctx)?;
+        let done = self.run_on_copy(id, reach, &mut optimistic, &change, work, ctx)?;
         Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
     }
 
@@ -156,7 +156,7 @@ impl Frontend {
                 self.frozen_within(keyspace, reach, consistency, ctx.remaining(begun)).await?;
             work.begin_attempt().await;
             let mut optimistic = OptimisticTxn::new(view);
-            let done = self.run_change((id, reach), &mut optimistic, change, work, ctx)?;
+            let done = self.run_on_copy(id, reach, &mut optimistic, change, work, ctx)?;
             if consistency == Consistency::Linearizable {
                 break (optimistic, done);
             }
@@ -215,9 +215,10 @@ impl Frontend {
 
     /// Runs a change on a copy, and checks the rights of its caller. A failed change may have
     /// ignored the reason.
-    fn run_change<T>(
+    fn run_on_copy<T>(
         &self,
-        (id, reach): (u32, &Reach),
+        id: u32,
+        reach: &Reach,
         optimistic: &mut OptimisticTxn,
         change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
@@ -304,10 +305,9 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::{
-        Permissions, ReplicaInfo,
         error::Rejection,
         observe::Metrics,
-        service::Cache,
+        service::{Cache, Permissions, ReplicaInfo},
         state::{
             Answer, Applied, Condition, LogPosition, MAX_BATCH_BYTES, Machine, Right, Stamp, Test,
             TouchCondition, Ttl, TtlChange, ValueType,

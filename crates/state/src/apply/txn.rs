@@ -149,7 +149,7 @@ impl Change<'_> {
             answered += outcome.value_bytes();
             if answered > ONE_ELEMENT_BYTES {
                 large = match outcome.large_bytes() {
-                    bytes if txn.is_draft() => large + bytes,
+                    bytes if txn.is_optimistic() => large + bytes,
                     bytes if independent || operation.takes_any() => large.max(bytes),
                     _ => large,
                 };

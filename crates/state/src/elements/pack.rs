@@ -31,7 +31,7 @@ impl Elements {
     /// Writes the elements at some places, in the order that users see.
     pub(crate) fn put_part(&self, places: Range<usize>, out: &mut Writer) {
         for (element, score) in self.scored(places) {
-            put_one(out, self.value_type, (element, self.deadline_apart(element)), score);
+            put_one(out, self.value_type, element, self.deadline_apart(element), score);
         }
     }
 
@@ -61,7 +61,7 @@ impl Elements {
             for (element, score) in self.scored(from..end) {
                 let apart = self.deadline_apart(element);
                 let apart = apart.map(|at| UnixMillis(at.0.saturating_add(later_ms)));
-                put_one(&mut out, self.value_type, (&later(element, later_ms), apart), score);
+                put_one(&mut out, self.value_type, &later(element, later_ms), apart, score);
             }
         } else {
             self.put_part(from..end, &mut out);
@@ -77,7 +77,7 @@ impl Elements {
         let mut out = Writer::default();
         out.u8(value_type as u8);
         for (element, score) in elements {
-            put_one(&mut out, value_type, (element, None), score);
+            put_one(&mut out, value_type, element, None, score);
         }
         out.finish()
     }
@@ -138,7 +138,8 @@ pub(super) fn later(element: &[u8], ms: i64) -> Cow<'_, [u8]> {
 fn put_one(
     out: &mut Writer,
     value_type: ValueType,
-    (element, deadline_apart): (&[u8], Option<UnixMillis>),
+    element: &[u8],
+    deadline_apart: Option<UnixMillis>,
     score: Score,
 ) {
     if value_type.has_scores() {

@@ -5,7 +5,7 @@
 //! the oldest pages first, so copying everything empties the others. The replicated state does not
 //! change, and each node does this on its own.
 
-use super::{Keyspace, Place, Trees};
+use super::{Keyspace, TreeGroup, Trees};
 use crate::{Garbage, Machine, ValueType, garbage::Dismantle};
 
 /// A slice ends after so many bytes. Each allocation counts [`STEP_BYTES`] more.
@@ -19,7 +19,7 @@ const MAX_SHARED_PAGES: usize = 4;
 pub struct Defragmentation {
     page_bytes: usize,
     keyspace: u32,
-    trees: Place,
+    trees: TreeGroup,
     order: u64,
     /// The place of the next element of that key.
     place: usize,

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Which trees of a keyspace: those of a partition, or the undivided ones.
-pub(crate) type Place = Option<u8>;
+pub(crate) type TreeGroup = Option<u8>;
 
 /// The first deadline where there is none.
 const NEVER: i64 = i64::MAX;
@@ -186,18 +186,18 @@ impl Keyspace {
     }
 
     /// The keys of a partition, and their [counted bytes](Self::bytes_as_trees).
-    pub(crate) fn counts_at(&self, place: Place) -> (u64, u64) {
+    pub(crate) fn counts_at(&self, place: TreeGroup) -> (u64, u64) {
         let Sums { keys, usage, .. } = self.trees(place).map(Sums::of).unwrap_or_default();
         (keys, usage.as_trees)
     }
 
     /// The counted bytes of a partition.
-    pub(crate) fn bytes_at(&self, place: Place) -> u64 {
+    pub(crate) fn bytes_at(&self, place: TreeGroup) -> u64 {
         self.trees(place).map_or(0, |trees| self.count(trees.usage))
     }
 
     /// How a partition or the whole keyspace came to this shard.
-    pub(crate) fn arrival_at(&self, place: Place) -> Arrival {
+    pub(crate) fn arrival_at(&self, place: TreeGroup) -> Arrival {
         match place {
             None => self.arrival,
             _ => self.trees(place).map(|trees| trees.arrival).unwrap_or_default(),
@@ -205,7 +205,7 @@ impl Keyspace {
     }
 
     /// Changes that.
-    pub(crate) fn change_arrival(&mut self, place: Place, change: impl FnOnce(&mut Arrival)) {
+    pub(crate) fn change_arrival(&mut self, place: TreeGroup, change: impl FnOnce(&mut Arrival)) {
         match place {
             None => change(&mut self.arrival),
             _ => self.edit(place, |trees| change(&mut trees.arrival)),
@@ -213,7 +213,7 @@ impl Keyspace {
     }
 
     /// Where a key is, or would be.
-    pub(super) fn place_of(&self, key: &[u8]) -> Place {
+    pub(super) fn place_of(&self, key: &[u8]) -> TreeGroup {
         (self.is_divided() && self.whole.map.get(key).is_none()).then(|| partition(key))
     }
 
@@ -221,13 +221,13 @@ impl Keyspace {
     pub(crate) fn places(
         &self,
         partitions: PartitionSet,
-    ) -> impl Iterator<Item = Place> + Clone + use<> {
+    ) -> impl Iterator<Item = TreeGroup> + Clone + use<> {
         let partitions = if self.is_divided() { partitions } else { PartitionSet::EMPTY };
         [None].into_iter().chain(partitions.iter().map(Some))
     }
 
     /// `None` for a partition that has never had a key.
-    pub(crate) fn trees(&self, place: Place) -> Option<&Trees> {
+    pub(crate) fn trees(&self, place: TreeGroup) -> Option<&Trees> {
         let Some(number) = place else { return Some(&self.whole) };
         self.divided.as_ref()?.partitions[usize::from(number)].trees.as_deref()
     }
@@ -247,7 +247,7 @@ impl Keyspace {
 
     /// Changes the trees at a place. Nothing else may change those of a partition.
     #[inline]
-    pub(crate) fn edit<T>(&mut self, place: Place, change: impl FnOnce(&mut Trees) -> T) -> T {
+    pub(crate) fn edit<T>(&mut self, place: TreeGroup, change: impl FnOnce(&mut Trees) -> T) -> T {
         let (Some(number), Some(divided)) = (place, &mut self.divided) else {
             return change(&mut self.whole);
         };
@@ -294,7 +294,7 @@ impl Keyspace {
     }
 
     /// The trees of all partitions that have any, which the keyspace gives up.
-    pub(super) fn take_partitions(&mut self) -> Vec<(Place, Trees)> {
+    pub(super) fn take_partitions(&mut self) -> Vec<(TreeGroup, Trees)> {
         let all = self.divided.take().map(|divided| divided.partitions);
         let all = (0..=u8::MAX).zip(all.as_deref().unwrap_or_default());
         all.filter_map(|(number, one)| Some((Some(number), Trees::clone(one.trees.as_ref()?))))
@@ -302,7 +302,7 @@ impl Keyspace {
     }
 
     /// Where the key of the scope with this number is, or that among the keys with a deadline.
-    pub(super) fn place_of_nth(&self, nth: u64, has_deadline: bool) -> Place {
+    pub(super) fn place_of_nth(&self, nth: u64, has_deadline: bool) -> TreeGroup {
         let whole = if has_deadline { self.whole.deadlines.len() } else { self.whole.map.len() };
         let (divided, mut left) = (self.divided.as_ref()?, nth.checked_sub(whole as u64)?);
         let found = divided.in_set(divided.scope).find(|(_, one)| {

@@ -3,7 +3,7 @@
 //! A frozen copy retains every record that the state replaces. Taken apart, it retains only those
 //! that are still to be written.
 
-use super::{Keyspace, Place, Trees};
+use super::{Keyspace, TreeGroup, Trees};
 use crate::{
     Elements,
     collections::Collections,
@@ -12,20 +12,20 @@ use crate::{
 
 /// What a snapshot has of the trees at one place.
 pub(crate) struct Parts<R> {
-    pub(crate) place: Place,
+    pub(crate) place: TreeGroup,
     /// The records in key order, with their marks.
     pub(crate) records: R,
     pub(crate) trees: Collections,
 }
 
 impl Keyspace {
-    fn into_trees(mut self) -> Vec<(Place, Trees)> {
+    fn into_trees(mut self) -> Vec<(TreeGroup, Trees)> {
         let partitions = self.take_partitions();
         [(None, self.whole)].into_iter().chain(partitions).collect()
     }
 
     pub(crate) fn into_parts(self) -> Vec<Parts<impl Iterator<Item = (Record, u8)>>> {
-        let parts = |(place, trees): (Place, Trees)| {
+        let parts = |(place, trees): (TreeGroup, Trees)| {
             let queues = [trees.lasting, trees.expiring];
             let marks: [Marks; 2] = queues.map(|queue| queue.records.into_marks());
             let records = trees.map.into_records().map(move |record| {

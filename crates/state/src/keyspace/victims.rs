@@ -34,11 +34,7 @@ impl Keyspace {
 
     /// Moves a hand past one key, and returns the key if it has no mark or `is_forced` is set.
     /// `nth` is below [`Self::evictable`] and chooses the partition. `random` chooses the queue.
-    pub(crate) fn step_hand(
-        &mut self,
-        (nth, random): (u64, u64),
-        is_forced: bool,
-    ) -> Option<Record> {
+    pub(crate) fn step_hand(&mut self, nth: u64, random: u64, is_forced: bool) -> Option<Record> {
         let needs_deadline = self.policy != Policy::AllKeys;
         let place = self.place_of_nth(nth, needs_deadline);
         self.edit(place, |trees| trees.step_hand(needs_deadline, random, is_forced))

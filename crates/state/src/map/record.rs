@@ -133,7 +133,8 @@ impl Record {
     /// The same for a small collection, with its packed elements.
     pub(crate) fn with_elements(
         key: &[u8],
-        (summary, elements): (&Summary, &[u8]),
+        summary: &Summary,
+        elements: &[u8],
         version: u64,
         deadline: Option<i64>,
         order: u64,

@@ -74,7 +74,7 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
         machine.check_creation(self.name)?;
         let id = machine.next_keyspace;
         if let Some(used) = database_id(self.name).filter(|id| machine.keyspaces.contains_key(id)) {
-            cap = machine.adopt_database((used, id), cap, *self.policy)?;
+            cap = machine.adopt_database(used, id, cap, *self.policy)?;
         } else {
             machine.check_share(id, cap)?;
             // A new keyspace shrinks the share of "default", which must not evict keys.

@@ -45,7 +45,7 @@ impl<'a> Alone<'a> for row::SetShards<'a> {
     }
 
     fn apply(&self, context: Context<'_>) -> Result<Outcome, Rejection> {
-        context.machine.set_shards((*self.shard, *self.cluster), self.addresses, context.hash)
+        context.machine.set_shards(*self.shard, *self.cluster, self.addresses, context.hash)
     }
 }
 

@@ -109,7 +109,7 @@ impl Txn {
     /// Whether a batch may contain the transaction. It must be small, and its answer must certainly
     /// have room.
     pub fn may_join(&self) -> bool {
-        !self.is_draft()
+        !self.is_optimistic()
             && self.count() <= MAX_JOINED_TXN
             && self.answer_limit() < MAX_TXN_ANSWER_BYTES
             && !self.operations().any(TxnOperation::is_search)
@@ -145,7 +145,7 @@ impl Txn {
 
     /// Whether a node has run this change on a [`OptimisticTxn`](crate::OptimisticTxn), and
     /// will run it again if a key that it has read has changed since.
-    pub fn is_draft(&self) -> bool {
+    pub fn is_optimistic(&self) -> bool {
         let is_unchanged = |one: &Compare| matches!(one.test, Test::Unchanged { .. });
         let depends = self.hashed_reads.is_some() || self.compares.iter().any(is_unchanged);
         !self.independent && self.otherwise.is_empty() && depends

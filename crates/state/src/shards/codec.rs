@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    copy::{CopyBatch, CopyEnd, KeyHead, Piece},
+    copy::{CopyBatch, CopyChange, CopyEnd, KeyHead},
     partitions_at,
     resident::Resident,
     rules::{Freeze, Number, Owner, Partition, Progress, Row, Sender, Table},
@@ -508,39 +508,39 @@ pub(crate) fn get_batch(reader: &mut Reader, has_partition: bool) -> Read<CopyBa
     };
     let is_version = |version| (1..=batch.revision).contains(&version);
     let is_key = |key: &[u8]| batch.partition.is_none_or(|number| number == partition(key));
-    let belongs = |piece: &Piece| match piece {
-        Piece::Value(head, _) | Piece::Elements(head, ..) => {
+    let belongs = |piece: &CopyChange| match piece {
+        CopyChange::Value(head, _) | CopyChange::Elements(head, ..) => {
             is_version(head.version) && head.order < batch.next_order && is_key(&head.key)
         }
-        Piece::Claim(place, claim) => {
+        CopyChange::Claim(place, claim) => {
             is_claim_of(place, batch.keyspace, partitions_at(batch.partition))
                 && claim.is_none_or(|claim| is_version(claim.token))
         }
-        Piece::Gone(key) => is_key(key),
-        Piece::Session(..) | Piece::Outcome(..) => true,
+        CopyChange::Gone(key) => is_key(key),
+        CopyChange::Session(..) | CopyChange::Outcome(..) => true,
     };
     let fits = batch.next_order <= MAX_ORDER && batch.pieces.iter().all(belongs);
     require(reader, fits, "a piece does not belong to its copy").map(|()| batch)
 }
 
-fn put_piece(out: &mut Writer, piece: &Piece) {
+fn put_piece(out: &mut Writer, piece: &CopyChange) {
     match piece {
-        Piece::Value(head, value) => {
+        CopyChange::Value(head, value) => {
             out.u8(1);
             put_head(out, head);
             out.bytes(value);
         }
-        Piece::Elements(head, is_new, edits) => {
+        CopyChange::Elements(head, is_new, edits) => {
             out.u8(2);
             put_head(out, head);
             out.u8((*is_new).into());
             put_all(out, edits, put_edit);
         }
-        Piece::Gone(key) => {
+        CopyChange::Gone(key) => {
             out.u8(3);
             out.bytes(key);
         }
-        Piece::Claim(place, claim) => {
+        CopyChange::Claim(place, claim) => {
             out.u8(4);
             out.bytes(place);
             put_maybe(out, *claim, |out, claim| {
@@ -548,36 +548,38 @@ fn put_piece(out: &mut Writer, piece: &Piece) {
                 out.signed(claim.deadline.0);
             });
         }
-        &Piece::Session(session, idle_ms, floor) => put_numbers(out, &[5, session, idle_ms, floor]),
-        Piece::Outcome(session, sequence, outcome) => {
+        &CopyChange::Session(session, idle_ms, floor) => {
+            put_numbers(out, &[5, session, idle_ms, floor])
+        }
+        CopyChange::Outcome(session, sequence, outcome) => {
             put_numbers(out, &[6, *session, *sequence]);
             out.bytes(outcome);
         }
     }
 }
 
-fn get_piece(reader: &mut Reader) -> Read<Piece> {
+fn get_piece(reader: &mut Reader) -> Read<CopyChange> {
     let piece = match reader.u8()? {
-        1 => Piece::Value(get_head(reader)?, reader.bytes()?),
-        2 => Piece::Elements(get_head(reader)?, get_flag(reader)?, get_all(reader, get_edit)?),
-        3 => Piece::Gone(reader.bytes()?),
-        4 => Piece::Claim(
+        1 => CopyChange::Value(get_head(reader)?, reader.bytes()?),
+        2 => CopyChange::Elements(get_head(reader)?, get_flag(reader)?, get_all(reader, get_edit)?),
+        3 => CopyChange::Gone(reader.bytes()?),
+        4 => CopyChange::Claim(
             reader.bytes()?,
             get_maybe(reader, |reader| {
                 Ok(Lease { token: reader.varint()?, deadline: UnixMillis(reader.signed()?) })
             })?,
         ),
-        5 => Piece::Session(reader.varint()?, reader.varint()?, reader.varint()?),
-        6 => Piece::Outcome(reader.varint()?, reader.varint()?, reader.bytes()?),
+        5 => CopyChange::Session(reader.varint()?, reader.varint()?, reader.varint()?),
+        6 => CopyChange::Outcome(reader.varint()?, reader.varint()?, reader.bytes()?),
         tag => return Err(reader.unknown("piece", tag.into())),
     };
     let is_valid = match &piece {
-        Piece::Value(head, value) => {
+        CopyChange::Value(head, value) => {
             value.len() <= LARGEST_VALUE_BYTES
                 && (head.value_type == ValueType::String
                     || head.value_type == ValueType::Hash && Fields::are_valid(value))
         }
-        Piece::Elements(head, _, edits) => {
+        CopyChange::Elements(head, _, edits) => {
             let fits = |edit: &ElementEdit| match edit {
                 ElementEdit::Put(field, _) if head.value_type == ValueType::LargeHash => {
                     Field::of_element(field).is_some()
@@ -586,11 +588,11 @@ fn get_piece(reader: &mut Reader) -> Read<Piece> {
             };
             head.value_type.has_elements() && edits.iter().all(fits)
         }
-        Piece::Claim(place, _) => place.len() <= MAX_PLACE_BYTES,
-        Piece::Outcome(_, sequence, outcome) => {
+        CopyChange::Claim(place, _) => place.len() <= MAX_PLACE_BYTES,
+        CopyChange::Outcome(_, sequence, outcome) => {
             *sequence > 0 && decode_applied(outcome.clone()).is_ok()
         }
-        Piece::Gone(_) | Piece::Session(..) => true,
+        CopyChange::Gone(_) | CopyChange::Session(..) => true,
     };
     require(reader, is_valid, "a piece of a copy is damaged").map(|()| piece)
 }

@@ -38,7 +38,7 @@ pub struct CopyBatch {
     pub(super) policy: Policy,
     /// The order of the keyspace's next new key.
     pub(super) next_order: u64,
-    pub(super) pieces: Vec<Piece>,
+    pub(super) pieces: Vec<CopyChange>,
     /// Set in the last batch after a freeze.
     pub(super) end: Option<CopyEnd>,
 }
@@ -60,7 +60,7 @@ pub(super) struct CopyEnd {
 
 /// A change of the copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum CopyChange {
     /// A string or a small hash.
     Value(KeyHead, Bytes),
     /// Edits of a collection. With the flag, or with another type, it begins empty.
@@ -90,18 +90,18 @@ pub(super) struct KeyHead {
 impl CopyBatch {
     /// The longest value and element in it. A target refuses what it would refuse from a client.
     pub(crate) fn longest(&self) -> Longest {
-        Longest::of(self.pieces.iter().filter_map(Piece::longest).map(|(_, longest)| longest))
+        Longest::of(self.pieces.iter().filter_map(CopyChange::longest).map(|(_, longest)| longest))
     }
 
     /// The key with a value or an element that the smallest nodes refuse. Such a key ends its
     /// batch, so there is at most one.
     pub fn large_key(&self) -> Option<Bytes> {
-        let mut keys = self.pieces.iter().filter_map(Piece::longest);
+        let mut keys = self.pieces.iter().filter_map(CopyChange::longest);
         keys.find(|(_, longest)| longest.is_large()).map(|(key, _)| key.clone())
     }
 }
 
-impl Piece {
+impl CopyChange {
     /// The key that it stores, with its value or its longest element.
     fn longest(&self) -> Option<(&Bytes, Longest)> {
         match self {
@@ -146,7 +146,7 @@ impl CopyBatch {
 
     /// About its size in the log.
     pub fn bytes(&self) -> usize {
-        self.pieces.iter().map(Piece::bytes).sum()
+        self.pieces.iter().map(CopyChange::bytes).sum()
     }
 }
 
@@ -206,15 +206,15 @@ impl Machine {
         copy.edit(partition, |trees| trees.next = trees.next.max(batch.next_order));
         for piece in &batch.pieces {
             match piece {
-                Piece::Value(head, value) => _ = copy.store(head, value),
-                Piece::Elements(head, is_new, edits) => copy.store_edits(head, *is_new, edits),
-                Piece::Gone(key) => _ = copy.remove(key),
-                Piece::Claim(place, Some(claim)) => claims.insert(place, *claim),
-                Piece::Claim(place, None) => _ = claims.take(place),
-                &Piece::Session(session, idle_ms, floor) => {
+                CopyChange::Value(head, value) => _ = copy.store(head, value),
+                CopyChange::Elements(head, is_new, edits) => copy.store_edits(head, *is_new, edits),
+                CopyChange::Gone(key) => _ = copy.remove(key),
+                CopyChange::Claim(place, Some(claim)) => claims.insert(place, *claim),
+                CopyChange::Claim(place, None) => _ = claims.take(place),
+                &CopyChange::Session(session, idle_ms, floor) => {
                     sessions.merge(session, idle_ms, floor, *clock);
                 }
-                Piece::Outcome(session, sequence, outcome) => {
+                CopyChange::Outcome(session, sequence, outcome) => {
                     sessions.merge_outcome(*session, *sequence, outcome);
                 }
             }
@@ -260,7 +260,9 @@ impl Machine {
             self.enter_group(id);
         }
         if let Some(keyspace) = self.keyspaces.get(&id) {
-            let is_key = |piece: &&Piece| matches!(piece, Piece::Value(..) | Piece::Elements(..));
+            let is_key = |piece: &&CopyChange| {
+                matches!(piece, CopyChange::Value(..) | CopyChange::Elements(..))
+            };
             let keys = batch.pieces.iter().filter(is_key);
             let needed: u64 = keys.map(|piece| Keyspace::counted(piece.bytes())).sum();
             let cap = keyspace.effective_cap.unwrap_or(u64::MAX);

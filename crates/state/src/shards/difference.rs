@@ -12,7 +12,7 @@ use std::{borrow::Cow, ops::Bound};
 use bytes::Bytes;
 
 use super::{
-    copy::{CopyBatch, CopyEnd, KeyHead, Piece, bytes_of_edit},
+    copy::{CopyBatch, CopyChange, CopyEnd, KeyHead, bytes_of_edit},
     partitions_at,
 };
 use crate::{
@@ -110,7 +110,7 @@ pub struct CopyRun {
 struct Batches<'a, F> {
     run: &'a mut CopyRun,
     now: &'a Departing,
-    pieces: Vec<Piece>,
+    pieces: Vec<CopyChange>,
     bytes: usize,
     most_bytes: usize,
     send: F,
@@ -211,7 +211,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         (self.send)(batch)
     }
 
-    fn add(&mut self, piece: Piece) -> Result<(), E> {
+    fn add(&mut self, piece: CopyChange) -> Result<(), E> {
         self.bytes += piece.bytes();
         self.pieces.push(piece);
         if self.bytes >= self.most_bytes { self.send(None) } else { Ok(()) }
@@ -229,7 +229,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
                 (Some(old), Some(new))
                     if planted::has(Bug::UnmovedDeadline) && old.version() == new.version() => {}
                 (old, Some(new)) => self.add_key(old.and_then(|old| before.elements(old)), new)?,
-                (Some(old), None) => self.add(Piece::Gone(key_of(old)))?,
+                (Some(old), None) => self.add(CopyChange::Gone(key_of(old)))?,
                 (None, None) => {}
             }
         }
@@ -268,7 +268,7 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
         };
         match keyspace.elements(new) {
             Some(new) => self.add_elements(head, old.as_deref(), &new),
-            None => self.add(Piece::Value(head, new.to_bytes())),
+            None => self.add(CopyChange::Value(head, new.to_bytes())),
         }
     }
 
@@ -289,21 +289,21 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
             }
             bytes = 0;
             let (is_new, edits) = (std::mem::take(&mut is_new), std::mem::take(&mut edits));
-            self.add(Piece::Elements(head.clone(), is_new, edits))
+            self.add(CopyChange::Elements(head.clone(), is_new, edits))
         })?;
         // Also without edits, for the version and the deadline.
-        self.add(Piece::Elements(head, is_new, edits))
+        self.add(CopyChange::Elements(head, is_new, edits))
     }
 
     fn add_claims(&mut self, before: &Leases) -> Result<(), E> {
         let Departing { id, partition, claims, .. } = self.now;
-        for (old, new) in claims.changes_since(before, (*id, partitions_at(*partition))) {
+        for (old, new) in claims.changes_since(before, *id, partitions_at(*partition)) {
             let claim = new.and_then(|new| {
                 Some(Lease { token: new.version(), deadline: self.later(new.deadline())? })
             });
             new.or(old)
                 .into_iter()
-                .try_for_each(|one| self.add(Piece::Claim(key_of(one), claim)))?;
+                .try_for_each(|one| self.add(CopyChange::Claim(key_of(one), claim)))?;
         }
         Ok(())
     }
@@ -320,9 +320,9 @@ impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
             if !has_news || planted::has(Bug::OutcomesStay) {
                 continue;
             }
-            self.add(Piece::Session(id, session.idle_ms, session.floor))?;
+            self.add(CopyChange::Session(id, session.idle_ms, session.floor))?;
             for (sequence, outcome) in new {
-                self.add(Piece::Outcome(id, *sequence, Bytes::copy_from_slice(outcome)))?;
+                self.add(CopyChange::Outcome(id, *sequence, Bytes::copy_from_slice(outcome)))?;
             }
         }
         Ok(())

@@ -43,7 +43,7 @@ mod tombstones;
 pub use copy::CopyBatch;
 pub use difference::{CopyRun, Departing};
 pub use layout::layout;
-pub use outlook::Outlook;
+pub use outlook::RecoveryPreview;
 pub use placement::PartitionMap;
 pub(super) use resident::RESIDENT_LEVEL;
 pub(crate) use rules::LOST_REVISIONS as LOST_SHARD_REVISIONS;
@@ -55,11 +55,11 @@ use std::sync::Arc;
 
 use super::{
     Machine, PartitionSet, is_database,
-    keyspace::{Place, Standing},
+    keyspace::{Standing, TreeGroup},
 };
 
 /// One partition, or all of a keyspace that is not spread.
-pub(super) fn partitions_at(place: Place) -> PartitionSet {
+pub(super) fn partitions_at(place: TreeGroup) -> PartitionSet {
     place.map_or(PartitionSet::ALL, PartitionSet::of)
 }
 

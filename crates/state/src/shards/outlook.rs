@@ -17,7 +17,7 @@ use crate::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet, keyspace::Keyspace, pa
 
 /// What a cluster will have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct RecoveryPreview {
     /// The number of keys that it will serve.
     pub keys: u64,
     /// The names of its keyspaces of which it has no data, at least in some partitions.
@@ -48,9 +48,9 @@ impl ShardTable {
 
 impl Machine {
     /// What this state has after it has begun as a new cluster, and heard these shards.
-    pub fn outlook(&self, told: &[ShardTable]) -> Outlook {
+    pub fn outlook(&self, told: &[ShardTable]) -> RecoveryPreview {
         let Some(mut table) = self.shard_table().cloned() else {
-            return Outlook { keys: self.keys(), ..Outlook::default() };
+            return RecoveryPreview { keys: self.keys(), ..RecoveryPreview::default() };
         };
         let (me, is_new) = (table.rules.me, table.installation.is_none());
         let mut kept: BTreeMap<u32, _> =
@@ -73,7 +73,7 @@ impl Machine {
             lost_databases.extend(known.flat_map(|told| told.resident.database_names()));
         }
         let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
-        let (mut outlook, mut heirs) = (Outlook::default(), BTreeSet::new());
+        let (mut outlook, mut heirs) = (RecoveryPreview::default(), BTreeSet::new());
         for (_, database) in self.used_databases().filter(|(_, database)| database.keys() > 0) {
             let keys = table.kept_keys_of(database);
             outlook.keys += keys;

@@ -289,7 +289,8 @@ impl Machine {
     /// Makes this cluster a shard, or changes the addresses of the shards.
     pub(crate) fn set_shards(
         &mut self,
-        (shard, cluster): (u32, [u8; 16]),
+        shard: u32,
+        cluster: [u8; 16],
         addresses: &BTreeMap<u32, Vec<String>>,
         hash: &mut EntryHash,
     ) -> Result<Outcome, Rejection> {
@@ -476,7 +477,7 @@ impl Machine {
             return done.map(|()| Outcome::Done);
         }
         if let (&ShardStep::BeginTable(cluster), None, true) = (step, &self.shards, self.open) {
-            return self.set_shards((0, cluster), &BTreeMap::new(), hash);
+            return self.set_shards(0, cluster, &BTreeMap::new(), hash);
         }
         let (mut table, mut revision) = (self.draft_table()?, self.revision);
         let hears_of_a_loss = matches!(step, ShardStep::Learn(told) if table.is_replacement(told));

@@ -23,7 +23,7 @@ use crate::{
     ghost::Ghost,
     highest_level,
     history::History,
-    keyspace::{Arrival, Keyspace, MARK_MAX, MAX_ORDER, Place},
+    keyspace::{Arrival, Keyspace, MARK_MAX, MAX_ORDER, TreeGroup},
     leases::MAX_PLACE_BYTES,
     map::Record,
     partition,
@@ -54,13 +54,13 @@ pub struct SnapshotDecoder {
     /// The bytes of elements that the summaries of all entries so far announce.
     element_bytes: u64,
     /// The keyspace, the place and the key of the last entry.
-    last_entry: (u32, Place, Bytes),
+    last_entry: (u32, TreeGroup, Bytes),
     /// The last session and outcome.
     last_session: Option<(u64, u64)>,
     /// The keyspace and the chunk of the last ghost section.
     last_ghost: Option<(u32, u64)>,
     /// The keyspace and the order of the key whose elements came last.
-    last_elements: Option<(u32, Place, u64)>,
+    last_elements: Option<(u32, TreeGroup, u64)>,
     /// The place of the last claim.
     last_claim: Bytes,
     /// Changes, with their keys, that lack their new record.
@@ -363,7 +363,7 @@ impl SnapshotDecoder {
                 let deadline = if expires { Some(reader.signed()?) } else { None };
                 let value = reader.bytes()?;
                 // Nobody asks for the place of an old record.
-                Some(record(reader, (&key, &value), flags, version, deadline, 0)?)
+                Some(record(reader, &key, &value, flags, version, deadline, 0)?)
             };
             let change = KeyChange::new(at, keyspace, cause, before);
             self.changes.push((key.to_vec(), change));
@@ -422,7 +422,7 @@ impl SnapshotDecoder {
             if keyspace.trees(place).is_none_or(|trees| order >= trees.next) {
                 return Err(reader.inconsistent("a key has an order that was not assigned yet"));
             }
-            let record = record(reader, (&key, &value), flags, version, deadline, order)?;
+            let record = record(reader, &key, &value, flags, version, deadline, order)?;
             let announced = record.summary().map_or(0, |summary| summary.counted);
             self.element_bytes = self.element_bytes.saturating_add(announced);
             if self.element_bytes > MAX_ELEMENT_BYTES {
@@ -586,7 +586,8 @@ fn name(kind: u16) -> &'static str {
 /// Checks an entry, and returns its record.
 fn record(
     reader: &Reader,
-    (key, value): (&[u8], &[u8]),
+    key: &[u8],
+    value: &[u8],
     flags: u8,
     version: u64,
     deadline: Option<i64>,
@@ -608,7 +609,7 @@ fn record(
             });
             let (summary, packed) =
                 small.ok_or_else(|| reader.inconsistent("a small collection is damaged"))?;
-            return Ok(Record::with_elements(key, (&summary, packed), version, deadline, order));
+            return Ok(Record::with_elements(key, &summary, packed, version, deadline, order));
         }
     };
     Ok(Record::new(key, value, value_type, version, deadline, order))

@@ -24,7 +24,7 @@ use crate::{
     collections::Collections,
     ghost::Ghost,
     history::History,
-    keyspace::{Keyspace, PACKED_LEVEL, Parts, Place, Trees, unpack},
+    keyspace::{Keyspace, PACKED_LEVEL, Parts, TreeGroup, Trees, unpack},
     leases::Leases,
     map::{Record, pairs},
     planted::{self, Bug},
@@ -78,9 +78,9 @@ impl Sections {
             let is_divided = keyspace.is_divided();
             of_ghosts.push(ghosts(id, std::mem::take(&mut keyspace.ghost)));
             for Parts { place, records, trees } in keyspace.into_parts() {
-                of_entries.push(entries((id, place), records, packs));
+                of_entries.push(entries(id, place, records, packs));
                 let place = is_divided.then(|| place.map_or(0, |number| 1 + u64::from(number)));
-                of_elements.push(elements((id, place), trees, std::mem::take(&mut small)));
+                of_elements.push(elements(id, place, trees, std::mem::take(&mut small)));
             }
         }
         let parts = single
@@ -372,7 +372,8 @@ fn put_value(out: &mut Writer, record: &Record, packs: bool) {
 
 /// The keys of a keyspace with their marks, in any number of sections.
 fn entries(
-    (id, place): (u32, Place),
+    id: u32,
+    place: TreeGroup,
     records: impl Iterator<Item = (Record, u8)> + 'static,
     packs: bool,
 ) -> impl Iterator<Item = SectionWriter> {
@@ -405,7 +406,8 @@ fn packed_records(keyspace: &Keyspace) -> Vec<Record> {
 /// The elements of trees and of some records, in any number of sections. A collection takes as many
 /// as it needs.
 fn elements(
-    (id, place): (u32, Option<u64>),
+    id: u32,
+    place: Option<u64>,
     mut trees: Collections,
     records: Vec<Record>,
 ) -> impl Iterator<Item = SectionWriter> {

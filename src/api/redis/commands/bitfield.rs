@@ -63,7 +63,7 @@ enum Overflow {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum Subcommand {
     Get,
     Set(i64, Overflow),
     Increment(i64, Overflow),
@@ -137,7 +137,7 @@ impl BitRange {
 /// By offset, the bytes that the steps have changed. The value itself may have megabytes.
 type ChangedBytes = BTreeMap<usize, u8>;
 
-impl Step {
+impl Subcommand {
     /// As [`Self::run`], on a value with some changes.
     fn run_over(self, place: BitRange, old: &[u8], changed: &mut ChangedBytes) -> Reply {
         let start = place.first / 8;
@@ -172,7 +172,7 @@ fn reply(number: i128) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or_default())
 }
 
-fn parse(mut rest: &Arguments) -> Result<Vec<(BitRange, Step)>, Reply> {
+fn parse(mut rest: &Arguments) -> Result<Vec<(BitRange, Subcommand)>, Reply> {
     let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
     while let Some(name) = rest.first() {
         let name = name.to_ascii_lowercase();
@@ -189,15 +189,15 @@ fn parse(mut rest: &Arguments) -> Result<Vec<(BitRange, Step)>, Reply> {
                 continue;
             }
             (b"get", [encoding, offset, after @ ..]) => {
-                ((BitRange::parse(encoding, offset)?, Step::Get), after)
+                ((BitRange::parse(encoding, offset)?, Subcommand::Get), after)
             }
             (b"set", [encoding, offset, number, after @ ..]) => {
                 let place = BitRange::parse(encoding, offset)?;
-                ((place, Step::Set(integer(number)?, overflow)), after)
+                ((place, Subcommand::Set(integer(number)?, overflow)), after)
             }
             (b"incrby", [encoding, offset, delta, after @ ..]) => {
                 let place = BitRange::parse(encoding, offset)?;
-                ((place, Step::Increment(integer(delta)?, overflow)), after)
+                ((place, Subcommand::Increment(integer(delta)?, overflow)), after)
             }
             _ => return Err(Reply::error(SYNTAX)),
         };
@@ -208,19 +208,19 @@ fn parse(mut rest: &Arguments) -> Result<Vec<(BitRange, Step)>, Reply> {
 
 fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
     let steps = parse(&arguments[2..])?;
-    let written = steps.iter().filter(|(_, step)| !matches!(step, Step::Get));
+    let written = steps.iter().filter(|(_, step)| !matches!(step, Subcommand::Get));
     let Some(end) = written.map(|(place, _)| place.end()).max() else {
         return look(&arguments[1], steps);
     };
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         check_length(txn, end)?;
         let old = string(txn.get(&key)?)?.unwrap_or_default();
         let mut changed = ChangedBytes::new();
         if end > old.len() {
             changed.insert(end - 1, 0);
         }
-        let run = |&(place, step): &(BitRange, Step)| {
+        let run = |&(place, step): &(BitRange, Subcommand)| {
             Ok::<_, Reply>(step.run_over(place, &old, &mut changed))
         };
         let replies = budget::collect(steps.iter().map(run))?;
@@ -250,14 +250,14 @@ fn parts(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
 
 fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
     let steps = parse(&arguments[2..])?;
-    if steps.iter().any(|(_, step)| !matches!(step, Step::Get)) {
+    if steps.iter().any(|(_, step)| !matches!(step, Subcommand::Get)) {
         return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand"));
     }
     look(&arguments[1], steps)
 }
 
 /// Reads numbers.
-fn look(key: &Bytes, steps: Vec<(BitRange, Step)>) -> Result<Plan, Reply> {
+fn look(key: &Bytes, steps: Vec<(BitRange, Subcommand)>) -> Result<Plan, Reply> {
     let start = steps.iter().map(|(place, _)| place.first / 8).min().unwrap_or(0);
     let end = steps.iter().map(|(place, _)| place.end()).max().unwrap_or(0);
     Plan::read_bytes(key, start..end, move |bytes, _| {

@@ -84,7 +84,7 @@ fn setbit(arguments: &Arguments) -> Result<Plan, Reply> {
         _ => return Err(Reply::error("ERR bit is not an integer or out of range")),
     };
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         check_length(txn, byte + 1)?;
         let found = string(txn.get(&key)?)?;
         let exists = found.is_some();
@@ -274,7 +274,7 @@ fn bitop(arguments: &Arguments) -> Result<Plan, Reply> {
             "ERR BITOP {name} must be called with at least two source keys."
         )));
     }
-    Plan::change([&arguments[2]], move |txn| {
+    Plan::optimistic([&arguments[2]], move |txn| {
         let mut values = Vec::with_capacity(from.len());
         for key in &from {
             values.push(string(txn.get(key)?)?.unwrap_or_default());

@@ -90,7 +90,7 @@ fn copy_to<'a>(
         if let Some(is_done) = relocate(client, from, (&target, to), how).await? {
             return Ok(is_done.into());
         }
-        let mut steps = Steps::of(client);
+        let mut steps = CrossDatabaseCommand::of(client);
         let Some(found) = steps.take_copy(from).await? else { return Ok(Reply::Integer(0)) };
         Ok(steps.write_copy(&target, to, found, replaces).await?.into())
     }
@@ -112,7 +112,7 @@ fn move_key<'a>(
         if let Some(is_done) = relocate(client, key, (&target, key), Relocation::Move).await? {
             return Ok(reply(is_done));
         }
-        let mut steps = Steps::of(client);
+        let mut steps = CrossDatabaseCommand::of(client);
         for _ in 0..MOST_ATTEMPTS {
             let Some(found) = steps.take_copy(key).await? else { return Ok(Reply::Integer(0)) };
             if !steps.write_copy(&target, key, found.clone(), false).await? {
@@ -232,7 +232,7 @@ impl CrossDatabaseStep {
 
     /// The step as a change of the client's database. Its reply has the words of the value that it
     /// has read, or one word if it has changed the key.
-    pub(crate) fn into_change(self) -> ReadModifyWrite {
+    pub(crate) fn into_txn(self) -> ReadModifyWrite {
         Box::new(move |txn, caller| {
             let words = self.run(txn, caller.date_ahead_ms)?;
             Ok(Reply::Array(words.into_iter().map(Reply::Bulk).collect()))
@@ -279,12 +279,12 @@ impl CrossDatabaseStep {
 }
 
 /// A command of several steps. They share their work, because each keeps the value for the next.
-struct Steps<'a> {
+struct CrossDatabaseCommand<'a> {
     client: &'a mut Client,
     work: WorkBudget,
 }
 
-impl<'a> Steps<'a> {
+impl<'a> CrossDatabaseCommand<'a> {
     fn of(client: &'a mut Client) -> Self {
         Self { work: client.work(), client }
     }
@@ -306,7 +306,7 @@ impl<'a> Steps<'a> {
 
     async fn step_anywhere(&mut self, step: CrossDatabaseStep) -> Result<Vec<Bytes>, Reply> {
         let Self { client, work } = self;
-        let (change, class) = (step.clone().into_change(), CrossDatabaseStep::class(client.role()));
+        let (change, class) = (step.clone().into_txn(), CrossDatabaseStep::class(client.role()));
         let reach = step.reach();
         let words_in = |answer: RedisAnswer| match answer.reply.is_empty() {
             true => Ok(answer.words),
@@ -315,7 +315,7 @@ impl<'a> Steps<'a> {
         run_with_restarts!(
             work,
             route!(
-                client.change(&change, (&reach, class), work).await.map(Reply::into_words),
+                client.transact(&change, &reach, class, work).await.map(Reply::into_words),
                 shard => {
                     let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
                     let answer = client.forward(shard, wanted, step.action != Action::Read, work);

@@ -50,7 +50,7 @@ const PART_BYTES: usize = 1024 * 1024;
 fn dump(arguments: &Arguments) -> Result<Plan, Reply> {
     let key = arguments[1].clone();
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let Some(found) = txn.get(&key)? else { return Ok(Reply::Null) };
         let value = whole(txn, &key, found, caller.date_ahead_ms)?;
         Ok(Reply::Bulk(encode(&value)?))
@@ -122,7 +122,7 @@ fn restore(arguments: &Arguments) -> Result<Plan, Reply> {
     }
     let (key, payload) = (arguments[1].clone(), arguments[3].clone());
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         if txn.get(&key)?.is_some() && !replaces {
             return Err(Reply::error("BUSYKEY Target key name already exists."));
         }

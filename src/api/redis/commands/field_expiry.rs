@@ -264,7 +264,7 @@ fn expire(arguments: &Arguments, time: Time) -> Result<Plan, Reply> {
     let condition = conditions.pop().unwrap_or_default();
     let (key, fields) = (arguments[1].clone(), fields.to_vec());
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let at = time.deadline(caller);
         let found = deadlines(txn, &key, &fields)?;
         // A field may be named several times.
@@ -290,7 +290,7 @@ fn expire(arguments: &Arguments, time: Time) -> Result<Plan, Reply> {
 
 fn hpersist(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, fields) = (arguments[1].clone(), only_fields(arguments)?.to_vec());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let found = deadlines(txn, &key, &fields)?;
         let mut known: HashMap<_, _> = fields.iter().zip(found).collect(); // lookup only
         let (mut changed, mut replies) = (Vec::new(), Vec::with_capacity(fields.len()));
@@ -357,7 +357,8 @@ fn change(
     name: &[u8],
     rest: &[Bytes],
     command: &str,
-    (word, meaning): (&str, Change),
+    word: &str,
+    meaning: Change,
     chosen: &mut Option<Change>,
 ) -> Result<Option<usize>, Reply> {
     let (unit, is_date) = match name {
@@ -388,11 +389,11 @@ const NO_COUNT: &str = "ERR invalid number of fields";
 fn hgetex(arguments: &Arguments) -> Result<Plan, Reply> {
     let mut chosen = None;
     let fields = options(&arguments[2..], 1, NO_COUNT, |name, rest| {
-        change(name, rest, "hgetex", ("persist", Change::Persist), &mut chosen)
+        change(name, rest, "hgetex", "persist", Change::Persist, &mut chosen)
     })?;
     let (key, fields) = (arguments[1].clone(), fields.to_vec());
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let found = values(txn, &key, &fields)?;
         let ttl = match chosen {
             Some(Change::Set(time)) => Some(Ttl::At(time.deadline(caller))),
@@ -418,14 +419,14 @@ fn hsetex(arguments: &Arguments) -> Result<Plan, Reply> {
             must_exist = Some(name == b"fxx");
             Ok(Some(0))
         }
-        name => change(name, rest, "hsetex", ("keepttl", Change::Keep), &mut chosen),
+        name => change(name, rest, "hsetex", "keepttl", Change::Keep, &mut chosen),
     })?;
     let names: Vec<_> = fields.iter().step_by(2).cloned().collect();
     let fields: Vec<_> =
         fields.chunks_exact(2).map(|field| (field[0].clone(), field[1].clone())).collect();
     let key = arguments[1].clone();
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         if let Some(must_exist) = must_exist {
             let found = deadlines(txn, &key, &names)?;
             if found.iter().any(|found| found.is_some() != must_exist) {
@@ -445,7 +446,7 @@ fn hsetex(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn hgetdel(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, fields) = (arguments[1].clone(), only_fields(arguments)?.to_vec());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let mut found = values(txn, &key, &fields)?;
         edit(txn, &key, HashEdit::Delete(fields.clone()))?;
         // The first one of equal names takes the value.

@@ -113,7 +113,7 @@ async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>,
     let text = library.script();
     let plan =
         lua::plan(&Script { text, keys: Vec::new(), arguments, only_reads: true }, table::find);
-    let Plan::Change(change) = plan else { return Ok(Vec::new()) };
+    let Plan::Optimistic(change) = plan else { return Ok(Vec::new()) };
     let reply = client.run_without_keys(&change).await?;
     let Reply::Array(all) = reply else { return Err(reply) };
     let text = |reply: &Reply| match reply {
@@ -164,14 +164,15 @@ async fn load(client: &Client, code: &Bytes, replaces: bool) -> Result<Reply, Re
     client.check(client.node.access.writes(client.role()), "load functions")?;
     let library = compile(client, code).await?;
     let audited = ("FUNCTION LOAD", &*format!("library {}", library.name));
-    change(client, audited, |catalog, all| add(client, (catalog, all), &library, replaces)).await?;
+    change(client, audited, |catalog, all| add(client, catalog, all, &library, replaces)).await?;
     Ok(Reply::bulk(library.name.clone()))
 }
 
 /// Adds a library, unless the client has done that through another primary.
 fn add(
     client: &Client,
-    (catalog, all): (&Catalog, &mut Vec<Arc<Library>>),
+    catalog: &Catalog,
+    all: &mut Vec<Arc<Library>>,
     library: &Arc<Library>,
     replaces: bool,
 ) -> Result<(), Reply> {
@@ -206,7 +207,7 @@ async fn restore(client: &Client, payload: &Bytes, how: &[u8]) -> Result<Reply, 
         if flushes {
             all.clear();
         }
-        restored.iter().try_for_each(|library| add(client, (catalog, all), library, replaces))
+        restored.iter().try_for_each(|library| add(client, catalog, all, library, replaces))
     };
     change(client, audited, restore).await.map(|()| Reply::OK)
 }

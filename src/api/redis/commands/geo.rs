@@ -19,7 +19,7 @@ use crate::{
         },
         values::{
             elements::store,
-            geohash::{Place, Shape},
+            geohash::{Point, Shape},
             scores,
         },
     },
@@ -113,20 +113,20 @@ fn degrees(text: &Bytes) -> Result<f64, Reply> {
     scores::score(text).map(Score::value)
 }
 
-fn place(longitude: &Bytes, latitude: &Bytes) -> Result<Place, Reply> {
+fn place(longitude: &Bytes, latitude: &Bytes) -> Result<Point, Reply> {
     let (longitude, latitude) = (degrees(longitude)?, degrees(latitude)?);
-    Place::new(longitude, latitude).ok_or_else(|| {
+    Point::new(longitude, latitude).ok_or_else(|| {
         Reply::Error(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}"))
     })
 }
 
-fn score_of(place: Place) -> Score {
+fn score_of(place: Point) -> Score {
     // Such a number has 52 bits, which fit into a score.
     Score::new(place.number() as f64).unwrap_or_default()
 }
 
-fn place_of(score: Score) -> Place {
-    Place::of(score.value() as u64)
+fn place_of(score: Score) -> Point {
+    Point::of(score.value() as u64)
 }
 
 /// The metres of a unit.
@@ -151,7 +151,7 @@ fn shown_degrees(degrees: f64) -> Reply {
     Reply::Double(text.trim_end_matches('0').trim_end_matches('.').to_owned())
 }
 
-fn shown_place(place: Place) -> Reply {
+fn shown_place(place: Point) -> Reply {
     Reply::Array(vec![shown_degrees(place.longitude), shown_degrees(place.latitude)])
 }
 
@@ -184,27 +184,27 @@ fn geoadd(arguments: &Arguments) -> Result<Plan, Reply> {
 fn read(
     arguments: &Arguments,
     members: &[Bytes],
-    reply: impl FnOnce(Vec<Option<Place>>) -> Reply + Send + 'static,
+    reply: impl FnOnce(Vec<Option<Point>>) -> Reply + Send + 'static,
 ) -> Result<Plan, Reply> {
     let wanted = Wanted::Scores(members.to_vec());
     Plan::look(&arguments[1], SORTED_SET, wanted, |result| reply(places(result)))
 }
 
-fn places(result: CollectionResult) -> Vec<Option<Place>> {
+fn places(result: CollectionResult) -> Vec<Option<Point>> {
     let scores = result.numbers.into_iter();
     scores.map(|score| score.and_then(Score::from_sortable).map(place_of)).collect()
 }
 
 fn geopos(arguments: &Arguments) -> Result<Plan, Reply> {
     read(arguments, &arguments[2..], |places| {
-        let shown = |place: Option<Place>| place.map_or(Reply::NullArray, shown_place);
+        let shown = |place: Option<Point>| place.map_or(Reply::NullArray, shown_place);
         Reply::Array(places.into_iter().map(shown).collect())
     })
 }
 
 fn geohash(arguments: &Arguments) -> Result<Plan, Reply> {
     read(arguments, &arguments[2..], |places| {
-        let shown = |place: Option<Place>| Reply::value(place.map(|place| place.text().into()));
+        let shown = |place: Option<Point>| Reply::value(place.map(|place| place.text().into()));
         Reply::Array(places.into_iter().map(shown).collect())
     })
 }
@@ -223,7 +223,7 @@ fn geodist(arguments: &Arguments) -> Result<Plan, Reply> {
 
 /// The middle of a search.
 enum From {
-    Place(Place),
+    Point(Point),
     Member(Bytes),
 }
 
@@ -321,7 +321,7 @@ impl Search {
                 (b"fromlonlat", [longitude, latitude, after @ ..])
                     if is_search && from.is_none() =>
                 {
-                    from = Some(From::Place(place(longitude, latitude)?));
+                    from = Some(From::Point(place(longitude, latitude)?));
                     after
                 }
                 (b"byradius", [radius, name, after @ ..]) if is_search && shape.is_none() => {
@@ -385,7 +385,7 @@ impl Search {
     ) -> Result<Vec<(Bytes, f64, Score)>, Reply> {
         let look = |wanted| CollectionQuery { value_type: SORTED_SET, wanted };
         let middle = match &self.from {
-            From::Place(middle) => *middle,
+            From::Point(middle) => *middle,
             From::Member(member) => {
                 let wanted = Wanted::Scores(vec![member.clone()]);
                 let found = places(txn.query(key, &look(wanted))?);
@@ -445,7 +445,7 @@ impl Search {
     /// Plans the search in `key`. `to` keeps what it finds.
     fn plan(self, key: &Bytes, to: Option<&Bytes>) -> Result<Plan, Reply> {
         let (from, to) = (key.clone(), to.cloned().or_else(|| self.to.clone()));
-        Plan::change([key], move |txn| {
+        Plan::optimistic([key], move |txn| {
             let found = self.run(txn, &from)?;
             let Some(to) = &to else {
                 let shown = found.into_iter().map(|one| Ok(self.shown(one)));
@@ -481,7 +481,7 @@ fn geosearchstore(arguments: &Arguments) -> Result<Plan, Reply> {
 }
 
 fn around_place(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
-    let from = From::Place(place(&arguments[2], &arguments[3])?);
+    let from = From::Point(place(&arguments[2], &arguments[3])?);
     let (shape, unit) = circle(&arguments[4], &arguments[5])?;
     Search::parse(arguments, 6, Some((from, shape, unit)), form)?.plan(&arguments[1], None)
 }

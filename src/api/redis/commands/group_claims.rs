@@ -122,7 +122,7 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         };
     }
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (mut group, now_ms) = (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let (stream, mut replies, mut capacity) =
             (group.stream.clone(), Vec::new(), DeliveryCapacity::ALL);
@@ -179,7 +179,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         };
     }
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (mut group, now_ms) = (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let (stream, mut capacity) = (group.stream.clone(), DeliveryCapacity::ALL);
         group.see(&claim.consumer, now_ms);

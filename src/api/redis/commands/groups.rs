@@ -132,7 +132,7 @@ fn xgroup(arguments: &Arguments) -> Result<Plan, Reply> {
             }
         };
     }
-    Ok(Plan::Change(match name.as_str() {
+    Ok(Plan::Optimistic(match name.as_str() {
         "create" => {
             let from = id_or_last(&arguments[4])?;
             Box::new(move |txn, _| create(txn, &key, &group, from, creates))
@@ -237,7 +237,7 @@ fn create(
 fn xack(arguments: &Arguments) -> Result<Plan, Reply> {
     let ids = arguments[3..].iter().map(|text| id(text, 0)).collect::<Result<BTreeSet<_>, _>>()?;
     let [key, name] = [1, 2].map(|at| arguments[at].clone());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let Some(mut group) = ConsumerGroup::find(txn, &key, &name)? else {
             return Ok(Reply::Integer(0));
         };
@@ -259,7 +259,7 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
     let [key, name] = [1, 2].map(|at| arguments[at].clone());
     let rest = &arguments[3..];
     if rest.is_empty() {
-        return Plan::change([&arguments[1]], move |txn| {
+        return Plan::optimistic([&arguments[1]], move |txn| {
             let ConsumerGroup { stream, .. } = ConsumerGroup::expect(txn, &key, &name)?;
             summary(&stream, &name)
         });
@@ -275,7 +275,7 @@ fn xpending(arguments: &Arguments) -> Result<Plan, Reply> {
     let (first, end) = (bound(first, false)?, bound(end, true)?);
     let consumer = rest.get(3).cloned();
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (ConsumerGroup { stream, .. }, now_ms) =
             (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let Some(first) = first else { return Ok(Reply::Array(Vec::new())) };

@@ -268,7 +268,7 @@ fn hincrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
     let [_, key, field, delta] = arguments else { return Err(Reply::error(SYNTAX)) };
     decimal::sum(b"0", delta)?;
     let (edited, field, delta) = (key.clone(), field.clone(), delta.clone());
-    Plan::change([key], move |txn| {
+    Plan::optimistic([key], move |txn| {
         let wanted = Wanted::Fields(vec![field.clone()]);
         let look = CollectionQuery { value_type: HASH, wanted };
         let before = value(txn.query(&edited, &look)?);

@@ -247,7 +247,7 @@ fn read(txn: &mut CheckedTxn<'_>, key: &Bytes) -> Result<Option<Box<Registers>>,
 
 fn pfadd(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, elements) = (arguments[1].clone(), arguments[2..].to_vec());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let old = string(txn.get(&key)?)?;
         if let Some(old) = old.as_ref().filter(|old| is_dense(old)) {
             let mut value = old.to_vec();
@@ -309,12 +309,12 @@ fn pfcount(arguments: &Arguments) -> Result<Plan, Reply> {
         });
     }
     let keys = arguments[1..].to_vec();
-    Plan::change([], move |txn| Ok(Reply::Integer(estimate(&*union(txn, &keys)?) as i64)))
+    Plan::optimistic([], move |txn| Ok(Reply::Integer(estimate(&*union(txn, &keys)?) as i64)))
 }
 
 fn pfmerge(arguments: &Arguments) -> Result<Plan, Reply> {
     let keys = arguments[1..].to_vec();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let all = union(txn, &keys)?;
         let old = string(txn.get(&keys[0])?)?;
         keep(txn, &keys[0], old.as_ref(), &all)?;

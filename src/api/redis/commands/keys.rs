@@ -149,7 +149,7 @@ fn transfer(
     reply: fn(bool) -> Reply,
 ) -> Result<Plan, Reply> {
     let (from, to) = (arguments[1].clone(), arguments[2].clone());
-    Plan::change([&arguments[1], &arguments[2]], move |txn| {
+    Plan::optimistic([&arguments[1], &arguments[2]], move |txn| {
         let Some(found) = txn.get(&from)? else {
             return if is_move { Err(Reply::error("ERR no such key")) } else { Ok(reply(false)) };
         };
@@ -182,7 +182,7 @@ fn transfer(
 
 fn keys(arguments: &Arguments) -> Result<Plan, Reply> {
     let pattern = Pattern::new(&arguments[1])?;
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         let view = txn.view(pattern.prefix())?.clone();
         // It fails only at a limit of the whole request.
         let too_many = || Error::Invalid(TOO_MANY_KEYS.trim_start_matches("ERR ").into());
@@ -276,7 +276,7 @@ impl Scan {
 
 fn scan(arguments: &Arguments) -> Result<Plan, Reply> {
     let scan = Scan::parse(arguments)?;
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         let view = txn.view(scan.pattern.prefix())?.clone();
         let (cursor, keys) = scan.read(&view)?;
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
@@ -294,14 +294,14 @@ pub(crate) fn partitions_of(arguments: &Arguments) -> PartitionSet {
 }
 
 fn randomkey(_: &Arguments) -> Result<Plan, Reply> {
-    Ok(Plan::Change(Box::new(|txn, _| {
+    Ok(Plan::Optimistic(Box::new(|txn, _| {
         let any = txn.view(b"")?.any(|below| rand::random_range(0..below));
         Ok(any.map_or(Reply::Null, |entry| Reply::bulk(entry.key())))
     })))
 }
 
 fn dbsize(_: &Arguments) -> Result<Plan, Reply> {
-    Ok(Plan::Change(Box::new(|txn, _| Ok(Reply::Integer(txn.keys()? as i64)))))
+    Ok(Plan::Optimistic(Box::new(|txn, _| Ok(Reply::Integer(txn.keys()? as i64)))))
 }
 
 fn flushdb<'a>(

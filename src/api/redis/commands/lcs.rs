@@ -65,7 +65,7 @@ fn lcs(arguments: &Arguments) -> Result<Plan, Reply> {
         ));
     }
     let keys = [arguments[1].clone(), arguments[2].clone()];
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         let mut texts = [Bytes::new(), Bytes::new()];
         for (text, key) in texts.iter_mut().zip(&keys) {
             let found = string(txn.get(key)?);

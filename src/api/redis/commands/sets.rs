@@ -153,7 +153,7 @@ fn spop(arguments: &Arguments) -> Result<Plan, Reply> {
 fn smove(arguments: &Arguments) -> Result<Plan, Reply> {
     let (from, to) = (arguments[1].clone(), arguments[2].clone());
     let member = arguments[3].clone();
-    Plan::change([&arguments[1], &arguments[2]], move |txn| {
+    Plan::optimistic([&arguments[1], &arguments[2]], move |txn| {
         let Some(source) = txn.elements_of(&from, SET)? else { return Ok(Reply::Integer(0)) };
         txn.elements_of(&to, SET)?;
         let has_member = source.score(&member).is_some();
@@ -180,7 +180,7 @@ fn members_of(how: Combination, sets: &[Option<Collection>]) -> Result<Vec<(&[u8
 
 fn combine(how: Combination, keys: &[Bytes]) -> Result<Plan, Reply> {
     let keys = keys.to_vec();
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &keys, &[SET])?;
         let members = share(&members_of(how, &sets)?)?;
         Ok(Reply::Set(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()))
@@ -201,7 +201,7 @@ fn sdiff(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn combine_and_store(how: Combination, arguments: &Arguments) -> Result<Plan, Reply> {
     let (to, keys) = (arguments[1].clone(), arguments[2..].to_vec());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let sets = all_elements(txn, &keys, &[SET])?;
         let members = members_of(how, &sets)?;
         store(txn, &to, SET, members.into_iter())

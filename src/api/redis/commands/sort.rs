@@ -226,7 +226,7 @@ impl Ord for Weight {
 fn sort(arguments: &Arguments) -> Result<Plan, Reply> {
     let options = Options::parse(&arguments[2..])?;
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let elements = match txn.elements(&key)? {
             None => Vec::new(),
             Some(all)

@@ -120,7 +120,7 @@ pub(crate) fn zrangestore(arguments: &Arguments) -> Result<Plan, Reply> {
         return Err(Reply::error(SYNTAX));
     }
     let (to, from) = (arguments[1].clone(), arguments[2].clone());
-    Plan::change([&arguments[1], &arguments[2]], move |txn| {
+    Plan::optimistic([&arguments[1], &arguments[2]], move |txn| {
         let look = CollectionQuery { value_type: SORTED_SET, wanted: wanted.clone() };
         let elements = txn.query(&from, &look)?.elements;
         let elements = elements.iter().map(|(member, score)| (&member[..], *score));

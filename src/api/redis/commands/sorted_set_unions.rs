@@ -123,7 +123,7 @@ impl Union {
 
 fn combine(how: Combination, arguments: &Arguments) -> Result<Plan, Reply> {
     let union = Union::parse(how, &arguments[0], &arguments[1..], false)?;
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &union.keys, TYPES)?;
         let found = share(&union.members(&sets)?)?;
         Ok(members(found, union.has_scores))
@@ -145,7 +145,7 @@ pub(crate) fn zdiff(arguments: &Arguments) -> Result<Plan, Reply> {
 fn combine_and_store(how: Combination, arguments: &Arguments) -> Result<Plan, Reply> {
     let union = Union::parse(how, &arguments[0], &arguments[2..], true)?;
     let to = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let sets = all_elements(txn, &union.keys, TYPES)?;
         let found = union.members(&sets)?;
         store(txn, &to, SORTED_SET, found.into_iter())

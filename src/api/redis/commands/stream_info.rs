@@ -65,7 +65,7 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
     };
     let key = arguments[2].clone();
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let stream = stream(txn, &key)?.ok_or_else(|| Reply::error("ERR no such key"))?;
         match &what {
             What::Stream => Ok(short(&stream)),

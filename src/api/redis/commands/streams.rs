@@ -231,7 +231,7 @@ fn xadd(arguments: &Arguments) -> Result<Plan, Reply> {
         return Err(Reply::error("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let fields = fields.to_vec();
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let last = stream(txn, &key)?.as_ref().map(last);
         if options.only_present && last.is_none() {
             return Ok(Reply::Null);
@@ -249,7 +249,7 @@ fn xadd(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn xlen(arguments: &Arguments) -> Result<Plan, Reply> {
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let entries = |stream: Collection| stream.len() - stream.first_entry();
         Ok(stream(txn, &key)?.map_or(0, entries).into())
     })
@@ -267,7 +267,7 @@ fn range(arguments: &Arguments, backwards: bool) -> Result<Plan, Reply> {
     };
     let has_count = arguments.len() > 4;
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let Some(stream) = stream(txn, &key)? else { return Ok(Reply::Array(Vec::new())) };
         if has_count && most == 0 {
             return Ok(Reply::NullArray);
@@ -292,7 +292,7 @@ fn xrevrange(arguments: &Arguments) -> Result<Plan, Reply> {
 fn xdel(arguments: &Arguments) -> Result<Plan, Reply> {
     let ids = arguments[2..].iter().map(|text| id(text, 0)).collect::<Result<Vec<_>, _>>()?;
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let mut deleted = 0;
         for id in &ids {
             let Some(stream) = stream(txn, &key)? else { break };
@@ -330,7 +330,7 @@ fn xsetid(arguments: &Arguments) -> Result<Plan, Reply> {
         ));
     }
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let stream = stream(txn, &key)?.ok_or_else(|| Reply::error("ERR no such key"))?;
         let count = stream.len() - stream.first_entry();
         let highest = stream.len().checked_sub(1).and_then(|at| stream.at(at)).map(EntryId::of);
@@ -359,7 +359,7 @@ fn xtrim(arguments: &Arguments) -> Result<Plan, Reply> {
     let trim = options.trim()?.filter(|_| rest.is_empty() && !options.only_present);
     let trim = trim.ok_or_else(|| Reply::error(SYNTAX))?;
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| Ok(trim.apply(&key, txn)?.into()))
+    Plan::optimistic([&arguments[1]], move |txn| Ok(trim.apply(&key, txn)?.into()))
 }
 
 /// The options of XREAD and XREADGROUP, in any order, and the streams after them.

@@ -179,7 +179,7 @@ fn set(arguments: &Arguments) -> Result<Plan, Reply> {
         });
     }
     // The reply has the old value even if nothing is written.
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let value = string(txn.get(&key)?)?;
         let holds = match (options.condition, &options.expected) {
             (_, Some(expected)) => expected.holds(value.as_ref()),
@@ -330,7 +330,7 @@ fn mset(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn msetnx(arguments: &Arguments) -> Result<Plan, Reply> {
     let sets = pairs(arguments)?;
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         for key in sets.iter().filter_map(Operation::key) {
             if txn.get(key)?.is_some() {
                 return Ok(false.into());
@@ -369,7 +369,7 @@ fn increment(arguments: &Arguments, delta: i64) -> Result<Plan, Reply> {
 
 fn incrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, delta) = (arguments[1].clone(), arguments[2].clone());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let before = string(txn.get(&key)?)?;
         let sum = Bytes::from(decimal::sum(before.as_deref().unwrap_or(b"0"), &delta)?);
         write(txn, plain_set(&key, sum.clone(), Ttl::Keep)?)?;
@@ -379,7 +379,7 @@ fn incrbyfloat(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn append(arguments: &Arguments) -> Result<Plan, Reply> {
     let (key, more) = (arguments[1].clone(), arguments[2].clone());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let found = string(txn.get(&key)?)?.unwrap_or_default();
         let end = found.len();
         overwrite(txn, &key, found, end, &more)
@@ -390,7 +390,7 @@ fn setrange(arguments: &Arguments) -> Result<Plan, Reply> {
     let offset = integer(&arguments[2])?;
     let offset = usize::try_from(offset).map_err(|_| Reply::error("ERR offset is out of range"))?;
     let (key, part) = (arguments[1].clone(), arguments[3].clone());
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let found = string(txn.get(&key)?)?.unwrap_or_default();
         if part.is_empty() {
             return Ok(found.len().into());
@@ -477,7 +477,7 @@ fn delifeq(arguments: &Arguments) -> Result<Plan, Reply> {
 
 fn delete_if(key: &Bytes, expected: Expected) -> Result<Plan, Reply> {
     let deleted = key.clone();
-    Plan::change([key], move |txn| {
+    Plan::optimistic([key], move |txn| {
         let value = string(txn.get(&deleted)?)?;
         let holds = value.is_some() && expected.holds(value.as_ref());
         if holds {

@@ -85,7 +85,7 @@ fn a_script_ends_at_a_key_without_a_right() {
     let check = |_: &Extent<'_>, _| Err(Error::PermissionDenied("not yours".into()));
     let mut txn = CheckedTxn::new(&mut txn, &check, &mut denied);
     let channels = Channels::new(Access::open(), Arc::default());
-    let mut caller = Caller::on_leader(UnixMillis(0), &channels, (RoleId::NODE, None));
+    let mut caller = Caller::on_leader(UnixMillis(0), &channels, RoleId::NODE, None);
     let text = Bytes::from_static(b"redis.pcall('get', 'secret') redis.call('info')");
     let script = Script { text, keys: vec![], arguments: vec![], only_reads: false };
     assert!(lua::run(&script, table::find, &mut txn, &mut caller).is_err());

@@ -157,7 +157,7 @@ fn count(
             large.try_for_each(|longest| limit().check(longest))?;
         }
         // It depends on what the keys have.
-        Some(Ok(Plan::Change(_))) => {
+        Some(Ok(Plan::Optimistic(_))) => {
             queue.steps += 1;
             queue.payload += arguments[1..].iter().map(Bytes::len).sum::<usize>();
             let bytes = arguments.iter().map(Bytes::len).max().unwrap_or(0);

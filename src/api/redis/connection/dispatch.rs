@@ -276,7 +276,7 @@ impl Handler<'_> {
         };
         let kind = match &plan {
             Plan::Operations(operations) => Kind::of(operations),
-            Plan::Change(_) => Kind::Change,
+            Plan::Optimistic(_) => Kind::Optimistic,
             Plan::Publish(_) => Kind::Empty,
         };
         let fits_batch = !matches!(&origin, Origin::Remote(one) if !one.fits_batch());
@@ -300,7 +300,7 @@ impl Handler<'_> {
                 self.for_leader.hold(origin.into_remote(), plan);
                 Ok(())
             }
-            Route::Solo if kind != Kind::Change && !self.needs_several_slots(&origin) => {
+            Route::Solo if kind != Kind::Optimistic && !self.needs_several_slots(&origin) => {
                 drop(plan);
                 self.settle().await?;
                 Box::pin(self.run_plain_solo(origin.into_remote())).await

@@ -6,7 +6,7 @@ use crate::{
     api::redis::{
         execution::remote::{
             message::{Origin, RemoteCommand},
-            queue::{CommandOrReply, Piece},
+            queue::{CommandOrReply, LeaderCommands},
         },
         planning::plan::Plan,
         protocol::reply::Reply,
@@ -34,7 +34,7 @@ impl Handler<'_> {
     ) -> Result<(), End> {
         match plan {
             Plan::Operations(operations) => self.join(operations, origin).await,
-            Plan::Change(change) => {
+            Plan::Optimistic(change) => {
                 self.settle_pipeline().await?;
                 // Boxed, or every MULTI and EXEC would copy its size.
                 Box::pin(self.run_solo(&change, &origin, writes)).await?;
@@ -74,7 +74,7 @@ impl Handler<'_> {
             true => Err(unread()),
             false => run_with_restarts!(
                 work,
-                self.client.change_anywhere(change, (origin, writes), &mut work).await,
+                self.client.transact_anywhere(change, origin, writes, &mut work).await,
                 self.wait_for_turn(&mut work).await?
             ),
         };
@@ -94,7 +94,7 @@ impl Handler<'_> {
 
     /// The same for a command that has planned operations.
     pub(super) async fn run_plain_solo(&mut self, command: RemoteCommand) -> Result<(), End> {
-        match command.to_change() {
+        match command.to_txn() {
             Ok(change) => self.run_solo(&change, &Origin::Remote(command), true).await,
             Err(error) => self.answer(error.into()).await,
         }
@@ -126,7 +126,7 @@ impl Handler<'_> {
 
     /// Sends commands to their leaders, and puts the replies in their places. Returns false if the
     /// first command must run here.
-    async fn send_pieces(&mut self, pieces: Vec<Piece>) -> Result<bool, End> {
+    async fn send_pieces(&mut self, pieces: Vec<LeaderCommands>) -> Result<bool, End> {
         self.client.peer.check()?;
         if self.has_executed {
             self.wire.send().await?;

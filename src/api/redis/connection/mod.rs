@@ -54,7 +54,7 @@ use super::{
 use crate::{
     admission::{Connection, ITEM_BYTES, ResponsePermit, is_large, offload_polls, socket},
     net::Stream,
-    observe::{Limit, Step},
+    observe::{Limit, StepSpans},
     state::{MAX_TXN_OPERATIONS, MAX_VALUE_BYTES},
 };
 
@@ -232,7 +232,8 @@ impl Handler<'_> {
     /// The commands that were read together are one trace.
     async fn run_traced(&mut self) -> Result<(), End> {
         let is_incomplete = self.parser.expects() > self.wire.input.len();
-        let step = if is_incomplete { Step::default() } else { Step::request("redis", None) };
+        let step =
+            if is_incomplete { StepSpans::default() } else { StepSpans::request("redis", None) };
         // A scope would copy the large future twice.
         let count = match step.parents() {
             parents if parents.is_empty() => self.run_commands().await?,

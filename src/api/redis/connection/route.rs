@@ -38,7 +38,7 @@ pub(super) enum Kind {
     /// Operations in a transaction, which may return all that a log entry has room for.
     Transaction { returns_much: bool },
     /// A copy, because it reads before it writes.
-    Change,
+    Optimistic,
     /// The same, and its function's library first.
     Call,
 }
@@ -75,7 +75,8 @@ pub(super) struct Facts {
 pub(super) fn choose(facts: Facts, is_on: impl Fn(Shortcut) -> bool) -> Route {
     let Facts { kind, writes, fits_batch, has_earlier, follows_batch, has_later, may_hold } = facts;
     let may_batch = fits_batch && is_on(Shortcut::Batch);
-    let needs_copy = matches!(kind, Kind::Change | Kind::Call) || writes && !is_on(Shortcut::Log);
+    let needs_copy =
+        matches!(kind, Kind::Optimistic | Kind::Call) || writes && !is_on(Shortcut::Log);
     match kind {
         Kind::Empty => Route::Log,
         // The calls of a pipeline share one read of the libraries instead.
@@ -100,9 +101,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_write_can_be_forced_to_a_batch_or_solo_and_no_change_goes_to_the_log() {
+    fn any_write_can_be_forced_to_a_batch_or_solo_and_no_optimistic_one_goes_to_the_log() {
         let kinds =
-            [Kind::Plain, Kind::Transaction { returns_much: true }, Kind::Change, Kind::Call];
+            [Kind::Plain, Kind::Transaction { returns_much: true }, Kind::Optimistic, Kind::Call];
         for (kind, bits) in kinds.into_iter().flat_map(|kind| (0..32).map(move |bits| (kind, bits)))
         {
             let [fits_batch, has_earlier, follows_batch, has_later, may_hold] =
@@ -117,11 +118,11 @@ mod tests {
                 may_hold,
             };
             let only = |on| choose(facts, |shortcut| Some(shortcut) == on);
-            let is_change = matches!(kind, Kind::Change | Kind::Call);
+            let is_optimistic = matches!(kind, Kind::Optimistic | Kind::Call);
             assert_eq!(only(None), Route::Solo);
             assert_eq!(only(Some(Shortcut::Batch)) == Route::Batch, fits_batch, "{facts:?}");
-            assert_eq!(only(Some(Shortcut::Log)) == Route::Solo, is_change, "{facts:?}");
-            assert!(!is_change || !matches!(choose(facts, |_| true), Route::Log | Route::Held));
+            assert_eq!(only(Some(Shortcut::Log)) == Route::Solo, is_optimistic, "{facts:?}");
+            assert!(!is_optimistic || !matches!(choose(facts, |_| true), Route::Log | Route::Held));
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! As in Redis, a command's own error does not undo the others. Any other error
 //! [aborts](crate::error::Error::aborts) the transaction. If a command must read before it writes,
-//! all commands first run on a copy of the keyspace ([`Plan::Change`]).
+//! all commands first run on a copy of the keyspace ([`Plan::Optimistic`]).
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ pub(crate) fn plan(
     let weight = if many { commands.iter().filter(uses_no_data).count() * REPLY_WEIGHT } else { 0 };
     let steps = offload(weight, || steps_of(client, commands.clone(), prepared?))?;
     let remote = commands.into_iter().zip(&steps).map(|(words, step)| {
-        match is_portable(&words) && !matches!(step, Step::Replied(_)) {
+        match is_portable(&words) && !matches!(step, PreparedCommand::Replied(_)) {
             true => RemoteStep::Words(words),
             false => step.clone().into(),
         }
@@ -101,7 +101,7 @@ pub(crate) fn plan(
         let runs: Vec<(_, Arc<[Bytes]>)> =
             packed.runs.into_iter().map(|(place, run)| (place, run.into())).collect();
         remote = interleave(remote, &runs, RemoteStep::Packed);
-        steps = interleave(steps, &runs, Step::Packed);
+        steps = interleave(steps, &runs, PreparedCommand::Packed);
     }
     let remote = RemoteCommand::Transaction { steps: remote, watched: watched.clone() };
     // No copy has several slots.
@@ -117,7 +117,7 @@ pub(crate) fn plan(
     };
     Ok(match joined.filter(|joined| splits || has_few_reads(joined)) {
         Some(joined) => as_operations(watched, joined, splits),
-        None => Plan::Change(as_change(watched, steps)),
+        None => Plan::Optimistic(as_txn(watched, steps)),
     })
 }
 
@@ -143,13 +143,13 @@ fn steps_of(
     client: &mut Client,
     commands: Vec<Vec<Bytes>>,
     mut prepared: Prepared,
-) -> Result<Vec<Step>, Reply> {
+) -> Result<Vec<PreparedCommand>, Reply> {
     let (mut steps, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for arguments in commands {
         // A reply such as that of ECHO is no larger than its command, which has been admitted.
         let own: usize = arguments.iter().map(|one| size_of::<Reply>() + one.len()).sum();
-        let step = Step::new(client, &mut prepared, arguments);
-        if let Step::Replied(reply) = &step {
+        let step = PreparedCommand::new(client, &mut prepared, arguments);
+        if let PreparedCommand::Replied(reply) = &step {
             if bytes > MAX_REPLIED_BYTES {
                 return Err(Reply::error(
                     "ERR commands such as INFO and COMMAND have more than 2 MiB of replies in this \
@@ -172,7 +172,7 @@ const FEW_COMMANDS: usize = 8;
 
 /// A queued command, as far as it can run before the transaction.
 #[derive(Clone)]
-pub(crate) enum Step {
+pub(crate) enum PreparedCommand {
     Data(Run, Vec<Bytes>),
     Script(Script),
     Replied(Reply),
@@ -180,7 +180,7 @@ pub(crate) enum Step {
     Packed(Arc<[Bytes]>),
 }
 
-impl Step {
+impl PreparedCommand {
     fn new(client: &mut Client, prepared: &mut Prepared, arguments: Vec<Bytes>) -> Self {
         // Only known commands are queued.
         let Some(command) = table::find(&arguments[0]) else {
@@ -218,7 +218,7 @@ impl Step {
             }
             Self::Script(script) => lua::plan(script, table::find),
             Self::Replied(reply) => replied(reply.clone()),
-            Self::Packed(_) => Plan::Change(as_change(Vec::new(), vec![self.clone()])),
+            Self::Packed(_) => Plan::Optimistic(as_txn(Vec::new(), vec![self.clone()])),
         }
     }
 
@@ -234,13 +234,13 @@ impl Step {
     }
 }
 
-impl From<Step> for RemoteStep {
-    fn from(step: Step) -> Self {
+impl From<PreparedCommand> for RemoteStep {
+    fn from(step: PreparedCommand) -> Self {
         match step {
-            Step::Data(_, words) => Self::Words(words),
-            Step::Script(script) => Self::Script(script),
-            Step::Replied(reply) => Self::Replied(reply),
-            Step::Packed(all) => Self::Packed(all),
+            PreparedCommand::Data(_, words) => Self::Words(words),
+            PreparedCommand::Script(script) => Self::Script(script),
+            PreparedCommand::Replied(reply) => Self::Replied(reply),
+            PreparedCommand::Packed(all) => Self::Packed(all),
         }
     }
 }
@@ -257,9 +257,9 @@ struct Joined {
 
 impl Joined {
     /// `None` if a command needs a copy.
-    fn of(steps: &[Step]) -> Option<Self> {
+    fn of(steps: &[PreparedCommand]) -> Option<Self> {
         let mut all = Self::default();
-        for plan in steps.iter().flat_map(Step::plans) {
+        for plan in steps.iter().flat_map(PreparedCommand::plans) {
             let Plan::Operations(Operations { list, part, answer, .. }) = plan else { return None };
             all.reads += list.iter().filter(|one| !matches!(one, TxnOperation::Write(_))).count();
             let is_shared = all.part.is_none_or(|shared| shared == part);
@@ -321,7 +321,7 @@ fn as_operations(watched: Vec<Compare>, joined: Joined, splits: bool) -> Plan {
 }
 
 /// Runs steps as one change, if the watched keys are still the same.
-pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> ReadModifyWrite {
+pub(crate) fn as_txn(watched: Vec<Compare>, steps: Vec<PreparedCommand>) -> ReadModifyWrite {
     Box::new(move |txn, caller| {
         for compare in &watched {
             if !txn.holds(compare)? {
@@ -329,7 +329,7 @@ pub(crate) fn as_change(watched: Vec<Compare>, steps: Vec<Step>) -> ReadModifyWr
             }
         }
         let (mut replies, mut bytes) = (Vec::with_capacity(steps.len()), 0);
-        for plan in steps.iter().flat_map(Step::plans) {
+        for plan in steps.iter().flat_map(PreparedCommand::plans) {
             let reply = plan.run(txn, caller);
             bytes += reply.value_bytes();
             if bytes > MAX_REPLY_BYTES {

@@ -119,6 +119,6 @@ impl Client {
     }
 
     fn allow_cross_slot(&self, command: &str, refusal: Rejection) -> Result<()> {
-        self.node.frontend.allow_cross_slot(&self.keyspace, (command, refusal), self.ctx())
+        self.node.frontend.allow_cross_slot(&self.keyspace, command, refusal, self.ctx())
     }
 }

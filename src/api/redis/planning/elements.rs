@@ -68,7 +68,7 @@ impl Plan {
         }
         // Only a change has a budget while it makes its reply.
         let (own, look) = (key.clone(), CollectionQuery { value_type, wanted });
-        Self::change([key], move |txn| Ok(reply(txn.query(&own, &look)?, &pattern)))
+        Self::optimistic([key], move |txn| Ok(reply(txn.query(&own, &look)?, &pattern)))
     }
 
     /// Changes elements of a key.
@@ -141,7 +141,7 @@ pub(crate) fn count_common(
         _ => return Err(Reply::error(SYNTAX)),
     };
     let keys = keys.to_vec();
-    Plan::change([], move |txn| {
+    Plan::optimistic([], move |txn| {
         let sets = all_elements(txn, &keys, types)?;
         let how = Combination::Intersection;
         let count = combined(how, &sets, |_, _| Score::default())?.len();

@@ -26,7 +26,7 @@ use crate::{
 /// What a command does with data.
 pub(crate) enum Plan {
     Operations(Operations),
-    Change(ReadModifyWrite),
+    Optimistic(ReadModifyWrite),
     Publish(Published),
 }
 
@@ -153,12 +153,12 @@ impl Plan {
     }
 
     /// Changes keys depending on what they have.
-    pub(crate) fn change<const N: usize>(
+    pub(crate) fn optimistic<const N: usize>(
         keys: [&Bytes; N],
         change: impl Fn(&mut CheckedTxn<'_>) -> Result<Reply, Reply> + Send + Sync + 'static,
     ) -> Result<Self, Reply> {
         keys.iter().try_for_each(|key| validate_key(key))?;
-        Ok(Self::Change(Box::new(move |txn, _| change(txn))))
+        Ok(Self::Optimistic(Box::new(move |txn, _| change(txn))))
     }
 
     /// Runs the plan on a copy of the keyspace.
@@ -169,7 +169,7 @@ impl Plan {
         }
         let reply = match self {
             Self::Publish(published) => caller.publish(published, txn),
-            Self::Change(change) => {
+            Self::Optimistic(change) => {
                 let before = caller.messages.len();
                 // A command that fails midway changes nothing, and a script publishes nothing.
                 let done = txn.attempt(|txn| change(txn, caller));

@@ -264,7 +264,7 @@ impl Wait {
 
     /// The same command without waiting, as in a transaction or a script.
     pub(crate) fn into_plan(self) -> Plan {
-        Plan::Change(Box::new(move |txn, caller| {
+        Plan::Optimistic(Box::new(move |txn, caller| {
             let (take, reply) = match &self.aim {
                 Aim::Take(take, reply) => (take, reply),
                 Aim::Read(newer) => {

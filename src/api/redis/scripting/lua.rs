@@ -110,7 +110,7 @@ fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
 /// Plans a script as a change.
 pub(crate) fn plan(script: &Script, find_command: FindCommand) -> Plan {
     let script = script.clone();
-    Plan::Change(Box::new(move |txn, caller| run(&script, find_command, txn, caller)))
+    Plan::Optimistic(Box::new(move |txn, caller| run(&script, find_command, txn, caller)))
 }
 
 /// Runs a script to its end. If it fails, it changes nothing.

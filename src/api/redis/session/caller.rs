@@ -52,7 +52,7 @@ impl<'a> Caller<'a> {
     pub(crate) fn new(now: UnixMillis, client: &'a Client) -> Self {
         Self {
             client: Some(client),
-            ..Self::on_leader(now, &client.node.channels, (client.role(), None))
+            ..Self::on_leader(now, &client.node.channels, client.role(), None)
         }
     }
 
@@ -60,7 +60,8 @@ impl<'a> Caller<'a> {
     pub(crate) fn on_leader(
         now: UnixMillis,
         channels: &'a Channels,
-        (role, remote_role): (RoleId, Option<&'a str>),
+        role: RoleId,
+        remote_role: Option<&'a str>,
     ) -> Self {
         let (date_ahead_ms, messages, needs_client) = (0, Vec::new(), false);
         Self {

@@ -30,10 +30,11 @@ use crate::{
 impl Client {
     /// Runs a change, and returns its reply. If its work must wait, it has no effect yet. The
     /// errors are those that [abort](crate::error::Error::aborts) it.
-    pub(crate) async fn change(
+    pub(crate) async fn transact(
         &mut self,
         change: &ReadModifyWrite,
-        (reach, class): (&Reach, CostClass),
+        reach: &Reach,
+        class: CostClass,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         // It may read anything.

@@ -26,13 +26,14 @@ impl Client {
         writes: bool,
         work: &mut WorkBudget,
     ) -> Result<Option<RedisAnswer>> {
-        self.forward_piece((shard, None), wanted, writes, work).await
+        self.forward_piece(shard, None, wanted, writes, work).await
     }
 
     /// The same for a command that sees only some partitions.
     pub(crate) async fn forward_piece(
         &mut self,
-        (shard, piece): (u32, Option<PartitionSet>),
+        shard: u32,
+        piece: Option<PartitionSet>,
         wanted: Wanted,
         writes: bool,
         work: &mut WorkBudget,

@@ -17,7 +17,7 @@ const LATITUDES: (f64, f64) = (-85.051_128_78, 85.051_128_78);
 
 /// A place, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Place {
+pub(crate) struct Point {
     pub(crate) longitude: f64,
     pub(crate) latitude: f64,
 }
@@ -62,12 +62,12 @@ fn part(value: f64, (low, high): (f64, f64), steps: u32) -> u32 {
     (((value - low) / (high - low) * f64::from(parts)) as u32).min(parts - 1)
 }
 
-fn number(place: Place, latitudes: (f64, f64)) -> u64 {
+fn number(place: Point, latitudes: (f64, f64)) -> u64 {
     spread(part(place.latitude, latitudes, STEPS))
         | spread(part(place.longitude, LONGITUDES, STEPS)) << 1
 }
 
-impl Place {
+impl Point {
     /// `None` if the place is beyond the edge of the map.
     pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let is_within = |value: f64, (low, high): (f64, f64)| (low..=high).contains(&value);
@@ -117,15 +117,15 @@ impl Place {
 
 impl Shape {
     /// The distance of a place from the middle, if the shape around it has that place.
-    pub(crate) fn distance(self, middle: Place, place: Place) -> Option<f64> {
+    pub(crate) fn distance(self, middle: Point, place: Point) -> Option<f64> {
         match self {
             Self::Circle(radius) => {
                 Some(middle.distance(place)).filter(|distance| *distance <= radius)
             }
             Self::Box(width, height) => {
-                let along = Place { longitude: place.longitude, ..middle };
-                let along = Place { latitude: place.latitude, ..along };
-                let across = Place { longitude: middle.longitude, ..along };
+                let along = Point { longitude: place.longitude, ..middle };
+                let along = Point { latitude: place.latitude, ..along };
+                let across = Point { longitude: middle.longitude, ..along };
                 let is_within = EARTH
                     * (place.latitude.to_radians() - middle.latitude.to_radians()).abs()
                     <= height / 2.0
@@ -136,7 +136,7 @@ impl Shape {
     }
 
     /// Ranges with the numbers of all places in the shape, and of some others.
-    pub(crate) fn ranges(self, middle: Place) -> Vec<Range<u64>> {
+    pub(crate) fn ranges(self, middle: Point) -> Vec<Range<u64>> {
         /// A shape may reach over so many parts of the earth in each direction.
         const MOST_PARTS: u32 = 3;
         let (width, height) = match self {
@@ -192,17 +192,17 @@ mod tests {
 
     use super::*;
 
-    fn place() -> impl Strategy<Value = Place> {
+    fn place() -> impl Strategy<Value = Point> {
         let longitude = prop_oneof![-180.0..=180.0, Just(180.0), Just(-180.0), 179.9..=180.0];
         let latitude = prop_oneof![-85.05..=85.05, 84.0..=85.05, Just(0.0)];
-        (longitude, latitude).prop_map(|(longitude, latitude)| Place { longitude, latitude })
+        (longitude, latitude).prop_map(|(longitude, latitude)| Point { longitude, latitude })
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
         #[test]
         fn a_number_is_exact_to_a_metre(place in place()) {
-            let near = Place::of(place.number());
+            let near = Point::of(place.number());
             prop_assert!(place.distance(near) < 1.0, "{near:?}");
             prop_assert_eq!(near.number(), place.number());
         }
@@ -219,14 +219,14 @@ mod tests {
             prop_assert!(ranges.len() <= 18);
             let mut others = others;
             // Some that are near.
-            let near = |part: f64| Place {
+            let near = |part: f64| Point {
                 longitude: (middle.longitude + part * size / 1e5).clamp(-180.0, 180.0),
                 latitude: (middle.latitude + part * size / 3e5).clamp(-85.05, 85.05),
             };
             others.extend((-10..10).map(|part| near(f64::from(part) / 10.0)));
             for other in others {
                 let number = other.number();
-                if shape.distance(middle, Place::of(number)).is_some() {
+                if shape.distance(middle, Point::of(number)).is_some() {
                     prop_assert!(ranges.iter().any(|range| range.contains(&number)), "{other:?}");
                 }
             }

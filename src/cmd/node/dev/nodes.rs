@@ -8,7 +8,7 @@ use futures::{
 };
 use tokio::time::{interval, timeout};
 
-use super::{Place, port_of};
+use super::{NodeName, port_of};
 use crate::{
     cmd::{node, output::table},
     config::ServeConfig,
@@ -27,7 +27,7 @@ const COMMANDS: &str = "type stop 1, start 1 or status; Ctrl-C stops the cluster
 
 /// A node, and its server unless it is stopped.
 struct Node {
-    place: Place,
+    place: NodeName,
     config: ServeConfig,
     server: Option<Server>,
 }
@@ -50,7 +50,7 @@ impl Nodes {
     ///
     /// # Errors
     /// If one cannot start.
-    pub(super) async fn start(configs: Vec<(Place, ServeConfig)>) -> Result<Self> {
+    pub(super) async fn start(configs: Vec<(NodeName, ServeConfig)>) -> Result<Self> {
         let mut nodes = Vec::new();
         for (place, config) in configs {
             let server = Some(node::start(config.clone()).await?);
@@ -60,7 +60,7 @@ impl Nodes {
     }
 
     /// The nodes that run.
-    pub(super) fn running(&self) -> impl Iterator<Item = (Place, &Server)> {
+    pub(super) fn running(&self) -> impl Iterator<Item = (NodeName, &Server)> {
         self.0.iter().filter_map(|node| Some((node.place, node.server.as_ref()?)))
     }
 
@@ -184,7 +184,7 @@ impl Nodes {
     }
 
     /// Waits until the other nodes of the shard have a leader, and returns it.
-    async fn next_leader(&self, gone: Place) -> Place {
+    async fn next_leader(&self, gone: NodeName) -> NodeName {
         let mut looks = interval(LOOK);
         loop {
             looks.tick().await;
@@ -192,7 +192,7 @@ impl Nodes {
             let leaders = servers.filter_map(|server| server.view().present_leader().ok()?);
             let mut names = leaders.filter_map(|leader| leader.name.parse().ok());
             if let Some(name) = names.find(|name| *name != gone.name) {
-                return Place { name, ..gone };
+                return NodeName { name, ..gone };
             }
         }
     }

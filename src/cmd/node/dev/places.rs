@@ -12,13 +12,13 @@ const MAX_NODES: u16 = 3;
 
 /// A node of a shard. It is displayed as all commands name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct NodeName {
     pub(super) shard: u8,
     /// The node's name in its shard.
     pub(super) name: u8,
 }
 
-impl Place {
+impl NodeName {
     /// How far its client port is above the base port.
     pub(super) fn port_offset(self) -> u16 {
         (u16::from(self.shard) * MAX_NODES + u16::from(self.name)) * PORT_STEP
@@ -47,7 +47,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.shard {
             0 => write!(f, "{}", self.name),
@@ -57,8 +57,8 @@ impl fmt::Display for Place {
 }
 
 /// All nodes, by shard and name.
-pub(super) fn all(args: &DevArgs) -> impl Iterator<Item = Place> {
-    (0..args.shards).flat_map(|shard| (0..args.nodes).map(move |name| Place { shard, name }))
+pub(super) fn all(args: &DevArgs) -> impl Iterator<Item = NodeName> {
+    (0..args.shards).flat_map(|shard| (0..args.nodes).map(move |name| NodeName { shard, name }))
 }
 
 /// Checks that all nodes have ports, and that no shard of the data directory is left out.
@@ -66,7 +66,7 @@ pub(super) fn all(args: &DevArgs) -> impl Iterator<Item = Place> {
 /// # Errors
 /// [`Failure::Usage`] with the flag to change.
 pub(super) fn check(args: &DevArgs) -> Result<(), Failure> {
-    let highest = all(args).last().map_or(0, Place::port_offset) + 4;
+    let highest = all(args).last().map_or(0, NodeName::port_offset) + 4;
     if args.base_port.checked_add(highest).is_none() {
         return Err(Failure::Usage(format!(
             "the ports of {} shards end above 65535; give a --base-port of at most {}",

@@ -137,7 +137,7 @@ impl Node {
         let Conflicts { last_write, clock } = if applied > last.index {
             Conflicts::default()
         } else {
-            own.unapplied.lock().conflicts(&self.log, (applied, last), query)
+            own.unapplied.lock().conflicts(&self.log, applied, last, query)
         };
         // The entry may never be committed. Once the lease is over, the next leader knows.
         let wait = async |index: u64| {

@@ -45,7 +45,8 @@ impl Unapplied {
     pub(super) fn conflicts(
         &mut self,
         log: &Log,
-        (applied, last): (u64, Position),
+        applied: u64,
+        last: Position,
         query: &Query,
     ) -> Conflicts {
         if !matches!(query, Query::Get { .. }) || self.load(log, applied, last).is_none() {

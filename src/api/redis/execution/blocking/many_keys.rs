@@ -111,7 +111,7 @@ impl ManyKeys {
         });
         let reply = run_with_restarts!(
             work,
-            client.change(&change, (&reach, class), work).await,
+            client.transact(&change, &reach, class, work).await,
             client.wait_for_turn(work, None).await
         )?;
         reply.into_words().map_err(|_| wrong_outcome(None))

@@ -146,7 +146,7 @@ impl Client {
                 return self.read(&wait.keys, newer, ticket, consistency, work).await;
             }
             Aim::ReadGroup(read) => {
-                return self.read_group((read, &wait.command), ticket, consistency, work).await;
+                return self.read_group(read, &wait.command, ticket, consistency, work).await;
             }
         };
         let (begun, mut consistency) = (Instant::now(), consistency);
@@ -190,8 +190,7 @@ impl Client {
             }
             if ticket.expects(key) {
                 let next = NextPop { is_early: true, ..NextPop::default() };
-                if let taken @ Pop::Taken(_) =
-                    self.pop((wait, take), key, Some(ticket), next).await?
+                if let taken @ Pop::Taken(_) = self.pop(wait, take, key, Some(ticket), next).await?
                 {
                     return Ok(taken);
                 }
@@ -227,7 +226,7 @@ impl Client {
             let wakes_next =
                 has_more && (is_in_order || self.node.leads() && self.is_on_own_shard(key));
             let next = NextPop { guards, in_order, wakes_next, is_early: false };
-            match self.pop((wait, take), key, ticket, next).await? {
+            match self.pop(wait, take, key, ticket, next).await? {
                 Pop::Nothing => {}
                 popped => return Ok(popped),
             }
@@ -238,7 +237,8 @@ impl Client {
     /// Pops from one key.
     async fn pop(
         &mut self,
-        (wait, take): (&Wait, &Take),
+        wait: &Wait,
+        take: &Take,
         key: &Bytes,
         ticket: Option<&Ticket>,
         NextPop { guards, in_order, wakes_next, is_early }: NextPop,
@@ -324,7 +324,8 @@ impl Client {
     /// Gets entries for a consumer of a group.
     async fn read_group(
         &mut self,
-        (read, command): (&Arc<GroupRead>, &[Bytes]),
+        read: &Arc<GroupRead>,
+        command: &[Bytes],
         ticket: Option<&Ticket>,
         consistency: Consistency,
         work: &mut WorkBudget,
@@ -360,7 +361,7 @@ impl Client {
                     Ok(read.run(txn, caller.date_ms())?.unwrap_or(Reply::NullArray))
                 });
                 let class = CostClass::named(self.role(), b"xreadgroup");
-                self.change(&change, (&reach, class), work).await?
+                self.transact(&change, &reach, class, work).await?
             }
         };
         if let Some(ticket) = ticket {

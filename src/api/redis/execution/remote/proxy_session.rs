@@ -87,9 +87,9 @@ pub(crate) async fn run(
         Wanted::Wait(wait) => client.poll_for_remote_client(wait, work).await?,
         Wanted::Between(step) => {
             let step = CrossDatabaseStep::of_words(&step.words).ok_or_else(unknown)?;
-            let (reach, change) = (step.reach(), step.into_change());
+            let (reach, change) = (step.reach(), step.into_txn());
             let reply = client
-                .change_in_turn(&change, (&reach, CrossDatabaseStep::class(role)), work)
+                .transact_in_turn(&change, &reach, CrossDatabaseStep::class(role), work)
                 .await?;
             match reply.into_words() {
                 Ok(words) => (None, words),
@@ -139,7 +139,7 @@ impl Client {
         if let RemoteCommand::One(RemoteStep::Replied(reply)) = command {
             return Ok(reply);
         }
-        let change = command.to_change()?;
+        let change = command.to_txn()?;
         let (reach, class) = (command.reach(), CostClass::of_remote(self.role(), &command));
         // The client's node may have been unable to reach a batch of this shard.
         if Shortcut::Batch.is_on()
@@ -148,19 +148,20 @@ impl Client {
         {
             return Ok(Reply::Encoded(reply));
         }
-        self.change_in_turn(&change, (&reach, class), work).await
+        self.transact_in_turn(&change, &reach, class, work).await
     }
 
     /// Runs a transaction solo, and queues for the pool of long work if necessary.
-    async fn change_in_turn(
+    async fn transact_in_turn(
         &mut self,
         change: &ReadModifyWrite,
-        kind: (&Reach, CostClass),
+        reach: &Reach,
+        class: CostClass,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         let done = run_with_restarts!(
             work,
-            self.change(change, kind, work).await,
+            self.transact(change, reach, class, work).await,
             self.wait_for_turn(work, None).await
         );
         match done {

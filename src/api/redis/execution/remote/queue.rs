@@ -49,7 +49,7 @@ pub(crate) enum CommandOrReply {
 }
 
 /// Commands for one leader.
-pub(crate) struct Piece {
+pub(crate) struct LeaderCommands {
     /// A partition of its shard, if the keyspace is spread.
     pub(crate) partition: u8,
     /// Their places in the queue.
@@ -117,8 +117,8 @@ impl BatchQueue {
     }
 
     /// The next commands, in one piece for each shard. Empty if the first needs several slots.
-    pub(crate) fn pieces(&self, map: Option<&PartitionMap>) -> Vec<Piece> {
-        let mut pieces: Vec<Piece> = Vec::new();
+    pub(crate) fn pieces(&self, map: Option<&PartitionMap>) -> Vec<LeaderCommands> {
+        let mut pieces: Vec<LeaderCommands> = Vec::new();
         for (place, waiting) in self.waiting.iter().enumerate() {
             let command = match waiting {
                 CommandOrReply::Command(command, _) => command,
@@ -129,11 +129,11 @@ impl BatchQueue {
             // Nothing may overtake a command with several slots.
             let Ok(slot) = map.map_or(Ok(None), |_| command.slot()) else { break };
             let partition = slot.map_or(0, partition_of_slot);
-            let is_with = |one: &Piece| {
+            let is_with = |one: &LeaderCommands| {
                 map.is_none_or(|map| map.owner(one.partition) == map.owner(partition))
             };
             let at = pieces.iter().position(is_with).unwrap_or_else(|| {
-                pieces.push(Piece { partition, places: Vec::new(), commands: Vec::new() });
+                pieces.push(LeaderCommands { partition, places: Vec::new(), commands: Vec::new() });
                 pieces.len() - 1
             });
             pieces[at].places.push(place);

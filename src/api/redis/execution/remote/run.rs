@@ -17,7 +17,7 @@ use crate::{
     api::redis::{
         commands::table,
         execution::{
-            exec::{Step, as_change},
+            exec::{PreparedCommand, as_txn},
             script_calls::cached_script,
         },
         node::{Node, costs::CHEAP},
@@ -175,7 +175,7 @@ fn queued(
 /// A transaction that its client's node must run: the leader does not know its role, or has newer
 /// function libraries.
 fn falling_back(number: WriteNumber, parents: Parents) -> QueuedTxn {
-    let run = Box::new(|_: &mut OptimisticTxn, _| service::Step::Fallback);
+    let run = Box::new(|_: &mut OptimisticTxn, _| service::TxnOutcome::Fallback);
     QueuedTxn { number: Some(number), is_expensive: false, run, parents }
 }
 
@@ -187,13 +187,13 @@ fn run_all(
     role: RoleId,
     optimistic: &mut OptimisticTxn,
     share: Share,
-) -> service::Step {
+) -> service::TxnOutcome {
     let (mut answer, begun, mut bytes) = (RemoteReplies::default(), Instant::now(), 0);
     let (mut elapsed, now) = (Duration::ZERO, optimistic.clock());
     for (index, command) in (0..=u8::MAX).zip(&all.commands) {
         let others = optimistic.writes();
         let done = optimistic.attempt(|optimistic| {
-            let (reply, messages, calls) = run_one(node, command, (all, role), optimistic, now)?;
+            let (reply, messages, calls) = run_one(node, command, all, role, optimistic, now)?;
             // Its parts may share their memory, so it is measured before it is encoded.
             if MAX_REPLY_BYTES.reached_if(reply.encoded_bytes() > 2 * MAX_REPLY_BYTES.get()) {
                 return Err(Refusal::Fallback);
@@ -219,7 +219,7 @@ fn run_all(
                 answer.needs_text = true;
                 break;
             }
-            Err(_) if answer.replies.is_empty() => return service::Step::Fallback,
+            Err(_) if answer.replies.is_empty() => return service::TxnOutcome::Fallback,
             Err(_) => break,
         }
         if share.goes_first
@@ -238,7 +238,7 @@ fn run_all(
             break;
         }
     }
-    service::Step::Done(answer.encode())
+    service::TxnOutcome::Done(answer.encode())
 }
 
 /// Lets blocked clients pop what a command has written, which follows the writes of `others`.
@@ -264,7 +264,8 @@ fn published_bytes(messages: &[Published]) -> usize {
 fn run_one(
     node: &Node,
     command: &RemoteCommand,
-    (all, role_id): (&RemoteCommands, RoleId),
+    all: &RemoteCommands,
+    role_id: RoleId,
     optimistic: &mut OptimisticTxn,
     now: UnixMillis,
 ) -> std::result::Result<Done, Refusal> {
@@ -276,7 +277,7 @@ fn run_one(
         RemoteCommand::Transaction { steps, watched } => {
             let steps = steps.iter().map(|one| step(node, one, role));
             let steps = steps.collect::<std::result::Result<_, _>>()?;
-            Plan::Change(as_change(watched.clone(), steps))
+            Plan::Optimistic(as_txn(watched.clone(), steps))
         }
     };
     let keyspace = all.keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME);
@@ -291,7 +292,7 @@ fn run_one(
         let is_allowed = allows_all || node.access.allows(role_id, keyspace, [keys.clone()], right);
         is_allowed.then_some(()).ok_or_else(|| Error::PermissionDenied(String::new()))
     };
-    let mut caller = Caller::on_leader(now, &node.channels, (role_id, role));
+    let mut caller = Caller::on_leader(now, &node.channels, role_id, role);
     caller.date_ahead_ms = node.frontend.date_ahead_ms();
     caller.script_calls = all.is_monitored.then(ScriptCalls::default);
     let mut checked = CheckedTxn::new(optimistic, &allow, &mut aborted);
@@ -309,7 +310,7 @@ fn run_one(
 
 impl RemoteCommand {
     /// The command as one change on a copy. Its scripts must have been resolved.
-    pub(crate) fn to_change(&self) -> Result<ReadModifyWrite> {
+    pub(crate) fn to_txn(&self) -> Result<ReadModifyWrite> {
         let step = |step: &RemoteStep| resolved_step(step).ok_or_else(unknown);
         Ok(match self {
             Self::One(one) => {
@@ -317,14 +318,18 @@ impl RemoteCommand {
                 Box::new(move |txn, caller| Ok(step.plan().run(txn, caller)))
             }
             Self::Transaction { steps, watched } => {
-                as_change(watched.clone(), steps.iter().map(step).collect::<Result<_>>()?)
+                as_txn(watched.clone(), steps.iter().map(step).collect::<Result<_>>()?)
             }
         })
     }
 }
 
 /// A command as a step of a transaction.
-fn step(node: &Node, step: &RemoteStep, role: Option<&str>) -> std::result::Result<Step, Refusal> {
+fn step(
+    node: &Node,
+    step: &RemoteStep,
+    role: Option<&str>,
+) -> std::result::Result<PreparedCommand, Refusal> {
     if let Some(step) = resolved_step(step) {
         return Ok(step);
     }
@@ -333,19 +338,21 @@ fn step(node: &Node, step: &RemoteStep, role: Option<&str>) -> std::result::Resu
     command.check(words).map_err(|_| Refusal::Fallback)?;
     let Run::Script(_) = command.run_for(words) else { return Err(Refusal::Fallback) };
     let role = || role.unwrap_or_default().to_owned();
-    cached_script(&node.scripts, words, role).map(Step::Script).map_err(|_| Refusal::NeedsText)
+    cached_script(&node.scripts, words, role)
+        .map(PreparedCommand::Script)
+        .map_err(|_| Refusal::NeedsText)
 }
 
 /// The same for a step that needs no script of this node; `None` for others.
-pub(super) fn resolved_step(step: &RemoteStep) -> Option<Step> {
+pub(super) fn resolved_step(step: &RemoteStep) -> Option<PreparedCommand> {
     let words = match step {
         RemoteStep::Words(words) => words,
-        RemoteStep::Script(script) => return Some(Step::Script(script.clone())),
-        RemoteStep::Packed(all) => return Some(Step::Packed(Arc::clone(all))),
-        RemoteStep::Replied(reply) => return Some(Step::Replied(reply.clone())),
+        RemoteStep::Script(script) => return Some(PreparedCommand::Script(script.clone())),
+        RemoteStep::Packed(all) => return Some(PreparedCommand::Packed(Arc::clone(all))),
+        RemoteStep::Replied(reply) => return Some(PreparedCommand::Replied(reply.clone())),
     };
     let command = table::find(words.first()?).filter(|command| command.check(words).is_ok())?;
     let run = command.run_for(words);
     matches!(run, Run::Data(_) | Run::Waiting(_) | Run::Publish(_))
-        .then(|| Step::Data(run, words.clone()))
+        .then(|| PreparedCommand::Data(run, words.clone()))
 }

@@ -146,8 +146,11 @@ impl Client {
         let caller = self.remote_caller.as_ref().map(|caller| caller.number);
         if !message.commands.iter().any(RemoteCommand::publishes) {
             let is_checked = !message.commands.iter().all(release_0_3::leader_understands);
-            let (place, commands) = ((&self.keyspace, partition), (message.encode(), caller));
-            match frontend.run_on_leader(place, commands, is_checked, ctx).await {
+            let (keyspace, commands) = (&self.keyspace, message.encode());
+            match frontend
+                .run_on_leader(keyspace, partition, commands, caller, is_checked, ctx)
+                .await
+            {
                 Err(Error::Unimplemented(_)) => {}
                 result => return result,
             }
@@ -160,10 +163,11 @@ impl Client {
     }
 
     /// Runs a transaction solo, on the shard that has the keyspace.
-    pub(crate) async fn change_anywhere(
+    pub(crate) async fn transact_anywhere(
         &mut self,
         change: &ReadModifyWrite,
-        (origin, writes): (&Origin<'_>, bool),
+        origin: &Origin<'_>,
+        writes: bool,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         let (reach, class) = match origin {
@@ -173,26 +177,28 @@ impl Client {
             }
         };
         if let Some(words) = origin.survey() {
-            return Box::pin(self.survey(words, (change, origin), work)).await;
+            return Box::pin(self.survey(words, change, origin, work)).await;
         }
-        self.change_whole(change, (origin, writes), (&reach, class), work).await
+        self.transact_on_one_shard(change, origin, writes, &reach, class, work).await
     }
 
     /// The same for a transaction that needs only one shard.
-    pub(super) async fn change_whole(
+    pub(super) async fn transact_on_one_shard(
         &mut self,
         change: &ReadModifyWrite,
-        (origin, writes): (&Origin<'_>, bool),
-        kind: (&Reach, CostClass),
+        origin: &Origin<'_>,
+        writes: bool,
+        reach: &Reach,
+        class: CostClass,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         route!(
-            self.change(change, kind, work).await,
-            shard => Box::pin(self.change_elsewhere(shard, origin, writes, work)).await
+            self.transact(change, reach, class, work).await,
+            shard => Box::pin(self.transact_elsewhere(shard, origin, writes, work)).await
         )
     }
 
-    async fn change_elsewhere(
+    async fn transact_elsewhere(
         &mut self,
         shard: u32,
         origin: &Origin<'_>,

@@ -21,7 +21,7 @@ use crate::{
     },
     error::Result,
     proto::link::{RedisAnswer, redis_command::Work as Wanted},
-    service::{Pieces, Reach, route, wrong_answer},
+    service::{PendingPartitions, Reach, route, wrong_answer},
     state::{PartitionSet, ScanCursor},
 };
 
@@ -52,7 +52,8 @@ impl Client {
     pub(super) async fn survey(
         &mut self,
         words: &[Bytes],
-        (change, origin): (&ReadModifyWrite, &Origin<'_>),
+        change: &ReadModifyWrite,
+        origin: &Origin<'_>,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         let mut all = PartitionSet::ALL;
@@ -61,8 +62,8 @@ impl Client {
             Some(map) if self.port != Port::Usual => all = map.own(),
             Some(map) if map.has_slot_rule() => {}
             _ => {
-                let kind = (&Reach::Partitions(all), CostClass::of(self.role(), words));
-                match self.change_whole(change, (origin, false), kind, work).await {
+                let (reach, class) = (Reach::Partitions(all), CostClass::of(self.role(), words));
+                match self.transact_on_one_shard(change, origin, false, &reach, class, work).await {
                     // The owner of a keyspace may know before this node that it is spread.
                     Err(error) if error.apart().is_some() => {}
                     done => return done,
@@ -81,8 +82,11 @@ impl Client {
         Ok(reply.unwrap_or_else(|error| error))
     }
 
-    fn pieces(&self, partitions: PartitionSet) -> Pieces {
-        Pieces::of(partitions, self.node.frontend.partition_map(&self.keyspace).as_deref())
+    fn pieces(&self, partitions: PartitionSet) -> PendingPartitions {
+        PendingPartitions::of(
+            partitions,
+            self.node.frontend.partition_map(&self.keyspace).as_deref(),
+        )
     }
 
     /// The replies of all these partitions, one after the other.
@@ -180,7 +184,7 @@ impl Client {
         route!(self.scan_local_partitions(words, piece, work).await, shard => {
             let command = RemoteCommand::One(RemoteStep::Words(words.to_vec()));
             let wanted = Wanted::Commands(self.message(vec![command]).encode());
-            let answer = self.forward_piece((shard, Some(piece)), wanted, false, work).await;
+            let answer = self.forward_piece( shard, Some(piece), wanted, false, work).await;
             answer.map(|answer| answer.map(words_in))
         })
     }
@@ -193,9 +197,9 @@ impl Client {
         work: &mut WorkBudget,
     ) -> Result<Words> {
         let step = resolved_step(&RemoteStep::Words(words.to_vec())).ok_or_else(unknown)?;
-        let Plan::Change(change) = step.plan() else { return Err(unknown()) };
-        let kind = (&Reach::Partitions(piece), CostClass::of(self.role(), words));
-        let (reply, mut found) = (self.change(&change, kind, work).await?, Vec::new());
+        let Plan::Optimistic(change) = step.plan() else { return Err(unknown()) };
+        let (reach, class) = (Reach::Partitions(piece), CostClass::of(self.role(), words));
+        let (reply, mut found) = (self.transact(&change, &reach, class, work).await?, Vec::new());
         Ok(flatten(reply, &mut found).map(|()| found))
     }
 }

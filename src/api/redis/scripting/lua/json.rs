@@ -175,7 +175,7 @@ fn quote(value: &[u8], text: &mut Vec<u8>) {
 pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
     within_budget(text.len() / STEP_BYTES)?;
     let mut tokens = Tokens { text, at: 0 };
-    let mut open: Vec<(Table, Place)> = Vec::new();
+    let mut open: Vec<(Table, Destination)> = Vec::new();
     let mut token = tokens.next(lua);
     loop {
         within_budget(1)?;
@@ -196,7 +196,7 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
                     Value::Table(table)
                 } else {
                     let place = if is_array {
-                        Place::Index(1)
+                        Destination::Index(1)
                     } else {
                         let key = tokens.key(lua, token)?;
                         token = tokens.next(lua);
@@ -219,35 +219,36 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
                 };
             };
             let set = match &*place {
-                Place::Index(index) => table.raw_set(*index, value),
-                Place::Key(key) => table.raw_set(key, value),
+                Destination::Index(index) => table.raw_set(*index, value),
+                Destination::Key(key) => table.raw_set(key, value),
             };
             set.map_err(|error| text_of(&error))?;
             match (&mut *place, &token.1) {
-                (Place::Index(index), Token::Mark(b',')) => {
+                (Destination::Index(index), Token::Mark(b',')) => {
                     *index += 1;
                     token = tokens.next(lua);
                     break;
                 }
-                (Place::Key(_), Token::Mark(b',')) => {
+                (Destination::Key(_), Token::Mark(b',')) => {
                     token = tokens.next(lua);
                     *place = tokens.key(lua, token)?;
                     token = tokens.next(lua);
                     break;
                 }
-                (Place::Index(_), Token::Mark(b']')) | (Place::Key(_), Token::Mark(b'}')) => {
+                (Destination::Index(_), Token::Mark(b']'))
+                | (Destination::Key(_), Token::Mark(b'}')) => {
                     value = Value::Table(table.clone());
                     open.pop();
                 }
-                (Place::Index(_), _) => return Err(expected("comma or array end", &token)),
-                (Place::Key(_), _) => return Err(expected("comma or object end", &token)),
+                (Destination::Index(_), _) => return Err(expected("comma or array end", &token)),
+                (Destination::Key(_), _) => return Err(expected("comma or object end", &token)),
             }
         }
     }
 }
 
 /// Where the next value of a table goes.
-enum Place {
+enum Destination {
     Index(i64),
     Key(Value),
 }
@@ -353,12 +354,12 @@ impl Tokens<'_> {
     }
 
     /// The key of an object's next value, and the colon after it.
-    fn key(&mut self, lua: &Lua, token: (usize, Token)) -> Result<Place, String> {
+    fn key(&mut self, lua: &Lua, token: (usize, Token)) -> Result<Destination, String> {
         let (_, Token::Value(key @ Value::String(_), _)) = token else {
             return Err(expected("object key string", &token));
         };
         match self.next(lua) {
-            (_, Token::Mark(b':')) => Ok(Place::Key(key)),
+            (_, Token::Mark(b':')) => Ok(Destination::Key(key)),
             other => Err(expected("colon", &other)),
         }
     }
