@@ -15,7 +15,7 @@ const LOG_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct CrossSlots(Mutex<Option<Instant>>);
 
 impl Router {
-    /// Counts one beside the hits and misses. Returns whether to log it.
+    /// Counts such a request beside the hits and misses. Returns whether to log it.
     pub(crate) fn count_cross_slot(&self, keyspace: u32) -> bool {
         self.host.reads().count_cross_slot(keyspace);
         let mut logged = self.cross_slots.0.lock();
