@@ -5,11 +5,11 @@
 //!
 //! | layer | module | purpose |
 //! |---|---|---|
-//! | 0 | [`error`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
+//! | 0 | [`error`], [`context`], [`time`], [`text`], [`table`], [`memory`], [`observe`], [`planted`], [`shortcuts`], [`threshold`](mod@threshold), [`proto`] | shared by all layers |
 //! | 1 | [`state`] | PURE: what each command does. No clock, file, socket, thread or random numbers |
 //! | 1 | [`store`] | files on disk: log, vote, identity, snapshots. Handles bytes, not commands |
 //! | 1 | [`history`] | this node's event history on disk: starts, elections, limits, commands |
-//! | 1 | [`accounts`] | the table of all accounts of memory, with their sizes |
+//! | 1 | [`admission`] | admission control: all limits on connections, memory and CPU time |
 //! | 1 | [`net`] | connections in both directions |
 //! | 1 | [`credentials`] | certificates and tokens, kept up to date with their directory |
 //! | 2 | [`backup`] | the file of a backup: its format, how it is written and read |
@@ -17,7 +17,7 @@
 //! | 3 | [`service`] | the `Cache` trait: run a request here, on the leader, or on another shard |
 //! | 3 | [`cluster`] | this node's identity, its peers, and cluster bootstrap |
 //! | 3 | [`kubernetes`] | the Kubernetes API: the desired replicas and the bootstrap record |
-//! | 4 | [`api`], [`client`] | gRPC, Redis and HTTP; the Rust client, a crate of its own in `client` |
+//! | 4 | [`api`], [`client`] | gRPC, Redis and HTTP; the Rust client, a crate of its own in `clients/rust` |
 //! | 5 | [`config`], [`server`], [`mod@bench`] | settings; a node's startup and shutdown; the load harness |
 //! | 6 | `main`, [`cmd`] | the command line |
 //!
@@ -26,10 +26,11 @@
 //!
 //! | crate | modules | depends on |
 //! |---|---|---|
-//! | `client` | `client`, `text` | |
-//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `client` |
+//! | `crates/terms` | what the client and the state share: conditions, policies, hash slots | |
+//! | `clients/rust` | `client`, `text` | `terms` |
+//! | `crates/base` | `error`, `time`, `table`, `memory`, `planted`, `threshold` | `terms`; in the server also the client |
 //! | `crates/state` | `state`, `backup` | `base` |
-//! | `crates/store` | `store`, `history` | `base` |
+//! | `crates/store` | `store`, `history` | `base`, the client |
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -37,7 +38,7 @@
 // out the top layers, which would make the compiler generate code for the whole server.
 #![cfg_attr(fuzzing, no_main)]
 
-pub mod accounts;
+pub mod admission;
 pub mod api;
 #[cfg(not(fuzzing))]
 pub mod bench;
@@ -46,6 +47,7 @@ pub mod cluster;
 pub mod cmd;
 #[cfg(not(fuzzing))]
 pub mod config;
+pub mod context;
 pub mod credentials;
 #[cfg(any(test, fuzzing))]
 mod fuzzer;
@@ -66,8 +68,10 @@ pub use larder_base::{error, memory, planted, table, threshold, time};
 pub use larder_client as client;
 #[doc(hidden)]
 pub use larder_client::text;
-pub use larder_state::{backup, state};
-pub use larder_store::{history, store};
+#[doc(inline)]
+pub use larder_state::{self as state, backup};
+#[doc(inline)]
+pub use larder_store::{self as store, history};
 
 /// jemalloc, whose counters limit requests, with another counter for the fuzz targets.
 #[cfg(any(test, fuzzing))]

@@ -17,11 +17,11 @@ use tokio::{
 
 use super::{
     Stream,
-    connections::{Connection, Connections, Footprint, PortGroup, ReceiveQueues},
     http::Protocol,
     linger,
     tls::{self, PortTls},
 };
+use crate::admission::{Connection, Connections, Footprint, PortGroup, ReceiveQueues, socket};
 
 /// How long a client may take to agree on TLS. Its first byte may take any time, because pools of
 /// clients open connections that they need later. At the limit, such a connection gives way.
@@ -186,14 +186,6 @@ impl Drop for Open<'_> {
         if !self.is_done && self.connection.has_backlog() {
             let _ = SockRef::from(socket(self.stream)).set_linger(Some(Duration::ZERO));
         }
-    }
-}
-
-/// The socket of a connection.
-pub fn socket(stream: &Stream) -> &TcpStream {
-    match stream {
-        Stream::Left(socket) => socket,
-        Stream::Right(tls) => tls.get_ref().0,
     }
 }
 

@@ -9,27 +9,29 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::{
-    BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart, WorkBudget,
+    BatchResult, Cache, Completed, Consistency, Ctx, Overflow, TxnResult, ValuePart,
+    cross_shard::reads::ReadAnywhere,
     operations::scan_views::ScanViews,
-    request::{KeyspaceName, Read, Write},
-    shards::{ReadAnywhere, route},
-    txn::{batch::CHECKED_LEVEL, batch_queues::BatchQueues, retry_queue::RetryQueues},
+    queries::{TypedAnswer, TypedQuery, ask, typed},
+    request::{CHECKED_LEVEL, KeyspaceName, NO_KEYSPACE, Read, ReadScope, Write},
+    response::{accepted, wrong_answer},
+    route,
+    txn::{batch_queues::BatchQueues, retry_queue::RetryQueues},
 };
 use crate::{
+    admission::WorkBudget,
     error::{Bounded, Error, Rejection, Result},
     observe::{Limit, Metrics},
     state::{
         Answer, Applied, Command, DEFAULT_KEYSPACE_NAME, Found, Operation, Outcome, Query,
-        SessionId, ValueLimit, Versioned, WriteNumber, database_id, is_database,
+        ValueLimit, Versioned, WriteNumber, database_id, is_database,
     },
     time::UnixMillis,
 };
-
-/// A number that no keyspace ever gets: they are assigned from 0 up and never reused.
-pub(crate) const NO_KEYSPACE: u32 = u32::MAX;
 
 /// A cache, as protocols use it.
 pub struct Frontend {
@@ -44,7 +46,7 @@ pub struct Frontend {
 
 /// The answer to a [`Read`].
 #[derive(Debug)]
-pub struct Got {
+pub struct GetResult {
     /// The state's revision.
     pub revision: u64,
     /// The replicated clock at that revision.
@@ -72,7 +74,11 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Cache::read`].
-    pub async fn query(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+    pub async fn query<Q: TypedQuery>(
+        &self,
+        query: Q,
+        ctx: Ctx,
+    ) -> Result<TypedAnswer<Q::Response>> {
         self.query_with(query, Consistency::Linearizable, ctx).await
     }
 
@@ -80,13 +86,13 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Cache::read`].
-    pub async fn query_with(
+    pub async fn query_with<Q: TypedQuery>(
         &self,
-        query: Query,
+        query: Q,
         consistency: Consistency,
         ctx: Ctx,
-    ) -> Result<Answer> {
-        self.cache.read(query, consistency, ctx).await
+    ) -> Result<TypedAnswer<Q::Response>> {
+        ask(&*self.cache, query, consistency, ctx).await
     }
 
     /// Runs an operation that belongs to no keyspace.
@@ -103,7 +109,7 @@ impl Frontend {
     /// # Errors
     /// As [`Cache::keyspace`].
     pub async fn check_keyspace(&self, keyspace: &KeyspaceName, ctx: Ctx) -> Result<()> {
-        if !self.cache.allows_all(ctx) {
+        if !self.cache.permissions().allows_all(ctx) {
             self.cache.keyspace(keyspace.other().unwrap_or(DEFAULT_KEYSPACE_NAME), ctx).await?;
         }
         Ok(())
@@ -117,16 +123,18 @@ impl Frontend {
     /// As [`Cache::run_on_leader`].
     pub async fn run_on_leader(
         &self,
-        (keyspace, partition): (&KeyspaceName, u8),
-        (commands, caller): (Bytes, Option<WriteNumber>),
+        keyspace: &KeyspaceName,
+        partition: u8,
+        commands: Bytes,
+        caller: Option<WriteNumber>,
         is_checked: bool,
         ctx: Ctx,
     ) -> Result<TxnResult> {
-        let is_checked = is_checked || !self.cache.allows_all(ctx);
+        let is_checked = is_checked || !self.cache.permissions().allows_all(ctx);
         // The node that has numbered a write looks for its outcome on this shard.
-        if let Some(shards) = self.shards().filter(|_| caller.is_none()) {
+        if let Some(router) = self.sharded().filter(|_| caller.is_none()) {
             let id = self.keyspace(keyspace, ctx).await?;
-            let elsewhere = shards.run_elsewhere((id, partition), &commands, is_checked, ctx);
+            let elsewhere = router.run_elsewhere(id, partition, &commands, is_checked, ctx);
             if let Some(ran) = Box::pin(elsewhere).await? {
                 return Ok(ran);
             }
@@ -140,7 +148,7 @@ impl Frontend {
     /// Whether all shards that may run a write of the keyspace are known to have a feature level.
     pub fn all_have_level(&self, keyspace: &KeyspaceName, level: u32) -> bool {
         self.feature_level() >= level
-            && self.shards().is_none_or(|shards| shards.others_have_level(keyspace, level))
+            && self.sharded().is_none_or(|router| router.others_have_level(keyspace, level))
     }
 
     /// Changes or drops a keyspace.
@@ -162,9 +170,9 @@ impl Frontend {
         // After an unknown outcome, the caller takes this error to mean that the drop is complete.
         if is_missing
             && let Some(name) = changed.other().filter(|_| drops)
-            && let Some(shards) = self.shards()
+            && let Some(router) = self.sharded()
         {
-            Box::pin(shards.finish_drop(name, ctx.remaining(begun))).await?;
+            Box::pin(router.finish_drop(name, ctx.remaining(begun))).await?;
         }
         done
     }
@@ -283,6 +291,18 @@ impl Frontend {
         Ok((current, cache.read(query(current), consistency, ctx.remaining(begun)).await?))
     }
 
+    /// The same for a query whose type names its response.
+    pub(crate) fn read_typed<Q: TypedQuery>(
+        &self,
+        name: &KeyspaceName,
+        query: impl Fn(u32) -> Q,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> impl Future<Output = Result<(u32, TypedAnswer<Q::Response>)>> {
+        let read = self.read(name, move |id| query(id).into_query(), consistency, ctx);
+        read.map(|read| read.and_then(|(id, answer)| Ok((id, typed::<Q>(answer)?))))
+    }
+
     /// The same for a linearizable read, if possible of the state at the time of the call.
     ///
     /// # Errors
@@ -315,7 +335,7 @@ impl Frontend {
     ///
     /// # Errors
     /// As [`Frontend::read`].
-    pub async fn get(&self, read: Read, ctx: Ctx) -> Result<Got> {
+    pub async fn get(&self, read: Read, ctx: Ctx) -> Result<GetResult> {
         let Read { keyspace, key, consistency, .. } = read;
         let query = |keyspace| Query::Get { keyspace, keys: vec![key.clone()] };
         let (begun, mut left) = (Instant::now(), ctx);
@@ -323,7 +343,7 @@ impl Frontend {
             self.read(&keyspace, query, consistency, left).await.map(ReadAnywhere::Here),
             shard => {
                 let one = (key.clone(), None, ValuePart::Whole).into();
-                let (of, reads) = ((&keyspace, consistency), [&one]);
+                let (of, reads) = (ReadScope { keyspace: &keyspace, consistency }, [&one]);
                 // One value has a limit of its own.
                 let (mut all, mut work) = (usize::MAX, WorkBudget::default());
                 let limit = (&mut all, Overflow::Refuse);
@@ -351,12 +371,12 @@ impl Frontend {
         revision: u64,
         clock: UnixMillis,
         found: Option<Versioned>,
-    ) -> Got {
+    ) -> GetResult {
         let hit = u64::from(found.is_some());
         self.metrics.reads.count(keyspace, hit, 1 - hit);
         let expires = found.as_ref().is_some_and(|found| found.deadline.is_some());
         let ttl_clock = if expires { self.ttl_clock(clock) } else { clock };
-        Got { revision, clock, ttl_clock, found }
+        GetResult { revision, clock, ttl_clock, found }
     }
 
     /// The time from which remaining TTLs count, for a read answered at `clock`.
@@ -364,34 +384,34 @@ impl Frontend {
     /// The replicated clock stands still while nothing is written, so this estimates its current
     /// value.
     pub fn ttl_clock(&self, clock: UnixMillis) -> UnixMillis {
-        self.cache.now().map_or(clock, |now| now.max(clock))
+        self.cache.replica().now().map_or(clock, |now| now.max(clock))
     }
 
     /// How far the date is ahead of the replicated clock, in milliseconds. Absolute times of
     /// clients count by the date.
     pub fn date_ahead_ms(&self) -> i64 {
-        self.cache.date_ahead_ms()
+        self.cache.replica().date_ahead_ms()
     }
 
     /// The same for the shard of a key.
     pub fn date_ahead_ms_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> i64 {
-        let elsewhere = self.shards().and_then(|shards| shards.date_ahead_ms(keyspace, key));
+        let elsewhere = self.sharded().and_then(|router| router.date_ahead_ms(keyspace, key));
         elsewhere.unwrap_or_else(|| self.date_ahead_ms())
     }
 
     /// The feature level of the cluster, or a lower one if it has just risen.
     pub fn feature_level(&self) -> u32 {
-        self.cache.feature_level()
+        self.cache.replica().feature_level()
     }
 
     /// The limit for new values on this shard. It needs a lock, so only large requests ask.
     pub fn value_limit(&self) -> ValueLimit {
-        self.cache.value_limit()
+        self.cache.replica().value_limit()
     }
 
-    /// See [`Cache::has_slow_network`].
+    /// See [`ReplicaInfo::has_slow_network`](super::ReplicaInfo::has_slow_network).
     pub fn has_slow_network(&self) -> bool {
-        self.cache.has_slow_network()
+        self.cache.replica().has_slow_network()
     }
 
     /// Counts the write if `error` says that the state refused it at a limit.
@@ -412,42 +432,14 @@ impl Frontend {
 }
 
 /// The answer of another shard to the read of one key.
-fn got_elsewhere(BatchResult { revision, clock, mut results, .. }: BatchResult) -> Result<Got> {
+fn got_elsewhere(
+    BatchResult { revision, clock, mut results, .. }: BatchResult,
+) -> Result<GetResult> {
     let Completed { outcome, ttl_clock } = results.pop().ok_or_else(wrong_answer)?;
     let Outcome::Got(found) = outcome? else { return Err(wrong_answer()) };
-    Ok(Got { revision, clock, ttl_clock, found })
-}
-
-/// Turns a rejection into an error.
-pub(crate) fn accepted(applied: Applied) -> Result<Applied> {
-    match applied.outcome {
-        Outcome::Rejected(rejection) => Err(rejection.into()),
-        _ => Ok(applied),
-    }
+    Ok(GetResult { revision, clock, ttl_clock, found })
 }
 
 fn is_no_keyspace(error: &Error) -> bool {
     *error == Error::Rejected(Rejection::NoKeyspace)
-}
-
-/// The error for an answer that does not match its query. [`Cache`] broke its contract.
-pub fn wrong_answer() -> Error {
-    Error::Unavailable("the answer does not match the query; this is a bug in Larder".to_owned())
-}
-
-/// The error for an outcome that does not match its operation.
-///
-/// In a session, the client has used one sequence number for two operations. Otherwise [`Cache`]
-/// broke its contract.
-pub fn wrong_outcome(session: Option<SessionId>) -> Error {
-    match session {
-        Some(id) => Error::Invalid(format!(
-            "sequence {} of the session was already used for another operation, which was \
-             applied; this one was not applied; use a new sequence for each write",
-            id.sequence
-        )),
-        None => Error::OutcomeUnknown(
-            "the outcome does not match the operation; this is a bug in Larder".to_owned(),
-        ),
-    }
 }

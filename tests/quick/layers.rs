@@ -20,7 +20,9 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 /// `text` belong to the client's crate.
 const LAYERS: &[(&str, u8)] = &[
     ("error", 0),
+    ("context", 0),
     ("time", 0),
+    ("terms", 0),
     ("text", 0),
     ("table", 0),
     ("memory", 0),
@@ -32,7 +34,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("fuzz", 0),
     ("state", 1),
     ("store", 1),
-    ("accounts", 1),
+    ("admission", 1),
     ("net", 1),
     ("history", 1),
     ("credentials", 1),
@@ -51,16 +53,21 @@ const LAYERS: &[(&str, u8)] = &[
     ("fuzzer", 6),
 ];
 
+/// The modules that are a whole crate, each with its parts that have a layer of their own.
+const WHOLE_CRATES: &[(&str, &[&str])] =
+    &[("terms", &[]), ("state", &["backup"]), ("store", &["history"])];
+
 /// Allowed imports within a layer, as (importing module, imported module).
 const PAIRS: &[(&str, &str)] = &[
     ("observe", "error"),
     ("observe", "time"),
     ("time", "error"),
+    ("error", "terms"),
     // The history checks the free space on the disk.
     ("history", "store"),
-    // The table of accounts has the state's limit on apply, and the sizes for connections.
-    ("accounts", "state"),
-    ("net", "accounts"),
+    // Admission control knows the sizes of values, and decides which connections a port keeps.
+    ("admission", "state"),
+    ("net", "admission"),
     // Credentials become the TLS settings of connections.
     ("credentials", "net"),
     // Bootstrap and the reconciler read the number of replicas and the bootstrap record.
@@ -73,7 +80,7 @@ const PAIRS: &[(&str, &str)] = &[
 /// Paths that only these modules may name.
 const ONLY_IN: &[(&[&str], &[&str])] = &[
     (&["crate", "proto", "raft"], &["raft"]),
-    (&["crate", "proto", "v1"], &["api", "bench"]),
+    (&["crate", "proto", "v1"], &["api", "bench", "service"]),
     (&["crate", "config"], &["server", "cmd"]),
 ];
 
@@ -82,11 +89,11 @@ const CRATES: &[(&str, &[&str])] = &[
     // Everything else names `crate::client`.
     (
         "larder_client",
-        &["error", "history", "credentials", "net", "proto", "raft", "service", "state"],
+        &["admission", "error", "history", "credentials", "net", "proto", "raft", "service"],
     ),
     ("openraft", &["raft"]),
     ("sled", &["history"]),
-    ("tokio_rustls", &["credentials", "kubernetes", "net"]),
+    ("tokio_rustls", &["admission", "credentials", "kubernetes", "net"]),
 ];
 
 /// Paths that the pure state may not name: time, files, sockets, threads, runtimes, randomness.
@@ -108,7 +115,7 @@ const BANNED_IN_STATE: &[&[&str]] = &[
 /// Words that the pure state may not use, whatever their path.
 const BANNED_WORDS_IN_STATE: &[&str] = &["Instant", "SystemTime", "async", "await", "f32", "f64"];
 /// Scores are floats. IEEE 754 fixes the results of what this file does with them.
-const FLOATS_IN_STATE: (&str, &str) = ("crates/state/src/state/elements/score.rs", "f64");
+const FLOATS_IN_STATE: (&str, &str) = ("crates/state/src/elements/score.rs", "f64");
 /// Unordered collections need a comment in the pure state that says why their order has no effect.
 const UNORDERED: &[&str] = &["HashMap", "HashSet", "RandomState"];
 const UNORDERED_PERMIT: &str = "lookup only:";
@@ -144,11 +151,21 @@ impl Source {
         parts.as_path().strip_prefix("src").ok()
     }
 
-    /// The file's top-level module, or `None` for `lib.rs` and files outside `src`.
+    /// The module of the server that the file's whole crate is, if any.
+    fn whole_crate(&self) -> Option<&'static str> {
+        let is_own = |name: &&str| self.path.starts_with(Path::new("crates").join(name));
+        WHOLE_CRATES.iter().map(|(name, _)| *name).find(is_own)
+    }
+
+    /// The file's top-level module as the server names it, or `None` for a `lib.rs` that only lists
+    /// modules, and for files outside `src`.
     fn module(&self) -> Option<String> {
         let first = self.within_crate()?.components().next()?.as_os_str().to_str()?;
         let name = first.strip_suffix(".rs").unwrap_or(first);
-        (name != "lib").then(|| name.to_owned())
+        match self.whole_crate() {
+            Some(whole) if !stands_apart(whole, name) => Some(whole.to_owned()),
+            _ => (name != "lib").then(|| name.to_owned()),
+        }
     }
 
     /// The depth of the file's module: 1 for `src/a.rs` and `src/a/mod.rs`.
@@ -286,6 +303,25 @@ fn layer(module: &str) -> Option<u8> {
     LAYERS.iter().find(|(name, _)| *name == module).map(|(_, layer)| *layer)
 }
 
+/// Whether the server has this name of a whole crate as a top-level module.
+fn stands_apart(whole: &str, name: &str) -> bool {
+    WHOLE_CRATES.iter().any(|(one, apart)| *one == whole && apart.contains(&name))
+}
+
+/// Turns `crate::Log` within the store, and `larder_store::Log`, into `crate::store::Log`.
+fn name_as_in_server(path: &mut Vec<String>, source: &Source) {
+    let named = |name: &&str| path[0].strip_prefix("larder_") == Some(*name);
+    let whole = match path[0].as_str() {
+        "crate" => source.whole_crate(),
+        _ => WHOLE_CRATES.iter().map(|(name, _)| *name).find(named),
+    };
+    if let Some(whole) = whole
+        && path.get(1).is_some_and(|name| !stands_apart(whole, name) && layer(name) != Some(0))
+    {
+        path.splice(..1, ["crate".to_owned(), whole.to_owned()]);
+    }
+}
+
 /// All violations of the layers in these files.
 fn violations(sources: &[Source]) -> Vec<String> {
     let mut wrong = Vec::new();
@@ -298,7 +334,8 @@ fn violations(sources: &[Source]) -> Vec<String> {
             ));
             continue;
         }
-        for named in paths(source) {
+        for mut named in paths(source) {
+            name_as_in_server(&mut named.path, source);
             wrong.extend(
                 bad_path(&module, &named.path).map(|what| source.violation(named.line, &what)),
             );
@@ -326,12 +363,6 @@ fn bad_path(module: &str, path: &[String]) -> Option<String> {
                 "`{shown}` in `{module}`: only {allowed:?} may name the crate {name}"
             ));
         }
-    }
-    let is_impure = |name: &String| name != "terms" && name != "slots";
-    if module == "state" && path[0] == "larder_client" && path.get(1).is_some_and(is_impure) {
-        return Some(format!(
-            "`{shown}` in `state`: only `terms` and `slots` of the client's crate are pure"
-        ));
     }
     if module == "state" && BANNED_IN_STATE.iter().any(|banned| starts_with(path, banned)) {
         return Some(format!("`{shown}` in `state`, which is pure"));
@@ -466,7 +497,7 @@ fn collect(dir: &Path, root: &Path, wanted: fn(&Path) -> bool, found: &mut Vec<S
     entries.sort();
     for path in entries {
         let name = path.file_name().unwrap().to_string_lossy();
-        let is_made = ["target", "proto/generated", "client/generated"]
+        let is_made = ["target", "proto/generated", "clients/rust/generated"]
             .iter()
             .any(|made| path == root.join(made));
         if name.starts_with('.') || is_made {
@@ -566,7 +597,7 @@ fn a_planted_threshold_without_a_count_is_found() {
 fn no_test_sleeps() {
     let mut wrong: Vec<String> =
         files_of("tests", is_rust).iter().flat_map(|s| sleeps(s, false)).collect();
-    wrong.extend(rust_files(&["src", "crates", "client/src"]).iter().flat_map(|s| {
+    wrong.extend(rust_files(&["src", "crates", "clients/rust/src"]).iter().flat_map(|s| {
         let is_test =
             s.path.file_stem().is_some_and(|n| n == "tests") || s.path.iter().any(|c| c == "tests");
         sleeps(s, !is_test)
@@ -582,7 +613,7 @@ fn missing_code(page: &Source) -> Vec<String> {
     let pieces: Vec<&str> = text.split('`').collect();
     let mut wrong = Vec::new();
     for (at, path) in pieces.iter().enumerate().skip(1).step_by(2) {
-        if !["src/", "crates/", "client/", "tests/", "proto/"]
+        if !["src/", "crates/", "clients/", "tests/", "proto/"]
             .iter()
             .any(|folder| path.starts_with(folder))
         {
@@ -636,7 +667,7 @@ fn said(path: &str, text: &str) -> String {
 #[test]
 fn planted_violations_are_found() {
     let planted = [
-        ("crates/state/src/state/a.rs", "use crate::store::Log;", "`store` is layer 1"),
+        ("crates/state/src/a.rs", "use larder_store::Log;", "`store` is layer 1"),
         ("src/store/a.rs", "fn f() { crate::raft::x() }", "`raft` is layer 2"),
         (
             "src/raft/a.rs",
@@ -654,13 +685,13 @@ fn planted_violations_are_found() {
         ("src/api/a.rs", "use crate::client::Client;", "not a lower one"),
         ("src/cmd/a.rs", "use larder_client::Client;", "crate larder_client"),
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "use larder_client::{Client, terms::Policy};",
             "larder_client::Client",
         ),
         ("src/main.rs", "use larder::client::Client; use larder::unheard::X;", ""),
         ("src/api/grpc.rs", "use crate::proto::raft::Header;", "only [\"raft\"]"),
-        ("src/service/a.rs", "use crate::proto::v1 as pb;", "may name it"),
+        ("src/cluster/a.rs", "use crate::proto::v1 as pb;", "may name it"),
         ("src/raft/a.rs", "use crate::proto::{raft as pb, v1};", "crate::proto::v1"),
         ("src/raft/a.rs", "use crate::proto;", "as a whole"),
         ("src/api/a.rs", "use crate::config::Config;", "may name it"),
@@ -668,14 +699,14 @@ fn planted_violations_are_found() {
         ("src/raft/a.rs", "fn f(d: sled::Db) {}", "crate sled"),
         ("src/cluster/a.rs", "fn f(c: tokio_rustls::TlsConnector) {}", "crate tokio_rustls"),
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "use std::{collections::BTreeMap, time::Duration};",
             "std::time::Duration",
         ),
-        ("crates/state/src/state/a.rs", "fn f() { tokio::spawn(g()) }", "tokio::spawn"),
-        ("crates/state/src/state/a.rs", "fn f(now: Instant) {}", "`Instant`"),
-        ("crates/state/src/state/a.rs", "async fn f() {}", "`async`"),
-        ("crates/state/src/state/a.rs", "let m: HashMap<u8, u8>;", "lookup only"),
+        ("crates/state/src/a.rs", "fn f() { tokio::spawn(g()) }", "tokio::spawn"),
+        ("crates/state/src/a.rs", "fn f(now: Instant) {}", "`Instant`"),
+        ("crates/state/src/a.rs", "async fn f() {}", "`async`"),
+        ("crates/state/src/a.rs", "let m: HashMap<u8, u8>;", "lookup only"),
         ("src/elsewhere/mod.rs", "", "has no layer"),
     ];
     for (path, text, expected) in planted {
@@ -692,18 +723,15 @@ fn planted_violations_are_found() {
 fn what_is_allowed_is_not_flagged() {
     let fine = [
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "// use crate::store::Log;\n/* tokio::spawn */ const S: &str = \"crate::raft::x\";",
         ),
         (
-            "crates/state/src/state/a.rs",
+            "crates/state/src/a.rs",
             "const R: &str = r#\"use \"sled::Db\"\"#; const C: char = '\"'; fn f<'a>(x: &'a str) {}",
         ),
-        ("crates/state/src/state/a.rs", "// lookup only: never iterated\nlet m: HashMap<u8, u8>;"),
-        (
-            "crates/state/src/state/a/b.rs",
-            "use super::super::command::Command; use crate::error::Error;",
-        ),
+        ("crates/state/src/a.rs", "// lookup only: never iterated\nlet m: HashMap<u8, u8>;"),
+        ("crates/state/src/a/b.rs", "use super::super::command::Command; use crate::error::Error;"),
         (
             "src/raft/mod.rs",
             "use crate::{state::{self, Command}, store::Log, proto::raft as pb}; use openraft::Raft;",
@@ -841,6 +869,111 @@ fn planted_violations_in_the_redis_api_are_found() {
         let found = redis_violations(&Source::new(format!("src/api/redis/{path}"), text));
         assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
     }
+}
+
+/// The layers of `src/service`, from the lowest. The modules of one layer may import each other.
+/// Its `mod.rs` describes them.
+const SERVICE_LAYERS: &[&[&str]] = &[
+    &["cache", "request", "atomic_read", "queries", "response"],
+    &["replica"],
+    &["routing"],
+    &["placement"],
+    &["frontend", "operations", "txn", "cross_shard"],
+    &["node"],
+    &["auth", "monitoring"],
+    &["answering", "streams"],
+];
+
+/// The upward imports in a file of `src/service`. `root` is its `mod.rs`, which re-exports names.
+fn service_violations(source: &Source, root: &[Named]) -> Vec<String> {
+    let rank = |name: &str| SERVICE_LAYERS.iter().position(|layer| layer.contains(&name));
+    let rank_of_export = |name: &String| {
+        let exports = root.iter().filter(|named| named.path.last() == Some(name));
+        exports.filter_map(|named| rank(&named.path[0])).min()
+    };
+    let inside = source.path.strip_prefix("src/service").unwrap();
+    let module = inside.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    if module == "mod" {
+        return Vec::new();
+    }
+    let Some(own_rank) = rank(module) else {
+        return vec![source.violation(0, &format!("add `{module}` to SERVICE_LAYERS"))];
+    };
+    let as_crate = Source::new(Path::new("src").join(inside), source.text.as_str());
+    let mut wrong = Vec::new();
+    for (named, relative) in paths(source).iter().zip(paths(&as_crate)) {
+        let target = if starts_with(&named.path, &["crate", "service"]) {
+            named.path.get(2)
+        } else {
+            relative.path.get(1).filter(|_| named.path[0] == "super" && relative.path[0] == "crate")
+        };
+        let shown = named.path.join("::");
+        // `Cache` hands out the router, which is built on a cache itself.
+        let target = target.filter(|name| module != "cache" || *name != "Router");
+        if target.and_then(|name| rank(name).or_else(|| rank_of_export(name))) > Some(own_rank) {
+            wrong.push(source.violation(named.line, &format!("`{shown}` is above `{module}`")));
+        }
+        // Shards call each other's gRPC methods for streams.
+        if starts_with(&named.path, &["crate", "proto", "v1"]) && module != "streams" {
+            wrong.push(source.violation(named.line, &format!("only `streams` may name `{shown}`")));
+        }
+    }
+    wrong
+}
+
+#[test]
+fn the_service_imports_only_from_lower_layers() {
+    let sources = files_of("src/service", is_rust);
+    let root = paths(sources.iter().find(|it| it.path == Path::new("src/service/mod.rs")).unwrap());
+    let wrong: Vec<_> = sources.iter().flat_map(|it| service_violations(it, &root)).collect();
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+
+    let planted = [
+        ("routing/a.rs", "use crate::service::PlacementDriver;", 1),
+        ("replica/a.rs", "use super::super::routing::link::Link;", 1),
+        ("frontend.rs", "use super::{ClusterView, Router};", 1),
+        ("node/a.rs", "use crate::proto::v1 as pb;", 1),
+        ("elsewhere.rs", "", 1),
+        ("txn/a.rs", "use crate::service::{Cache, Frontend, Router};", 0),
+    ];
+    for (path, text, count) in planted {
+        let found = service_violations(&Source::new(format!("src/service/{path}"), text), &root);
+        assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
+    }
+}
+
+/// The files of `src/api` that show the topology or the status of shards, or administer them.
+const SEE_SHARDS: &[&str] = &[
+    "grpc/cluster.rs",
+    "grpc/shards.rs",
+    "redis/commands/cluster_commands.rs",
+    "redis/commands/info.rs",
+    "redis/connection/redirect.rs",
+    "redis/node/other_shards.rs",
+];
+
+/// Where another file of `src/api` reaches the router or the placement driver.
+fn uses_of_shards(source: &Source) -> Vec<String> {
+    if SEE_SHARDS.iter().any(|file| source.path == Path::new("src/api").join(file)) {
+        return Vec::new();
+    }
+    let reaches = |words: &&[Token]| match words[0].text.as_str() {
+        "Router" | "PlacementDriver" => true,
+        "router" | "placement" => words[1].text == "(",
+        _ => false,
+    };
+    let found = source.tokens().windows(2).filter(reaches);
+    let advice = "a protocol does not route: add a method to `Frontend` or `ClusterView`";
+    found.map(|words| source.violation(words[0].line, advice)).collect()
+}
+
+#[test]
+fn protocols_reach_the_router_only_for_topology_and_status() {
+    let wrong: Vec<_> = files_of("src/api", is_rust).iter().flat_map(uses_of_shards).collect();
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+
+    let planted = Source::new("src/api/a.rs", "fn f(a: &Router) { cluster.placement() }");
+    assert_eq!(uses_of_shards(&planted).len(), 2);
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::{
@@ -15,18 +14,19 @@ use super::{
     pipeline,
 };
 use crate::{
+    admission::{BACKUPS, EVENT_STREAMS, MAX_OPERATIONS},
     error::Result,
     memory::{self, Usage},
     proto::v1 as pb,
     service::{
-        BACKUPS, BulkDeleted, Ctx, EVENT_STREAMS, KeyspaceName, MAX_OPERATIONS, MAX_VIEWS,
-        record_command, wrong_answer,
+        BulkDeleted, Ctx, KeyspaceList, KeyspaceName, KeyspaceUsage, MAX_VIEWS, queries::GetLimits,
+        record_command,
     },
     state::{
-        Found, LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
+        LimitsInfo, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, MAX_CLAIM_MS,
         MAX_HASH_FIELDS, MAX_KEY_BYTES, MAX_KEYSPACE_NAME_BYTES, MAX_KEYSPACES,
         MAX_SESSION_OUTCOMES, MAX_SESSIONS, MAX_TTL_MS, MAX_TXN_ANSWER_BYTES, MAX_TXN_OPERATIONS,
-        MAX_WATCHED_RANGES, Operation, Policy, Query, SESSION_IDLE_MS, database_id,
+        MAX_WATCHED_RANGES, Operation, Policy, SESSION_IDLE_MS, database_id,
     },
 };
 
@@ -46,7 +46,7 @@ impl Api {
         let ctx = ctx.remaining(begun);
         let done = match shard {
             0 => self.frontend.command(create, ctx).await?,
-            _ => self.installation()?.create_on(shard, create, ctx).await?,
+            _ => self.create_on_shard(shard, create, ctx).await?,
         };
         Ok(pb::CreateKeyspaceResponse { header: self.header(done.revision, done.clock) })
     }
@@ -56,29 +56,19 @@ impl Api {
         _: pb::ListKeyspacesRequest,
         ctx: Ctx,
     ) -> Result<pb::ListKeyspacesResponse> {
-        let begun = Instant::now();
-        let shards = self.frontend.shards();
-        let elsewhere = OptionFuture::from(shards.map(|shards| shards.survey(ctx))).await;
-        let answer = self.frontend.query(Query::Keyspaces, ctx.remaining(begun)).await?;
-        let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
-        let mut reads = self.cluster.reads(ctx.remaining(begun)).await;
-        let mut elsewhere = elsewhere.unwrap_or_default();
-        reads.unanswered.append(&mut elsewhere.unanswered);
-        let keyspaces = keyspaces.into_iter().map(|info| {
-            let shard = shards.map_or(0, |shards| shards.first_owner(info.id));
-            let spread = self.cluster.installation().is_some_and(|all| all.is_spread(info.id));
-            let (here, there) = (reads.of(info.id), elsewhere.of(info.id));
-            let (hits, misses) = match shard == self.cluster.shard() {
-                _ if spread => (here.hits + there.hits, here.misses + there.misses),
-                true => (here.hits, here.misses),
-                false => (there.hits, there.misses),
-            };
-            pb::Keyspace { hits, misses, shard, spread, ..convert::keyspace_info(info) }
-        });
+        let KeyspaceList { revision, clock, keyspaces, unanswered } =
+            KeyspaceList::gather(&self.frontend, &*self.cluster, ctx).await?;
+        let keyspace = |KeyspaceUsage { info, shard, is_spread, hits, misses }| pb::Keyspace {
+            hits,
+            misses,
+            shard,
+            spread: is_spread,
+            ..convert::keyspace_info(info)
+        };
         Ok(pb::ListKeyspacesResponse {
-            header: self.header(answer.revision, answer.clock),
-            keyspaces: keyspaces.collect(),
-            unanswered: reads.unanswered,
+            header: self.header(revision, clock),
+            keyspaces: keyspaces.into_iter().map(keyspace).collect(),
+            unanswered,
         })
     }
 
@@ -130,11 +120,11 @@ impl Api {
         _: pb::GetLimitsRequest,
         ctx: Ctx,
     ) -> Result<pb::GetLimitsResponse> {
-        let answer = self.frontend.query(Query::Limits, ctx).await?;
-        let Found::Limits(mut limits) = answer.found else { return Err(wrong_answer()) };
+        let answer = self.frontend.query(GetLimits {}, ctx).await?;
+        let mut limits = answer.found;
         let memory = memory(&limits);
-        if let Some(shards) = self.frontend.shards() {
-            limits = shards.first_limits(ctx).await?;
+        if let Some(first) = self.frontend.limits_of_first_shard(ctx).await? {
+            limits = first;
         }
         Ok(pb::GetLimitsResponse {
             header: self.header(answer.revision, answer.clock),

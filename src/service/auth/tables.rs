@@ -10,11 +10,16 @@ use std::{
 
 use futures::FutureExt;
 
-use super::quota::{Level, Owner, Quota};
+use super::quota::{Level, Quota};
 use crate::{
+    context::Owner,
     error::{Error, Result},
     observe::{Limit, Metrics},
-    service::{Cache, Consistency, Ctx, RoleId, frontend::wrong_answer},
+    service::{
+        Cache, Consistency, Ctx, RoleId,
+        queries::{GetLimits, ask},
+        wrong_answer,
+    },
     state::{
         Applied, Command, Found, LimitsInfo, MAX_SESSIONS, Operation, Outcome, Query, TableChange,
     },
@@ -150,11 +155,10 @@ impl Table {
             };
             self.shares.retain(|number| open.contains(&number));
         }
-        let Found::Limits(limits) = look(cache, Query::Limits, ctx).await? else {
-            return Err(wrong_answer());
-        };
+        let own = Ctx::within(ctx.timeout);
+        let limits = ask(cache, GetLimits {}, Consistency::LOCAL, own).await?.found;
         let limits =
-            cache.shards().and_then(|shards| shards.limits_for(keyspace)).unwrap_or(limits);
+            cache.sharded().and_then(|router| router.limits_for(keyspace)).unwrap_or(limits);
         if self.shares.take(owner, number, amount, (self.level)(&limits)) {
             return Ok(());
         }
@@ -169,8 +173,8 @@ impl Table {
 
 /// Whether another shard may have the claims of a keyspace.
 fn is_elsewhere(cache: &dyn Cache, keyspace: u32) -> bool {
-    cache.shards().is_some_and(|shards| {
-        shards.partition_map(keyspace).is_some() || shards.shard_of(keyspace) != shards.number()
+    cache.sharded().is_some_and(|router| {
+        router.partition_map(keyspace).is_some() || router.shard_of(keyspace) != router.number()
     })
 }
 

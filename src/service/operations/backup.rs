@@ -32,19 +32,18 @@ use tokio::{
 };
 
 use crate::{
+    admission::Permit,
     backup::{Head, KeyspaceHead, Lacking, NodeHead, Writer, key_parts},
     error::{Error, Result},
     memory::{self, Hold},
     planted::{self, Bug},
     raft::{DATE_TOLERANCE_MS, Replayed},
     service::{
-        Consistency, Ctx, Permit,
-        frontend::{Frontend, wrong_answer},
+        Consistency, Ctx,
+        frontend::Frontend,
+        queries::{FreezeAll, TypedAnswer},
     },
-    state::{
-        Answer, ENTRY_OVERHEAD_BYTES, Found, PartitionMap, PartitionSet, Query, ShardTable, View,
-        is_database,
-    },
+    state::{ENTRY_OVERHEAD_BYTES, PartitionMap, PartitionSet, ShardTable, View, is_database},
     store::ClusterId,
     threshold,
     time::UnixMillis,
@@ -97,15 +96,14 @@ impl Frontend {
         lacking: Option<&Lacking>,
         ctx: Ctx,
     ) -> Result<FrozenState> {
-        let released = self.cache.released().filter(|_| memory::watermarks().is_none());
+        let released = self.cache.replica().released().filter(|_| memory::watermarks().is_none());
         let since = released.as_ref().map_or(0, |released| *released.borrow());
         let fresh = match planted::has(Bug::StaleBackup) {
             true => Consistency::Local { min_revision: 0, max_staleness: None },
             false => Consistency::Linearizable,
         };
-        let Answer { revision, clock, found } =
-            self.query_with(Query::Everything, fresh, ctx).await?;
-        let Found::Everything(mut all, limits) = found else { return Err(wrong_answer()) };
+        let TypedAnswer { revision, clock, found: (mut all, limits) } =
+            self.query_with(FreezeAll {}, fresh, ctx).await?;
         let keys: u64 = all.iter().map(|(info, _)| info.keys).sum();
         if let Some(lacking) = lacking {
             let needed = all.into_iter().filter_map(|(info, view)| {
@@ -115,12 +113,12 @@ impl Frontend {
             all = needed.collect();
         }
         let date_ahead_ms = self.date_ahead_ms();
-        let partition_map = |id| self.shards()?.partition_map(id);
+        let partition_map = |id| self.sharded()?.partition_map(id);
         let keyspaces = all.iter().map(|(info, view)| KeyspaceHead {
             name: info.name.clone(),
             cap_bytes: info.cap,
             policy: info.policy.to_string(),
-            shard: self.shards().map_or(0, |shards| shards.number()),
+            shard: self.sharded().map_or(0, |router| router.number()),
             spread_over: 0,
             split_multi: partition_map(info.id).is_some_and(|map| map.splits_multi()),
             database: is_database(info.id),
@@ -235,7 +233,7 @@ impl FrozenState {
 pub fn spread_over(map: &PartitionMap) -> u32 {
     match map.pieces(PartitionSet::ALL).len() {
         ..=1 => 0,
-        shards => shards as u32,
+        router => router as u32,
     }
 }
 
@@ -428,8 +426,8 @@ impl Write for Out {
 mod tests {
     use super::*;
     use crate::{
+        admission::{Admission, Limits},
         observe::Metrics,
-        service::{Admission, Limits},
     };
 
     #[tokio::test(start_paused = true)]

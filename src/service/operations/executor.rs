@@ -10,12 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{BatchItem, Operations, RequestBatch, Writes};
 use crate::{
+    admission::{Presence, WorkBudget, WorkPool},
     error::{Error, Rejection, Result},
     raft::is_disk_full,
     service::{
-        Consistency, Ctx, Presence, WorkBudget, WorkPool,
-        frontend::{Frontend, wrong_answer, wrong_outcome},
-        request::{KeyspaceName, Request, Write},
+        Completed, Consistency, Ctx,
+        frontend::Frontend,
+        request::{KeyspaceName, ReadScope, Request, Write},
+        wrong_answer, wrong_outcome,
     },
     state::{
         ANY_ELEMENT_ROOM, Extent, Found, MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Operation, Outcome,
@@ -40,15 +42,6 @@ pub enum Overflow {
     /// Leave that read and all after it to a second group: [`BatchResult::deferred`]. The first
     /// read of a group always fits.
     Defer,
-}
-
-/// The result of one request.
-#[derive(Debug)]
-pub struct Completed {
-    /// The outcome. A read's is [`Outcome::Got`], or [`Outcome::Txn`] for several keys.
-    pub outcome: Result<Outcome>,
-    /// The time from which remaining TTLs in the outcome count.
-    pub ttl_clock: UnixMillis,
 }
 
 /// The results of a group.
@@ -123,7 +116,7 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        if self.shards().is_none() {
+        if self.sharded().is_none() {
             return self.execute_whole(group, value_bytes, overflow, work, ctx).await;
         }
         Box::pin(self.execute_on_shards(group, (value_bytes, overflow), work, ctx)).await
@@ -149,7 +142,8 @@ impl Frontend {
                 let check = |id, at: usize| self.check_read(id, &reads[at], ctx);
                 let refused = self.refused(&keyspace, reads.len(), check, ctx).await?;
                 let allowed = without(reads.iter().collect(), &refused);
-                let (of, limit) = ((&keyspace, consistency), (value_bytes, overflow));
+                let of = ReadScope { keyspace: &keyspace, consistency };
+                let limit = (value_bytes, overflow);
                 let BatchResult { revision, clock, results, .. } =
                     self.read_anywhere(of, &allowed, limit, work, ctx).await?;
                 let results = merge(results, refused);
@@ -233,7 +227,7 @@ impl Frontend {
         check: impl Fn(u32, usize) -> Result<()>,
         ctx: Ctx,
     ) -> Result<Vec<(usize, Error)>> {
-        if count == 1 || self.cache.allows_all(ctx) {
+        if count == 1 || self.cache.permissions().allows_all(ctx) {
             return Ok(Vec::new());
         }
         let id = self.keyspace(keyspace, ctx).await?;
@@ -248,7 +242,7 @@ impl Frontend {
     fn check_one(&self, keyspace: u32, operation: &TxnOperation, ctx: Ctx) -> Result<()> {
         match operation {
             TxnOperation::Get(key) | TxnOperation::Query(key, _) => {
-                self.cache.check_right(keyspace, &Extent::key(key), Right::Read, ctx)
+                self.cache.permissions().check_right(keyspace, &Extent::key(key), Right::Read, ctx)
             }
             TxnOperation::Write(write) => self.check_write(keyspace, write, ctx),
         }
@@ -259,7 +253,7 @@ impl Frontend {
         // What needs other rights never shares a command.
         write.touches(&mut |touched| {
             if let (Ok(()), Touched::Data(extent, right)) = (&checked, touched) {
-                checked = self.cache.check_right(keyspace, &extent, right, ctx);
+                checked = self.cache.permissions().check_right(keyspace, &extent, right, ctx);
             }
         });
         checked
@@ -288,7 +282,7 @@ impl Frontend {
         operations: &[TxnOperation],
         ctx: Ctx,
     ) -> Result<()> {
-        if self.cache.allows_all(ctx) {
+        if self.cache.permissions().allows_all(ctx) {
             return Ok(());
         }
         let id = self.keyspace(keyspace, ctx).await?;

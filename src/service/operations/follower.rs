@@ -16,10 +16,9 @@ use std::{future::poll_fn, mem::take, sync::Arc, task::Poll, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
-use super::watch::Changes;
 use crate::{
     error::{Error, Rejection, Result},
-    service::{Ctx, Frontend},
+    service::{Changes, Ctx, Frontend},
     state::{Cause, KeyChange, PARTITIONS, PartitionSet, Position, WatchedRange, partition},
 };
 
@@ -38,7 +37,7 @@ pub struct PartitionFollower {
     positions: Box<[Option<Position>; PARTITIONS]>,
     /// The partitions whose changes until they begin must be reported as missed.
     gaps: PartitionSet,
-    pieces: Vec<Piece>,
+    pieces: Vec<PartitionRead>,
     merged_at: Instant,
 }
 
@@ -59,7 +58,7 @@ pub struct Followed {
 }
 
 /// A read of partitions that have all begun, or have all not.
-struct Piece {
+struct PartitionRead {
     partitions: PartitionSet,
     /// Its position in the last round.
     previous: Option<Position>,
@@ -133,7 +132,7 @@ impl PartitionFollower {
     }
 
     /// Takes what a piece has read, and lets it go on.
-    fn advance(&mut self, piece: &Piece, found: Changes) -> Followed {
+    fn advance(&mut self, piece: &PartitionRead, found: Changes) -> Followed {
         let (partitions, Changes { mut changes, position, is_remote, .. }) =
             (piece.partitions, found);
         changes.retain(|change| {
@@ -145,7 +144,7 @@ impl PartitionFollower {
         });
         let has_missed = self.reach(partitions, position);
         let read = self.read(partitions, false);
-        self.add(Piece { partitions, previous: piece.previous, fallback: None, read });
+        self.add(PartitionRead { partitions, previous: piece.previous, fallback: None, read });
         Followed { partitions, changes, is_remote, position: Some(position), has_missed }
     }
 
@@ -161,7 +160,7 @@ impl PartitionFollower {
     }
 
     /// Replaces a piece whose read has failed. `None` if the caller need not know.
-    fn recover(&mut self, piece: &Piece, error: &Error) -> Option<Followed> {
+    fn recover(&mut self, piece: &PartitionRead, error: &Error) -> Option<Followed> {
         let (mut partitions, mut has_missed) = (piece.partitions, false);
         let alone = match error {
             Error::Rejected(Rejection::Apart { partition }) => PartitionSet::of(*partition),
@@ -203,10 +202,10 @@ impl PartitionFollower {
     fn merge(&mut self) {
         self.merged_at = Instant::now();
         for owned in self.by_owner(self.wanted) {
-            let is_owned = |piece: &Piece| (piece.partitions - owned).is_empty();
+            let is_owned = |piece: &PartitionRead| (piece.partitions - owned).is_empty();
             let of_shard = || self.pieces.iter().filter(|piece| is_owned(piece));
             let passed = of_shard().filter_map(|piece| piece.previous).max();
-            let is_level = |piece: &&Piece| {
+            let is_level = |piece: &&PartitionRead| {
                 piece.previous.is_some() && self.position_of(piece.partitions) >= passed
             };
             let level: Vec<_> = of_shard().filter(is_level).map(|one| one.partitions).collect();
@@ -224,17 +223,17 @@ impl PartitionFollower {
     /// Adds a piece for each shard with some of these partitions. It answers right after the pause.
     fn start(&mut self, partitions: PartitionSet, pause: Duration) {
         for partitions in self.by_owner(partitions) {
-            let shards = self.frontend.shards().filter(|_| self.position_of(partitions).is_none());
-            let fallback = shards.and_then(|all| all.reported_position(self.keyspace, partitions));
+            let router = self.frontend.sharded().filter(|_| self.position_of(partitions).is_none());
+            let fallback = router.and_then(|all| all.reported_position(self.keyspace, partitions));
             let mut read = self.read(partitions, true);
             if !pause.is_zero() {
                 read = sleep(pause).then(|()| read).boxed();
             }
-            self.add(Piece { partitions, previous: None, fallback, read });
+            self.add(PartitionRead { partitions, previous: None, fallback, read });
         }
     }
 
-    fn add(&mut self, piece: Piece) {
+    fn add(&mut self, piece: PartitionRead) {
         debug_assert!(
             (piece.partitions - self.wanted).is_empty(),
             "a piece reads an unwanted partition"
@@ -252,7 +251,7 @@ impl PartitionFollower {
     }
 
     fn by_owner(&self, partitions: PartitionSet) -> Vec<PartitionSet> {
-        match self.frontend.shards().and_then(|shards| shards.partition_map(self.keyspace)) {
+        match self.frontend.sharded().and_then(|router| router.partition_map(self.keyspace)) {
             Some(map) => map.pieces(partitions).into_iter().map(|(_, piece)| piece).collect(),
             None => Some(partitions).filter(|all| !all.is_empty()).into_iter().collect(),
         }

@@ -5,12 +5,14 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use tokio::{task::yield_now, time::Instant};
 
-use super::atomic_read::{AtomicRead, KeyRead};
 use crate::{
+    admission::{WorkBudget, budget},
     error::{Error, Rejection, Result},
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
-        WorkBudget, budget, shards::route, too_many_values, wrong_answer,
+        atomic_read::{AtomicRead, KeyRead},
+        request::ReadScope,
+        route, too_many_values, wrong_answer,
     },
     state::{
         Answer, CollectionQuery, Elements, Extent, Found, MAX_QUERY_KEYS, Outcome, Query, Right,
@@ -48,7 +50,7 @@ impl Frontend {
     /// The results of these reads, up to the first deferred one, from whichever shard has them.
     pub(super) async fn read_anywhere(
         &self,
-        of: (&KeyspaceName, Consistency),
+        of: ReadScope<'_>,
         reads: &[&AtomicRead],
         (value_bytes, overflow): Room<'_>,
         work: &mut WorkBudget,
@@ -68,7 +70,7 @@ impl Frontend {
 
     async fn read_here(
         &self,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
+        ReadScope { keyspace, consistency }: ReadScope<'_>,
         reads: &[&AtomicRead],
         room: Room<'_>,
         work: &mut WorkBudget,
@@ -76,7 +78,7 @@ impl Frontend {
     ) -> Result<BatchResult> {
         let count = reads.iter().map(|read| read.keys().len()).sum();
         if QUERY_KEYS.reached_if(count > QUERY_KEYS.get()) {
-            return Box::pin(self.read_view((keyspace, consistency), reads, room, work, ctx)).await;
+            return Box::pin(self.read_view(keyspace, consistency, reads, room, work, ctx)).await;
         }
         let query = |keyspace| Query::Get { keyspace, keys: keys_of(reads, count) };
         let (id, Answer { revision, clock, found }) =
@@ -94,13 +96,14 @@ impl Frontend {
     /// Reads from a frozen view, because a query of so many keys would lock the state for too long.
     async fn read_view(
         &self,
-        (keyspace, consistency): (&KeyspaceName, Consistency),
+        keyspace: &KeyspaceName,
+        consistency: Consistency,
         reads: &[&AtomicRead],
         room: Room<'_>,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<BatchResult> {
-        if !self.cache.allows_all(ctx) {
+        if !self.cache.permissions().allows_all(ctx) {
             let id = self.keyspace(keyspace, ctx).await?;
             reads.iter().try_for_each(|read| self.check_read(id, read, ctx))?;
         }
@@ -124,7 +127,9 @@ impl Frontend {
 
     pub(super) fn check_read(&self, keyspace: u32, read: &AtomicRead, ctx: Ctx) -> Result<()> {
         let mut keys = read.keys().iter().map(|(key, ..)| Extent::key(key));
-        keys.try_for_each(|key| self.cache.check_right(keyspace, &key, Right::Read, ctx))
+        keys.try_for_each(|key| {
+            self.cache.permissions().check_right(keyspace, &key, Right::Read, ctx)
+        })
     }
 
     /// The results up to the first deferred read. Counts their hits and misses.

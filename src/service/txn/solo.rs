@@ -10,15 +10,12 @@ use tokio::time::{Instant, timeout};
 
 use super::{checked::CheckedTxn, reach::Reach, retry_queue::QueueKey};
 use crate::{
+    admission::{ITEM_BYTES, WorkBudget, offload, too_long, transfer_time},
     error::{Error, Result},
     planted::{self, Bug},
-    raft::{number_forwarded, transfer_time},
+    raft::number_forwarded,
     service::{
-        Consistency, Ctx, ITEM_BYTES, WorkBudget,
-        frontend::{Frontend, wrong_answer, wrong_outcome},
-        limits::work::too_long,
-        offload,
-        request::KeyspaceName,
+        Consistency, Ctx, frontend::Frontend, request::KeyspaceName, wrong_answer, wrong_outcome,
     },
     shortcuts::Shortcut,
     state::{
@@ -124,7 +121,7 @@ impl Frontend {
         let (id, view) = self.frozen_within(keyspace, reach, consistency, ctx).await?;
         work.begin_attempt().await;
         let mut optimistic = OptimisticTxn::new(view);
-        let done = self.run_change((id, reach), &mut optimistic, &change, work, ctx)?;
+        let done = self.run_on_copy(id, reach, &mut optimistic, &change, work, ctx)?;
         Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
     }
 
@@ -159,7 +156,7 @@ impl Frontend {
                 self.frozen_within(keyspace, reach, consistency, ctx.remaining(begun)).await?;
             work.begin_attempt().await;
             let mut optimistic = OptimisticTxn::new(view);
-            let done = self.run_change((id, reach), &mut optimistic, change, work, ctx)?;
+            let done = self.run_on_copy(id, reach, &mut optimistic, change, work, ctx)?;
             if consistency == Consistency::Linearizable {
                 break (optimistic, done);
             }
@@ -183,7 +180,7 @@ impl Frontend {
         let digest = optimistic.digest();
         let txn = work.enter(|| {
             let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
-            txn.map(|txn| crate::service::budget::keep().map(|()| txn))
+            txn.map(|txn| crate::admission::budget::keep().map(|()| txn))
         });
         let Some(txn) = txn.transpose()? else { return Ok(CommitResult::Committed(0, done)) };
         if ctx.remaining(begun).timeout.is_zero() {
@@ -218,15 +215,17 @@ impl Frontend {
 
     /// Runs a change on a copy, and checks the rights of its caller. A failed change may have
     /// ignored the reason.
-    fn run_change<T>(
+    fn run_on_copy<T>(
         &self,
-        (id, reach): (u32, &Reach),
+        id: u32,
+        reach: &Reach,
         optimistic: &mut OptimisticTxn,
         change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<T> {
-        let check = |part: &Extent<'_>, right| self.cache.check_right(id, part, right, ctx);
+        let check =
+            |part: &Extent<'_>, right| self.cache.permissions().check_right(id, part, right, ctx);
         let (now, mut aborted) = (optimistic.clock(), None);
         let done = work.run(|| {
             change(&mut CheckedTxn::new(optimistic, &check, &mut aborted).within(reach), now)
@@ -308,7 +307,7 @@ pub(crate) mod tests {
     use crate::{
         error::Rejection,
         observe::Metrics,
-        service::Cache,
+        service::{Cache, Permissions, ReplicaInfo},
         state::{
             Answer, Applied, Condition, LogPosition, MAX_BATCH_BYTES, Machine, Right, Stamp, Test,
             TouchCondition, Ttl, TtlChange, ValueType,
@@ -374,15 +373,27 @@ pub(crate) mod tests {
             Ok(0)
         }
 
-        fn now(&self) -> Option<UnixMillis> {
-            Some(self.now)
+        fn replica(&self) -> &dyn ReplicaInfo {
+            self
         }
 
+        fn permissions(&self) -> &dyn Permissions {
+            self
+        }
+    }
+
+    impl Permissions for Node {
         fn check_right(&self, _: u32, part: &Extent<'_>, _: Right, _: Ctx) -> Result<()> {
             match *part == Extent::key(&self.hidden) {
                 true => Err(Error::PermissionDenied("hidden".into())),
                 false => Ok(()),
             }
+        }
+    }
+
+    impl ReplicaInfo for Node {
+        fn now(&self) -> Option<UnixMillis> {
+            Some(self.now)
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
+    admission::budget,
     api::redis::{
         planning::plan::Plan,
         protocol::{
@@ -19,7 +20,6 @@ use crate::{
             stream_entries::{ENTRY_STEPS, bound, find, id},
         },
     },
-    service::budget,
     state::{EntryId, Pending, validate_key},
 };
 
@@ -122,7 +122,7 @@ pub(crate) fn xclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         };
     }
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (mut group, now_ms) = (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let (stream, mut replies, mut capacity) =
             (group.stream.clone(), Vec::new(), DeliveryCapacity::ALL);
@@ -179,7 +179,7 @@ pub(crate) fn xautoclaim(arguments: &Arguments) -> Result<Plan, Reply> {
         };
     }
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let (mut group, now_ms) = (ConsumerGroup::expect(txn, &key, &name)?, caller.date_ms());
         let (stream, mut capacity) = (group.stream.clone(), DeliveryCapacity::ALL);
         group.see(&claim.consumer, now_ms);

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::{
+    admission::{Collection, budget},
     api::redis::{
         planning::{
             command::{Command, Flag, Keys, Run},
@@ -17,7 +18,7 @@ use crate::{
         },
         values::{elements::store, operations::string, scores},
     },
-    service::{CheckedTxn, Collection, budget},
+    service::CheckedTxn,
     state::{CollectionQuery, Score, ValueType, Wanted},
 };
 
@@ -225,7 +226,7 @@ impl Ord for Weight {
 fn sort(arguments: &Arguments) -> Result<Plan, Reply> {
     let options = Options::parse(&arguments[2..])?;
     let key = arguments[1].clone();
-    Plan::change([&arguments[1]], move |txn| {
+    Plan::optimistic([&arguments[1]], move |txn| {
         let elements = match txn.elements(&key)? {
             None => Vec::new(),
             Some(all)

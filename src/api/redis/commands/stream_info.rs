@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::help::{self, other_subcommand};
 use crate::{
+    admission::{Collection, budget},
     api::redis::{
         planning::plan::Plan,
         protocol::{
@@ -19,7 +20,6 @@ use crate::{
             stream_entries::{entries, entry, last, lower_bound, stream},
         },
     },
-    service::{Collection, budget},
     state::{EntryId, Pending, Removed, StreamMetadata, validate_key},
 };
 
@@ -65,7 +65,7 @@ pub(crate) fn xinfo(arguments: &Arguments) -> Result<Plan, Reply> {
     };
     let key = arguments[2].clone();
     validate_key(&key)?;
-    Ok(Plan::Change(Box::new(move |txn, caller| {
+    Ok(Plan::Optimistic(Box::new(move |txn, caller| {
         let stream = stream(txn, &key)?.ok_or_else(|| Reply::error("ERR no such key"))?;
         match &what {
             What::Stream => Ok(short(&stream)),

@@ -50,6 +50,7 @@ use self::{
     state::{STEP, State},
 };
 use crate::{
+    admission::budget,
     api::redis::{
         node::{
             REDIS_VERSION,
@@ -63,7 +64,7 @@ use crate::{
         session::caller::Caller,
         values::scores,
     },
-    service::{CheckedTxn, budget},
+    service::CheckedTxn,
     state::MAX_VALUE_BYTES,
 };
 
@@ -109,7 +110,7 @@ fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
 /// Plans a script as a change.
 pub(crate) fn plan(script: &Script, find_command: FindCommand) -> Plan {
     let script = script.clone();
-    Plan::Change(Box::new(move |txn, caller| run(&script, find_command, txn, caller)))
+    Plan::Optimistic(Box::new(move |txn, caller| run(&script, find_command, txn, caller)))
 }
 
 /// Runs a script to its end. If it fails, it changes nothing.

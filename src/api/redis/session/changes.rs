@@ -14,6 +14,7 @@ use super::{
     remote_replies::RemoteReplies,
 };
 use crate::{
+    admission::{Presence, WorkBudget, run_with_restarts},
     api::redis::{
         node::{
             costs::{CHEAP, CostClass},
@@ -22,20 +23,18 @@ use crate::{
         protocol::reply::Reply,
     },
     error::Result,
-    service::{
-        CheckedTxn, Consistency, ForwardedTxn, Presence, Reach, WorkBudget, run_with_restarts,
-        wrong_answer,
-    },
+    service::{CheckedTxn, Consistency, ForwardedTxn, Reach, wrong_answer},
     state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
 };
 
 impl Client {
     /// Runs a change, and returns its reply. If its work must wait, it has no effect yet. The
     /// errors are those that [abort](crate::error::Error::aborts) it.
-    pub(crate) async fn change(
+    pub(crate) async fn transact(
         &mut self,
         change: &ReadModifyWrite,
-        (reach, class): (&Reach, CostClass),
+        reach: &Reach,
+        class: CostClass,
         work: &mut WorkBudget,
     ) -> Result<Reply> {
         // It may read anything.

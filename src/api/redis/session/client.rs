@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::logged::RemoteCaller;
-use super::queue::Transactions;
+use super::{logged::RemoteCaller, queue::Transactions};
 use crate::{
+    admission::{Connection, Kept, WorkBudget},
     api::redis::{
         node::{
             Node,
@@ -24,13 +24,12 @@ use crate::{
         },
     },
     error::{Error, Result},
-    net::Connection,
     observe::Denial,
     service::{
-        Consistency, CredentialLifetime, Ctx, Kept, KeyspaceName, Login, Refusal, RoleId,
-        WorkBudget, record_command, wrong_answer,
+        Consistency, CredentialLifetime, Ctx, KeyspaceName, Login, Refusal, RoleId,
+        queries::ListKeyspaces, record_command,
     },
-    state::{Extent, Found, KeyspaceInfo, Query, Right},
+    state::{Extent, KeyspaceInfo, Right},
 };
 
 /// How long a command may take. Some clients wait three seconds and then send it again, so the
@@ -374,7 +373,7 @@ impl Client {
     pub(crate) fn allow_time_for(&mut self, bytes: usize, commands: usize) {
         const COMMANDS_PER_MS: usize = 10;
         let to_run = std::time::Duration::from_millis((commands / COMMANDS_PER_MS) as u64);
-        self.timeout = TIMEOUT + crate::service::transfer_time(bytes) + to_run;
+        self.timeout = TIMEOUT + crate::admission::transfer_time(bytes) + to_run;
     }
 
     /// Reserves more memory for what the client keeps between its commands.
@@ -514,16 +513,13 @@ impl Client {
     /// The keyspaces that the client may use.
     pub(crate) async fn keyspaces(&self, consistency: Consistency) -> Result<Vec<KeyspaceInfo>> {
         let answer =
-            self.node.frontend.query_with(Query::Keyspaces, consistency, self.ctx()).await?;
-        let Found::Keyspaces(keyspaces) = answer.found else { return Err(wrong_answer()) };
-        Ok(keyspaces)
+            self.node.frontend.query_with(ListKeyspaces {}, consistency, self.ctx()).await?;
+        Ok(answer.found)
     }
 
     /// The same with all that exist now, even if this shard has missed their creation.
     pub(crate) async fn current_keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
-        if let Some(shards) = self.node.frontend.shards() {
-            Box::pin(shards.learn_keyspaces(self.ctx())).await?;
-        }
+        self.node.frontend.learn_keyspaces(self.ctx()).await?;
         self.keyspaces(Consistency::Linearizable).await
     }
 

@@ -12,6 +12,7 @@ use super::{
     taken::{Taken, Taking, Writer},
 };
 use crate::{
+    admission::{Collection, ITEM_BYTES, WorkBudget, is_large},
     api::redis::{
         execution::remote::message::{RemoteCommand, RemoteStep, encode_reply},
         node::{costs::CostClass, wait_queues::Ticket},
@@ -21,7 +22,7 @@ use crate::{
         values::{group_reads::GroupRead, stream_entries::last},
     },
     error::{Error, Rejection, Result},
-    service::{Collection, Consistency, Ctx, ITEM_BYTES, WorkBudget, is_large, wrong_answer},
+    service::{Consistency, Ctx, wrong_answer},
     state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned, partition},
 };
 
@@ -145,7 +146,7 @@ impl Client {
                 return self.read(&wait.keys, newer, ticket, consistency, work).await;
             }
             Aim::ReadGroup(read) => {
-                return self.read_group((read, &wait.command), ticket, consistency, work).await;
+                return self.read_group(read, &wait.command, ticket, consistency, work).await;
             }
         };
         let (begun, mut consistency) = (Instant::now(), consistency);
@@ -189,8 +190,7 @@ impl Client {
             }
             if ticket.expects(key) {
                 let next = NextPop { is_early: true, ..NextPop::default() };
-                if let taken @ Pop::Taken(_) =
-                    self.pop((wait, take), key, Some(ticket), next).await?
+                if let taken @ Pop::Taken(_) = self.pop(wait, take, key, Some(ticket), next).await?
                 {
                     return Ok(taken);
                 }
@@ -226,7 +226,7 @@ impl Client {
             let wakes_next =
                 has_more && (is_in_order || self.node.leads() && self.is_on_own_shard(key));
             let next = NextPop { guards, in_order, wakes_next, is_early: false };
-            match self.pop((wait, take), key, ticket, next).await? {
+            match self.pop(wait, take, key, ticket, next).await? {
                 Pop::Nothing => {}
                 popped => return Ok(popped),
             }
@@ -237,7 +237,8 @@ impl Client {
     /// Pops from one key.
     async fn pop(
         &mut self,
-        (wait, take): (&Wait, &Take),
+        wait: &Wait,
+        take: &Take,
         key: &Bytes,
         ticket: Option<&Ticket>,
         NextPop { guards, in_order, wakes_next, is_early }: NextPop,
@@ -323,7 +324,8 @@ impl Client {
     /// Gets entries for a consumer of a group.
     async fn read_group(
         &mut self,
-        (read, command): (&Arc<GroupRead>, &[Bytes]),
+        read: &Arc<GroupRead>,
+        command: &[Bytes],
         ticket: Option<&Ticket>,
         consistency: Consistency,
         work: &mut WorkBudget,
@@ -359,7 +361,7 @@ impl Client {
                     Ok(read.run(txn, caller.date_ms())?.unwrap_or(Reply::NullArray))
                 });
                 let class = CostClass::named(self.role(), b"xreadgroup");
-                self.change(&change, (&reach, class), work).await?
+                self.transact(&change, &reach, class, work).await?
             }
         };
         if let Some(ticket) = ticket {

@@ -1,0 +1,146 @@
+//! What operations on keys have in common: reading, writing and removing the record of a key.
+
+use std::borrow::Cow;
+
+use super::{Change, METERED_LEVEL, Pass, Shared};
+use crate::{
+    Cause, Elements, MAX_VALUE_BYTES, ValueType,
+    error::Rejection,
+    keyspace::is_live,
+    map::Record,
+    optimistic_txn::repeatable::PASSED,
+    planted::{self, Bug},
+    time::UnixMillis,
+};
+
+/// Length of the longest signed 64-bit number in decimal text.
+const MAX_NUMBER_BYTES: usize = "-9223372036854775808".len();
+
+impl Change<'_> {
+    /// The key's record. Removes the key if it has expired.
+    pub(crate) fn current(&mut self, key: &[u8]) -> Option<Record> {
+        let record = self.keyspace.get(key)?.clone();
+        if is_live(&record, self.clock) || self.pass == Pass::Second {
+            return Some(record);
+        }
+        self.expire(&record);
+        None
+    }
+
+    /// Checks a value that an operation returns. A session has no room to keep a large one.
+    pub(crate) fn check_returned(&self, found: Option<&Record>) -> Result<(), Rejection> {
+        check_type(ValueType::String, found)?;
+        let is_large = found.is_some_and(|found| found.value().len() > MAX_VALUE_BYTES);
+        if is_large && self.answer_limit <= MAX_VALUE_BYTES {
+            return Err(Rejection::AnswerTooLarge { limit: self.answer_limit as u64 });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn after(&self, ms: u64) -> UnixMillis {
+        let ms = if planted::has(Bug::LateExpiry) { ms.saturating_add(500) } else { ms };
+        UnixMillis(self.ttl_clock.0.saturating_add_unsigned(ms))
+    }
+
+    pub(crate) fn has_passed(&self, deadline: Option<UnixMillis>) -> bool {
+        deadline.is_some_and(|deadline| deadline <= self.passed_until())
+    }
+
+    /// A write removes what it gives a deadline up to this time.
+    pub(crate) fn passed_until(&self) -> UnixMillis {
+        if self.pass == Pass::Only { self.ttl_clock } else { PASSED }
+    }
+
+    /// Removes a key if it exists, and returns the revision.
+    pub(crate) fn delete(&mut self, key: &[u8], exists: bool) -> u64 {
+        self.claims.end_fill(self.id, key);
+        if exists {
+            let revision = self.revise();
+            let before = self.keyspace.remove(key);
+            self.hash.removed(key, revision);
+            self.note(Cause::Deleted, before, None);
+        }
+        *self.revision
+    }
+
+    pub(crate) fn put(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        value_type: ValueType,
+        deadline: Option<UnixMillis>,
+        current: Option<&Record>,
+    ) -> Result<u64, Rejection> {
+        // A transaction makes room after its last operation.
+        if self.shared == Shared::No {
+            self.make_room(key.len() + value.len(), current)?;
+        }
+        self.claims.end_fill(self.id, key);
+        let revision = self.revise();
+        self.hash.set(key, value, value_type, deadline, revision);
+        self.replace(key, value.into(), value_type, deadline, revision);
+        Ok(revision)
+    }
+
+    /// Gives a key the value, the deadline and the tree of another one. There must be room.
+    pub(crate) fn share(&mut self, key: &[u8], source: &Record, tree: Option<Elements>) {
+        self.claims.end_fill(self.id, key);
+        let (revision, deadline) = (self.revise(), source.deadline().map(UnixMillis));
+        match self.feature_level {
+            METERED_LEVEL.. => self.hash.shared(key, source, revision),
+            _ => self.hash.set(key, source.value(), source.value_type(), deadline, revision),
+        }
+        let (before, after) = self.keyspace.put_shared(key, source, tree, revision);
+        self.meter.forget(source.key());
+        // A shorter key gives the value an allocation of its own.
+        self.meter.count_value(key, after.inline_bytes().max(source.inline_bytes()));
+        self.note(Cause::Set, before, Some(after));
+    }
+
+    /// Changes the deadline of a key.
+    pub(crate) fn retime(&mut self, current: &Record, deadline: Option<UnixMillis>) {
+        let revision = self.revise();
+        self.hash.retimed(current.key(), deadline, revision);
+        let after = self.keyspace.retime(current, deadline);
+        self.meter.count_value(current.key(), after.inline_bytes());
+        self.note(Cause::Touched, Some(current.clone()), Some(after));
+    }
+
+    pub(crate) fn replace(
+        &mut self,
+        key: &[u8],
+        value: Cow<'_, [u8]>,
+        value_type: ValueType,
+        deadline: Option<UnixMillis>,
+        revision: u64,
+    ) {
+        self.meter.count_value(key, value.len());
+        let (before, after) = self.keyspace.put(key, value, value_type, revision, deadline);
+        self.note(Cause::Set, before, Some(after));
+    }
+}
+
+pub(crate) fn check_type(expected: ValueType, current: Option<&Record>) -> Result<(), Rejection> {
+    match current {
+        Some(record) if record.value_type().seen() != expected => Err(Rejection::WrongType),
+        _ => Ok(()),
+    }
+}
+
+/// Parses a signed 64-bit number in the form that Increment writes: an optional `-`, then digits
+/// without leading zeros. `+`, `-0` and spaces are not allowed.
+pub(crate) fn parse_number(text: &[u8]) -> Option<i64> {
+    if text.len() > MAX_NUMBER_BYTES {
+        return None;
+    }
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let canonical = match digits {
+        [] => false,
+        [b'0', rest @ ..] => rest.is_empty() && digits.len() == text.len(),
+        digits => digits.iter().all(u8::is_ascii_digit),
+    };
+    if !canonical {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
+}

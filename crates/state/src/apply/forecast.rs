@@ -1,0 +1,225 @@
+//! Tells whether a transaction can fail once it has begun.
+//!
+//! A transaction that fails must leave no trace, so a copy of the keyspace is kept while it runs.
+//! Each write then copies the nodes of the trees that it changes, which takes several times as long
+//! as the write itself. But most transactions cannot fail: there is enough room, and the operations
+//! suit what the keys have. A forecast finds this out before the first write. It may only err in
+//! favour of the copy, so the state is the same with and without it.
+
+use std::collections::HashMap; // lookup only: what the transaction has made of a key
+
+use super::{Change, METERED_LEVEL, data::parse_number};
+use crate::{
+    CollectionQuery, Elements, Summary, TxnOperation, ValueType, Wanted, keyspace::Keyspace,
+    map::Record,
+};
+
+/// Counted bytes of an element besides its own, at most.
+pub(crate) const ELEMENT_BYTES: usize = 80;
+/// What an element or a field takes in an answer besides its own bytes, at most.
+const ANSWERED_BYTES: u64 = 64;
+/// A field of a packed hash has at least this many bytes.
+pub(crate) const LEAST_FIELD_BYTES: u64 = 2;
+/// What a field has besides its name and the value in its request: lengths, a sum and a deadline.
+const FIELD_BYTES: usize = 64;
+/// The most bytes of a packed collection as a tree.
+const UNPACKED_BYTES: u64 = 16 * 1024;
+/// A number below this limit does not overflow by the increments of one transaction, if each of
+/// them is below the other limit.
+const SMALL_NUMBER: u64 = 1 << 62;
+const SMALL_DELTA: u64 = 1 << 40;
+
+/// What the transaction has made of a key so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kept {
+    /// It is as before, except that its numbers may have grown a little.
+    Same,
+    /// It was missing or was replaced, and has small numbers of this type now, or nothing.
+    Numbers(ValueType),
+    /// It has a new value of this type, or none.
+    New(ValueType),
+    Nothing,
+}
+
+/// What is known of the operations of a transaction before it runs.
+#[derive(Default)]
+pub(crate) struct Forecast<'a> {
+    /// False below feature level 6. Release 0.5 misses some large answers, and then does not roll
+    /// back. All members must do the same.
+    pub(crate) is_complete: bool,
+    kept: HashMap<&'a [u8], Kept>, // lookup only: by the keys of operations
+    /// The most counted bytes by which the keyspace grows.
+    pub(crate) growth: u64,
+    /// The most bytes of values that the operations return.
+    pub(crate) answered: u64,
+    /// Counted bytes of the largest collection that is edited.
+    pub(crate) largest: u64,
+    /// Whether the state may refuse an operation for another reason than its size.
+    pub(crate) may_refuse: bool,
+    /// Whether something is not known at all.
+    pub(crate) is_open: bool,
+    /// The most bytes that the meter counts as new, without the large copies.
+    rebuilt: u64,
+    /// The number of those copies, and the sum of what their keys had before the transaction.
+    copies: u64,
+    copied: u64,
+}
+
+impl<'a> Forecast<'a> {
+    pub(super) fn at_level(feature_level: u32) -> Self {
+        Self { is_complete: feature_level >= METERED_LEVEL, ..Self::default() }
+    }
+
+    /// Adds the next operation. `found` is what its first key has before the transaction.
+    pub(super) fn add(&mut self, operation: &'a TxnOperation, found: Option<&Record>) {
+        let size = found.map_or(0, |found| match found.summary() {
+            Some(summary) => summary.counted,
+            None => found.value().len() as u64,
+        });
+        match operation {
+            TxnOperation::Get(key) => self.answer(key, size),
+            TxnOperation::Query(key, query) => {
+                let is_packed = found.is_some_and(|found| found.summary().is_none());
+                let each = if is_packed { ANSWERED_BYTES / LEAST_FIELD_BYTES + 1 } else { 2 };
+                self.may_refuse = true;
+                let most = ((each * size).max(self.all_elements(key, found, size))
+                    + query.payload_bytes() as u64
+                    + ANSWERED_BYTES)
+                    .saturating_mul(repeats(query));
+                self.answer(key, most);
+            }
+            TxnOperation::Write(operation) => operation.forecast(self, found, size),
+        }
+    }
+
+    /// The most bytes of an answer with all elements that the key may have by now.
+    pub(crate) fn all_elements(&self, key: &[u8], found: Option<&Record>, size: u64) -> u64 {
+        let written = if self.kept.contains_key(key) { self.growth } else { 0 };
+        let stored =
+            found.and_then(Record::summary).map_or(size / LEAST_FIELD_BYTES, |all| all.count);
+        let count = stored + written / LEAST_FIELD_BYTES;
+        if self.is_complete { size + written + count * ANSWERED_BYTES } else { 0 }
+    }
+
+    /// Notes an answer with two numbers, and so many bytes of the request.
+    pub(crate) fn answer_numbers(&mut self, bytes: usize) {
+        if self.is_complete {
+            self.answered = self.answered.saturating_add((2 * size_of::<i64>() + bytes) as u64);
+        }
+    }
+
+    /// Whether an operation on values of this type suits the key.
+    pub(crate) fn suits(&self, key: &[u8], found: Option<&Record>, value_type: ValueType) -> bool {
+        match self.kept.get(key).copied().unwrap_or(Kept::Same) {
+            Kept::Same => found.is_none_or(|found| found.value_type().seen() == value_type),
+            Kept::Numbers(new) | Kept::New(new) => new.seen() == value_type,
+            Kept::Nothing => true,
+        }
+    }
+
+    /// Whether the key suits, and has no numbers but those from before the transaction, and small
+    /// ones. It will get one.
+    pub(crate) fn can_count(
+        &mut self,
+        key: &'a [u8],
+        found: Option<&Record>,
+        value_type: ValueType,
+    ) -> bool {
+        let suits = self.suits(key, found, value_type);
+        let kept = self.kept.entry(key).or_insert(Kept::Same);
+        if *kept == Kept::Nothing || *kept == Kept::Same && found.is_none() {
+            *kept = Kept::Numbers(value_type);
+        }
+        suits && !matches!(kept, Kept::New(_))
+    }
+
+    /// Notes what an operation makes of a key.
+    pub(crate) fn keep(&mut self, key: &'a [u8], kept: Kept) {
+        self.kept.insert(key, kept);
+    }
+
+    pub(crate) fn grow(&mut self, payload: usize) {
+        self.growth += Keyspace::counted(payload);
+    }
+
+    pub(crate) fn grow_elements(&mut self, key: &[u8], payload: usize, count: usize) {
+        self.grow(key.len() + Summary::BYTES + payload + count * ELEMENT_BYTES);
+        self.growth += Elements::LEAST_BYTES;
+    }
+
+    /// Notes a new value of so many bytes.
+    pub(crate) fn create(&mut self, bytes: usize) {
+        self.rebuilt += bytes as u64;
+    }
+
+    /// Notes a write of so many elements. It may pack what the key has again, or make a tree of it.
+    pub(crate) fn create_elements(&mut self, found: Option<&Record>, payload: usize, count: usize) {
+        self.create(2 * (payload + Summary::BYTES) + count * (ELEMENT_BYTES + FIELD_BYTES));
+        let Some(found) = found else { return };
+        match found.summary() {
+            Some(summary) => self.rebuilt += (2 * summary.counted).min(UNPACKED_BYTES),
+            None => self.create_hash(found.value()),
+        }
+    }
+
+    /// Notes a packed hash, which may become a tree.
+    pub(crate) fn create_hash(&mut self, packed: &[u8]) {
+        self.create(packed.len() * (1 + ELEMENT_BYTES / LEAST_FIELD_BYTES as usize));
+    }
+
+    /// Notes that an operation copies stored data so many times, of a key with `size` bytes.
+    pub(crate) fn copy(&mut self, times: usize, size: u64) {
+        self.copies += times as u64;
+        self.copied = self.copied.saturating_add(size.saturating_mul(times as u64));
+    }
+
+    /// The most bytes that the meter counts as new.
+    pub(super) fn created(&self) -> u64 {
+        self.copied.saturating_add(self.rebuilt * (1 + self.copies.min(1)))
+    }
+
+    pub(crate) fn answer(&mut self, key: &[u8], bytes: u64) {
+        let written = if self.kept.contains_key(key) { self.growth } else { 0 };
+        self.answered = self.answered.saturating_add(bytes).saturating_add(written);
+    }
+
+    /// Whether the transaction may fail, so that a copy is needed. An `independent` one goes on
+    /// after an operation's own error.
+    pub(super) fn may_fail(&self, change: &Change<'_>, independent: bool) -> bool {
+        let Self { growth, answered, largest, may_refuse, is_open, .. } = self;
+        let copied = self.copied.saturating_add(self.copies.saturating_mul(self.rebuilt));
+        *is_open
+            || change.meter.check_with(self.created(), copied).is_err()
+            || *answered > change.answer_limit as u64
+            || !independent && *may_refuse
+            || !independent && !change.has_large_hashes()
+            || !change.has_room_to_grow(
+                *growth,
+                if independent && !self.is_complete { 0 } else { *largest },
+            )
+    }
+}
+
+/// How often an answer may contain an element.
+fn repeats(query: &CollectionQuery) -> u64 {
+    match &query.wanted {
+        Wanted::Fields(names)
+        | Wanted::Deadlines(names)
+        | Wanted::Members(names)
+        | Wanted::Scores(names) => names.len() as u64,
+        Wanted::Random { count, repeats: true, .. } => *count,
+        _ => 1,
+    }
+}
+
+pub(crate) fn is_small_number(number: &[u8]) -> bool {
+    parse_number(number).is_some_and(is_small)
+}
+
+pub(crate) fn is_small(number: i64) -> bool {
+    number.unsigned_abs() < SMALL_NUMBER
+}
+
+pub(crate) fn is_small_delta(delta: i64) -> bool {
+    delta.unsigned_abs() < SMALL_DELTA
+}

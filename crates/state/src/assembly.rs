@@ -1,0 +1,137 @@
+//! A command that is too large for one log entry, while its pieces arrive.
+//!
+//! The leader [cuts](in_pieces) the encoded command, and proposes one piece after the other, so
+//! other commands go between them. The pieces change no key. The last command joins them, and the
+//! whole command then takes effect at once. A leader sends one such command at a time, so the first
+//! piece of another one replaces whatever is left.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{
+    Command, LARGEST_VALUE_BYTES, Machine, Operation, TxnOperation, ValueLimit, ValueType,
+    codec::{decode_command, encode_command},
+};
+use crate::time::UnixMillis;
+
+/// For so long the pieces wait for the next one, in milliseconds. This is replicated state.
+const PATIENCE_MS: i64 = 30_000;
+
+/// The pieces so far. A clone is a cheap, frozen copy.
+#[derive(Debug, Clone)]
+pub(super) struct Assembly {
+    pub(super) id: u64,
+    pub(super) deadline: UnixMillis,
+    pub(super) bytes: Arc<Vec<u8>>,
+}
+
+impl Assembly {
+    /// Adds a piece that begins at this byte, and keeps room for `expected` bytes in all. `None` if
+    /// the pieces before it are gone.
+    pub(super) fn add(
+        before: Option<Self>,
+        (id, at): (u64, u64),
+        (piece, expected): (&[u8], usize),
+        clock: UnixMillis,
+    ) -> Option<Self> {
+        let before = before.filter(|one| one.id == id && one.bytes.len() as u64 == at);
+        let mut bytes = before.map(|one| one.bytes).or_else(|| (at == 0).then(Arc::default))?;
+        let all = Arc::make_mut(&mut bytes);
+        all.reserve_exact(expected.saturating_sub(all.len()));
+        all.extend_from_slice(piece);
+        Some(Self { id, deadline: UnixMillis(clock.0.saturating_add(PATIENCE_MS)), bytes })
+    }
+
+    /// The whole command; `None` unless these are all of its pieces.
+    pub(super) fn into_command(self, id: u64, length: u64) -> Option<Command> {
+        let is_whole = self.id == id && self.bytes.len() as u64 == length;
+        decode_command(is_whole.then(|| Arc::unwrap_or_clone(self.bytes))?.into()).ok()
+    }
+}
+
+impl AsRef<[u8]> for Assembly {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Machine {
+    /// The memory that these commands need if they were admitted under a higher limit than `own`.
+    pub fn memory_beyond(&self, own: ValueLimit, commands: &[Command]) -> u64 {
+        // The history keeps one old value of each key that a command rebuilds.
+        let (mut of_pieces, mut rebuilt) = (0, BTreeMap::new());
+        for (index, command) in commands.iter().enumerate() {
+            match command.operation {
+                Operation::Piece { length, .. } | Operation::Assemble { length, .. }
+                    if length <= own.message_bytes() as u64 => {}
+                Operation::Piece { length, .. } => of_pieces = length,
+                Operation::Assemble { length, .. } if self.assembles_strings() => {
+                    of_pieces = length
+                }
+                // Elements may be packed before they are stored.
+                Operation::Assemble { length, .. } => of_pieces = 2 * length,
+                _ if self.value_limit > own => {
+                    for write in writes_of(&command.operation) {
+                        if let Operation::Overwrite { key, .. } | Operation::Patch { key, .. } =
+                            write
+                        {
+                            let bytes =
+                                self.value_len(command.keyspace, key).max(write.longest().value);
+                            let most = rebuilt.entry((index, key)).or_insert(0);
+                            *most = bytes.min(LARGEST_VALUE_BYTES).max(*most);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        of_pieces + (rebuilt.values().sum::<usize>() as u64).min(self.value_limit.allowance())
+    }
+
+    /// Whether the pieces are a command that writes no elements.
+    fn assembles_strings(&self) -> bool {
+        let whole = self.assembly.clone().map(|all| decode_command(Bytes::from_owner(all)));
+        let is_plain = |write: &&Operation| match write {
+            Operation::Set { value_type, .. } => *value_type == ValueType::String,
+            other => matches!(other, Operation::Touch { .. } | Operation::Delete { .. }),
+        };
+        whole.and_then(Result::ok).is_some_and(|all| writes_of(&all.operation).iter().all(is_plain))
+    }
+}
+
+/// The writes in a batch or a transaction, or else the operation itself.
+fn writes_of(operation: &Operation) -> Vec<&Operation> {
+    match operation {
+        Operation::Batch(all) => all.iter().flat_map(writes_of).collect(),
+        Operation::Txn(txn) => {
+            let writes = txn.then.iter().chain(&txn.otherwise).filter_map(|part| match part {
+                TxnOperation::Write(write) => Some(write),
+                TxnOperation::Get(_) | TxnOperation::Query(..) => None,
+            });
+            writes.collect()
+        }
+        other => vec![other],
+    }
+}
+
+/// The encoded commands that carry a command, given with its encoding, in pieces of this size. The
+/// outcome of the last one is that of the command. `memory` is its [`Cost`](super::Cost).
+pub fn in_pieces(
+    command: Command,
+    whole: Bytes,
+    id: u64,
+    piece_bytes: usize,
+    memory: u64,
+) -> (impl Iterator<Item = Bytes>, Bytes) {
+    // Nodes find their own writes in the log by these.
+    let Command { keyspace, number, answers, .. } = command;
+    let length = whole.len() as u64;
+    let operation = Operation::Assemble { id, length };
+    let last = encode_command(&Command { keyspace, session: None, number, operation, answers });
+    let pieces = (0..whole.len()).step_by(piece_bytes).map(move |at| {
+        let bytes = whole.slice(at..whole.len().min(at + piece_bytes));
+        encode_command(&Command::new(Operation::Piece { id, at: at as u64, length, memory, bytes }))
+    });
+    (pieces, last)
+}

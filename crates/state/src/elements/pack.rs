@@ -1,0 +1,162 @@
+//! All elements as one value, for writes that replace a collection.
+//!
+//! The value begins with its type (one byte). Each element follows: its score if it has one (8
+//! bytes, the sortable integer in little-endian), its length as a varint, and its bytes. Snapshots
+//! have elements in the same form.
+
+use std::{borrow::Cow, ops::Range};
+
+use bytes::Bytes;
+
+use super::{Elements, End, Score};
+use crate::{
+    DecodeError, Field, ValueType,
+    codec::wire::{Reader, Writer},
+    time::UnixMillis,
+};
+
+impl Elements {
+    /// The end of a part that begins at a place and has about so many bytes, and at least one
+    /// element.
+    pub(crate) fn end_of_part(&self, from: usize, bytes: usize) -> usize {
+        let mut left = bytes;
+        let fits = |element: &&[u8]| {
+            let had_room = left > 0;
+            left = left.saturating_sub(self.whole_len(element) + 10);
+            had_room
+        };
+        from + self.range(from..self.len()).take_while(fits).count().max(1)
+    }
+
+    /// Writes the elements at some places, in the order that users see.
+    pub(crate) fn put_part(&self, places: Range<usize>, out: &mut Writer) {
+        for (element, score) in self.scored(places) {
+            put_one(out, self.value_type, element, self.deadline_apart(element), score);
+        }
+    }
+
+    /// Adds the next element of [`Self::put_part`].
+    pub(crate) fn take_one(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        let (element, score) = get_one(reader, self.value_type)?;
+        self.insert(&element, score);
+        Ok(())
+    }
+
+    pub(super) fn insert(&mut self, element: &[u8], score: Score) {
+        match self.value_type {
+            ValueType::SortedSet => self.set_score(element, score),
+            ValueType::LargeHash => self.put_field(element, Some(score)),
+            ValueType::List | ValueType::Stream => self.push(element, End::Last),
+            _ => self.add(element),
+        }
+    }
+
+    /// The packed elements from a place on, about so many bytes and at least one of them, and the
+    /// place after them. The deadlines of fields are `later_ms` later.
+    pub fn pack_part(&self, from: usize, bytes: usize, later_ms: i64) -> (Bytes, usize) {
+        let end = self.end_of_part(from, bytes);
+        let mut out = Writer::with_capacity(bytes.min(1024));
+        out.u8(self.value_type as u8);
+        if self.has_deadlines() {
+            for (element, score) in self.scored(from..end) {
+                let apart = self.deadline_apart(element);
+                let apart = apart.map(|at| UnixMillis(at.0.saturating_add(later_ms)));
+                put_one(&mut out, self.value_type, &later(element, later_ms), apart, score);
+            }
+        } else {
+            self.put_part(from..end, &mut out);
+        }
+        (out.finish(), end)
+    }
+
+    /// Packs elements of a type. In a set, the scores have no effect.
+    pub fn pack_all<'a>(
+        value_type: ValueType,
+        elements: impl IntoIterator<Item = (&'a [u8], Score)>,
+    ) -> Bytes {
+        let mut out = Writer::default();
+        out.u8(value_type as u8);
+        for (element, score) in elements {
+            put_one(&mut out, value_type, element, None, score);
+        }
+        out.finish()
+    }
+
+    /// The type of packed elements, and the elements, of which there are one or more.
+    ///
+    /// # Errors
+    /// If the value is not their packed form.
+    pub fn list(value: Bytes) -> Result<(ValueType, Vec<(Bytes, Score)>), DecodeError> {
+        let mut reader = Reader::new("collection", value);
+        let value_type = reader.u8()?;
+        let Some(value_type) = ValueType::of_elements(value_type) else {
+            return Err(reader.unknown("type", value_type.into()));
+        };
+        let mut elements = Vec::new();
+        while reader.left() > 0 {
+            elements.push(get_one(&mut reader, value_type)?);
+        }
+        let is_valid = |(element, _): &(Bytes, Score)| Field::of_element(element).is_some();
+        if value_type == ValueType::LargeHash && !elements.iter().all(is_valid) {
+            return Err(reader.inconsistent("a field is damaged"));
+        }
+        if elements.is_empty() {
+            return Err(reader.inconsistent("it has no elements"));
+        }
+        Ok((value_type, elements))
+    }
+
+    /// The elements in a value that is written now. Of equal members, the last one counts. The
+    /// deadlines of fields are times to live there.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub fn unpack(value: &Bytes, now: UnixMillis) -> Result<Self, DecodeError> {
+        let (value_type, list) = Self::list(value.clone())?;
+        let mut elements = Self::new(value_type);
+        for (element, score) in list {
+            match value_type {
+                ValueType::LargeHash => elements.insert(&later(&element, now.0), score),
+                _ => elements.insert(&element, score),
+            }
+        }
+        Ok(elements)
+    }
+}
+
+/// The same field of a hash with a later deadline, if it has one.
+pub(super) fn later(element: &[u8], ms: i64) -> Cow<'_, [u8]> {
+    match Field::of_element(element) {
+        Some((field, Some(deadline))) => {
+            let deadline = UnixMillis(deadline.0.saturating_add(ms));
+            Field::to_element(field.name, field.value, Some(deadline)).into()
+        }
+        _ => element.into(),
+    }
+}
+
+fn put_one(
+    out: &mut Writer,
+    value_type: ValueType,
+    element: &[u8],
+    deadline_apart: Option<UnixMillis>,
+    score: Score,
+) {
+    if value_type.has_scores() {
+        out.u64_le(score.sortable() as u64);
+    }
+    match deadline_apart {
+        Some(at) => out.joined(element, &at.0.to_le_bytes()),
+        None => out.bytes(element),
+    }
+}
+
+fn get_one(reader: &mut Reader, value_type: ValueType) -> Result<(Bytes, Score), DecodeError> {
+    let score = if value_type.has_scores() {
+        let score = Score::from_sortable(reader.u64_le()? as i64);
+        score.ok_or_else(|| reader.inconsistent("a score is no number"))?
+    } else {
+        Score::default()
+    };
+    Ok((reader.bytes()?, score))
+}

@@ -1,0 +1,106 @@
+//! Which key of a keyspace is evicted next.
+//!
+//! In a divided keyspace, a partition gives the victim with a probability in proportion to its
+//! evictable keys. Taking turns, or taking the largest, would lose hits under a popular hash tag.
+
+use super::{Keyspace, hash, trees::MAX_SPARED};
+use crate::{Policy, map::Record};
+
+impl Keyspace {
+    pub(crate) fn has_victims(&self) -> bool {
+        self.evictable() > 0
+    }
+
+    /// The number of keys that the policy may evict.
+    pub(crate) fn evictable(&self) -> u64 {
+        match self.policy {
+            Policy::NoEviction => 0,
+            Policy::AllKeys => self.sums_in_scope().keys,
+            Policy::Volatile | Policy::VolatileTtl => self.sums_in_scope().expiring,
+        }
+    }
+
+    /// The counted bytes that the policy may not evict.
+    pub(crate) fn pinned_bytes(&self) -> u64 {
+        self.bytes()
+            - match self.policy {
+                Policy::NoEviction => 0,
+                Policy::AllKeys => self.count(self.sums_in_scope().usage),
+                Policy::Volatile | Policy::VolatileTtl => {
+                    self.count(self.sums_in_scope().expiring_usage)
+                }
+            }
+    }
+
+    /// Moves a hand past one key, and returns the key if it has no mark or `is_forced` is set.
+    /// `nth` is below [`Self::evictable`] and chooses the partition. `random` chooses the queue.
+    pub(crate) fn step_hand(&mut self, nth: u64, random: u64, is_forced: bool) -> Option<Record> {
+        let needs_deadline = self.policy != Policy::AllKeys;
+        let place = self.place_of_nth(nth, needs_deadline);
+        self.edit(place, |trees| trees.step_hand(needs_deadline, random, is_forced))
+    }
+
+    /// Whether evictions can shrink the keyspace to `to` bytes while `spared` stays. Without
+    /// eviction only expired keys can go, which this does not count: it returns `true`.
+    pub(crate) fn can_shrink<'a>(
+        &self,
+        to: u64,
+        spared: impl IntoIterator<Item = &'a Record>,
+    ) -> bool {
+        let is_evictable =
+            |record: &&Record| self.policy == Policy::AllKeys || record.deadline().is_some();
+        let spared = spared.into_iter().filter(is_evictable).map(|record| self.bytes_of(record));
+        self.policy == Policy::NoEviction || self.pinned_bytes() + spared.sum::<u64>() <= to
+    }
+
+    /// The next key to evict, skipping spared ones. If more than
+    /// [`SURELY_SPARED`](super::SURELY_SPARED) keys are spared, it may miss a key that could go.
+    /// The key stays until [`Self::evict`] removes it.
+    pub(crate) fn victim(&mut self, spared: impl Fn(&Record) -> bool + Copy) -> Option<Record> {
+        let needs_deadline = match self.policy {
+            Policy::NoEviction => return None,
+            Policy::VolatileTtl => return self.by_deadline().find(|one| !spared(one)).cloned(),
+            Policy::Volatile => true,
+            Policy::AllKeys => false,
+        };
+        if !self.is_divided() {
+            return self.whole.victim(needs_deadline, spared, MAX_SPARED);
+        }
+        let nth = hash(&self.evictions.to_le_bytes()).checked_rem(self.evictable())?;
+        let (chosen, all) = (self.place_of_nth(nth, needs_deadline), self.places(self.scope()));
+        // The others count only if all keys of the chosen one are spared.
+        let later = all.clone().filter(|place| *place > chosen);
+        [chosen].into_iter().chain(later).chain(all.filter(|place| *place < chosen)).find_map(
+            |place| {
+                let most = self.trees(place)?.most_spared();
+                self.edit(place, |trees| trees.victim(needs_deadline, spared, most))
+            },
+        )
+    }
+
+    /// The keys with the nearest deadlines that have this many bytes together, without spared ones.
+    /// All of them if that is not enough.
+    pub(crate) fn next_to_expire(
+        &self,
+        bytes: u64,
+        spared: impl Fn(&Record) -> bool,
+    ) -> Vec<Record> {
+        if bytes == 0 {
+            return Vec::new();
+        }
+        let (mut found, mut records) = (0, self.by_deadline().filter(|record| !spared(record)));
+        let next = || {
+            let next = records.next().filter(|_| found < bytes)?;
+            found += self.bytes_of(next);
+            Some(next.clone())
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    /// Removes a victim and remembers its fingerprint.
+    pub(crate) fn evict(&mut self, victim: &Record) {
+        self.ghost.put(hash(victim.key()), self.keys());
+        self.remove(victim.key());
+        self.evictions += 1;
+    }
+}

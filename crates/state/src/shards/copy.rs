@@ -1,0 +1,313 @@
+//! The batches in which a keyspace travels to another shard, and how the target stores them.
+//!
+//! A key keeps its version, and its place in the order of eviction. So conditions of clients, and
+//! the cursors of their scans, still hold afterwards.
+
+use bytes::Bytes;
+
+use super::{
+    rules::Batch,
+    table::{ShardTable, part},
+};
+use crate::{
+    Elements, Lease, Longest, MAX_VALUE_BYTES, Machine, ONE_ELEMENT_BYTES, Outcome, Policy,
+    ValueType,
+    elements::ElementEdit,
+    error::Rejection,
+    hash::EntryHash,
+    keyspace::{Keyspace, record_of},
+    map::Record,
+    time::UnixMillis,
+};
+
+/// The copy of a partition leaves this part of the cap free or evictable, for clients' writes.
+const WRITABLE_PART: u64 = 20;
+
+/// A part of a keyspace on its way to another shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopyBatch {
+    pub(super) keyspace: u32,
+    /// Its partition, if it is spread.
+    pub(super) partition: Option<u8>,
+    /// See [`Batch`].
+    pub(super) run: u64,
+    pub(super) index: u64,
+    /// The source's revision. No version and no token is higher.
+    pub(super) revision: u64,
+    pub(super) cap: u64,
+    pub(super) policy: Policy,
+    /// The order of the keyspace's next new key.
+    pub(super) next_order: u64,
+    pub(super) pieces: Vec<CopyChange>,
+    /// Set in the last batch after a freeze.
+    pub(super) end: Option<CopyEnd>,
+}
+
+/// What the source says with the last batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CopyEnd {
+    /// The number of the freeze.
+    pub(super) freeze: u64,
+    /// The keyspace has not changed since this revision.
+    pub(super) unchanged_since: u64,
+    /// The copy must have as many keys and bytes. The shards may differ in their feature levels, so
+    /// all collections count as trees.
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    pub(super) evictions: u64,
+    pub(super) expirations: u64,
+}
+
+/// A change of the copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum CopyChange {
+    /// A string or a small hash.
+    Value(KeyHead, Bytes),
+    /// Edits of a collection. With the flag, or with another type, it begins empty.
+    Elements(KeyHead, bool, Vec<ElementEdit>),
+    /// The key goes.
+    Gone(Bytes),
+    /// A lock or a right to fill, by its place; `None` if it has ended.
+    Claim(Bytes, Option<Lease>),
+    /// A session: its id, its idle time, and its first unacknowledged sequence.
+    Session(u64, u64, u64),
+    /// An outcome of a session, with its sequence.
+    Outcome(u64, u64, Bytes),
+}
+
+/// All of a record but its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KeyHead {
+    pub(super) key: Bytes,
+    pub(super) value_type: ValueType,
+    pub(super) version: u64,
+    /// On the target's clock.
+    pub(super) deadline: Option<UnixMillis>,
+    pub(super) order: u64,
+    pub(super) mark: u8,
+}
+
+impl CopyBatch {
+    /// The longest value and element in it. A target refuses what it would refuse from a client.
+    pub(crate) fn longest(&self) -> Longest {
+        Longest::of(self.pieces.iter().filter_map(CopyChange::longest).map(|(_, longest)| longest))
+    }
+
+    /// The key with a value or an element that the smallest nodes refuse. Such a key ends its
+    /// batch, so there is at most one.
+    pub fn large_key(&self) -> Option<Bytes> {
+        let mut keys = self.pieces.iter().filter_map(CopyChange::longest);
+        keys.find(|(_, longest)| longest.is_large()).map(|(key, _)| key.clone())
+    }
+}
+
+impl CopyChange {
+    /// The key that it stores, with its value or its longest element.
+    fn longest(&self) -> Option<(&Bytes, Longest)> {
+        match self {
+            Self::Value(head, value) => Some((&head.key, Longest::value(value.len()))),
+            // As it is stored, an element has a few bytes more than it had in its write.
+            Self::Elements(head, _, edits) => {
+                let stored = edits.iter().map(|edit| edit.bytes().len()).max().unwrap_or(0);
+                let written = stored.saturating_sub(ONE_ELEMENT_BYTES - MAX_VALUE_BYTES);
+                Some((&head.key, Longest::element(written)))
+            }
+            Self::Gone(_) | Self::Claim(..) | Self::Session(..) | Self::Outcome(..) => None,
+        }
+    }
+
+    /// About its size in the log.
+    pub(super) fn bytes(&self) -> usize {
+        const BESIDES: usize = 24;
+        BESIDES
+            + match self {
+                Self::Value(head, value) => head.key.len() + value.len(),
+                Self::Elements(head, _, edits) => {
+                    head.key.len() + edits.iter().map(bytes_of_edit).sum::<usize>()
+                }
+                Self::Gone(bytes) | Self::Claim(bytes, _) | Self::Outcome(_, _, bytes) => {
+                    bytes.len()
+                }
+                Self::Session(..) => 0,
+            }
+    }
+}
+
+/// About its size in the log, and more for the time that a small element takes.
+pub(super) fn bytes_of_edit(edit: &ElementEdit) -> usize {
+    edit.bytes().len() + 48
+}
+
+impl CopyBatch {
+    /// The partition to which it belongs, if its keyspace is spread.
+    pub fn partition(&self) -> Option<u8> {
+        self.partition
+    }
+
+    /// About its size in the log.
+    pub fn bytes(&self) -> usize {
+        self.pieces.iter().map(CopyChange::bytes).sum()
+    }
+}
+
+impl Keyspace {
+    /// Stores a record of the source. One whose order another key has is left out, which the
+    /// last batch shows.
+    fn store(&mut self, head: &KeyHead, value: &[u8]) -> bool {
+        let KeyHead { key, value_type, version, deadline, order, mark } = head;
+        self.remove(key);
+        let deadline = deadline.map(|at| at.0);
+        self.restore(Record::new(key, value, *value_type, *version, deadline, *order), *mark, None)
+    }
+
+    fn store_edits(&mut self, head: &KeyHead, is_new: bool, edits: &[ElementEdit]) {
+        let present =
+            self.get(&head.key).filter(|one| !is_new && one.value_type() == head.value_type);
+        let present = present.cloned().and_then(|record| self.take_elements(&record));
+        let mut elements = present.unwrap_or_else(|| Elements::new(head.value_type));
+        edits.iter().for_each(|edit| elements.apply_edit(edit));
+        self.note_released(elements.take_copied());
+        // No key is without elements. The next batch brings more, and begins with none.
+        if elements.is_empty() {
+            self.remove(&head.key);
+            return;
+        }
+        let deadline = head.deadline.map(|at| at.0);
+        let record = record_of(&head.key, &elements, head.version, deadline, head.order);
+        self.remove(&head.key);
+        self.restore(record, head.mark, Some(elements));
+    }
+}
+
+impl Machine {
+    /// Stores a batch in the copy of its keyspace. The last one that was stored may come again.
+    pub(crate) fn store_batch(
+        &mut self,
+        batch: &CopyBatch,
+        hash: &mut EntryHash,
+    ) -> Result<Outcome, Rejection> {
+        let &CopyBatch { keyspace: id, partition, run, index, end, .. } = batch;
+        let (mut table, of) = (self.draft_table()?, part(id, partition));
+        let progress = table.rules.copies.get(&of);
+        if progress
+            .is_some_and(|copy| copy.run == run && copy.batches.checked_sub(1) == Some(index))
+        {
+            return Ok(Outcome::Done);
+        }
+        table.rules.copy(&Batch { part: of, run, index, complete: end.map(|end| end.freeze) })?;
+        let bytes_before = self.keyspaces.get(&id).map_or(0, Keyspace::bytes);
+        match partition {
+            None => self.reserve(&mut table, batch)?,
+            Some(_) => self.reserve_for_partition(&table, batch)?,
+        }
+        self.revision = self.revision.max(batch.revision);
+        let Self { keyspaces, claims, sessions, clock, .. } = self;
+        let copy = keyspaces.get_mut(&id).ok_or(Rejection::OutOfStep)?;
+        copy.edit(partition, |trees| trees.next = trees.next.max(batch.next_order));
+        for piece in &batch.pieces {
+            match piece {
+                CopyChange::Value(head, value) => _ = copy.store(head, value),
+                CopyChange::Elements(head, is_new, edits) => copy.store_edits(head, *is_new, edits),
+                CopyChange::Gone(key) => _ = copy.remove(key),
+                CopyChange::Claim(place, Some(claim)) => claims.insert(place, *claim),
+                CopyChange::Claim(place, None) => _ = claims.take(place),
+                &CopyChange::Session(session, idle_ms, floor) => {
+                    sessions.merge(session, idle_ms, floor, *clock);
+                }
+                CopyChange::Outcome(session, sequence, outcome) => {
+                    sessions.merge_outcome(*session, *sequence, outcome);
+                }
+            }
+        }
+        let found = copy.counts_at(partition);
+        hash.keyspace(id, &[found.0.to_le_bytes(), found.1.to_le_bytes()].concat());
+        match end {
+            // Without the copy, the decision leaves the keyspace at its source.
+            Some(end) if (end.keys, end.bytes) != found => {
+                table.rules.copies.remove(&of);
+                self.discard(of);
+                self.discard_if_unused(&table, id);
+            }
+            Some(end) => {
+                if partition.is_none() {
+                    (copy.evictions, copy.expirations) = (end.evictions, end.expirations);
+                }
+                copy.change_arrival(partition, |arrival| arrival.since = end.unchanged_since);
+            }
+            None => {}
+        }
+        self.keep_table(table, hash);
+        // The partitions that are served here make room, as for a write.
+        if partition.is_some()
+            && let Ok(mut change) = self.change(id, 0, hash)
+            && let Some(cap) = change.keyspace.effective_cap
+        {
+            change.shrink(cap.max(bytes_before), |_| false, 0);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Checks that there is room for a batch of a partition, whose copy counts towards the cap of
+    /// its keyspace. The first batch of a run begins an empty copy.
+    fn reserve_for_partition(
+        &mut self,
+        table: &ShardTable,
+        batch: &CopyBatch,
+    ) -> Result<(), Rejection> {
+        let id = batch.keyspace;
+        let listed = table.listed.get(&id).ok_or(Rejection::OutOfStep)?;
+        if self.is_in_group(id) {
+            self.enter_group(id);
+        }
+        if let Some(keyspace) = self.keyspaces.get(&id) {
+            let is_key = |piece: &&CopyChange| {
+                matches!(piece, CopyChange::Value(..) | CopyChange::Elements(..))
+            };
+            let keys = batch.pieces.iter().filter(is_key);
+            let needed: u64 = keys.map(|piece| Keyspace::counted(piece.bytes())).sum();
+            let cap = keyspace.effective_cap.unwrap_or(u64::MAX);
+            let most = cap - cap / WRITABLE_PART;
+            let can_evict = keyspace.policy != Policy::NoEviction
+                && most.checked_sub(needed).is_some_and(|to| keyspace.can_shrink(to, None));
+            if needed > 0 && keyspace.bytes() + needed > most && !can_evict {
+                return Err(Rejection::NoRoom { needed, cap });
+            }
+        } else {
+            let mut new =
+                Keyspace::new(&listed.name, listed.cap, listed.policy, self.feature_level);
+            new.divide();
+            self.check_share(id, listed.cap)?;
+            self.try_to_share(false, listed.cap, |machine| {
+                drop(machine.keyspaces.insert(id, new))
+            })?;
+        }
+        if batch.index == 0 {
+            self.discard(part(id, batch.partition));
+        }
+        Ok(())
+    }
+
+    /// Gives the copy its part of the cap, as a new keyspace gets it. The first batch of a run
+    /// begins an empty copy.
+    fn reserve(&mut self, table: &mut ShardTable, batch: &CopyBatch) -> Result<(), Rejection> {
+        let &CopyBatch { keyspace: id, cap, policy, index, .. } = batch;
+        // This shard has heard that the keyspace is spread, so the run is an old one.
+        let is_dividing = table.is_dividing(id);
+        let listed = table.listed.get_mut(&id).filter(|_| !is_dividing);
+        let listed = listed.ok_or(Rejection::OutOfStep)?;
+        (listed.cap, listed.policy) = (cap, policy);
+        let level = self.feature_level;
+        let empty = || Keyspace::new(&listed.name, cap, policy, level);
+        if self.keyspaces.get(&id).is_none_or(|copy| copy.cap != cap) {
+            self.check_share(id, cap)?;
+            self.try_to_share(false, cap, |machine| {
+                machine.keyspaces.entry(id).or_insert_with(empty).cap = cap;
+            })?;
+        }
+        if index == 0 {
+            self.discard_keyspace(id);
+        }
+        self.keyspaces.entry(id).or_insert_with(empty).policy = policy;
+        Ok(())
+    }
+}

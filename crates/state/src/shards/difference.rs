@@ -1,0 +1,334 @@
+//! Makes the batches of a keyspace that moves: all of one frozen copy, and then the difference to
+//! each later one.
+//!
+//! The cost of a difference grows with the changes, not with the keyspace. That holds for the
+//! elements of a collection, too. So a large queue can move while it is busy.
+//!
+//! A frozen copy retains all that clients replace. So the first round can pause. The next round
+//! brings the keys before the pause up to date, and goes on from there in a new frozen copy.
+
+use std::{borrow::Cow, ops::Bound};
+
+use bytes::Bytes;
+
+use super::{
+    copy::{CopyBatch, CopyChange, CopyEnd, KeyHead, bytes_of_edit},
+    partitions_at,
+};
+use crate::{
+    Elements, Garbage, Lease, Machine,
+    history::History,
+    keyspace::Keyspace,
+    leases::Leases,
+    map::Record,
+    planted::{self, Bug},
+    sessions::Sessions,
+    time::UnixMillis,
+};
+
+/// A frozen copy of a keyspace, with all that must move with it. It keeps old values in memory.
+#[derive(Debug, Clone)]
+pub struct Departing {
+    id: u32,
+    /// If it is set, `keyspace` is only this partition.
+    partition: Option<u8>,
+    keyspace: Keyspace,
+    claims: Leases,
+    sessions: Sessions,
+    revision: u64,
+    /// Once the keyspace is frozen: the number of the freeze, and the latest changes.
+    frozen: Option<(u64, History)>,
+}
+
+impl Machine {
+    /// A frozen copy of a keyspace or a partition that this shard has. It takes microseconds at any
+    /// size.
+    pub fn departing(&self, id: u32, partition: Option<u8>) -> Option<Departing> {
+        let table = self.shard_table().filter(|table| table.has(id, partition))?;
+        let frozen = table.placement_at(id, partition)?.frozen;
+        let keyspace = self.visible(id).filter(|_| !self.is_unloaded())?;
+        Some(Departing {
+            id,
+            partition,
+            keyspace: match partition {
+                Some(number) => keyspace.partition_alone(number),
+                None => (!keyspace.is_divided()).then(|| keyspace.clone())?,
+            },
+            claims: self.claims.clone(),
+            sessions: self.sessions.clone(),
+            revision: self.revision,
+            frozen: frozen.map(|(number, _)| (number, self.history.clone())),
+        })
+    }
+}
+
+impl Departing {
+    /// The number of its freeze, if nothing in the keyspace can change any more.
+    pub fn freeze(&self) -> Option<u64> {
+        self.frozen.as_ref().map(|(number, _)| *number)
+    }
+
+    /// What only this copy keeps in memory, to be freed.
+    pub fn into_garbage(mut self) -> Garbage {
+        self.keyspace.clear();
+        let mut garbage = Garbage::default();
+        // The state counts these bytes when it lets go of them.
+        garbage.add(0, self.keyspace.take_garbage());
+        garbage
+    }
+
+    fn end(&self) -> Option<CopyEnd> {
+        let ((freeze, history), keyspace) = (self.frozen.as_ref()?, &self.keyspace);
+        let last = history.last_change_of(self.id, partitions_at(self.partition));
+        let unchanged_since = last.unwrap_or(history.floor().revision.max(keyspace.arrival.since));
+        Some(CopyEnd {
+            freeze: *freeze,
+            unchanged_since: unchanged_since.min(*freeze),
+            keys: keyspace.keys(),
+            bytes: keyspace.bytes_as_trees(),
+            evictions: keyspace.evictions,
+            expirations: keyspace.expirations,
+        })
+    }
+}
+
+/// What one leader has sent of a keyspace.
+#[derive(Debug)]
+pub struct CopyRun {
+    id: u64,
+    /// The number of batches so far.
+    batches: u64,
+    /// How far the target's clock is ahead.
+    later_ms: i64,
+    /// What the target has after these batches.
+    sent: Option<Departing>,
+    /// After a pause: the target has only the keys up to this one.
+    paused_at: Option<Bytes>,
+}
+
+/// Gathers pieces into batches.
+struct Batches<'a, F> {
+    run: &'a mut CopyRun,
+    now: &'a Departing,
+    pieces: Vec<CopyChange>,
+    bytes: usize,
+    most_bytes: usize,
+    send: F,
+}
+
+impl CopyRun {
+    /// A run with a random id, to a shard whose clock is `later_ms` ahead.
+    pub fn new(id: u64, later_ms: i64) -> Self {
+        Self { id, batches: 0, later_ms, sent: None, paused_at: None }
+    }
+
+    /// Sets how far the target's clock is ahead now. The keys that were sent keep their deadlines,
+    /// which follow the target's clock since.
+    pub fn set_later_ms(&mut self, later_ms: i64) {
+        self.later_ms = later_ms;
+    }
+
+    /// What only this run keeps in memory, to be freed.
+    pub fn into_garbage(self) -> Garbage {
+        self.sent.map(Departing::into_garbage).unwrap_or_default()
+    }
+
+    /// Calls `send` with the batches that bring the target's copy to `now`: one or more, of about
+    /// `batch_bytes` each. If `now` is frozen, the last one completes the copy. Returns the copy
+    /// that was sent before, because freeing it may take a while.
+    ///
+    /// # Errors
+    /// The first error of `send`. The run cannot go on then.
+    pub fn catch_up<E>(
+        &mut self,
+        now: Departing,
+        batch_bytes: usize,
+        send: impl FnMut(CopyBatch) -> Result<(), E>,
+    ) -> Result<Option<Departing>, E> {
+        self.catch_up_until(now, batch_bytes, |_| false, send)
+    }
+
+    /// Whether the target lacks keys that it has never had.
+    pub fn is_paused(&self) -> bool {
+        self.paused_at.is_some()
+    }
+
+    /// The same, but unless `now` is frozen, it pauses if `must_pause` says so. That is asked after
+    /// each key that the target gets for the first time, with the bytes of such keys in this round.
+    ///
+    /// # Errors
+    /// As [`Self::catch_up`].
+    pub fn catch_up_until<E>(
+        &mut self,
+        mut now: Departing,
+        batch_bytes: usize,
+        mut must_pause: impl FnMut(u64) -> bool,
+        send: impl FnMut(CopyBatch) -> Result<(), E>,
+    ) -> Result<Option<Departing>, E> {
+        let before = self.sent.take();
+        if let Some(before) = before.as_ref().filter(|_| planted::has(Bug::IncompleteCopy))
+            && now.frozen.is_some()
+        {
+            now.keyspace = before.keyspace.clone();
+        }
+        let (pieces, most_bytes) = (Vec::new(), batch_bytes);
+        let paused_at = self.paused_at.take();
+        let mut batches = Batches { run: self, now: &now, pieces, bytes: 0, most_bytes, send };
+        if let Some(before) = &before {
+            batches.add_changes(&before.keyspace, paused_at.as_deref())?;
+        }
+        if before.is_none() || paused_at.is_some() {
+            let must_pause = |bytes| now.frozen.is_none() && must_pause(bytes);
+            batches.run.paused_at = batches.add_keys_after(paused_at.as_deref(), must_pause)?;
+        }
+        batches.add_claims(before.as_ref().map_or(&Leases::default(), |before| &before.claims))?;
+        batches.add_sessions(before.as_ref().map(|before| &before.sessions))?;
+        batches.send(now.end())?;
+        // The state would have to copy the changes that it shares with this.
+        now.frozen = None;
+        self.sent = Some(now);
+        Ok(before)
+    }
+}
+
+impl<E, F: FnMut(CopyBatch) -> Result<(), E>> Batches<'_, F> {
+    fn send(&mut self, end: Option<CopyEnd>) -> Result<(), E> {
+        let Departing { id, partition, keyspace, revision, .. } = self.now;
+        let batch = CopyBatch {
+            keyspace: *id,
+            partition: *partition,
+            run: self.run.id,
+            index: self.run.batches,
+            revision: *revision,
+            cap: keyspace.cap,
+            policy: keyspace.policy,
+            next_order: keyspace.whole.next,
+            pieces: std::mem::take(&mut self.pieces),
+            end,
+        };
+        self.run.batches += 1;
+        self.bytes = 0;
+        (self.send)(batch)
+    }
+
+    fn add(&mut self, piece: CopyChange) -> Result<(), E> {
+        self.bytes += piece.bytes();
+        self.pieces.push(piece);
+        if self.bytes >= self.most_bytes { self.send(None) } else { Ok(()) }
+    }
+
+    fn later(&self, deadline: Option<i64>) -> Option<UnixMillis> {
+        deadline.map(|at| UnixMillis(at.saturating_add(self.run.later_ms)))
+    }
+
+    /// Adds the changes of all keys, or of those up to `last`.
+    fn add_changes(&mut self, before: &Keyspace, last: Option<&[u8]>) -> Result<(), E> {
+        for (old, new) in self.now.keyspace.changes_since(before) {
+            match (old, new) {
+                _ if old.or(new).zip(last).is_some_and(|(one, last)| one.key() > last) => break,
+                (Some(old), Some(new))
+                    if planted::has(Bug::UnmovedDeadline) && old.version() == new.version() => {}
+                (old, Some(new)) => self.add_key(old.and_then(|old| before.elements(old)), new)?,
+                (Some(old), None) => self.add(CopyChange::Gone(key_of(old)))?,
+                (None, None) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds all keys, or those after one. Returns the last key if it pauses.
+    fn add_keys_after(
+        &mut self,
+        last: Option<&[u8]>,
+        mut must_pause: impl FnMut(u64) -> bool,
+    ) -> Result<Option<Bytes>, E> {
+        let (keyspace, mut bytes) = (&self.now.keyspace, 0);
+        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
+        for record in keyspace.range(start, Bound::Unbounded) {
+            self.add_key(None, record)?;
+            bytes += keyspace.bytes_of(record);
+            if must_pause(bytes) {
+                return Ok(Some(key_of(record)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds a key. `old` are the elements that the target has of it.
+    fn add_key(&mut self, old: Option<Cow<'_, Elements>>, new: &Record) -> Result<(), E> {
+        let keyspace = &self.now.keyspace;
+        let head = KeyHead {
+            key: key_of(new),
+            value_type: new.value_type(),
+            version: new.version(),
+            deadline: self.later(new.deadline()),
+            order: new.order(),
+            // A keyspace with room has hardly any marks, and looking for one takes time.
+            mark: if keyspace.wants_hints() { keyspace.mark(new) } else { 0 },
+        };
+        match keyspace.elements(new) {
+            Some(new) => self.add_elements(head, old.as_deref(), &new),
+            None => self.add(CopyChange::Value(head, new.to_bytes())),
+        }
+    }
+
+    fn add_elements(
+        &mut self,
+        head: KeyHead,
+        old: Option<&Elements>,
+        new: &Elements,
+    ) -> Result<(), E> {
+        let old = old.filter(|old| old.value_type() == new.value_type());
+        let (mut is_new, empty) = (old.is_none(), Elements::new(new.value_type()));
+        let (mut edits, mut bytes) = (Vec::new(), 0);
+        new.edits_since(old.unwrap_or(&empty), self.run.later_ms, &mut |edit| {
+            bytes += bytes_of_edit(&edit);
+            edits.push(edit);
+            if self.bytes + bytes < self.most_bytes {
+                return Ok(());
+            }
+            bytes = 0;
+            let (is_new, edits) = (std::mem::take(&mut is_new), std::mem::take(&mut edits));
+            self.add(CopyChange::Elements(head.clone(), is_new, edits))
+        })?;
+        // Also without edits, for the version and the deadline.
+        self.add(CopyChange::Elements(head, is_new, edits))
+    }
+
+    fn add_claims(&mut self, before: &Leases) -> Result<(), E> {
+        let Departing { id, partition, claims, .. } = self.now;
+        for (old, new) in claims.changes_since(before, *id, partitions_at(*partition)) {
+            let claim = new.and_then(|new| {
+                Some(Lease { token: new.version(), deadline: self.later(new.deadline())? })
+            });
+            new.or(old)
+                .into_iter()
+                .try_for_each(|one| self.add(CopyChange::Claim(key_of(one), claim)))?;
+        }
+        Ok(())
+    }
+
+    /// The outcomes of other keyspaces go along. They do no harm, because a sequence belongs to one
+    /// write, and the target forgets them as soon as the client has seen them.
+    fn add_sessions(&mut self, before: Option<&Sessions>) -> Result<(), E> {
+        for (id, session) in self.now.sessions.all() {
+            let old = before.and_then(|before| before.get(id));
+            let is_new = |sequence| old.is_none_or(|old| !old.outcomes.contains_key(sequence));
+            let mut new =
+                session.outcomes.iter().filter(|(sequence, _)| is_new(*sequence)).peekable();
+            let has_news = new.peek().is_some() || old.is_none_or(|old| old.floor != session.floor);
+            if !has_news || planted::has(Bug::OutcomesStay) {
+                continue;
+            }
+            self.add(CopyChange::Session(id, session.idle_ms, session.floor))?;
+            for (sequence, outcome) in new {
+                self.add(CopyChange::Outcome(id, *sequence, Bytes::copy_from_slice(outcome)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key_of(record: &Record) -> Bytes {
+    Bytes::copy_from_slice(record.key())
+}

@@ -1,0 +1,102 @@
+//! What a recovered or empty cluster will have, once it has heard the other shards.
+//!
+//! They may know that a keyspace has come to this shard, of which this cluster has no data. The
+//! keyspace then begins empty, and an operator must be told.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::Unbounded,
+};
+
+use super::{
+    partitions_at,
+    rules::{LOST_REVISIONS, Records},
+    table::ShardTable,
+};
+use crate::{DEFAULT_KEYSPACE_NAME, Machine, PartitionSet, keyspace::Keyspace, partition};
+
+/// What a cluster will have.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecoveryPreview {
+    /// The number of keys that it will serve.
+    pub keys: u64,
+    /// The names of its keyspaces of which it has no data, at least in some partitions.
+    pub empty: Vec<String>,
+    /// For those that are spread, these partitions.
+    pub empty_partitions: BTreeMap<String, PartitionSet>,
+    /// For each numbered database, how many of its keys the cluster discards. A keyspace has
+    /// adopted the database, and these keys have since moved to another shard or were dropped.
+    pub stale_keys: BTreeMap<String, u64>,
+}
+
+impl ShardTable {
+    /// Whether this cluster waits for a shard that has seen a cluster replaced. Otherwise it
+    /// serves already, or its shard is new.
+    pub fn is_replacement(&self, told: &Self) -> bool {
+        self.unheard().contains(&told.shard()) && told.revision >= LOST_REVISIONS
+    }
+
+    /// How many keys of a numbered database stay on this shard under this table.
+    fn kept_keys_of(&self, database: &Keyspace) -> u64 {
+        let Some(heir) = self.id_of(&database.name) else {
+            return if self.pending_drop(&database.name).is_some() { 0 } else { database.keys() };
+        };
+        let (owned, records) = (self.owned(heir), database.range(Unbounded, Unbounded));
+        records.filter(|record| owned.has(partition(record.key()))).count() as u64
+    }
+}
+
+impl Machine {
+    /// What this state has after it has begun as a new cluster, and heard these shards.
+    pub fn outlook(&self, told: &[ShardTable]) -> RecoveryPreview {
+        let Some(mut table) = self.shard_table().cloned() else {
+            return RecoveryPreview { keys: self.keys(), ..RecoveryPreview::default() };
+        };
+        let (me, is_new) = (table.rules.me, table.installation.is_none());
+        let mut kept: BTreeMap<u32, _> =
+            self.keyspaces.keys().map(|id| (*id, PartitionSet::ALL)).collect();
+        table.begin_again(me.cluster);
+        for mut told in told.iter().cloned() {
+            // The two shards admit each other first.
+            told.rules.clusters.insert(me.shard, me.cluster);
+            table.rules.clusters.insert(told.shard(), told.cluster());
+            for (of, records) in table.learn(&told, &mut 0).unwrap_or_default() {
+                if records == Records::Drop {
+                    kept.entry(of.keyspace).and_modify(|kept| *kept -= partitions_at(of.part));
+                }
+            }
+        }
+        let mut lost_databases = BTreeSet::new();
+        if is_new && table.installation.is_some_and(|first| first != me.cluster) {
+            kept.remove(&0);
+            let known = told.iter().filter(|_| me.shard == 0);
+            lost_databases.extend(known.flat_map(|told| told.resident.database_names()));
+        }
+        let all = table.listed.range(1..).map(|(id, one)| (*id, one.name.as_str()));
+        let (mut outlook, mut heirs) = (RecoveryPreview::default(), BTreeSet::new());
+        for (_, database) in self.used_databases().filter(|(_, database)| database.keys() > 0) {
+            let keys = table.kept_keys_of(database);
+            outlook.keys += keys;
+            heirs.extend(table.id_of(&database.name));
+            if keys < database.keys() {
+                outlook.stale_keys.insert(database.name.to_string(), database.keys() - keys);
+            }
+        }
+        let all = all.filter(|(id, _)| !heirs.contains(id));
+        for (id, name) in [(0, DEFAULT_KEYSPACE_NAME)].into_iter().chain(all) {
+            let (owned, kept) = (table.owned(id), kept.get(&id).copied().unwrap_or_default());
+            if let Some(keyspace) = self.keyspaces.get(&id).filter(|_| !(owned & kept).is_empty()) {
+                let keys = keyspace.places(owned & kept).map(|place| keyspace.counts_at(place).0);
+                outlook.keys += keys.sum::<u64>();
+            }
+            if !(owned - kept).is_empty() {
+                outlook.empty.push(name.to_owned());
+                let partitions = table.is_spread(id).then(|| (name.to_owned(), owned - kept));
+                outlook.empty_partitions.extend(partitions);
+            }
+        }
+        // A keyspace that has adopted a database is judged above.
+        outlook.empty.extend(lost_databases.into_iter().filter(|name| table.id_of(name).is_none()));
+        outlook
+    }
+}

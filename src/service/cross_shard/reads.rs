@@ -1,0 +1,307 @@
+//! Reads of keyspaces that are on other shards: both ends of each call.
+//!
+//! In a call, an empty item of `reads` stands before and after the keys of an [`AtomicRead`] that
+//! has several. Nodes of release 0.4 and earlier cannot decode that item, and refuse the call.
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::{
+    admission::{WorkBudget, offload},
+    error::{Error, Result},
+    proto::link::{self as pb, call::Request},
+    service::{
+        AtomicRead, BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName,
+        MAX_ATOMIC_READ_BYTES, Overflow, Repeat, RequestBatch, ValuePart,
+        atomic_read::KeyRead,
+        consistency_of, freshness,
+        operations::batch::Operations,
+        queries::{GetLease, TypedAnswer},
+        read_too_large,
+        request::{ReadScope, head},
+        route,
+        routing::{
+            unreadable,
+            wire::{decode, decode_outcome, encode, encode_outcome, reply, result_of},
+        },
+        wrong_answer,
+    },
+    state::{
+        Answer, Applied, Found, LeaseKind, MAX_BATCH_BYTES, MAX_QUERY_KEYS, Outcome, Query,
+        TxnOperation, Versioned,
+        codec::{decode_txn_operation, encode_applied, encode_txn_operation},
+    },
+    time::UnixMillis,
+};
+
+/// The answer to a read of keys, from whichever shard has them.
+pub(crate) enum ReadAnywhere {
+    Here((u32, Answer)),
+    Elsewhere(BatchResult),
+}
+
+fn read_request(
+    keyspace: &KeyspaceName,
+    consistency: Consistency,
+    reads: &[&AtomicRead],
+) -> pb::Read {
+    let (mut items, mut parts) = (Vec::with_capacity(reads.len()), Vec::new());
+    for read in reads {
+        let bracket = (read.keys().len() > 1).then(Bytes::new);
+        items.extend(bracket.clone());
+        for (operation, (.., part)) in read.operations().zip(read.keys()) {
+            let read = items.len() as u32;
+            parts.extend(match *part {
+                ValuePart::Whole => None,
+                ValuePart::Nothing => Some(pb::ValuePart { read, start: None, end: 0 }),
+                ValuePart::Bytes { start, end } => {
+                    Some(pb::ValuePart { read, start: Some(start), end })
+                }
+            });
+            items.push(encode_txn_operation(&operation));
+        }
+        items.extend(bracket);
+    }
+    pb::Read {
+        keyspace: keyspace.other().unwrap_or_default().to_owned(),
+        freshness: freshness(consistency),
+        reads: items,
+        parts,
+        ..pb::Read::default()
+    }
+}
+
+fn heads_request(keyspace: &KeyspaceName, consistency: Consistency, keys: &[Bytes]) -> Request {
+    let reads = keys.iter().map(|key| encode_txn_operation(&TxnOperation::Get(key.clone())));
+    Request::Heads(pb::Read { reads: reads.collect(), ..read_request(keyspace, consistency, &[]) })
+}
+
+/// The reads of a call.
+pub(crate) fn group_of(read: pb::Read) -> Result<RequestBatch> {
+    let mut parts = vec![ValuePart::Whole; read.reads.len()];
+    for pb::ValuePart { read, start, end } in read.parts {
+        let part = parts.get_mut(read as usize).ok_or_else(|| unreadable("no such read"))?;
+        *part = start.map_or(ValuePart::Nothing, |start| ValuePart::Bytes { start, end });
+    }
+    let key = |(bytes, part)| -> Result<KeyRead> {
+        match decode_txn_operation(bytes).map_err(unreadable)? {
+            TxnOperation::Get(key) => Ok((key, None, part)),
+            TxnOperation::Query(key, look) => Ok((key, Some(look), part)),
+            TxnOperation::Write(_) => Err(unreadable("a read writes")),
+        }
+    };
+    let (mut items, mut reads) = (read.reads.into_iter().zip(parts), Vec::new());
+    while let Some(item) = items.next() {
+        reads.push(if item.0.is_empty() {
+            let keys = items.by_ref().take_while(|(bytes, _)| !bytes.is_empty()).map(key);
+            AtomicRead::new(keys.collect::<Result<_>>()?)
+                .ok_or_else(|| unreadable("a read has no key"))?
+        } else {
+            key(item)?.into()
+        });
+    }
+    let operations = Operations::reads(consistency_of(read.freshness), reads);
+    Ok(RequestBatch { keyspace: read.keyspace.try_into()?, operations })
+}
+
+/// The answer to these reads.
+pub(crate) fn read_answer(done: BatchResult, value_bytes: usize) -> Bytes {
+    let ttl_clock = done.results.first().map_or(done.clock, |first| first.ttl_clock);
+    let result = |one: Completed| reply(0, one.outcome.map(encode_outcome));
+    encode(&pb::ReadAnswer {
+        revision: done.revision,
+        clock_ms: done.clock.0,
+        ttl_clock_ms: ttl_clock.0,
+        results: done.results.into_iter().map(result).collect(),
+        value_bytes: value_bytes as u64,
+        needed_bytes: 0,
+    })
+}
+
+/// The results in an answer, and the bytes of values that are left.
+fn done_of(answer: pb::ReadAnswer) -> (BatchResult, usize) {
+    let pb::ReadAnswer { revision, clock_ms, ttl_clock_ms, results, value_bytes, .. } = answer;
+    let (clock, ttl_clock) = (UnixMillis(clock_ms), UnixMillis(ttl_clock_ms));
+    let result = |one| Completed { outcome: result_of(one).and_then(decode_outcome), ttl_clock };
+    (
+        BatchResult::new(revision, clock, results.into_iter().map(result).collect()),
+        value_bytes as usize,
+    )
+}
+
+fn heads_in((_, answer): (u32, Answer)) -> Result<Vec<Option<Versioned>>> {
+    let Found::Values { values, .. } = answer.found else { return Err(wrong_answer()) };
+    Ok(values.into_iter().map(|found| found.map(head)).collect())
+}
+
+fn decode_heads(answer: Bytes) -> Result<Vec<Option<Versioned>>> {
+    let found = |one: Completed| match one.outcome? {
+        Outcome::Got(found) => Ok(found),
+        _ => Err(wrong_answer()),
+    };
+    done_of(decode(answer)?).0.results.into_iter().map(found).collect()
+}
+
+impl Frontend {
+    /// Reads keys on another shard; `None` if the keyspace has come to this one. `value_bytes` and
+    /// `overflow` are as for [`Self::execute`]. There are no results if `work` must wait for the
+    /// memory that they need.
+    pub(crate) async fn read_elsewhere(
+        &self,
+        shard: u32,
+        of: ReadScope<'_>,
+        reads: &[&AtomicRead],
+        (value_bytes, overflow): (&mut usize, Overflow),
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Option<BatchResult>> {
+        let begun = Instant::now();
+        match self.call_read(shard, of, reads, (value_bytes, overflow), work, ctx).await {
+            // A read has this error only if a message cannot be decoded.
+            Err(Error::OutcomeUnknown(_)) if reads.iter().any(|read| read.keys().len() > 1) => {
+                let (room, ctx) = ((value_bytes, overflow), ctx.remaining(begun));
+                Box::pin(self.read_from_release_0_4(shard, of, reads, room, work, ctx)).await
+            }
+            done => done,
+        }
+    }
+
+    /// Asks for single keys until the first read is complete. Such a node may defer any key, so a
+    /// large read is no more atomic than in that release.
+    async fn read_from_release_0_4(
+        &self,
+        shard: u32,
+        of: ReadScope<'_>,
+        reads: &[&AtomicRead],
+        (value_bytes, overflow): (&mut usize, Overflow),
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Option<BatchResult>> {
+        let mut keys = Vec::new();
+        for read in reads {
+            keys.extend(read.keys().iter().cloned().map(AtomicRead::from));
+        }
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut done = loop {
+            let next: Vec<_> = keys.iter().skip(found.len()).take(MAX_QUERY_KEYS).collect();
+            // Each call has the whole timeout, as in that release.
+            let mut room = MAX_BATCH_BYTES;
+            let done = self.call_read(shard, of, &next, (&mut room, overflow), work, ctx).await?;
+            let Some(mut done) = done else { return Ok(None) };
+            if done.results.is_empty() {
+                work.want_most();
+                return Ok(Some(done));
+            }
+            bytes += done.memory_bytes();
+            if bytes > MAX_ATOMIC_READ_BYTES {
+                done.results = vec![Completed::failed(read_too_large())];
+                return Ok(Some(done));
+            }
+            found.append(&mut done.results);
+            if reads.first().is_none_or(|first| first.keys().len() <= found.len()) {
+                break done;
+            }
+        };
+        *value_bytes = value_bytes.saturating_sub(bytes);
+        let mut found = found.into_iter();
+        done.results.extend(reads.iter().map(|read| read.keys().len()).map_while(|count| {
+            (count <= found.len()).then(|| Completed::of_keys(found.by_ref().take(count).collect()))
+        }));
+        Ok(Some(done))
+    }
+
+    async fn call_read(
+        &self,
+        shard: u32,
+        ReadScope { keyspace, consistency }: ReadScope<'_>,
+        reads: &[&AtomicRead],
+        (value_bytes, overflow): (&mut usize, Overflow),
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Option<BatchResult>> {
+        let begun = Instant::now();
+        let mut request = Request::Read(pb::Read {
+            value_bytes: *value_bytes as u64,
+            defers: overflow == Overflow::Defer,
+            ..read_request(keyspace, consistency, reads)
+        });
+        loop {
+            let offered = work.offer();
+            if let Request::Read(read) = &mut request {
+                read.offered_bytes = offered;
+            }
+            let answer = self.forward(shard, &request, Repeat::Safe, ctx.remaining(begun));
+            let Some(answer) = answer.await? else { return Ok(None) };
+            let bytes = answer.len();
+            let answer: pb::ReadAnswer = decode(answer)?;
+            if answer.needed_bytes == 0 {
+                let done;
+                (done, *value_bytes) = offload(8 * bytes, || done_of(answer));
+                work.received(done.memory_bytes());
+                return Ok(Some(done));
+            }
+            match work.expect_reply(answer.needed_bytes, offered) {
+                Ok(()) => {}
+                Err(_) if work.must_wait() => return Ok(Some(done_of(answer).0)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// What keys have, on whichever shard. Only collections have a value: their summary.
+    ///
+    /// # Errors
+    /// As [`Frontend::read`].
+    pub async fn heads(
+        &self,
+        keyspace: &KeyspaceName,
+        keys: &[Bytes],
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> Result<Vec<Option<Versioned>>> {
+        let (begun, mut all) = (Instant::now(), Vec::with_capacity(keys.len()));
+        for keys in keys.chunks(MAX_QUERY_KEYS) {
+            let query = |keyspace| Query::Get { keyspace, keys: keys.to_vec() };
+            let here = || self.read(keyspace, query, consistency, ctx.remaining(begun));
+            all.extend(route!(
+                here().await.and_then(heads_in),
+                shard => {
+                    let request = heads_request(keyspace, consistency, keys);
+                    let answer = self.forward(shard, &request, Repeat::Safe, ctx.remaining(begun));
+                    Box::pin(answer).await?.map(decode_heads).transpose()
+                }
+            )?);
+        }
+        Ok(all)
+    }
+
+    /// Answers the same for another node.
+    pub(crate) async fn answer_heads(&self, read: pb::Read, ctx: Ctx) -> Result<Bytes> {
+        let RequestBatch { keyspace, operations: Operations::Reads { consistency, reads, .. } } =
+            group_of(read)?
+        else {
+            return Err(wrong_answer());
+        };
+        let keys: Vec<_> =
+            reads.iter().flat_map(AtomicRead::keys).map(|(key, ..)| key.clone()).collect();
+        let found = self.heads(&keyspace, &keys, consistency, ctx).await?;
+        let results = found.into_iter().map(|one| reply(0, Ok(encode_outcome(Outcome::Got(one)))));
+        Ok(encode(&pb::ReadAnswer { results: results.collect(), ..Default::default() }))
+    }
+
+    /// Answers who has a claim, for another node.
+    pub(crate) async fn answer_claim(&self, read: pb::ReadClaim, ctx: Ctx) -> Result<Bytes> {
+        let pb::ReadClaim { keyspace, freshness, is_lock, name } = read;
+        let kind = if is_lock { LeaseKind::Lock } else { LeaseKind::Fill };
+        let query = GetLease { keyspace, kind, name };
+        let TypedAnswer { revision, clock, found: (claim, value) } =
+            self.query_with(query, consistency_of(freshness), ctx).await?;
+        // Who waits for a lock has no use for a value with its name.
+        let outcome = Outcome::Got(value.filter(|_| !is_lock));
+        Ok(encode(&pb::ClaimAnswer {
+            value: encode_applied(&Applied { revision, clock, outcome }),
+            token: claim.map_or(0, |claim| claim.token),
+            deadline_ms: claim.map_or(0, |claim| claim.deadline.0),
+        }))
+    }
+}

@@ -1,0 +1,219 @@
+//! Lets the table of this shard follow its settings, and what the other shards know.
+//!
+//! Every node asks each other shard for its report, a few times a second. The leader proposes what
+//! follows from it. Nobody pushes a table, so a cluster becomes a shard only if it answers at an
+//! address from the settings.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, interval, sleep},
+};
+
+use super::PlacementDriver;
+use crate::{
+    error::{Error, Result},
+    planted::{self, Bug},
+    raft::Node,
+    service::{
+        Cache, Ctx,
+        response::accepted,
+        routing::{
+            learning::{ROUND, STEP, is_news},
+            reports::{LEVEL, REPORT_TIMEOUT},
+        },
+    },
+    state::{Command, Operation, ShardStep, ShardTable, codec::encode_command},
+};
+
+impl PlacementDriver {
+    /// Follows the other shards and moves keyspaces, for ever.
+    pub async fn run(self: Arc<Self>) {
+        let mut rounds = interval(ROUND);
+        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut followed, mut following) = (BTreeSet::new(), FuturesUnordered::new());
+        let follow = async {
+            loop {
+                tokio::select! {
+                    _ = rounds.tick() => {}
+                    Some(gone) = following.next() => { followed.remove(&gone); }
+                }
+                if self.router.is_replaced() {
+                    self.router.fence();
+                }
+                let others = self.router.others();
+                self.router.are_several.store(!others.is_empty(), Relaxed);
+                let new = others.into_iter().filter(|shard| followed.insert(*shard));
+                following.extend(new.map(|shard| self.follow(shard)));
+            }
+        };
+        // One copy at a time. A decision never waits for it.
+        let turn = Semaphore::new(1);
+        tokio::join!(
+            follow,
+            self.keep_addresses(),
+            self.router.keep_sessions(),
+            self.move_keyspaces(&turn),
+            self.move_partitions(&turn),
+            self.keep_active(),
+            self.record_spreads(),
+            self.router.measure_distances(),
+        );
+    }
+
+    async fn keep_addresses(&self) {
+        loop {
+            let node = self.router.next_round_as_leader().await;
+            let is_open = node.state().read().is_open();
+            if is_open && let Err(error) = self.propose_settings(node).await {
+                tracing::debug!(%error, "the addresses of the shards are not in the log yet");
+            }
+        }
+    }
+
+    /// Proposes the settings of this node, if the table differs. Only the leader can. A new cluster
+    /// must not open before.
+    ///
+    /// # Errors
+    /// If the proposal fails, or the cluster cannot be a shard yet.
+    pub async fn propose_settings(&self, node: &Node) -> Result<()> {
+        let (shard, addresses) = (self.router.number, self.router.configured.clone());
+        let Some(cluster) = node.peers().cluster().map(|cluster| cluster.0) else { return Ok(()) };
+        let cluster = match self.router.is_replaced() {
+            true if self.router.is_abandoned() => ShardTable::ABANDONED,
+            true => ShardTable::FENCED,
+            false => cluster,
+        };
+        let differs = |table: &ShardTable| {
+            table.cluster() != cluster || table.addresses_with(&addresses) != *table.addresses()
+        };
+        if !self.router.with_table(differs).unwrap_or(addresses.len() > 1) {
+            return Ok(());
+        }
+        if self.router.local.replica().feature_level() < LEVEL {
+            // Shard 0 serves alone until its upgrade is finished.
+            let why = "a member runs a release without shards";
+            return if shard == 0 { Ok(()) } else { Err(Error::Unimplemented(why.into())) };
+        }
+        let count = addresses.len().max(1);
+        let command = Command::new(Operation::SetShards { shard, cluster, addresses });
+        accepted(node.propose_own(encode_command(&command), Instant::now() + STEP.timeout).await?)?;
+        tracing::info!(shard, shards = count, "the log has the addresses of the shards");
+        Ok(())
+    }
+
+    /// Returns once the data of this node turn out to belong to another shard.
+    pub async fn wrong_number(&self, node: &Node) -> Error {
+        let mut changes = node.state().changes();
+        loop {
+            let found = {
+                let machine = node.state().read();
+                let of_table = machine.shard_table().map(ShardTable::shard);
+                of_table.or(machine.is_open().then_some(0))
+            };
+            match found {
+                Some(found) if found != self.router.number => {
+                    return Error::Invalid(format!(
+                        "this node was started as one of shard {}, but its cluster is shard \
+                         {found}; start it with --shard {found}, or with an empty data directory \
+                         and the seeds of its own shard",
+                        self.router.number
+                    ));
+                }
+                None if changes.changed().await.is_ok() => {}
+                _ => return std::future::pending().await,
+            }
+        }
+    }
+
+    /// Asks a shard again and again, until it is none any more. Returns its number.
+    async fn follow(&self, shard: u32) -> u32 {
+        while self.router.others().contains(&shard) {
+            if let Err(error) = self.hear(shard).await {
+                tracing::debug!(shard, %error, "another shard is unreachable");
+            }
+            tokio::join!(sleep(ROUND), self.router.save_contacts(shard, STEP.timeout));
+        }
+        self.router.heard.lock().remove(&shard);
+        self.router.links.set(shard, &[], &[]);
+        shard
+    }
+
+    /// Asks a shard once. The leader takes the steps that follow.
+    async fn hear(&self, shard: u32) -> Result<()> {
+        // Before the question, so that the answer is the later one.
+        let own = self.router.host.node().and_then(|node| node.state().read().told());
+        let recovery_age_ms = self.router.recovery_age_ms();
+        let (told, report) =
+            self.router.ask_for_report(shard, false, Ctx::within(REPORT_TIMEOUT)).await?;
+        let got_at = Instant::now();
+        self.router.check_takeover(&report, recovery_age_ms)?;
+        let Some(own) = own else { return Ok(()) };
+        let is_current = self.router.host.peers().cluster().is_some_and(|id| id.0 == own.cluster());
+        if !is_current || !own.addresses().contains_key(&shard) {
+            return Ok(());
+        }
+        // Below the feature level of tombstones, this is the only sign of a replacement.
+        if own.is_disowned_by(&told) && !told.has_missed_a_replacement(&own) {
+            self.router.fence();
+        }
+        if self.router.is_replaced() || !self.router.node()?.is_leader() {
+            return Ok(());
+        }
+        for step in steps_after(&own, told, self.router.local.replica().feature_level()) {
+            match &step {
+                ShardStep::Admit { .. } if planted::has(Bug::ReplacedReturns) => {}
+                ShardStep::Admit { cluster, replaces: Some(known), .. } => {
+                    // Wiped nodes can bootstrap an empty cluster beside the one that serves.
+                    if !own.is_replaced(*known) && self.router.has_quorum(shard, *known, STEP).await
+                    {
+                        return Ok(());
+                    }
+                    if self.router.is_outdated((shard, *cluster), &report, got_at) {
+                        return Ok(());
+                    }
+                    tracing::warn!(shard, "a new cluster replaces that of another shard");
+                }
+                ShardStep::Withdraw => {
+                    tracing::warn!(shard, "another shard must admit this cluster again");
+                }
+                _ => {}
+            }
+            self.router.step(step, STEP).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What a shard does after another one has told its table. `own` is as of before the question.
+fn steps_after(own: &ShardTable, told: ShardTable, level: u32) -> Vec<ShardStep> {
+    let (me, shard, cluster) = (own.shard(), told.shard(), told.cluster());
+    if !own.accepts(&told) {
+        return Vec::new();
+    }
+    let replaces = own.cluster_of(shard);
+    if replaces != Some(cluster) {
+        return vec![ShardStep::Admit { shard, cluster, replaces }];
+    }
+    if own.is_disowned_by(&told) {
+        return vec![ShardStep::Withdraw];
+    }
+    let told = told.at_level(level);
+    let is_given_up = |keyspace, partition| {
+        let placement = told.placement_at(keyspace, partition);
+        // Every shard knows where a partition should go, but only its owner knows of a freeze.
+        placement.is_some_and(|one| one.shard == shard && one.target() != Some(me))
+    };
+    let copies = own.copies().filter(|(keyspace, partition, _)| {
+        own.unheard().is_empty() && is_given_up(*keyspace, *partition)
+    });
+    let drop = |(keyspace, partition, run)| ShardStep::DropCopy { keyspace, partition, run };
+    let drops: Vec<_> = copies.map(drop).collect();
+    let learn = is_news(own, &told).then(|| ShardStep::Learn(Box::new(told)));
+    learn.into_iter().chain(drops).collect()
+}

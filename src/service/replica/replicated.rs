@@ -1,0 +1,718 @@
+//! [`ReplicatedCache`]: the cache of a running node.
+//!
+//! - **Writes** go to the leader, over at most one hop. A deposed leader rejects a write before
+//!   proposing it, so the node can look for the new leader and retry until the deadline. If an
+//!   answer is lost, this node's copy of the log shows whether the write took effect. A write with
+//!   an unknown outcome is never retried.
+//! - **Linearizable reads** get a read index from the leader, which a quorum or the leader's lease
+//!   confirms. The node answers once it has applied that index.
+//! - **Lease reads** do the same, unless this node holds a read lease.
+//! - **Local reads** involve no other node. Without a leader, they hide the keys that have expired.
+//!   A new node refuses them until it has caught up once.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt;
+use parking_lot::RwLockReadGuard;
+use tokio::{
+    sync::{Mutex, MutexGuard, watch},
+    time::{Instant, timeout_at},
+};
+
+use super::{forwarding::Forwarder, release_0_5::ReturnedCopies};
+use crate::{
+    admission::{ITEM_BYTES, offload},
+    error::{Error, Rejection, Result},
+    observe::{Parents, step},
+    raft::{
+        Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
+        error_texts::is_outcome_in_log, wait_for_memory_in_turn,
+    },
+    service::{
+        Cache, Consistency, Ctx, ReplicaInfo, is_expensive, stage, wrong_answer, wrong_outcome,
+    },
+    state::{
+        Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_BYTES,
+        MAX_TXN_OPERATIONS, METERED_LEVEL, Machine, Operation, Outcome, Query, ValueLimit,
+        WriteNumber,
+        codec::{decode_command, encode_command},
+    },
+    time::UnixMillis,
+};
+
+/// The pause before another attempt to reach the leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Writes of this size are checked against the keyspace's cap before they enter the log. The state
+/// checks smaller ones when it applies them.
+const LARGE_BYTES: usize = 16 * 1024;
+/// The most elements of lists that a transaction compares. That takes some tenths of a second, in
+/// which all other requests wait.
+const MAX_COMPARED: usize = 20_000_000;
+/// The most bytes of the answer to a change that the leader runs, and logs. With more, the client's
+/// node runs it.
+pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
+/// After a lost answer, a leader that lives has so much time to apply the write.
+pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
+
+/// The cache that a member of a cluster serves.
+pub struct ReplicatedCache {
+    node: Arc<Node>,
+    forward: Forwarder<(Bytes, Parents)>,
+    /// For [optimistic transactions](crate::state::Txn::is_optimistic).
+    /// The leader may hold back other commands until one
+    /// of these has arrived, so they need messages of their own.
+    forward_optimistic: Forwarder<(Bytes, Parents)>,
+    /// For commands that must stay [in order](Ctx::in_order).
+    forward_in_order: Forwarder<(Bytes, Parents)>,
+    /// For commands that no message shares with others, and the turn to encode and send one.
+    forward_large: Forwarder<(Bytes, Parents)>,
+    turn_of_large: Mutex<()>,
+    pub(super) returned_copies: ReturnedCopies,
+    /// For cheap changes, and for expensive ones. A message is answered when its last change is.
+    forward_changes: [Forwarder<NumberedTxn>; 2],
+    /// Requests for the leader's read index, each shared by many reads.
+    remote_rounds: ReadIndex,
+    /// The same for reads under the leader's lease.
+    remote_leases: ReadIndex,
+    on_forward: Arc<dyn Fn() + Send + Sync>,
+    /// The last known feature level of the cluster. It never falls.
+    level: AtomicU32,
+}
+
+/// A command as it goes into the log.
+pub(crate) struct Encoded {
+    pub(crate) bytes: Bytes,
+    pub(crate) cost: Cost,
+    /// The most bytes that its answer may have.
+    pub(crate) answer_bytes: usize,
+    /// See [`Txn::is_optimistic`](crate::state::Txn::is_optimistic).
+    pub(crate) is_optimistic: bool,
+    /// See [`Ctx::in_order`].
+    pub(crate) is_in_order: bool,
+}
+
+/// The size of an answer without its values, in bytes. The limit on operations bounds the answers
+/// of batches and transactions.
+const SMALL_ANSWER_BYTES: usize = 64;
+
+impl ReplicatedCache {
+    /// A cache on a running node. `on_forward` is called for each command sent to the leader.
+    pub fn new(node: Arc<Node>, on_forward: Arc<dyn Fn() + Send + Sync>) -> Arc<Self> {
+        let (forward, forward_optimistic) =
+            (Forwarder::start(node.clone()), Forwarder::start(node.clone()));
+        let forward_changes = [(); 2].map(|()| Forwarder::start(node.clone()));
+        let remote = |lease: bool| {
+            let asking = node.clone();
+            ReadIndex::start(
+                node.peers().clone(),
+                Arc::new(move |deadline| {
+                    let node = asking.clone();
+                    Box::pin(async move {
+                        let leader = node.leader().ok_or(Error::NotLeader { leader: None })?;
+                        node.client(&leader).read_index(lease, node.saved_term(), deadline).await
+                    })
+                }),
+            )
+        };
+        let (remote_rounds, remote_leases) = (remote(false), remote(true));
+        Arc::new(Self {
+            forward_in_order: Forwarder::start_in_order(node.clone()),
+            forward_large: Forwarder::start(node.clone()),
+            turn_of_large: Mutex::default(),
+            returned_copies: ReturnedCopies::default(),
+            node,
+            forward,
+            forward_optimistic,
+            forward_changes,
+            remote_rounds,
+            remote_leases,
+            on_forward,
+            level: AtomicU32::new(0),
+        })
+    }
+
+    /// A node that is cut off sends no write, so that its client learns that none was applied.
+    fn check_quorum(&self) -> Result<()> {
+        match self.node.leader_view().is_cut_off() {
+            true => Err(Error::NotLeader { leader: None }),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) async fn write_once(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
+        self.check_quorum()?;
+        if self.node.is_leader() {
+            return self.node.propose(command.bytes.clone(), &command.cost, deadline).await;
+        }
+        // Boxed, because the leader does not need its room.
+        self.forward(command, deadline).boxed().await
+    }
+
+    /// Sends a command to the leader, and returns its outcome.
+    async fn forward(&self, command: &Encoded, deadline: Instant) -> Result<Applied> {
+        if self.node.leader().is_none() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        (self.on_forward)();
+        let queue = match command.is_optimistic {
+            _ if command.bytes.len() > MAX_BATCH_BYTES => &self.forward_large,
+            true => &self.forward_optimistic,
+            false if command.is_in_order => &self.forward_in_order,
+            false => &self.forward,
+        };
+        let step = step("forward");
+        queue.send((command.bytes.clone(), step.parents()), command.answer_bytes, deadline).await
+    }
+
+    /// Sends a numbered write to the leader. If its answer is lost, finds out what became of it.
+    ///
+    /// # Errors
+    /// As [`Cache::write`]. `NotLeader` if the write has not taken effect and never will.
+    async fn write_numbered(
+        &self,
+        command: &Encoded,
+        write: &mut OwnWrite,
+        deadline: Instant,
+    ) -> Result<Applied> {
+        let never = || Err(Error::NotLeader { leader: None });
+        let outcome_in_log = tokio::select! {
+            biased;
+            answer = self.write_once(command, deadline) => match answer {
+                Ok(applied) if applied.outcome == Outcome::Rejected(Rejection::TooLate) => {
+                    return never();
+                }
+                Err(Error::OutcomeUnknown(why)) if is_outcome_in_log(&why) => {
+                    let in_log = timeout_at(deadline, write.outcome_in_log()).boxed().await;
+                    in_log.ok().flatten().ok_or(Error::OutcomeUnknown(why))?
+                }
+                Err(lost @ Error::OutcomeUnknown(_)) => {
+                    self.outcome_in_log(write, deadline).boxed().await.ok_or(lost)?
+                }
+                answer => return answer,
+            },
+            Some(outcome_in_log) = write.outcome_in_log() => outcome_in_log,
+        };
+        match outcome_in_log {
+            WriteOutcome::Applied(Applied {
+                outcome: Outcome::Rejected(Rejection::TooLate),
+                ..
+            })
+            | WriteOutcome::Never => never(),
+            WriteOutcome::Applied(applied) => Ok(applied),
+            // Only parts of a transaction have one.
+            WriteOutcome::Answered(_) => Err(wrong_outcome(None)),
+        }
+    }
+
+    /// Has the leader run a change, which may be this node.
+    async fn run_once(&self, change: &NumberedTxn, deadline: Instant) -> Result<TxnResult> {
+        self.check_quorum()?;
+        if self.node.is_leader() {
+            let runner = self.node.peers().runner();
+            let mut done = runner.run(vec![change.clone()], deadline).await;
+            return done.pop().unwrap_or_else(|| Err(wrong_answer()));
+        }
+        if self.node.leader().is_none() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        (self.on_forward)();
+        let queue = &self.forward_changes[usize::from(is_expensive(&change.commands))];
+        let step = step("forward");
+        queue
+            .send(
+                NumberedTxn { parents: step.parents(), ..change.clone() },
+                MAX_RUN_ANSWER_BYTES,
+                deadline,
+            )
+            .await
+    }
+
+    /// Has the leader run a numbered change. If its answer is lost, finds it in the log.
+    async fn run_numbered(
+        &self,
+        change: &NumberedTxn,
+        write: &mut OwnWrite,
+        deadline: Instant,
+    ) -> Result<TxnResult> {
+        let mut answer = pin!(self.run_once(change, deadline));
+        let (outcome_in_log, is_lost) = tokio::select! {
+            biased;
+            answer = &mut answer => match answer {
+                Err(lost @ Error::OutcomeUnknown(_)) => {
+                    (self.outcome_in_log(write, deadline).await.ok_or(lost)?, true)
+                }
+                answer => return answer,
+            },
+            Some(outcome_in_log) = write.outcome_in_log() => (outcome_in_log, false),
+        };
+        match outcome_in_log {
+            // A leader of release 0.5 logs no answer above 16 KiB, so its own must come.
+            WriteOutcome::Answered(ran) if ran.answer.is_empty() => {
+                let answer = if is_lost { None } else { answer.await.ok() };
+                answer.ok_or_else(|| {
+                    let why = "it was applied, but the leader died before it replied, and the \
+                               reply is too large for the log";
+                    Error::OutcomeUnknown(why.into())
+                })
+            }
+            WriteOutcome::Answered(ran) => Ok(ran),
+            WriteOutcome::Never => Err(Error::NotLeader { leader: None }),
+            WriteOutcome::Applied(_) => Err(wrong_outcome(None)),
+        }
+    }
+
+    /// Waits until the log shows what became of a write whose answer is lost. `None` if it does
+    /// not.
+    async fn outcome_in_log(
+        &self,
+        write: &mut OwnWrite,
+        deadline: Instant,
+    ) -> Option<WriteOutcome> {
+        loop {
+            let next = deadline.min(Instant::now() + LOST_ANSWER);
+            match timeout_at(next, write.outcome_in_log()).await {
+                Ok(outcome_in_log) => return outcome_in_log,
+                // Only the connection broke. If the leader had the write, it would be applied by
+                // now.
+                Err(_) if next == deadline || self.node.is_led_in(write.number().term) => {
+                    return None;
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// The state of this node.
+    pub(crate) fn state(&self) -> RwLockReadGuard<'_, Machine> {
+        self.node.state().read()
+    }
+
+    async fn read_index(&self, lease: bool, deadline: Instant) -> Result<u64> {
+        let _step = step("read index");
+        loop {
+            let tried = match (self.node.is_leader(), lease) {
+                (true, _) => self.node.leader_view().read_index(lease, None, deadline).await,
+                (false, _) if self.node.leader().is_none() => {
+                    Err(Error::NotLeader { leader: None })
+                }
+                (false, false) => self.remote_rounds.index(deadline).await,
+                (false, true) => self.remote_leases.index(deadline).await,
+            };
+            match tried {
+                Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
+                    self.node.note_failed_read();
+                    self.pause(deadline, error).await?;
+                }
+                other => return other,
+            }
+        }
+    }
+
+    /// Waits until this node has applied every write acknowledged before this call.
+    async fn catch_up(&self, lease: bool, deadline: Instant) -> Result<()> {
+        let index = self.read_index(lease, deadline).await?;
+        self.apply_up_to(index, deadline).await?;
+        self.node.leader_view().record_caught_up();
+        Ok(())
+    }
+
+    /// Waits until this node has applied the entry at this index.
+    async fn apply_up_to(&self, index: u64, deadline: Instant) -> Result<()> {
+        let state = self.node.state();
+        if state.applied() > index {
+            return Ok(());
+        }
+        let _step = step("apply");
+        timeout_at(deadline, state.wait_applied(index)).await.map_err(|_| {
+            Error::Unavailable(
+                "this node is behind the leader and did not catch up in time; ask another node"
+                    .into(),
+            )
+        })
+    }
+
+    /// Waits until this node has applied a revision.
+    async fn reach(&self, revision: u64, deadline: Instant) -> Result<()> {
+        let state = self.node.state();
+        timeout_at(deadline, state.wait_revision(revision)).await.map_err(|_| {
+            let applied = state.read().revision();
+            Error::Unavailable(format!(
+                "this node did not reach revision {revision} in time; it has applied {applied}; \
+                 ask another node"
+            ))
+        })
+    }
+
+    /// Refuses a local read on a node that has never caught up.
+    fn check_caught_up(&self, query: &Query) -> Result<()> {
+        // Writes estimate their quotas by these.
+        let is_estimate = matches!(query, Query::Limits | Query::Sessions | Query::Claims);
+        if is_estimate { Ok(()) } else { self.node.leader_view().check_caught_up() }
+    }
+
+    /// Refuses the read if this node's data is staler than `limit`.
+    fn check_freshness(&self, limit: Option<Duration>) -> Result<()> {
+        let Some(limit) = limit else { return Ok(()) };
+        match self.node.leader_view().staleness() {
+            Some(age) if age <= limit => Ok(()),
+            Some(age) => Err(too_stale(age, limit)),
+            None => Err(Error::Unavailable(format!(
+                "this node cannot tell how stale its data is, because no leader has reported it \
+                 since startup; the read allows {} ms; ask another node",
+                limit.as_millis(),
+            ))),
+        }
+    }
+
+    /// Whether the cluster has a feature level. Needs no lock once it has.
+    fn has_level(&self, needed: u32) -> bool {
+        if needed > self.level.load(Ordering::Relaxed) {
+            let level = self.node.state().read().feature_level();
+            self.level.fetch_max(level, Ordering::Relaxed);
+            return needed <= level;
+        }
+        true
+    }
+
+    /// Waits until a large command may be sent, which takes about as much memory as applying it.
+    async fn turn_to_send(
+        &self,
+        count: usize,
+        cost: &Cost,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'_, ()>> {
+        let turn = timeout_at(deadline, self.turn_of_large.lock()).await.map_err(|_| {
+            Error::DeadlineExceeded("the large write was still waiting for its turn".into())
+        })?;
+        // Its operations are in memory already, and go once it is encoded.
+        let more = cost.memory.saturating_sub(count * size_of::<Operation>());
+        wait_for_memory_in_turn(more, cost, deadline).await.map(|()| turn)
+    }
+
+    /// Checks a command against the limits of this cluster. Only a large one needs a lock for this.
+    fn validate(&self, command: &Command, ctx: Ctx) -> Result<()> {
+        if !command.depends_on_value_limit() && command.validate().is_ok() {
+            return Ok(());
+        }
+        let limit = if ctx.puts_back { ValueLimit::MOST } else { self.value_limit() };
+        match self.has_level(METERED_LEVEL) {
+            true => command.validate_write(limit),
+            false => command.validate_within(limit),
+        }
+    }
+
+    /// Refuses some commands that the state would reject, before they enter the log. Small commands
+    /// need no lock for this.
+    fn check(&self, command: &Command, cost: &Cost) -> Result<()> {
+        let needed = command.level();
+        if !self.has_level(needed) {
+            if !self.node.state().read().is_open() {
+                // A new cluster is about to get its level.
+                return Err(Rejection::NotOpen.into());
+            }
+            let level = self.level.load(Ordering::Relaxed);
+            return Err(Error::Unimplemented(format!(
+                "the request needs feature level {needed}, and the cluster stays at {level} as \
+                 long as it can roll back to an earlier release; once all nodes run this release, \
+                 run `larder upgrade finish`",
+            )));
+        }
+        if let (compared, Operation::Txn(txn)) = (cost.compared, &command.operation)
+            && compared > MAX_COMPARED
+            && txn.then.iter().chain(&txn.otherwise).filter(|one| one.is_search()).nth(1).is_some()
+        {
+            return Err(Error::Invalid(format!(
+                "the transaction would compare {compared} elements of lists and the limit is \
+                 {MAX_COMPARED}; split it"
+            )));
+        }
+        // In a session, an earlier attempt may have been applied when there was room. The state
+        // knows.
+        if command.session.is_none()
+            && command.operation.payload_bytes() >= LARGE_BYTES
+            && let Some((needed, cap)) =
+                self.node.state().read().exceeds_cap(command.keyspace, &command.operation)
+        {
+            return Err(Rejection::NoRoom { needed, cap }.into());
+        }
+        Ok(())
+    }
+
+    /// As [`pause`], but fails at once on a node that has left its cluster: a retry cannot help.
+    async fn pause(&self, deadline: Instant, error: Error) -> Result<()> {
+        if self.node.has_left() {
+            return Err(Error::Shutdown);
+        }
+        // A dead leader stays known until the next one is elected. That it does not answer says
+        // less than that there is none.
+        let leads_no_more =
+            matches!(error, Error::Unavailable(_)) && self.node.live_leader().is_none();
+        let error = if leads_no_more { Error::NotLeader { leader: None } } else { error };
+        pause(deadline, error).await
+    }
+}
+
+/// The error of a write from another shard that needs a new number.
+pub(crate) fn term_is_over() -> Error {
+    Error::Unavailable("the leader has changed; nothing was applied; try again".into())
+}
+
+/// Whether the state has refused a read because it waits for a snapshot to replace it.
+fn is_unloaded(answer: &Answer) -> bool {
+    matches!(answer.found, Found::Refused(Rejection::NotOpen))
+}
+
+/// The error for a read that allows data of the age `limit`, which is less than `age`.
+fn too_stale(age: Duration, limit: Duration) -> Error {
+    Error::Unavailable(format!(
+        "this node's data is {} ms stale, and the read allows {} ms; ask another node, or allow \
+         more",
+        // Rounded up. Otherwise the message could name the same number twice.
+        age.as_micros().div_ceil(1000),
+        limit.as_millis(),
+    ))
+}
+
+/// Waits before the next attempt, or returns the error if no time is left for one.
+async fn pause(deadline: Instant, error: Error) -> Result<()> {
+    if Instant::now() + RETRY_PAUSE >= deadline {
+        return Err(match error {
+            Error::NotLeader { leader: None } => Error::Unavailable(
+                "no leader is known; make sure that a majority of the members runs and can connect"
+                    .into(),
+            ),
+            other => other,
+        });
+    }
+    let _step = step("wait for a leader");
+    tokio::time::sleep(RETRY_PAUSE).await;
+    Ok(())
+}
+
+#[async_trait]
+impl Cache for ReplicatedCache {
+    async fn write(&self, mut command: Command, ctx: Ctx) -> Result<Applied> {
+        self.validate(&command, ctx)?;
+        let cost = self.node.cost_of(&command);
+        self.check(&command, &cost)?;
+        let deadline = Instant::now() + ctx.timeout;
+        let (count, bytes) = (command.operation.count(), command.operation.payload_bytes());
+        let _turn = match bytes > MAX_BATCH_BYTES || count > 3 * MAX_TXN_OPERATIONS {
+            true => Some(self.turn_to_send(count, &cost, deadline).boxed().await?),
+            false => None,
+        };
+        let _guard = match self.has_level(METERED_LEVEL) {
+            true => None,
+            false => self.guard_release_0_5(&command, deadline).boxed().await?,
+        };
+        command = stage(self, command, ctx).await?;
+        // A transaction may read many keys, most of them small, so their present values count.
+        let expected = match (ctx.in_order, &command.operation) {
+            (Some(bytes), _) => bytes as usize,
+            (None, Operation::Txn(_)) => cost.returned_values + cost.returned_elements,
+            (None, _) => usize::MAX,
+        };
+        let answer_bytes = SMALL_ANSWER_BYTES + command.operation.answer_limit().min(expected);
+        let is_optimistic =
+            matches!(&command.operation, Operation::Txn(txn) if txn.is_optimistic());
+        // Only a write from another shard has a number already.
+        let only_term = command.number.map(|caller| caller.term);
+        loop {
+            let mut own = self.has_level(WriteNumber::LEVEL).then(|| self.node.begin_write());
+            command.number = own.as_ref().map(OwnWrite::number);
+            if only_term.is_some() && only_term != command.number.map(|own| own.term) {
+                return Err(term_is_over());
+            }
+            let encoded = {
+                let (bytes, is_in_order) = (encode_command(&command), ctx.in_order.is_some());
+                Encoded { bytes, cost, answer_bytes, is_optimistic, is_in_order }
+            };
+            // Frees the key and value, which would otherwise be in memory twice during the write.
+            drop(command);
+            let written = match &mut own {
+                Some(own) => self.write_numbered(&encoded, own, deadline).await,
+                None => self.write_once(&encoded, deadline).await,
+            };
+            match written {
+                // These errors mean that the write had no effect.
+                Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
+                    self.pause(deadline, error).boxed().await?;
+                }
+                other => return other,
+            }
+            // The next attempt needs a number of its own, and perhaps another term.
+            command =
+                decode_command(encoded.bytes).map_err(|error| Error::Invalid(error.to_string()))?;
+        }
+    }
+
+    async fn run_on_leader(
+        &self,
+        commands: Bytes,
+        caller: Option<WriteNumber>,
+        ctx: Ctx,
+    ) -> Result<TxnResult> {
+        if !self.has_level(LoggedAnswer::LEVEL) {
+            return Err(Error::Unimplemented("the cluster is being upgraded".into()));
+        }
+        let deadline = Instant::now() + ctx.timeout;
+        loop {
+            let mut own = match caller {
+                Some(number) => self.node.begin_write_as(number).ok_or_else(term_is_over)?,
+                None => self.node.begin_write(),
+            };
+            let change = NumberedTxn {
+                number: own.number(),
+                commands: commands.clone(),
+                parents: Parents::current(),
+            };
+            match self.run_numbered(&change, &mut own, deadline).await {
+                // These errors mean that the change had no effect.
+                Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
+                    self.pause(deadline, error).boxed().await?;
+                }
+                other => return other,
+            }
+        }
+    }
+
+    async fn commit_batch(&self, mut round: Command, term: u64, ctx: Ctx) -> Result<Applied> {
+        self.validate(&round, ctx)?;
+        let deadline = Instant::now() + ctx.timeout;
+        let _guard = match self.has_level(METERED_LEVEL) {
+            true => None,
+            false => self.guard_release_0_5(&round, deadline).boxed().await?,
+        };
+        round = stage(self, round, ctx).await?;
+        let own = self.node.begin_write();
+        if own.number().term != term {
+            return Err(Error::NotLeader { leader: None });
+        }
+        round.number = Some(own.number());
+        let applied = self.node.propose_batch(&round, deadline).await?;
+        match applied.outcome {
+            Outcome::Rejected(Rejection::TooLate) => Err(Error::NotLeader { leader: None }),
+            _ => Ok(applied),
+        }
+    }
+
+    async fn read(&self, query: Query, consistency: Consistency, ctx: Ctx) -> Result<Answer> {
+        query.validate()?;
+        let deadline = Instant::now() + ctx.timeout;
+        let mut leased = None;
+        match consistency {
+            Consistency::Linearizable => self.catch_up(false, deadline).await?,
+            Consistency::Lease => {
+                leased = self.node.read_under_lease(&query, deadline).await;
+                leased.take_if(|answer| is_unloaded(answer));
+                if leased.is_none() {
+                    self.catch_up(true, deadline).await?;
+                }
+            }
+            Consistency::Local { min_revision, max_staleness } => {
+                self.check_caught_up(&query)?;
+                self.reach(min_revision, deadline).await?;
+                self.check_freshness(max_staleness)?;
+                if max_staleness.is_some()
+                    && let Some(index) = self.node.leader_view().reported_index()
+                {
+                    self.apply_up_to(index, deadline).await?;
+                }
+            }
+        }
+        let mut answer = leased.unwrap_or_else(|| self.state().read(&query));
+        while is_unloaded(&answer) {
+            timeout_at(deadline, self.node.state().wait_loaded()).await.map_err(|_| {
+                Error::Unavailable("this node is installing a snapshot; ask another node".into())
+            })?;
+            answer = self.state().read(&query);
+        }
+        if matches!(consistency, Consistency::Local { .. }) && answer.may_be_overdue() {
+            let clock = self.node.leader_view().local_clock(answer.clock);
+            offload(answer.overdue_fields(clock) * ITEM_BYTES, || answer.hide_overdue(clock));
+        }
+        match &answer.found {
+            Found::NoKeyspace => return Err(Rejection::NoKeyspace.into()),
+            Found::Refused(rejection) => return Err(rejection.clone().into()),
+            Found::Values { access_hints, .. } => {
+                access_hints.iter().for_each(|hint| self.node.access_hints().note(*hint))
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    async fn read_at_call(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+        query.validate()?;
+        let deadline = Instant::now() + ctx.timeout;
+        let (applied, answer) = {
+            let machine = self.state();
+            (machine.last_applied(), machine.read(&query))
+        };
+        let index = self.read_index(false, deadline).await?;
+        let was_current = applied.is_some_and(|applied| applied.index >= index);
+        if was_current && !matches!(answer.found, Found::NoKeyspace | Found::Refused(_)) {
+            return Ok(answer);
+        }
+        self.apply_up_to(index, deadline).await?;
+        self.node.leader_view().record_caught_up();
+        self.read(query, Consistency::LOCAL, ctx).await
+    }
+
+    async fn keyspace(&self, name: &str, ctx: Ctx) -> Result<u32> {
+        let known = || self.node.state().read().resolve(name);
+        if let Some(id) = known() {
+            return Ok(id);
+        }
+        self.catch_up(false, Instant::now() + ctx.timeout).await?;
+        known().ok_or_else(|| Rejection::NoKeyspace.into())
+    }
+
+    fn replica(&self) -> &dyn ReplicaInfo {
+        self
+    }
+}
+
+impl ReplicaInfo for ReplicatedCache {
+    fn now(&self) -> Option<UnixMillis> {
+        Some(self.node.clock_estimate())
+    }
+
+    fn date_ahead_ms(&self) -> i64 {
+        self.node.peers().clock().date_ahead_ms()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.has_level(FEATURE_LEVEL);
+        self.level.load(Ordering::Relaxed)
+    }
+
+    fn value_limit(&self) -> ValueLimit {
+        self.state().value_limit()
+    }
+
+    fn tail(&self) -> Option<&Arc<Tail>> {
+        Some(self.node.tail())
+    }
+
+    fn has_slow_network(&self) -> bool {
+        self.node.peers().round_trips().are_slow()
+    }
+
+    fn changes(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.node.state().changes())
+    }
+
+    fn released(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.node.state().released())
+    }
+}

@@ -1,0 +1,339 @@
+//! [`Routed`]: the cache of all shards.
+//!
+//! It takes writes and small queries to their shard. For values, views and changes it only names
+//! the shard, because they refer to the memory of a node: see `reads`.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use tokio::time::Instant;
+
+use super::{
+    Router,
+    forward::{Needs, route},
+    link::Repeat,
+    unreadable,
+};
+use crate::{
+    error::{Error, Rejection, Result},
+    planted::{self, Bug},
+    proto::link::call::Request,
+    service::{Cache, Consistency, Ctx, ReplicaInfo, TxnResult},
+    state::{
+        Answer, Applied, Command, Found, Operation, Outcome, Query, ValueLimit, WriteNumber,
+        codec::{decode_applied, encode_command},
+        is_database,
+    },
+};
+
+/// The pause before a query of all keyspaces is tried again, because one of them is frozen.
+const FROZEN_PAUSE: Duration = Duration::from_millis(5);
+
+/// The cache of all shards. With only one, it adds nothing to a request.
+#[derive(Clone)]
+pub struct Routed {
+    router: Arc<Router>,
+    /// False for the calls of other nodes, which go to the next shard themselves.
+    forwards: bool,
+}
+
+impl Routed {
+    /// The cache for the clients of this node.
+    pub fn new(router: Arc<Router>) -> Arc<Self> {
+        Arc::new(Self { router, forwards: true })
+    }
+
+    /// The cache for the calls of other nodes.
+    pub(crate) fn for_calls(router: Arc<Router>) -> Arc<Self> {
+        Arc::new(Self { router, forwards: false })
+    }
+
+    /// Makes sure that this node is not behind when it names another shard to a node.
+    async fn locate(&self, needs: Needs<'_>, ctx: Ctx) -> Result<()> {
+        self.router.node()?;
+        self.router.check_fence()?;
+        self.router.hear_of(needs.keyspace(), ctx).await?;
+        if !self.forwards && self.router.serves(needs).is_err_and(|why| is_misdirected(&why)) {
+            self.router.catch_up(ctx).boxed().await?;
+        }
+        Ok(())
+    }
+
+    async fn write_anywhere(&self, command: Command, ctx: Ctx) -> Result<Applied> {
+        let (router, begun) = (&self.router, Instant::now());
+        if !command.operation.has_placement() {
+            return match command.operation {
+                Operation::SetLimits { .. } | Operation::RaiseRevision(_) if self.forwards => {
+                    router.write_everywhere(command, ctx).boxed().await
+                }
+                _ => router.local.write(command, ctx).await,
+            };
+        }
+        let written = match &command.operation {
+            Operation::SetKeyspace { .. } | Operation::DropKeyspace
+                if self.forwards && !planted::has(Bug::UnconfirmedDrop) =>
+            {
+                let commit = |ctx| self.write_at_owner(&command, ctx);
+                router.change_on_all_owners(command.keyspace, commit, ctx).boxed().await
+            }
+            Operation::CreateKeyspace { name, .. } if self.forwards => {
+                command.validate()?;
+                router.finish_drop(name, ctx).boxed().await?;
+                self.write_at_owner(&command, ctx.remaining(begun)).boxed().await
+            }
+            _ => self.write_at_owner(&command, ctx).await,
+        };
+        // The caller sends the write of an adopted database again, in the same session.
+        let is_dropped = is_gone(&written) && !is_database(command.keyspace);
+        if self.forwards && command.session.is_some() && is_dropped {
+            return router.earlier_outcome(command, ctx.remaining(begun)).boxed().await;
+        }
+        written
+    }
+
+    async fn write_at_owner(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
+        let (router, begun) = (&self.router, Instant::now());
+        // The node that has numbered a write looks for its outcome on this shard.
+        let forwards = self.forwards && command.number.is_none();
+        route!(self.write_here(command, ctx.remaining(begun)).await, shard if forwards => {
+            command.validate_write(ValueLimit::MOST)?;
+            let request = Request::Write(encode_command(command));
+            let answer = router.forward(shard, &request, Repeat::Never, ctx.remaining(begun));
+            answer.await?.map(|answer| decode_applied(answer).map_err(unreadable)).transpose()
+        })
+    }
+
+    /// Writes on this shard, once it serves the keyspace.
+    async fn write_here(&self, command: &Command, ctx: Ctx) -> Result<Applied> {
+        let (router, begun) = (&self.router, Instant::now());
+        let mut unadopted = command.session.filter(|_| router.number != 0);
+        let needs = Needs::Command(command);
+        self.locate(needs, ctx).await?;
+        loop {
+            if !planted::has(Bug::FrozenWrites) || router.serves(needs) != Err(Rejection::Frozen) {
+                router.wait_for(needs, ctx.remaining(begun)).await?;
+            }
+            let written = router.local.write(command.clone(), ctx.remaining(begun)).await;
+            let (Ok(Applied { outcome: Outcome::Rejected(rejection), .. })
+            | Err(Error::Rejected(rejection))) = &written
+            else {
+                if written.is_ok() && Router::concerns_all(&command.operation) {
+                    router.announce(&command.operation).boxed().await;
+                }
+                return written;
+            };
+            let ctx = ctx.remaining(begun);
+            match (rejection, unadopted) {
+                (
+                    Rejection::Elsewhere { .. }
+                    | Rejection::Apart { .. }
+                    | Rejection::Frozen
+                    | Rejection::AwaitingShards,
+                    _,
+                ) => {
+                    router.catch_up(ctx).boxed().await?;
+                    // A new keyspace needs all shards, which its placement does not show.
+                    let creates = matches!(command.operation, Operation::CreateKeyspace { .. });
+                    if creates && router.serves(needs).is_ok() {
+                        return Err(rejection.clone().into());
+                    }
+                }
+                (Rejection::SessionExpired, Some(id)) => {
+                    unadopted = None;
+                    router.adopt(id.session, ctx).boxed().await?;
+                }
+                _ => return written,
+            }
+        }
+    }
+
+    async fn read_anywhere(&self, query: Query, fresh: Consistency, ctx: Ctx) -> Result<Answer> {
+        let (router, begun) = (&self.router, Instant::now());
+        if query == Query::Sessions && router.number != 0 {
+            return router.sessions_of_first(ctx).boxed().await;
+        }
+        let mut answer = route!(
+            self.read_here(&query, fresh, ctx.remaining(begun)).await,
+            shard if self.forwards && matches!(query, Query::Claim { .. }) => {
+                router.claim_elsewhere(shard, &query, fresh, ctx.remaining(begun)).boxed().await
+            }
+        )?;
+        if let Found::Keyspaces(all) = &mut answer.found {
+            router.add_other_keyspaces(all);
+        }
+        Ok(answer)
+    }
+
+    /// Reads on this shard, once it serves the keyspace.
+    async fn read_here(&self, query: &Query, mut fresh: Consistency, ctx: Ctx) -> Result<Answer> {
+        let (router, begun) = (&self.router, Instant::now());
+        let keyspace = match query {
+            Query::Get { keyspace, .. }
+            | Query::Claim { keyspace, .. }
+            | Query::Partitions { keyspace, .. }
+            | Query::Scan { keyspace } => Some(*keyspace),
+            Query::Changes { ranges, .. } => {
+                ranges.iter().map(|range| range.keyspace).max_by_key(|id| (!is_database(*id), *id))
+            }
+            _ => None,
+        };
+        let needs = keyspace.map(|keyspace| Needs::Query(keyspace, query));
+        // What a new node knows of the shards is as old as its keys.
+        let needs_table = needs.is_some() || *query == Query::Keyspaces;
+        if needs_table && matches!(fresh, Consistency::Local { .. }) {
+            router.node()?.leader_view().check_caught_up()?;
+        }
+        if let Some(needs) = needs {
+            self.locate(needs, ctx).await?;
+            if let Err(refusal) = router.serves(needs)
+                && (is_misdirected(&refusal) || refusal == Rejection::NotOpen)
+            {
+                query.validate()?;
+                return Err(refusal.into());
+            }
+        } else if *query == Query::Keyspaces && router.installation().is_none() {
+            router.node()?;
+            return Err(Rejection::AwaitingShards.into());
+        }
+        // The revision may be that of another shard, which this one never reaches.
+        if let Consistency::Local { min_revision: least @ 1.., .. } = fresh
+            && router.node()?.state().read().revision() < least
+        {
+            fresh = Consistency::Linearizable;
+        }
+        loop {
+            let ctx = ctx.remaining(begun);
+            match router.local.read(query.clone(), fresh, ctx).await {
+                Err(Error::Rejected(Rejection::Frozen | Rejection::AwaitingShards))
+                    if ctx.timeout > FROZEN_PAUSE =>
+                {
+                    match needs.filter(|needs| router.serves(*needs).is_err()) {
+                        Some(needs) => router.wait_for(needs, ctx).await?,
+                        None => tokio::time::sleep(FROZEN_PAUSE).await,
+                    }
+                }
+                read => return read,
+            }
+        }
+    }
+
+    /// Reads the state at the time of the call, or later if the keyspace moves.
+    async fn read_soon(&self, query: Query, ctx: Ctx) -> Result<Answer> {
+        self.router.check_fence()?;
+        if self.router.serves(0) == Err(Rejection::NotOpen) {
+            return Err(Rejection::NotOpen.into());
+        }
+        match self.router.local.read_at_call(query.clone(), ctx).await {
+            Err(Error::Rejected(rejection)) if rejection.passes() => {
+                self.read_anywhere(query, Consistency::Linearizable, ctx).await
+            }
+            read => read,
+        }
+    }
+
+    async fn find(&self, name: &str, ctx: Ctx) -> Result<u32> {
+        let (router, begun) = (&self.router, Instant::now());
+        let found = router.local.keyspace(name, ctx).await;
+        if found != Err(Rejection::NoKeyspace.into()) {
+            return found;
+        }
+        let learned = router.learn_keyspaces(ctx.remaining(begun)).boxed().await;
+        let found = router.node()?.state().read().resolve(name);
+        found.ok_or_else(|| learned.err().unwrap_or(Rejection::NoKeyspace.into()))
+    }
+
+    /// The same for a database that the settings declare. No write may create it, because it would
+    /// have the wrong cap and policy.
+    async fn find_declared(&self, name: &str, ctx: Ctx) -> Result<u32> {
+        let (router, begun) = (&self.router, Instant::now());
+        let id = match router.are_several() {
+            true => self.find(name, ctx).await?,
+            false => router.local.keyspace(name, ctx).await?,
+        };
+        if !is_database(id) {
+            return Ok(id);
+        }
+        router.unless_unused(name, id, ctx.remaining(begun)).boxed().await
+    }
+}
+
+fn is_misdirected(refusal: &Rejection) -> bool {
+    matches!(refusal, Rejection::Elsewhere { .. } | Rejection::Apart { .. })
+}
+
+fn is_gone(written: &Result<Applied>) -> bool {
+    matches!(
+        written,
+        Ok(Applied { outcome: Outcome::Rejected(Rejection::NoKeyspace), .. })
+            | Err(Error::Rejected(Rejection::NoKeyspace))
+    )
+}
+
+// Without `async_trait`, so that a single shard gets the futures of its cache, and no box around
+// them.
+impl Cache for Routed {
+    fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
+        match self.router.are_several() {
+            true => self.write_anywhere(command, ctx).boxed(),
+            false => self.router.local.write(command, ctx),
+        }
+    }
+
+    fn run_on_leader<'a: 'f, 'f>(
+        &'a self,
+        commands: Bytes,
+        caller: Option<WriteNumber>,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<TxnResult>> {
+        self.router.local.run_on_leader(commands, caller, ctx)
+    }
+
+    fn commit_batch<'a: 'f, 'f>(
+        &'a self,
+        round: Command,
+        term: u64,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Applied>> {
+        self.router.local.commit_batch(round, term, ctx)
+    }
+
+    fn read<'a: 'f, 'f>(
+        &'a self,
+        query: Query,
+        consistency: Consistency,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<Answer>> {
+        match self.router.are_several() {
+            true => self.read_anywhere(query, consistency, ctx).boxed(),
+            false => self.router.local.read(query, consistency, ctx),
+        }
+    }
+
+    fn read_at_call<'a: 'f, 'f>(&'a self, query: Query, ctx: Ctx) -> BoxFuture<'f, Result<Answer>> {
+        match self.router.are_several() {
+            true => self.read_soon(query, ctx).boxed(),
+            false => self.router.local.read_at_call(query, ctx),
+        }
+    }
+
+    fn keyspace<'a: 'f, 'b: 'f, 'f>(
+        &'a self,
+        name: &'b str,
+        ctx: Ctx,
+    ) -> BoxFuture<'f, Result<u32>> {
+        match self.router.are_several() {
+            _ if self.router.declares_database(name) => self.find_declared(name, ctx).boxed(),
+            true => self.find(name, ctx).boxed(),
+            false => self.router.local.keyspace(name, ctx),
+        }
+    }
+
+    fn router(&self) -> Option<&Arc<Router>> {
+        Some(&self.router).filter(|_| self.forwards)
+    }
+
+    fn replica(&self) -> &dyn ReplicaInfo {
+        self.router.local.replica()
+    }
+}
