@@ -1,7 +1,7 @@
 //! The fuzz targets, and the two fuzzers that run them.
 //!
 //! - The tests here mutate each corpus at random, with a fixed seed, for a few seconds in all.
-//! - `tests/fuzz/run` runs libFuzzer, which follows the coverage, for minutes.
+//! - `tests/generative/fuzz/run` runs libFuzzer, which follows the coverage, for minutes.
 //!
 //! A target has one or more harnesses ([`crate::fuzz`]). The first byte of an input chooses the
 //! harness. The next four bytes may repeat a part of the rest: see [`stretched`].

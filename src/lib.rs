@@ -21,8 +21,8 @@
 //! | 5 | [`config`], [`server`], [`mod@bench`] | settings; a node's startup and shutdown; the load harness |
 //! | 6 | `main`, [`cmd`] | the command line |
 //!
-//! A module imports only from lower layers; `tests/layers.rs` enforces this. The lowest modules are
-//! in crates of their own, and re-exported here:
+//! A module imports only from lower layers; `tests/quick/layers.rs` enforces this. The lowest
+//! modules are in crates of their own, and re-exported here:
 //!
 //! | crate | modules | depends on |
 //! |---|---|---|
@@ -34,8 +34,8 @@
 
 // `println!` panics once its reader has gone, as `head` does.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
-// `tests/fuzz/run` compiles the library as an executable, and libFuzzer has its `main`. It leaves
-// out the top layers, which would make the compiler generate code for the whole server.
+// `tests/generative/fuzz/run` compiles the library as an executable, and libFuzzer has its `main`.
+// It leaves out the top layers, which would make the compiler generate code for the whole server.
 #![cfg_attr(fuzzing, no_main)]
 
 pub mod admission;

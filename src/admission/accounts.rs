@@ -5,7 +5,8 @@
 //! - A [user of the reserve](Kind::Reserve) has no memory set aside. The reserve is the memory
 //!   that has no owner, or that the shares leave unused, and [`crate::memory`] measures it.
 //!
-//! `tests/cache/memory.rs` and `tests/host` verify that processes stay within their limit.
+//! `tests/system/cache/memory.rs` and `tests/system/host` verify that processes stay within their
+//! limit.
 
 use self::Size::{Beside, Fixed, OfLimit};
 use crate::state::ValueLimit;

@@ -2,7 +2,8 @@
 //! `state`).
 //!
 //! # Layers
-//! A module imports only from its own row and from those below. `tests/layers.rs` checks the order.
+//! A module imports only from its own row and from those below. `tests/quick/layers.rs` checks the
+//! order.
 //!
 //! | module | its job |
 //! |---|---|

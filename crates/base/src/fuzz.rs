@@ -1,4 +1,4 @@
-//! What the fuzz targets share. Only tests and `tests/fuzz/run` compile them.
+//! What the fuzz targets share. Only tests and `tests/generative/fuzz/run` compile them.
 //!
 //! Each parser has a [`Harness`] in a file `fuzz.rs` beside it. `fuzzer` lists the harnesses and
 //! runs them. A harness repairs the checksums of its format, so that a mutated input reaches the

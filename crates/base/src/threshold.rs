@@ -8,7 +8,8 @@
 //! [`Threshold::get`] is a constant.
 //!
 //! The slow path of each threshold says that it was reached, by [`Threshold::reached_if`] or
-//! [`Threshold::note_if`]. `tests/layers.rs` checks that it does, and the simulation counts it.
+//! [`Threshold::note_if`]. `tests/quick/layers.rs` checks that it does, and the simulation counts
+//! it.
 
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,7 @@
 //! The protocol of Redis, versions 2 and 3, on the same keys as gRPC.
 //!
 //! # Layers
-//! A module imports only from the rows below its own. `tests/layers.rs` checks the order.
+//! A module imports only from the rows below its own. `tests/quick/layers.rs` checks the order.
 //!
 //! | module | what it has |
 //! |---|---|

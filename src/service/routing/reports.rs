@@ -7,7 +7,8 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    Router, keyspaces::draining_bytes, link::Repeat, obstacles::at_level, outages::Outage, unreadable, wire::decode,
+    Router, keyspaces::draining_bytes, link::Repeat, obstacles::at_level, outages::Outage,
+    unreadable, wire::decode,
 };
 use crate::{
     error::{Error, Result},
