@@ -61,7 +61,7 @@ pub(super) fn remove_old(
                 continue;
             }
             Some(_) => printer.warn(&format!(
-                "removing {what}; only the {EARLIER_CLUSTERS} such backups with the most keys stay"
+                "removing {what}; only {EARLIER_CLUSTERS} such backups stay, the newest and the largest"
             )),
             None => {}
         }
@@ -93,8 +93,9 @@ fn succeeds(newer: &Head, older: &Head) -> bool {
     newer.keys > 0 && newer.is_of_same_cluster(older)
 }
 
-/// The indexes after the first `keep` of the backups that have keys and no successor, those with
-/// the most keys first. `heads` begin with the newest backup, and a damaged one has none.
+/// The indexes after the first `keep` of the backups that have keys and no successor: the
+/// newest, and then those with the most keys. `heads` begin with the newest backup, and a damaged
+/// one has none.
 fn last_of_earlier_clusters(heads: &[Option<&Head>], keep: usize) -> Vec<usize> {
     let is_last = |index: &usize| {
         heads[*index].is_some_and(|head| {
@@ -102,7 +103,9 @@ fn last_of_earlier_clusters(heads: &[Option<&Head>], keep: usize) -> Vec<usize> 
         })
     };
     let mut last: Vec<_> = (keep..heads.len()).filter(is_last).collect();
-    last.sort_by_key(|index| Reverse(heads[*index].map(|head| head.keys)));
+    if let Some(older) = last.get_mut(1..) {
+        older.sort_by_key(|index| Reverse(heads[*index].map(|head| head.keys)));
+    }
     last
 }
 
@@ -124,6 +127,15 @@ mod tests {
             left = left.into_iter().enumerate().filter(stays).map(|(_, head)| head).collect();
         }
         left.iter().rev().map(|head| head.revision).collect()
+    }
+
+    #[test]
+    fn the_newest_and_the_largest_earlier_clusters_come_first() {
+        let of =
+            |(id, keys): (u8, u64)| Head { cluster_id: id.to_string(), keys, ..Head::default() };
+        let heads: Vec<_> = (0..).zip([0, 5, 1, 9, 7]).map(of).collect();
+        let heads: Vec<_> = heads.iter().map(Some).collect();
+        assert_eq!(last_of_earlier_clusters(&heads, 1), [1, 3, 4, 2]);
     }
 
     #[test]
