@@ -257,7 +257,7 @@ impl Bulk {
         [self.gap, oldest, self.batch.begin].into_iter().flatten().fold(self.mark, Ord::min)
     }
 
-    /// The last key that each keyspace has got or kept.
+    /// The last key that each keyspace has got, or else one that it has kept.
     pub(crate) fn last_keys(&self) -> &LastKeys {
         &self.last_keys
     }
@@ -401,15 +401,17 @@ impl Bulk {
     /// Counts what has become of a key, which follows the position `begin`.
     async fn record(&mut self, result: KeyResult, begin: Position) -> Result<(), ClientError> {
         let KeyResult { key, size, outcome } = result;
-        if matches!(outcome, KeyOutcome::Written(_) | KeyOutcome::Kept) {
-            self.last_keys.insert(self.keyspace.to_string(), key.to_vec());
-        }
         match outcome {
             KeyOutcome::Written(version) => {
                 self.counts.written += 1;
                 self.versions.insert(version);
+                self.last_keys.insert(self.keyspace.to_string(), key.to_vec());
             }
-            KeyOutcome::Kept => self.counts.kept += 1,
+            KeyOutcome::Kept => {
+                self.counts.kept += 1;
+                // Only if there is no other, because clients may write this key again.
+                self.last_keys.entry(self.keyspace.to_string()).or_insert_with(|| key.to_vec());
+            }
             KeyOutcome::Expired => self.counts.expired += 1,
             KeyOutcome::Refused(error) => {
                 self.gap = Some(self.gap.map_or(begin, |gap| gap.min(begin)));

@@ -149,7 +149,7 @@ impl Checkpoint {
         let why = match self.read() {
             Ok(None) => return Ok(None),
             Ok(Some(record)) => match emptied(client, &record.last_keys).await? {
-                Some(keyspace) => format!("the keyspace {keyspace} has lost keys of that run"),
+                Some(keyspace) => format!("the keyspace {keyspace} may have lost keys of that run"),
                 None => {
                     self.last_keys = record.last_keys;
                     return Ok(Some(record.position));

@@ -74,7 +74,10 @@ pub(crate) async fn apply(
             let place = shard.map(|shard| format!(" on shard {shard}")).unwrap_or_default();
             printer.note(&format!("created the keyspace {name}{place}"));
         } else if let Some(database) = present.filter(|own| lacks_own_keyspace(own, saved)) {
-            adopt(client, printer, database, saved).await?;
+            // The database is on shard 0, whose memory may not suffice for others' keyspaces.
+            if !several || saved.shard == 0 && saved.spread_over <= 1 {
+                adopt(client, printer, database, saved).await?;
+            }
         } else if is_default
             && is_default_empty
             && let Some(own) = present.and_then(|one| one.policy)
