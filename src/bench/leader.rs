@@ -89,11 +89,19 @@ impl Scout {
         }
         let mut scouts = Vec::new();
         for (shard, partitions) in owners {
-            let (client, given) = (client.clone(), given.clone());
+            let given = given.clone();
             let (members, trouble) = (Vec::new(), Arc::default());
-            let mut scout = Self { client, given, shard, partitions, members, term: None, trouble };
+            let mut scout = Self {
+                client: first.with_timeout(ANSWER_TIMEOUT),
+                given,
+                shard,
+                partitions,
+                members,
+                term: None,
+                trouble,
+            };
             scout.learn().await.map_err(error)?;
-            scouts.push(scout);
+            scouts.push(Self { client: client.clone(), ..scout });
         }
         Ok(scouts)
     }
