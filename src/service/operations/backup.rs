@@ -233,7 +233,7 @@ impl FrozenState {
 pub fn spread_over(map: &PartitionMap) -> u32 {
     match map.pieces(PartitionSet::ALL).len() {
         ..=1 => 0,
-        router => router as u32,
+        shards => shards as u32,
     }
 }
 

@@ -16,8 +16,8 @@ To run one scenario for one driver, set $LARDER_BIN, and use a Python with requi
     python scenarios.py --only locks "asyncio=python python_driver.py asyncio"
     go build -C go_driver -o /tmp/go-driver && python scenarios.py --only locks go=/tmp/go-driver
 
-For Rust, copy rust_driver, run `cargo add --path CHECKOUT/clients/rust` and `cargo build` in the copy,
-and pass rust=target/debug/rust-driver.
+For Rust, copy rust_driver, run `cargo add --path CHECKOUT/clients/rust` and `cargo build` in
+the copy, and pass rust=target/debug/rust-driver.
 """
 
 import argparse
