@@ -14,8 +14,7 @@ use crate::{
 
 const KEYSPACE: &str = "1";
 
-/// Writes two keys together before each of two pages. They have one hash tag, because each
-/// partition of a spread keyspace has its own read point.
+/// Writes two keys together before each of two pages.
 pub async fn judge(writing: &str, readers: [&Rpc; 2]) -> Step {
     let mut writer = Redis::try_at(writing, KEYSPACE).await?;
     let prefix = format!("{{p}}{}:", random::<u64>());

@@ -140,7 +140,9 @@ impl Plan {
         let rare = [Judge::Locks, Judge::Workers, Judge::Transactions];
         plan.judges.extend(rare.into_iter().filter(|_| random_ratio(1, 3)));
         plan.judges.extend((random_ratio(1, 5) && plan.databases == 3).then_some(Judge::Adoption));
-        plan.judges.extend(random_ratio(1, 3).then_some(Judge::Pages));
+        // In a spread keyspace, each page has its own read point.
+        let spreads = plan.operations.contains(&Operation::Spread);
+        plan.judges.extend((random_ratio(1, 3) && !spreads).then_some(Judge::Pages));
         plan.judges.extend((random_ratio(1, 2) && count > 1).then_some(Judge::Copies));
         // These judges would take the databases out of their group, or copy all their data.
         let is_free = count == 1
