@@ -14,7 +14,7 @@ mod bugs;
 mod heal;
 mod judge;
 mod model;
-#[allow(dead_code, reason = "only the parts that decide are explored")]
+#[allow(dead_code, unreachable_pub, reason = "only the parts that decide are explored")]
 #[path = "../../../crates/state/src/shards/rules.rs"]
 mod rules;
 mod shard_state;
