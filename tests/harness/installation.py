@@ -1,19 +1,17 @@
-"""The nodes under test, on free ports of a loopback address, and their CPU time and memory."""
+"""Nodes with a memory limit, two CPUs and the keyspaces of generated cases, and what they use."""
 
 import os
 import shutil
-import socket
 import subprocess
 import time
 from pathlib import Path
 from typing import Self
 
-from harness.nodes import environment_without, loopback_address
+from harness.nodes import PORTS, Nodes, environment_without
 from harness.resp import Client
 from harness.timeouts import eventually
 
 MEMORY_LIMIT = "512Mi"
-PORTS = ("client", "peer", "http", "redis", "redis-cluster")
 #: The Redis database of the probes on shard 0. Each further shard has the next one.
 PROBE_DATABASE = 13
 #: A node's threads follow its CPUs. With a fixed number, two clients can occupy all of them.
@@ -29,17 +27,20 @@ def fast_directory() -> str | None:
 
 
 class Node:
-    """One `larder serve` process."""
+    """One of the `Nodes`."""
 
-    def __init__(self, host: str, shard: int, ordinal: int, ports: list[int]):
-        self.host, self.shard, self.ordinal = host, shard, ordinal
-        self.ports = dict(zip(PORTS, ports, strict=True))
-        self.name = f"shard-{shard}-node-{ordinal}"
-        self.process: subprocess.Popen | None = None
+    def __init__(self, group: Nodes, shard: int, ordinal: int):
+        self.group, self.host, self.shard, self.ordinal = group, group.address, shard, ordinal
+        self.ports = {name: group.port(ordinal, kind) for kind, name in enumerate(PORTS)}
+        self.name = f"node-{ordinal}"
+        self.data = group.home / f"data-{ordinal}"
+
+    @property
+    def process(self) -> subprocess.Popen:
+        return self.group.processes[self.ordinal]
 
     @property
     def pid(self) -> int:
-        assert self.process, "the node has not been started"
         return self.process.pid
 
     def address(self, port: str = "redis") -> tuple[str, int]:
@@ -87,15 +88,11 @@ class Installation:
 
     def __init__(self, binary: str, home: Path, sizes: list[int]):
         self.binary, self.home, self.sizes = binary, home, sizes
-        host = loopback_address(252)
-        listeners = [socket.create_server((host, 0)) for _ in range(sum(sizes) * len(PORTS))]
-        ports = iter([listener.getsockname()[1] for listener in listeners])
-        for listener in listeners:
-            listener.close()
+        self.group = Nodes(binary, home, sizes, free_ports=True)
         self.nodes = [
-            Node(host, shard, ordinal, [next(ports) for _ in PORTS])
-            for shard, size in enumerate(sizes)
-            for ordinal in range(size)
+            Node(self.group, shard, ordinal)
+            for shard, ordinals in enumerate(self.group.shards)
+            for ordinal in ordinals
         ]
         self.owner, self.other = self.nodes[0], self.nodes[-1]
         self.detour = "another shard" if len(sizes) > 1 else "a follower"
@@ -130,20 +127,12 @@ class Installation:
 
     def spawn(self, node: Node) -> None:
         peers = [f"{n.ordinal}={self.peer_address(n)}" for n in self.nodes if n.shard == node.shard]
-        arguments = ["--name", str(node.ordinal), "--peers", ",".join(peers)]
-        arguments += ["--data-dir", str(self.home / node.name)]
-        arguments += ["--memory-limit", self.memory_limit, *self.flags]
-        for port in PORTS:
-            arguments += [f"--{port}-addr", node.endpoint(port)]
-        if len(self.sizes) > 1:
-            shards = ",".join(f"{n.shard}={n.endpoint()}" for n in self.nodes)
-            arguments += ["--shard", str(node.shard), "--shards", shards]
+        self.group.extra.setdefault(node.ordinal, {})["PEERS"] = ",".join(peers)
+        self.group.binary = self.binary
+        flags = "--memory-limit", self.memory_limit, *self.flags
         own = os.sched_getaffinity(0)
         os.sched_setaffinity(0, sorted(own)[:CPUS])  # The child inherits it.
-        with open(self.home / f"{node.name}.log", "ab") as log:
-            node.process = subprocess.Popen(
-                [self.binary, "serve", *arguments], env=self.env, stdout=log, stderr=log
-            )
+        self.group.start(node.ordinal, *flags, env=self.env)
         os.sched_setaffinity(0, own)
 
     def command(self, node: Node, *arguments: str) -> None:
@@ -164,22 +153,16 @@ class Installation:
         return next((node for node in self.nodes if node.ports["redis-cluster"] == port), None)
 
     def kill(self) -> None:
-        for node in self.nodes:
-            if node.process:
-                node.process.kill()
-                node.process.wait()
+        for process in self.group.processes.values():
+            process.kill()
+            process.wait()
 
     def stop(self) -> None:
         self.kill()
         shutil.rmtree(self.home, ignore_errors=True)
 
     def logs(self) -> str:
-        """The end of each node's log."""
-        ends = (
-            [f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-10:]]
-            for log in sorted(self.home.glob("*.log"))
-        )
-        return "\n".join(line[:300] for end in ends for line in end)
+        return self.group.logs()
 
     def __enter__(self) -> Self:
         try:

@@ -1,12 +1,18 @@
-"""Three `larder serve` processes on their own loopback address."""
+"""`larder serve` processes on their own loopback address. Only this module starts them."""
 
 import os
+import socket
 import subprocess
 import urllib.error
 import urllib.request
+from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from harness.timeouts import eventually, is_timeout
+
+#: The kinds of ports, by their numbers.
+PORTS = ("client", "peer", "http", "redis", "redis-cluster")
 
 
 def loopback_address(last_byte: int) -> str:
@@ -20,29 +26,52 @@ def environment_without(*prefixes: str) -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
 
 
-class Nodes:
-    """The processes by ordinal. As a context manager, it kills them at the end."""
+def find_ports(address: str, count: int) -> list[int]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server((address, 0))) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in listeners]
 
-    def __init__(self, binary: str, home: Path):
+
+class Nodes:
+    """Shards with these numbers of nodes. The ordinals of all nodes count from 0.
+
+    As a context manager, it kills the processes at the end. The ports follow from the ordinals,
+    unless `free_ports` asks for some that let a test run several installations.
+    """
+
+    def __init__(
+        self, binary: str, home: Path, sizes: Sequence[int] = (3,), free_ports: bool = False
+    ):
         self.binary, self.home = binary, home
-        self.address = loopback_address(251)
-        self.peers = ",".join(
-            f"{ordinal}={self.address}:{self.port(ordinal, 1)}" for ordinal in range(3)
-        )
+        self.address = loopback_address(252 if free_ports else 251)
+        self.free_ports = find_ports(self.address, sum(sizes) * len(PORTS)) if free_ports else []
+        #: The ordinals of each shard.
+        self.shards = [
+            list(range(sum(sizes[:at]), sum(sizes[: at + 1]))) for at in range(len(sizes))
+        ]
+        self.peers = self.peers_of(self.shards[0])
         self.processes: dict[int, subprocess.Popen] = {}
         self.extra: dict[int, dict] = {}  # more settings of a node
+        placed = [(shard, ordinal) for shard, own in enumerate(self.shards) for ordinal in own]
+        listed = ",".join(f"{shard}={self.endpoint(ordinal)}" for shard, ordinal in placed)
+        for shard, ordinal in placed if len(sizes) > 1 else []:
+            peers = self.peers_of(self.shards[shard])
+            self.extra[ordinal] = {"SHARD": shard, "SHARDS": listed, "PEERS": peers}
 
-    @staticmethod
-    def port(ordinal: int, kind: int) -> int:
-        """The port for clients (kind 0), peers (1), HTTP (2), Redis clients (3) or those of Redis
-        Cluster (4)."""
+    def port(self, ordinal: int, kind: int) -> int:
+        """The port of a kind in `PORTS`."""
+        if self.free_ports:
+            return self.free_ports[len(PORTS) * ordinal + kind]
         return 7400 + 10 * ordinal + kind
+
+    def peers_of(self, ordinals: list[int]) -> str:
+        return ",".join(f"{one}={self.address}:{self.port(one, 1)}" for one in ordinals)
 
     def endpoint(self, ordinal: int) -> str:
         return f"{self.address}:{self.port(ordinal, 0)}"
 
-    def start(self, ordinal: int) -> None:
-        env = environment_without("LARDER_")
+    def start(self, ordinal: int, *flags: str, env: dict[str, str] | None = None) -> None:
+        env = dict(env or environment_without("LARDER_"))
         settings = {
             "NAME": ordinal,
             "PEERS": self.peers,
@@ -60,7 +89,7 @@ class Nodes:
         env.update({f"LARDER_{name}": str(value) for name, value in settings.items()})
         with open(self.home / f"node-{ordinal}.log", "ab") as log:
             self.processes[ordinal] = subprocess.Popen(
-                [self.binary, "serve"], env=env, stdout=log, stderr=log
+                [self.binary, "serve", *flags], env=env, stdout=log, stderr=log
             )
 
     def ready(self, ordinal: int) -> bool:
@@ -104,8 +133,9 @@ class Nodes:
         )
 
     def start_all(self) -> None:
-        for ordinal in range(3):
-            self.start(ordinal)
+        for shard in self.shards:
+            for ordinal in shard:
+                self.start(ordinal)
         self.wait_ready()
 
     def __enter__(self) -> "Nodes":

@@ -5,7 +5,6 @@ import subprocess
 from binascii import crc_hqx
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 from harness.nodes import Nodes, environment_without
 from harness.resp import Connection
@@ -29,23 +28,7 @@ def shard_of(key: bytes) -> int:
 
 
 class Shards(Nodes):
-    """Shards with these numbers of nodes. The ordinals of all nodes count from 0."""
-
-    def __init__(self, binary: str, home: Path, sizes: list[int]):
-        super().__init__(binary, home)
-        self.shards = [
-            list(range(sum(sizes[:at]), sum(sizes[: at + 1]))) for at in range(len(sizes))
-        ]
-        placed = [(shard, ordinal) for shard, own in enumerate(self.shards) for ordinal in own]
-        listed = ",".join(f"{shard}={self.endpoint(ordinal)}" for shard, ordinal in placed)
-        for shard, ordinal in placed:
-            peers = (f"{one}={self.address}:{self.port(one, 1)}" for one in self.shards[shard])
-            self.extra[ordinal] = {"SHARD": shard, "SHARDS": listed, "PEERS": ",".join(peers)}
-
-    def start_all(self) -> None:
-        for ordinal in self.extra:
-            self.start(ordinal)
-        self.wait_ready()
+    """Nodes, with the steps and observations of the tests of several shards."""
 
     def larder(self, *arguments: str) -> str:
         command = [self.binary, "--endpoints", self.endpoint(0), *arguments]

@@ -161,7 +161,7 @@ def snapshot_and_restart(setting: Setting) -> list[str]:
         source.write({database: [["SET", key, b"x" * 1_000_000], ["DEL", key]] * 24})
     source.kill_and_restart()
     for node in source.nodes:
-        assert list(source.home.glob(f"{node.name}/**/*.snap*")), f"{node.name} has no snapshot"
+        assert list(node.data.glob("**/*.snap*")), f"{node.name} has no snapshot"
     return differences(setting.expected, contents(source))
 
 
