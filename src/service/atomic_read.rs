@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::{
     error::Error,
     planted::{self, Bug},
-    service::{Completed, ValuePart, wrong_answer},
+    service::{Completed, ValuePart, only},
     state::{CollectionQuery, Outcome, PartitionSet, TxnOperation, partition, slot},
 };
 
@@ -123,7 +123,7 @@ impl Completed {
         let Self { outcome, ttl_clock } = self;
         let (several, same) = match outcome {
             Ok(Outcome::Txn { results, .. }) => (results, None),
-            only => (Vec::new(), Some(repeat_n(only, count))),
+            same => (Vec::new(), Some(repeat_n(same, count))),
         };
         let several = several.into_iter().map(|outcome| match outcome {
             Outcome::Rejected(rejection) => Err(rejection.into()),
@@ -133,9 +133,9 @@ impl Completed {
     }
 
     /// The reverse of [`Self::into_keys`]. Any error but a rejection is that of the whole read.
-    pub(crate) fn of_keys(mut keys: Vec<Self>) -> Self {
+    pub(crate) fn of_keys(keys: Vec<Self>) -> Self {
         if keys.len() < 2 {
-            return keys.pop().unwrap_or_else(|| Self::failed(wrong_answer()));
+            return only(keys).unwrap_or_else(Self::failed);
         }
         let ttl_clock = keys.iter().map(|key| key.ttl_clock).max().unwrap_or_default();
         let results = keys.into_iter().map(|key| match key.outcome {

@@ -14,7 +14,7 @@
 //! | `placement` | [`PlacementDriver`]: moves keyspaces between shards |
 //! | `routing` | [`Router`]: takes a request to the shard that has its keyspace |
 //! | `replica` | local reads, and writes through the leader of this shard |
-//! | `cache`, `request`, `atomic_read`, [`queries`], `response` | [`Cache`], which names the router above it; checked requests, and their results |
+//! | `cache`, `request`, `atomic_read`, [`queries`], [`outcomes`], `response` | [`Cache`], which names the router above it; checked requests, and their results |
 //!
 //! # Flow
 //! A request passes three implementations of [`Cache`]: [`Guard`] checks its permissions,
@@ -29,6 +29,7 @@ mod frontend;
 mod monitoring;
 mod node;
 mod operations;
+pub mod outcomes;
 mod placement;
 pub mod queries;
 mod replica;
@@ -95,7 +96,7 @@ pub use request::{
     CHECKED_LEVEL, EXPENSIVE, FUNCTIONS_KEYSPACE, KeyspaceName, Read, ReadKeys, Request,
     SCRIPTS_KEYSPACE, ValuePart, Write, is_expensive,
 };
-pub use response::{Changes, Completed, ReadCounts, wrong_answer, wrong_outcome};
+pub use response::{Changes, Completed, ReadCounts, only, wrong_answer, wrong_outcome};
 pub(crate) use routing::forward::route;
 pub use routing::{
     Router, ShardOptions,

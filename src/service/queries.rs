@@ -1,13 +1,15 @@
 //! Queries whose type names their response, so that callers need not match on [`Found`].
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use bytes::Bytes;
 
 use super::{Cache, Consistency, Ctx, wrong_answer};
 use crate::{
-    error::Result,
+    error::{Error, Result},
     state::{
-        Answer, Found, KeyspaceInfo, Lease, LeaseKind, LimitsInfo, PartitionSet, Query,
-        SessionInfo, Versioned, View,
+        AllLeases, Answer, Elements, Found, KeyChange, KeyspaceInfo, Lease, LeaseKind, LimitsInfo,
+        PartitionSet, Position, Query, SessionInfo, Versioned, View, WatchedRange,
     },
     time::UnixMillis,
 };
@@ -85,6 +87,17 @@ typed_queries! {
     /// All sessions, sorted by id.
     ListSessions = Sessions -> Vec<SessionInfo>, Found::Sessions(all) => all;
 
+    /// All locks and fill leases.
+    ListLeases = Claims -> AllLeases, Found::Claims(all) => all;
+
+    /// The values of some keys.
+    GetValues {
+        /// The keyspace's id.
+        keyspace: u32,
+        /// The keys, which may repeat.
+        keys: Vec<Bytes>,
+    } = Get -> Values, Found::Values { values, elements, .. } => Values { values, elements };
+
     /// Frozen views of all keyspaces at the same moment, for a backup.
     FreezeAll = Everything -> (Vec<(KeyspaceInfo, View)>, LimitsInfo),
         Found::Everything(all, limits) => (all, limits);
@@ -107,4 +120,78 @@ typed_queries! {
         name: Bytes,
     } = Claim -> (Option<Lease>, Option<Versioned>),
         Found::Claim { claim, value } => (claim, value);
+}
+
+/// The response to [`GetValues`].
+#[derive(Debug)]
+pub struct Values {
+    /// One for each key, in the order of the query; `None` if the key does not exist.
+    pub values: Vec<Option<Versioned>>,
+    /// The elements of the collections among them, by the index of their key.
+    pub elements: BTreeMap<usize, Elements>,
+}
+
+/// A frozen view for a scan.
+#[derive(Debug)]
+pub enum FreezeForScan {
+    /// All keys of the keyspace with this id.
+    Keyspace(u32),
+    /// Only some partitions.
+    Partitions(FreezePartitions),
+}
+
+impl TypedQuery for FreezeForScan {
+    type Response = Box<View>;
+
+    fn into_query(self) -> Query {
+        match self {
+            Self::Keyspace(keyspace) => Query::Scan { keyspace },
+            Self::Partitions(partitions) => partitions.into_query(),
+        }
+    }
+
+    fn response(found: Found) -> Option<Box<View>> {
+        FreezePartitions::response(found)
+    }
+}
+
+/// The next changes of some keys.
+#[derive(Debug)]
+pub struct GetChanges {
+    /// The keys.
+    pub ranges: Arc<[WatchedRange]>,
+    /// The position after which the changes begin.
+    pub after: Position,
+}
+
+/// The response to [`GetChanges`].
+#[derive(Debug)]
+pub struct ChangePage {
+    /// The changes, in order.
+    pub changes: Vec<KeyChange>,
+    /// The fields of large hashes, by the index of their change.
+    pub hashes: BTreeMap<usize, Elements>,
+    /// The position after the changes.
+    pub position: Position,
+    /// Whether the state has further changes.
+    pub more: bool,
+}
+
+impl TypedQuery for GetChanges {
+    /// [`Error::Compacted`] if the state no longer keeps the changes.
+    type Response = Result<ChangePage>;
+
+    fn into_query(self) -> Query {
+        Query::Changes { ranges: self.ranges, after: Some(self.after) }
+    }
+
+    fn response(found: Found) -> Option<Self::Response> {
+        match found {
+            Found::Changes { changes, hashes, position, more } => {
+                Some(Ok(ChangePage { changes, hashes, position, more }))
+            }
+            Found::Compacted { oldest } => Some(Err(Error::Compacted { oldest })),
+            _ => None,
+        }
+    }
 }

@@ -70,6 +70,14 @@ pub(crate) fn accepted(applied: Applied) -> Result<Applied> {
     }
 }
 
+/// The result of a batch of one request, from a callee that returns a result for each.
+///
+/// # Errors
+/// If the callee has returned none.
+pub fn only<T>(results: Vec<T>) -> Result<T> {
+    results.into_iter().next().ok_or_else(wrong_answer)
+}
+
 /// The error for an answer that does not match its query. The cache broke its contract.
 pub fn wrong_answer() -> Error {
     Error::Unavailable("the answer does not match the query; this is a bug in Larder".to_owned())

@@ -874,7 +874,7 @@ fn planted_violations_in_the_redis_api_are_found() {
 /// The layers of `src/service`, from the lowest. The modules of one layer may import each other.
 /// Its `mod.rs` describes them.
 const SERVICE_LAYERS: &[&[&str]] = &[
-    &["cache", "request", "atomic_read", "queries", "response"],
+    &["cache", "request", "atomic_read", "queries", "outcomes", "response"],
     &["replica"],
     &["routing"],
     &["placement"],

@@ -288,6 +288,11 @@ impl Machine {
         Answer { revision: self.revision, clock: self.clock, found }
     }
 
+    /// A view of a keyspace without keys, for transactions that use none.
+    pub fn empty_view() -> View {
+        Self::default().view(0).expect("a new machine has the default keyspace")
+    }
+
     /// All that this shard owns, also what it does not serve during a move or a recovery.
     pub fn owned_views(&self) -> Vec<(KeyspaceInfo, View)> {
         let with_view = |info: KeyspaceInfo| {

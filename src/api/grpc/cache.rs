@@ -9,15 +9,16 @@ use super::{
 };
 use crate::{
     admission::{Connection, WorkBudget},
-    error::{Error, Result},
+    error::Result,
     proto::v1 as pb,
     service::{
         BatchDone, BulkDeleted, Completed, Ctx, GetResult, Overflow, Read, Request, RequestBatch,
-        Write, wrong_answer, wrong_outcome,
+        Write, only,
+        outcomes::{Accepted, SessionOutcome, TypedOutcome, typed},
     },
     state::{
-        ANY_ELEMENT_ROOM, Applied, LARGEST_ELEMENT_BYTES, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES,
-        Operation, Outcome,
+        ANY_ELEMENT_ROOM, LARGEST_ELEMENT_BYTES, MAX_TXN_ANSWER_BYTES, MAX_VALUE_BYTES, Operation,
+        Outcome,
     },
     time::UnixMillis,
 };
@@ -116,8 +117,8 @@ impl Api {
         let done = self.frontend.execute_in_turn(group, &mut value_bytes, overflow, work, ctx);
         let done = done.await?;
         let header = self.header(done.revision, done.clock);
-        let only = done.results.into_iter().next().ok_or_else(wrong_answer)?;
-        convert::elements_response(header, only.outcome?, only.ttl_clock)
+        let Completed { outcome, ttl_clock } = only(done.results)?;
+        Ok(convert::elements_response(header, typed(outcome?)?, ttl_clock))
     }
 
     pub(super) async fn txn(
@@ -125,27 +126,28 @@ impl Api {
         request: pb::TxnRequest,
         ctx: Ctx,
     ) -> Result<pb::TxnResponse> {
-        self.write(request.try_into(), ctx, convert::txn_response).await
+        let write: Write = request.try_into()?;
+        let session = write.session;
+        let render =
+            |header, outcome, clock| convert::txn_response(header, outcome, session, clock);
+        self.write(Ok(write), ctx, render).await?
     }
 
     /// Writes, and renders the outcome with `render`.
-    async fn write<T>(
+    async fn write<O: TypedOutcome, T>(
         &self,
         write: Result<Write>,
         ctx: Ctx,
-        render: impl FnOnce(Option<pb::ResponseHeader>, Outcome, UnixMillis) -> Result<T>,
+        render: impl FnOnce(Option<pb::ResponseHeader>, O, UnixMillis) -> T,
     ) -> Result<T> {
         let write = write?;
         self.sample_write(&write);
         let _permit = self.admission.operations(write.operation.count(), ctx).await?;
         let session = write.session;
-        let (_, Applied { revision, clock, outcome }) = self.frontend.write(write, ctx).await?;
-        large_values::check_write(outcome.value_bytes(), ctx)?;
-        render(self.header(revision, clock), outcome, clock).map_err(|error| match error {
-            // The session has kept the outcome of another operation with the same sequence number.
-            Error::OutcomeUnknown(_) if session.is_some() => wrong_outcome(session),
-            error => error,
-        })
+        let (_, applied) = self.frontend.write(write, ctx).await?;
+        large_values::check_write(applied.outcome.value_bytes(), ctx)?;
+        let Accepted { revision, clock, outcome } = Accepted::of(applied, session)?;
+        Ok(render(self.header(revision, clock), outcome, clock))
     }
 
     pub(super) async fn batch(
@@ -207,9 +209,9 @@ impl Api {
         request: pb::OpenSessionRequest,
         ctx: Ctx,
     ) -> Result<pb::OpenSessionResponse> {
-        let Applied { revision, clock, outcome } =
-            self.frontend.command(convert::open_session(request)?, ctx).await?;
-        let Outcome::SessionOpened { session } = outcome else { return Err(wrong_outcome(None)) };
+        let opened = self.frontend.command(convert::open_session(request)?, ctx).await?;
+        let Accepted { revision, clock, outcome: SessionOutcome { session } } =
+            Accepted::of(opened, None)?;
         Ok(pb::OpenSessionResponse { header: self.header(revision, clock), session })
     }
 

@@ -17,12 +17,9 @@ use crate::{
     observe::{Limit, Metrics},
     service::{
         Cache, Consistency, Ctx, RoleId,
-        queries::{GetLimits, ask},
-        wrong_answer,
+        queries::{GetLimits, ListLeases, ListSessions, ask},
     },
-    state::{
-        Applied, Command, Found, LimitsInfo, MAX_SESSIONS, Operation, Outcome, Query, TableChange,
-    },
+    state::{Applied, Command, LimitsInfo, MAX_SESSIONS, Operation, Outcome, TableChange},
 };
 
 /// What the callers of this node hold.
@@ -40,11 +37,16 @@ struct Table {
     /// Each caller may hold so much without a look at the state.
     few: u64,
     limit: Limit,
-    /// Asks for all that is open.
-    all: Query,
+    kind: TableKind,
     level: fn(&LimitsInfo) -> Level,
     /// What the table has, and how to get room.
     what: &'static str,
+}
+
+#[derive(Clone, Copy)]
+enum TableKind {
+    Sessions,
+    Claims,
 }
 
 /// What an operation does to a table.
@@ -62,7 +64,7 @@ impl Default for Tables {
                 shares: Quota::default(),
                 few: 64,
                 limit: Limit::Sessions,
-                all: Query::Sessions,
+                kind: TableKind::Sessions,
                 level: |limits| Level { used: limits.sessions, limit: MAX_SESSIONS as u64 },
                 what: "sessions; close some",
             },
@@ -70,7 +72,7 @@ impl Default for Tables {
                 shares: Quota::default(),
                 few: 16 * 1024,
                 limit: Limit::ClaimBytes,
-                all: Query::Claims,
+                kind: TableKind::Claims,
                 level: |limits| Level {
                     used: limits.claims_bytes,
                     limit: limits.claims_bytes_limit,
@@ -148,11 +150,7 @@ impl Table {
             return Ok(());
         }
         if self.shares.may_look() {
-            let open: HashSet<u64> = match look(cache, self.all.clone(), ctx).await? {
-                Found::Sessions(sessions) => sessions.iter().map(|session| session.id).collect(),
-                Found::Claims(claims) => claims.tokens().collect(),
-                _ => return Err(wrong_answer()),
-            };
+            let open = self.kind.open(cache, ctx).await?;
             self.shares.retain(|number| open.contains(&number));
         }
         let own = Ctx::within(ctx.timeout);
@@ -178,10 +176,20 @@ fn is_elsewhere(cache: &dyn Cache, keyspace: u32) -> bool {
     })
 }
 
-/// Asks this node's own state, whatever the caller's rights.
-async fn look(cache: &dyn Cache, query: Query, ctx: Ctx) -> Result<Found> {
-    let own = Ctx::within(ctx.timeout);
-    Ok(cache.read(query, Consistency::LOCAL, own).await?.found)
+impl TableKind {
+    /// The numbers of all that is open. Asks this node's own state, whatever the caller's rights.
+    async fn open(self, cache: &dyn Cache, ctx: Ctx) -> Result<HashSet<u64>> {
+        let own = Ctx::within(ctx.timeout);
+        Ok(match self {
+            Self::Sessions => {
+                let sessions = ask(cache, ListSessions {}, Consistency::LOCAL, own).await?.found;
+                sessions.iter().map(|session| session.id).collect()
+            }
+            Self::Claims => {
+                ask(cache, ListLeases {}, Consistency::LOCAL, own).await?.found.tokens().collect()
+            }
+        })
+    }
 }
 
 impl Effect<'_> {

@@ -18,13 +18,12 @@ use crate::{
     service::{
         Ctx,
         frontend::Frontend,
+        outcomes::{Accepted, SliceOutcome},
         request::{KeyspaceName, Write},
-        response::accepted,
-        wrong_outcome,
     },
     state::{
-        Applied, Command, DEFAULT_KEYSPACE_NAME, DROP_REVISION_LEVEL, Operation, Outcome,
-        PartitionSet, is_database,
+        Applied, Command, DEFAULT_KEYSPACE_NAME, DROP_REVISION_LEVEL, Operation, PartitionSet,
+        is_database,
     },
     time::UnixMillis,
 };
@@ -163,10 +162,8 @@ impl Frontend {
         let first = partitions.first().unwrap_or(0);
         let shard = self.sharded().map_or(0, |router| router.owner_of(keyspace, first));
         loop {
-            let Applied { revision, clock, outcome } = accepted(applied)?;
-            let Outcome::SliceDeleted { deleted, next, up_to } = outcome else {
-                return Err(wrong_outcome(None));
-            };
+            let Accepted { revision, clock, outcome } = Accepted::of(applied, None)?;
+            let SliceOutcome { deleted, next, up_to } = outcome;
             progress.deleted.fetch_add(deleted, Relaxed);
             progress.began_at.lock().entry(shard).or_insert(up_to + 1);
             let Some(after) = next else { return Ok((revision, clock)) };

@@ -14,12 +14,12 @@ use crate::{
     service::{
         Cache, Consistency, Ctx,
         frontend::{Frontend, GetResult},
+        outcomes::{Accepted, LeaseOutcome},
         queries::GetLease,
         request::{KeyspaceName, Read, Write},
         response::accepted,
-        wrong_outcome,
     },
-    state::{Applied, LeaseKind, METERED_LEVEL, Operation, Outcome, SessionId, Versioned},
+    state::{Applied, LeaseKind, METERED_LEVEL, Operation, SessionId, Versioned},
     time::UnixMillis,
 };
 
@@ -120,11 +120,10 @@ impl Frontend {
                 Operation::ClaimFill { key: key.clone(), version, ttl_ms: fill.lease_ms };
             let write = Write { keyspace: keyspace.clone(), session: None, operation };
             let claimed = self.write(write, ctx.remaining(begun)).await;
-            match claimed.and_then(|(_, applied)| accepted(applied)) {
-                Ok(Applied { outcome: Outcome::Claimed { token, .. }, .. }) => {
+            match claimed.and_then(|(_, applied)| Accepted::of(applied, None)) {
+                Ok(Accepted { outcome: LeaseOutcome { token, .. }, .. }) => {
                     return Ok((got(value), Some(token)));
                 }
-                Ok(_) => return Err(wrong_outcome(None)),
                 // Another client was faster.
                 Err(Error::Rejected(Rejection::ConditionFailed { .. } | Rejection::Held)) => {
                     consistency = Consistency::Linearizable;
@@ -293,8 +292,8 @@ impl Frontend {
     ) -> Result<Locked> {
         let write = Write { keyspace: keyspace.clone(), session, operation };
         let (_, applied) = self.write(write, ctx).await?;
-        let Applied { revision, clock, outcome } = accepted(applied)?;
-        let Outcome::Claimed { token, held } = outcome else { return Err(wrong_outcome(session)) };
+        let Accepted { revision, clock, outcome: LeaseOutcome { token, held } } =
+            Accepted::of(applied, session)?;
         Ok(Locked { revision, clock, token, held })
     }
 }

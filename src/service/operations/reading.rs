@@ -11,12 +11,13 @@ use crate::{
     service::{
         BatchResult, Completed, Consistency, Ctx, Frontend, KeyspaceName, Overflow, ValuePart,
         atomic_read::{AtomicRead, KeyRead},
+        queries::{GetValues, TypedAnswer},
         request::ReadScope,
-        route, too_many_values, wrong_answer,
+        route, too_many_values,
     },
     state::{
-        Answer, CollectionQuery, Elements, Extent, Found, MAX_QUERY_KEYS, Outcome, Query, Right,
-        ValueType, Versioned, View, partition,
+        CollectionQuery, Elements, Extent, MAX_QUERY_KEYS, Outcome, Query, Right, ValueType,
+        Versioned, View, partition,
     },
     threshold,
     time::UnixMillis,
@@ -80,15 +81,11 @@ impl Frontend {
         if QUERY_KEYS.reached_if(count > QUERY_KEYS.get()) {
             return Box::pin(self.read_view(keyspace, consistency, reads, room, work, ctx)).await;
         }
-        let query = |keyspace| Query::Get { keyspace, keys: keys_of(reads, count) };
-        let (id, Answer { revision, clock, found }) =
-            self.read(keyspace, query, consistency, ctx).await?;
-        let source = match found {
-            Found::Values { values, elements, .. } if values.len() == count => {
-                ReadSource::Query(values, elements)
-            }
-            _ => return Err(wrong_answer()),
-        };
+        let query = |keyspace| GetValues { keyspace, keys: keys_of(reads, count) };
+        let (id, TypedAnswer { revision, clock, found }) =
+            self.read_typed(keyspace, query, consistency, ctx).await?;
+        debug_assert_eq!(found.values.len(), count, "the state returns a value for each key");
+        let source = ReadSource::Query(found.values, found.elements);
         let results = work.enter(|| self.results(id, source, reads, clock, room));
         Ok(BatchResult::new(revision, clock, results))
     }

@@ -13,11 +13,13 @@ use super::scan_views::{ReadPoint, ScanView, StreamedView};
 use crate::{
     error::{Error, Rejection, Result},
     planted::{self, Bug},
-    service::{Cache, Consistency, Ctx, frontend::Frontend, request::KeyspaceName, wrong_answer},
-    state::{
-        Extent, Found, PartitionSet, Query, Range, Right, Score, ValueType, View, ViewEntry,
-        WatchedRange,
+    service::{
+        Cache, Consistency, Ctx,
+        frontend::Frontend,
+        queries::{FreezeForScan, FreezePartitions, ask},
+        request::KeyspaceName,
     },
+    state::{Extent, PartitionSet, Range, Right, Score, ValueType, View, ViewEntry, WatchedRange},
     threshold,
     time::UnixMillis,
 };
@@ -78,11 +80,12 @@ impl Scan {
     }
 
     /// The query for its view.
-    fn query(&self, keyspace: u32) -> Query {
+    fn query(&self, keyspace: u32) -> FreezeForScan {
+        let of = |partitions| FreezeForScan::Partitions(FreezePartitions { keyspace, partitions });
         match (self.partitions, self.keys().needed_partitions()) {
-            (Some(_), _) => Query::Partitions { keyspace, partitions: None },
-            (None, PartitionSet::ALL) => Query::Scan { keyspace },
-            (None, needed) => Query::Partitions { keyspace, partitions: Some(needed) },
+            (Some(_), _) => of(None),
+            (None, PartitionSet::ALL) => FreezeForScan::Keyspace(keyspace),
+            (None, needed) => of(Some(needed)),
         }
     }
 }
@@ -163,9 +166,10 @@ impl Frontend {
         // Read before the view is taken, so that no release after it is missed.
         let since = self.released();
         let query = |keyspace| scan.query(keyspace);
-        let (keyspace, answer) = self.read(&scan.keyspace, query, scan.consistency, ctx).await?;
+        let (keyspace, answer) =
+            self.read_typed(&scan.keyspace, query, scan.consistency, ctx).await?;
         self.cache.permissions().check_right(keyspace, &scan.extent(), Right::Read, ctx)?;
-        let Found::View(view) = answer.found else { return Err(wrong_answer()) };
+        let view = answer.found;
         let view = match scan.partitions {
             // This node has not applied the spread yet, and has keys that may be elsewhere now.
             Some(_) if view.partitions().is_none() => return Err(Rejection::OutOfStep.into()),
@@ -232,14 +236,13 @@ impl Frontend {
         let query = scan.query(point.keyspace);
         // This node may be behind the one where the scan started.
         let freshness = Consistency::Local { min_revision: point.revision, max_staleness: None };
-        let answer = match self.cache.read(query, freshness, ctx).await {
+        let view = match ask(&*self.cache, query, freshness, ctx).await {
             // The keyspace was spread since.
             Err(refusal) if refusal.apart().is_some() => {
                 return Err(Error::PageExpired { revision: point.revision });
             }
-            answer => answer?,
+            answer => answer?.found,
         };
-        let Found::View(view) = answer.found else { return Err(wrong_answer()) };
         if view.revision() != point.revision && !planted::has(Bug::LaterPage) {
             return Err(Error::PageExpired { revision: point.revision });
         }
@@ -396,6 +399,7 @@ impl Cursor {
 mod tests {
     use super::*;
     use crate::state::{Command, LogPosition, Machine, Operation, Stamp, Ttl};
+    use crate::state::{Found, Query};
 
     fn drain(scan: Scan, view: &View) -> Vec<Vec<ScanEntry>> {
         let mut cursor =

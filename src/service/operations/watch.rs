@@ -12,10 +12,13 @@ use super::polling::Polling;
 use crate::{
     error::{Error, Rejection, Result},
     service::{
-        Cache, Changes, Consistency, Ctx, frontend::Frontend, request::KeyspaceName, route,
-        wrong_answer,
+        Cache, Changes, Consistency, Ctx,
+        frontend::Frontend,
+        queries::{ChangePage, GetChanges, TypedAnswer, ask},
+        request::KeyspaceName,
+        route,
     },
-    state::{Answer, Found, MAX_WATCHED_RANGES, Position, Query, WatchedRange},
+    state::{Answer, MAX_WATCHED_RANGES, Position, Query, WatchedRange},
 };
 
 /// Least, default and longest time after which a watch reports its position while its keys do not
@@ -201,23 +204,16 @@ impl RunningWatch {
     pub(super) async fn next_of_owner(&mut self) -> Result<Changes> {
         loop {
             self.polling.begin().await;
-            let query =
-                Query::Changes { ranges: Arc::clone(&self.ranges), after: Some(self.position) };
-            let Answer { revision, clock, found } =
-                match self.cache.read(query, Polling::FRESH, self.ctx).await {
+            let query = GetChanges { ranges: Arc::clone(&self.ranges), after: self.position };
+            let TypedAnswer { revision, clock, found } =
+                match ask(&*self.cache, query, Polling::FRESH, self.ctx).await {
                     Ok(answer) => answer,
                     Err(refusal) => match Box::pin(self.next_elsewhere(refusal)).await? {
                         Some(changes) => return Ok(changes),
                         None => continue,
                     },
                 };
-            let (changes, hashes, position, more) = match found {
-                Found::Changes { changes, hashes, position, more } => {
-                    (changes, hashes, position, more)
-                }
-                Found::Compacted { oldest } => return Err(Error::Compacted { oldest }),
-                _ => return Err(wrong_answer()),
-            };
+            let ChangePage { changes, hashes, position, more } = found?;
             self.position = position;
             let is_due =
                 self.reported.is_none_or(|reported| reported.elapsed() >= self.report_pause);

@@ -37,9 +37,7 @@ use crate::{
         Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
         error_texts::is_outcome_in_log, wait_for_memory_in_turn,
     },
-    service::{
-        Cache, Consistency, Ctx, ReplicaInfo, is_expensive, stage, wrong_answer, wrong_outcome,
-    },
+    service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
     state::{
         Answer, Applied, Command, Cost, FEATURE_LEVEL, Found, LoggedAnswer, MAX_BATCH_BYTES,
         MAX_TXN_OPERATIONS, METERED_LEVEL, Machine, Operation, Outcome, Query, ValueLimit,
@@ -218,8 +216,7 @@ impl ReplicatedCache {
         self.check_quorum()?;
         if self.node.is_leader() {
             let runner = self.node.peers().runner();
-            let mut done = runner.run(vec![change.clone()], deadline).await;
-            return done.pop().unwrap_or_else(|| Err(wrong_answer()));
+            return only(runner.run(vec![change.clone()], deadline).await)?;
         }
         if self.node.leader().is_none() {
             return Err(Error::NotLeader { leader: None });

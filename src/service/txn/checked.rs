@@ -14,7 +14,7 @@ use crate::{
         budget::{self, STEP_BYTES},
     },
     error::{Error, Result},
-    service::{MAX_ATOMIC_READ_BYTES, wrong_outcome},
+    service::{MAX_ATOMIC_READ_BYTES, outcomes::typed},
     state::{
         ANY_ELEMENT_ROOM, CollectionQuery, CollectionResult, Compare, Edit, Extent, METERED_LEVEL,
         Operation, OptimisticTxn, Outcome, Right, Span, Take, Touched, ValueLimit, ValueType,
@@ -139,10 +139,7 @@ impl<'a> CheckedTxn<'a> {
     ) -> Result<CollectionResult> {
         let within = |txn: &mut OptimisticTxn, most: usize| {
             let take = Take { most_bytes: most.max(ANY_ELEMENT_ROOM) as u64, ..take.clone() };
-            match txn.write(Operation::Take { key: key.clone(), value_type, take })? {
-                Outcome::Collection(taken) => Ok(taken),
-                _ => Err(wrong_outcome(None)),
-            }
+            typed(txn.write(Operation::Take { key: key.clone(), value_type, take })?)
         };
         if take.count <= 1 || self.feature_level() < METERED_LEVEL {
             return within(self.txn, 0);

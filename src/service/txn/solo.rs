@@ -15,12 +15,16 @@ use crate::{
     planted::{self, Bug},
     raft::number_forwarded,
     service::{
-        Consistency, Ctx, frontend::Frontend, request::KeyspaceName, wrong_answer, wrong_outcome,
+        Consistency, Ctx,
+        frontend::Frontend,
+        outcomes::{Accepted, CommitOutcome},
+        queries::FreezePartitions,
+        request::KeyspaceName,
     },
     shortcuts::Shortcut,
     state::{
-        Command, Compare, DEFAULT_KEYSPACE_NAME, Extent, Found, MAX_BATCH_BYTES, Operation,
-        OptimisticTxn, Outcome, PartitionSet, Query, ResultDigest, View, WriteNumber, partition,
+        Command, Compare, DEFAULT_KEYSPACE_NAME, Extent, MAX_BATCH_BYTES, Operation, OptimisticTxn,
+        Outcome, PartitionSet, ResultDigest, View, WriteNumber, partition,
     },
     time::UnixMillis,
 };
@@ -117,12 +121,49 @@ impl Frontend {
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<T>> {
+        let (optimistic, done) =
+            self.run_unproposed(keyspace, reach, consistency, change, work, ctx).await?;
+        Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
+    }
+
+    /// What the keys have now, as conditions that hold until a key is written.
+    ///
+    /// # Errors
+    /// As [`Frontend::read`], and if the caller may not read a key.
+    pub async fn read_set(
+        &self,
+        keyspace: &KeyspaceName,
+        keys: &[Bytes],
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Vec<Compare>> {
+        let read = |txn: &mut CheckedTxn<'_>, _| {
+            keys.iter().try_for_each(|key| txn.get(key).map(drop))?;
+            Ok(txn.read().collect())
+        };
+        let (reach, consistency) = (Reach::of(keys), Consistency::Linearizable);
+        let (optimistic, read_set) =
+            self.run_unproposed(keyspace, &reach, consistency, read, work, ctx).await?;
+        work.enter(|| drop(optimistic));
+        read_set
+    }
+
+    /// Runs a transaction on a new copy, and returns the copy with the result.
+    async fn run_unproposed<T>(
+        &self,
+        keyspace: &KeyspaceName,
+        reach: &Reach,
+        consistency: Consistency,
+        change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<(OptimisticTxn, T)> {
         self.admit_solo(keyspace, ctx).await?;
         let (id, view) = self.frozen_within(keyspace, reach, consistency, ctx).await?;
         work.begin_attempt().await;
         let mut optimistic = OptimisticTxn::new(view);
         let done = self.run_on_copy(id, reach, &mut optimistic, &change, work, ctx)?;
-        Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
+        Ok((optimistic, done))
     }
 
     /// A role without any permission in the keyspace must not keep the node busy. For other
@@ -202,15 +243,13 @@ impl Frontend {
         }
         let (cache, left) = (&*self.cache, ctx.remaining(begun));
         let (_, applied) = Self::write_command(cache, keyspace.clone(), command, left).await?;
-        match applied.outcome {
-            Outcome::Txn { succeeded: true, results } => {
-                assert_repeated(digest, &results);
-                Ok(CommitResult::Committed(applied.revision, done))
-            }
-            Outcome::Txn { succeeded: false, .. } => Ok(CommitResult::Conflict(found)),
-            Outcome::Rejected(rejection) => Err(rejection.into()),
-            _ => Err(wrong_outcome(None)),
+        let Accepted { revision, outcome: CommitOutcome { succeeded, results }, .. } =
+            Accepted::of(applied, None)?;
+        if !succeeded {
+            return Ok(CommitResult::Conflict(found));
         }
+        assert_repeated(digest, &results);
+        Ok(CommitResult::Committed(revision, done))
     }
 
     /// Runs a change on a copy, and checks the rights of its caller. A failed change may have
@@ -279,9 +318,9 @@ impl Frontend {
         consistency: Consistency,
         ctx: Ctx,
     ) -> Result<(u32, View)> {
-        let query = |keyspace| Query::Partitions { keyspace, partitions };
-        let (id, answer) = self.read(keyspace, query, consistency, ctx).await?;
-        let Found::View(view) = answer.found else { return Err(wrong_answer()) };
+        let query = |keyspace| FreezePartitions { keyspace, partitions };
+        let (id, answer) = self.read_typed(keyspace, query, consistency, ctx).await?;
+        let view = answer.found;
         // Its clock stands still while nothing is written, and times to live count from now.
         let now = self.ttl_clock(view.clock());
         if planted::has(Bug::TwoClocks) {
@@ -309,8 +348,8 @@ pub(crate) mod tests {
         observe::Metrics,
         service::{Cache, Permissions, ReplicaInfo},
         state::{
-            Answer, Applied, Condition, LogPosition, MAX_BATCH_BYTES, Machine, Right, Stamp, Test,
-            TouchCondition, Ttl, TtlChange, ValueType,
+            Answer, Applied, Condition, Found, LogPosition, MAX_BATCH_BYTES, Machine, Query, Right,
+            Stamp, Test, TouchCondition, Ttl, TtlChange, ValueType,
         },
     };
 

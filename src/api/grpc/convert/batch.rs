@@ -13,11 +13,13 @@ use crate::{
     error::{Error, Result},
     proto::v1::{self as pb, batch_operation::Operation as Wire},
     service::{
-        Completed, KeyspaceName, Read, Request, ValuePart, Write, too_many_values, wrong_outcome,
+        Completed, KeyspaceName, Read, Request, ValuePart, Write,
+        outcomes::{KeyOutcome, typed},
+        too_many_values,
     },
     state::{
         MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS, MAX_BATCH_PREVIOUS, ONE_ELEMENT_BYTES, Operation,
-        Outcome, SessionId, TxnOperation,
+        SessionId, TxnOperation,
     },
     time::UnixMillis,
 };
@@ -209,7 +211,7 @@ pub(in crate::api::grpc) fn batch_results(
 /// The result of one operation of a batch.
 fn batch_result(completed: Completed) -> pb::BatchResult {
     let Completed { outcome, ttl_clock } = completed;
-    let result = outcome.and_then(|outcome| operation_result(outcome, ttl_clock));
+    let result = outcome.and_then(|outcome| operation_result(typed(outcome)?, ttl_clock));
     let result =
         result.unwrap_or_else(|error| pb::batch_result::Result::Error(errors::in_batch(&error)));
     pb::BatchResult { result: Some(result) }
@@ -217,21 +219,16 @@ fn batch_result(completed: Completed) -> pb::BatchResult {
 
 /// The result of one operation of a batch or a transaction. Remaining TTLs count from `ttl_clock`.
 pub(super) fn operation_result(
-    outcome: Outcome,
+    outcome: KeyOutcome,
     ttl_clock: UnixMillis,
 ) -> Result<pb::batch_result::Result> {
     use pb::batch_result::Result as Wire;
     Ok(match outcome {
-        Outcome::Got(found) => Wire::Get(get_response(None, found, ttl_clock)?),
-        Outcome::Set { .. } => Wire::Set(set_response(None, outcome, ttl_clock)?),
-        Outcome::Deleted { .. } => Wire::Delete(delete_response(None, outcome, ttl_clock)?),
-        Outcome::Incremented { .. } => {
-            Wire::Increment(increment_response(None, outcome, ttl_clock)?)
-        }
-        Outcome::Touched { .. } => Wire::Touch(touch_response(None, outcome, ttl_clock)?),
-        Outcome::Collection(_) | Outcome::HashEdited { .. } => {
-            Wire::Elements(elements_response(None, outcome, ttl_clock)?)
-        }
-        _ => return Err(wrong_outcome(None)),
+        KeyOutcome::Get(found) => Wire::Get(get_response(None, found, ttl_clock)?),
+        KeyOutcome::Set(done) => Wire::Set(set_response(None, done, ttl_clock)),
+        KeyOutcome::Delete(done) => Wire::Delete(delete_response(None, done, ttl_clock)),
+        KeyOutcome::Increment(done) => Wire::Increment(increment_response(None, done, ttl_clock)),
+        KeyOutcome::Touch(done) => Wire::Touch(touch_response(None, done, ttl_clock)),
+        KeyOutcome::Elements(done) => Wire::Elements(elements_response(None, done, ttl_clock)),
     })
 }

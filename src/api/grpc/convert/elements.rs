@@ -4,15 +4,15 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{consistency, session, write::failed};
+use super::{consistency, session};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
-    service::{KeyspaceName, Read, ValuePart, Write},
+    service::{KeyspaceName, Read, ValuePart, Write, outcomes::ElementsOutcome},
     state::{
         CollectionQuery, Edit, Elements, End, Field, HashEdit, MAX_TXN_ANSWER_BYTES,
-        ONE_ELEMENT_BYTES, Operation, Outcome, Score, ScoreRule, Span, Take, Ttl, ValueType,
-        Wanted, validate_key,
+        ONE_ELEMENT_BYTES, Operation, Score, ScoreRule, Span, Take, Ttl, ValueType, Wanted,
+        validate_key,
     },
     time::UnixMillis,
 };
@@ -276,20 +276,12 @@ impl TryFrom<pb::LookRequest> for Read {
 /// The response to an Edit, a Take, a Look or a Move.
 pub(in crate::api::grpc) fn elements_response(
     header: Option<pb::ResponseHeader>,
-    outcome: Outcome,
+    outcome: ElementsOutcome,
     _: UnixMillis,
-) -> Result<pb::ElementsResponse> {
-    let picked = match outcome {
-        Outcome::Collection(picked) => picked,
-        Outcome::HashEdited { result } => {
-            return Ok(pb::ElementsResponse { header, number: Some(result), elements: Vec::new() });
-        }
-        other => return failed(other),
+) -> pb::ElementsResponse {
+    let (number, elements) = match outcome {
+        ElementsOutcome::Collection(picked) => (picked.first(), picked.elements),
+        ElementsOutcome::Hash(edited) => (Some(edited.result), Vec::new()),
     };
-    let number = picked.first();
-    Ok(pb::ElementsResponse {
-        header,
-        number,
-        elements: picked.elements.into_iter().map(element).collect(),
-    })
+    pb::ElementsResponse { header, number, elements: elements.into_iter().map(element).collect() }
 }

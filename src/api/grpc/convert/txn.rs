@@ -7,9 +7,12 @@ use super::{
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
-    service::{KeyspaceName, Write, wrong_outcome},
+    service::{
+        KeyspaceName, Write,
+        outcomes::{CommitOutcome, typed_in},
+    },
     state::{
-        Command, Compare, Operation, Outcome, Relation, Test, Txn, TxnOperation, validate_key,
+        Command, Compare, Operation, Relation, SessionId, Test, Txn, TxnOperation, validate_key,
         validate_value,
     },
     time::UnixMillis,
@@ -109,19 +112,16 @@ fn names_keyspace(operation: &pb::BatchOperation) -> bool {
     !keyspace.is_empty()
 }
 
-/// The response to a Txn. Remaining TTLs count from `clock`.
+/// The response to a Txn, which was part of `session`. Remaining TTLs count from `clock`.
 pub(in crate::api::grpc) fn txn_response(
     header: Option<pb::ResponseHeader>,
-    outcome: Outcome,
+    CommitOutcome { succeeded, results }: CommitOutcome,
+    session: Option<SessionId>,
     clock: UnixMillis,
 ) -> Result<pb::TxnResponse> {
-    let (succeeded, outcomes) = match outcome {
-        Outcome::Txn { succeeded, results } => (succeeded, results),
-        Outcome::Rejected(rejection) => return Err(rejection.into()),
-        _ => return Err(wrong_outcome(None)),
-    };
-    let results = outcomes
-        .into_iter()
-        .map(|outcome| Ok(pb::BatchResult { result: Some(operation_result(outcome, clock)?) }));
+    let results = results.into_iter().map(|outcome| {
+        let result = operation_result(typed_in(session, outcome)?, clock)?;
+        Ok(pb::BatchResult { result: Some(result) })
+    });
     Ok(pb::TxnResponse { header, succeeded, results: results.collect::<Result<_>>()? })
 }

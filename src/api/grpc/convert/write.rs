@@ -8,10 +8,13 @@ use super::{elements::packed, session, ttl, ttl_ms};
 use crate::{
     error::{Error, Result},
     proto::v1 as pb,
-    service::{KeyspaceName, Write, wrong_outcome},
+    service::{
+        KeyspaceName, Write,
+        outcomes::{DeleteOutcome, IncrementOutcome, SetOutcome, TouchOutcome},
+    },
     state::{
-        Condition, Fields, MAX_KEY_BYTES, Operation, Outcome, TouchCondition, Ttl, TtlChange,
-        ValueType, Versioned, validate_key, validate_value,
+        Condition, Fields, MAX_KEY_BYTES, Operation, TouchCondition, Ttl, TtlChange, ValueType,
+        Versioned, validate_key, validate_value,
     },
     time::UnixMillis,
 };
@@ -187,69 +190,39 @@ fn previous(previous: Option<Versioned>) -> Option<pb::Previous> {
     previous.map(|p| pb::Previous { value: p.value, version: p.version })
 }
 
-/// The error for an outcome that is not the expected one.
-pub(super) fn failed<T>(outcome: Outcome) -> Result<T> {
-    match outcome {
-        Outcome::Rejected(rejection) => Err(rejection.into()),
-        _ => Err(wrong_outcome(None)),
-    }
-}
-
 /// The response to a Set.
 pub(in crate::api::grpc) fn set_response(
     header: Option<pb::ResponseHeader>,
-    outcome: Outcome,
+    outcome: SetOutcome,
     _: UnixMillis,
-) -> Result<pb::SetResponse> {
-    match outcome {
-        Outcome::Set { version, previous: p } => {
-            Ok(pb::SetResponse { header, version, previous: previous(p) })
-        }
-        other => failed(other),
-    }
+) -> pb::SetResponse {
+    pb::SetResponse { header, version: outcome.version, previous: previous(outcome.previous) }
 }
 
 /// The response to a Delete.
 pub(in crate::api::grpc) fn delete_response(
     header: Option<pb::ResponseHeader>,
-    outcome: Outcome,
+    outcome: DeleteOutcome,
     _: UnixMillis,
-) -> Result<pb::DeleteResponse> {
-    match outcome {
-        Outcome::Deleted { existed, previous: p } => {
-            Ok(pb::DeleteResponse { header, deleted: existed, previous: previous(p) })
-        }
-        other => failed(other),
-    }
+) -> pb::DeleteResponse {
+    pb::DeleteResponse { header, deleted: outcome.existed, previous: previous(outcome.previous) }
 }
 
 /// The response to an Increment.
 pub(in crate::api::grpc) fn increment_response(
     header: Option<pb::ResponseHeader>,
-    outcome: Outcome,
+    IncrementOutcome { value, version }: IncrementOutcome,
     _: UnixMillis,
-) -> Result<pb::IncrementResponse> {
-    match outcome {
-        Outcome::Incremented { value, version } => {
-            Ok(pb::IncrementResponse { header, value, version })
-        }
-        other => failed(other),
-    }
+) -> pb::IncrementResponse {
+    pb::IncrementResponse { header, value, version }
 }
 
 /// The response to a Touch. The remaining TTL counts from `clock`.
 pub(in crate::api::grpc) fn touch_response(
     header: Option<pb::ResponseHeader>,
-    outcome: Outcome,
+    TouchOutcome { existed, deadline, value }: TouchOutcome,
     clock: UnixMillis,
-) -> Result<pb::TouchResponse> {
-    match outcome {
-        Outcome::Touched { existed, deadline, value } => {
-            let (value, version) =
-                value.map(|found| (found.value, found.version)).unwrap_or_default();
-            let ttl_ms = ttl_ms(deadline, clock);
-            Ok(pb::TouchResponse { header, found: existed, ttl_ms, value, version })
-        }
-        other => failed(other),
-    }
+) -> pb::TouchResponse {
+    let (value, version) = value.map(|found| (found.value, found.version)).unwrap_or_default();
+    pb::TouchResponse { header, found: existed, ttl_ms: ttl_ms(deadline, clock), value, version }
 }

@@ -17,7 +17,10 @@ use crate::{
     proto::v1::{
         self as pb, pipeline_request::Operation as Message, pipeline_response::Result as Wire,
     },
-    service::{Completed, Ctx, Overflow, Request, RequestBatch, Write, wrong_outcome},
+    service::{
+        Completed, Ctx, Overflow, Request, RequestBatch, Write,
+        outcomes::{KeyOutcome, typed},
+    },
     state::{MAX_BATCH_BYTES, MAX_TXN_ANSWER_BYTES, Outcome},
     threshold,
     time::UnixMillis,
@@ -166,22 +169,19 @@ fn result(
     outcome: Outcome,
     ttl_clock: UnixMillis,
 ) -> Result<Wire> {
-    Ok(match outcome {
-        Outcome::Got(found) => Wire::Get(convert::get_response(header, found, ttl_clock)?),
-        Outcome::Set { .. } => Wire::Set(convert::set_response(header, outcome, ttl_clock)?),
-        Outcome::Deleted { .. } => {
-            Wire::Delete(convert::delete_response(header, outcome, ttl_clock)?)
+    if let Outcome::Txn { .. } = outcome {
+        return convert::txn_response(header, typed(outcome)?, None, ttl_clock).map(Wire::Txn);
+    }
+    Ok(match typed(outcome)? {
+        KeyOutcome::Get(found) => Wire::Get(convert::get_response(header, found, ttl_clock)?),
+        KeyOutcome::Set(done) => Wire::Set(convert::set_response(header, done, ttl_clock)),
+        KeyOutcome::Delete(done) => Wire::Delete(convert::delete_response(header, done, ttl_clock)),
+        KeyOutcome::Increment(done) => {
+            Wire::Increment(convert::increment_response(header, done, ttl_clock))
         }
-        Outcome::Incremented { .. } => {
-            Wire::Increment(convert::increment_response(header, outcome, ttl_clock)?)
+        KeyOutcome::Touch(done) => Wire::Touch(convert::touch_response(header, done, ttl_clock)),
+        KeyOutcome::Elements(done) => {
+            Wire::Elements(convert::elements_response(header, done, ttl_clock))
         }
-        Outcome::Touched { .. } => {
-            Wire::Touch(convert::touch_response(header, outcome, ttl_clock)?)
-        }
-        Outcome::Collection(_) | Outcome::HashEdited { .. } => {
-            Wire::Elements(convert::elements_response(header, outcome, ttl_clock)?)
-        }
-        Outcome::Txn { .. } => Wire::Txn(convert::txn_response(header, outcome, ttl_clock)?),
-        _ => return Err(wrong_outcome(None)),
     })
 }

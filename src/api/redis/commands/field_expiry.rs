@@ -15,12 +15,12 @@ use crate::{
             reply::Reply,
         },
         session::caller::Caller,
-        values::operations::{next, write},
+        values::operations::{next_typed, write},
     },
-    service::{CheckedTxn, wrong_outcome},
+    service::CheckedTxn,
     state::{
-        CollectionQuery, CollectionResult, HashEdit, Operation, Outcome, TouchCondition, Ttl,
-        TxnOperation, ValueType, Wanted, validate_key,
+        CollectionQuery, CollectionResult, HashEdit, Operation, TouchCondition, Ttl, TxnOperation,
+        ValueType, Wanted, validate_key,
     },
     time::UnixMillis,
 };
@@ -332,9 +332,7 @@ fn times(arguments: &Arguments, shown: fn(i64, i64) -> i64) -> Result<Plan, Repl
     validate_key(&key)?;
     let query = CollectionQuery { value_type: HASH, wanted: Wanted::Deadlines(fields) };
     Ok(Plan::operations(vec![TxnOperation::Query(key, query)], move |outcomes| {
-        let (Outcome::Collection(result), now) = next(outcomes)? else {
-            return Err(wrong_outcome(None).into());
-        };
+        let (result, now) = next_typed::<CollectionResult>(outcomes)?;
         let reply = |found: Option<i64>| match found {
             None => Reply::Integer(-2),
             Some(..0) => Reply::Integer(-1),

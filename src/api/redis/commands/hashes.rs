@@ -16,13 +16,13 @@ use crate::{
         values::{
             decimal,
             elements::{ElementScan, counted, random},
-            operations::{next, write},
+            operations::{next_typed, write},
             pattern::Pattern,
         },
     },
-    service::wrong_outcome,
+    service::outcomes::HashOutcome,
     state::{
-        CollectionQuery, CollectionResult, Field, Fields, HashEdit, Operation, Outcome, Span, Ttl,
+        CollectionQuery, CollectionResult, Field, Fields, HashEdit, Operation, Span, Ttl,
         TxnOperation, ValueType, Wanted, validate_key,
     },
 };
@@ -222,12 +222,11 @@ fn edit(
 ) -> Result<Plan, Reply> {
     validate_key(key)?;
     let list = vec![TxnOperation::Write(Operation::EditHash { key: key.clone(), edit })];
-    Ok(Plan::operations(list, |outcomes| match next(outcomes) {
-        Ok((Outcome::HashEdited { result }, _)) => Ok(reply(result)),
+    Ok(Plan::operations(list, |outcomes| match next_typed(outcomes) {
+        Ok((HashOutcome { result }, _)) => Ok(reply(result)),
         Err(error) if error == Reply::error(NOT_AN_INTEGER) => {
             Err(Reply::error("ERR hash value is not an integer"))
         }
-        Ok(_) => Err(wrong_outcome(None).into()),
         Err(error) => Err(error),
     }))
 }

@@ -16,14 +16,14 @@ use crate::{
         node::messages::tracking::WrittenKey,
         protocol::reply::{MAX_REPLY_BYTES, Reply},
         session::client::Client,
-        values::operations::{Answer, Operations, Outcomes, Transaction, next},
+        values::operations::{Answer, Operations, Outcomes, Transaction, next_typed},
     },
     error::{Error, Rejection},
     observe::RedisRoute,
     planted::{self, Bug},
     service::{
-        AtomicRead, Completed, Frontend, Overflow, ReadKeys, Request, RequestBatch, read_too_large,
-        wrong_outcome,
+        AtomicRead, Completed, Frontend, Overflow, ReadKeys, Request, RequestBatch,
+        outcomes::CommitOutcome, read_too_large,
     },
     state::{MAX_BATCH_BYTES, METERED_LEVEL, Operation, Outcome, Txn, TxnOperation},
     threshold,
@@ -391,10 +391,7 @@ fn keys_read(done: &Completed, is_with_writes: bool) -> usize {
 /// is no array.
 fn of_transaction(answer: Answer) -> Answer {
     Box::new(|outcomes| {
-        let (outcome, ttl_clock) = next(outcomes)?;
-        let Outcome::Txn { succeeded, results } = outcome else {
-            return Err(wrong_outcome(None).into());
-        };
+        let (CommitOutcome { succeeded, results }, ttl_clock) = next_typed(outcomes)?;
         if !succeeded {
             return Ok(Reply::NullArray);
         }

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use crate::{
     api::redis::values::operations::Answer,
     error::Error,
-    service::{Completed, wrong_outcome},
+    service::{
+        Completed,
+        outcomes::{CommitOutcome, typed},
+    },
     state::{Operation, Outcome, Txn, TxnOperation, slot},
 };
 
@@ -36,8 +39,7 @@ pub(super) fn by_slot(
                 Err(error) if !independent => return Err(error.into()),
                 Err(error) => vec![Err(error); places.len()],
                 Ok(only) if places.len() == 1 => vec![Ok(only)],
-                Ok(Outcome::Txn { results, .. }) => results.into_iter().map(accepted).collect(),
-                Ok(_) => return Err(wrong_outcome(None).into()),
+                Ok(all) => typed::<CommitOutcome>(all)?.results.into_iter().map(accepted).collect(),
             };
             let results = results.into_iter().map(|outcome| Completed { outcome, ttl_clock });
             all.extend(places.into_iter().zip(results));

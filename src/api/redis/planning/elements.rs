@@ -13,15 +13,14 @@ use crate::{
         values::{
             combine::{Combination, all_elements, combined},
             elements::{ElementScan, positive},
-            operations::next,
+            operations::next_typed,
             pattern::Pattern,
             scores,
         },
     },
-    service::wrong_outcome,
     state::{
-        CollectionQuery, CollectionResult, Edit, Operation, Outcome, Score, Take, TxnOperation,
-        ValueType, Wanted, validate_key,
+        CollectionQuery, CollectionResult, Edit, Operation, Score, Take, TxnOperation, ValueType,
+        Wanted, validate_key,
     },
 };
 
@@ -35,10 +34,7 @@ impl Plan {
         reply: impl FnOnce(CollectionResult) -> Reply + Send + 'static,
     ) -> Result<Self, Reply> {
         operation.keys().try_for_each(|key| validate_key(key))?;
-        Ok(Self::operations(vec![operation], |outcomes| match next(outcomes)? {
-            (Outcome::Collection(result), _) => Ok(reply(result)),
-            _ => Err(wrong_outcome(None).into()),
-        }))
+        Ok(Self::operations(vec![operation], |outcomes| Ok(reply(next_typed(outcomes)?.0))))
     }
 
     /// Reads elements of a key.

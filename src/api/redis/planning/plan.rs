@@ -16,9 +16,9 @@ use crate::{
             reply::{Reply, TOO_MANY_VALUES},
         },
         session::caller::{Caller, ReadModifyWrite},
-        values::operations::{Answer, Operations, Outcomes, next, string},
+        values::operations::{Answer, Operations, Outcomes, next, next_typed, string},
     },
-    service::{CheckedTxn, Completed, Published, ValuePart, read_too_large, wrong_outcome},
+    service::{CheckedTxn, Completed, Published, ValuePart, outcomes::GetOutcome, read_too_large},
     state::{LARGEST_VALUE_BYTES, Operation, Outcome, TxnOperation, Versioned, validate_key},
     time::UnixMillis,
 };
@@ -55,8 +55,7 @@ impl Plan {
         Ok(Self::operations(list, move |outcomes| {
             let (mut values, mut now) = (Vec::with_capacity(count), UnixMillis::default());
             for _ in 0..count {
-                let (outcome, clock) = next(outcomes)?;
-                let Outcome::Got(found) = outcome else { return Err(wrong_outcome(None).into()) };
+                let (GetOutcome(found), clock) = next_typed(outcomes)?;
                 values.push(found);
                 now = clock;
             }
@@ -72,8 +71,7 @@ impl Plan {
         validate_key(key)?;
         let list = vec![TxnOperation::Get(key.clone())];
         Ok(Self::operations(list, |outcomes| {
-            let (outcome, now) = next(outcomes)?;
-            let Outcome::Got(found) = outcome else { return Err(wrong_outcome(None).into()) };
+            let (GetOutcome(found), now) = next_typed(outcomes)?;
             Ok(reply(found, now))
         }))
     }

@@ -20,10 +20,10 @@ use crate::{
             stream_entries::{entries, lower_bound, stream},
         },
     },
-    service::wrong_outcome,
+    service::outcomes::typed,
     state::{
-        CollectionQuery, CollectionResult, Edit, End, EntryId, Operation, Outcome, Span, Take,
-        TxnOperation, ValueType, Wanted, validate_key,
+        CollectionQuery, CollectionResult, Edit, End, EntryId, Operation, Span, Take, TxnOperation,
+        ValueType, Wanted, validate_key,
     },
 };
 
@@ -280,10 +280,9 @@ impl Wait {
                 }
             };
             for key in &self.keys {
-                match txn.write(self.operation(key, take))? {
-                    Outcome::Collection(picked) if picked.elements.is_empty() => {}
-                    Outcome::Collection(picked) => return Ok(reply(key, picked)),
-                    _ => return Err(wrong_outcome(None).into()),
+                let picked: CollectionResult = typed(txn.write(self.operation(key, take))?)?;
+                if !picked.elements.is_empty() {
+                    return Ok(reply(key, picked));
                 }
             }
             Ok(self.nothing.clone())

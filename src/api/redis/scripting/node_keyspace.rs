@@ -10,8 +10,9 @@ use crate::{
     api::redis::session::client::Client,
     error::{Error, Rejection, Result},
     service::{
-        Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write, queries::ListKeyspaces,
-        wrong_outcome,
+        Consistency, Ctx, KeyspaceName, Read, RoleId, ValuePart, Write,
+        outcomes::{CommitOutcome, typed},
+        queries::ListKeyspaces,
     },
     state::{
         Compare, KeyspaceInfo, MAX_VALUE_BYTES, Operation, Outcome, PLACEHOLDER_CAP, Policy,
@@ -100,10 +101,7 @@ impl NodeKeyspace {
             }
             written = self.write(client, txn.clone()).await;
         }
-        match written? {
-            Outcome::Txn { succeeded, .. } => Ok(succeeded),
-            _ => Err(wrong_outcome(None)),
-        }
+        Ok(typed::<CommitOutcome>(written?)?.succeeded)
     }
 
     /// Creates the keyspace or raises its cap, if that is why a write was rejected.

@@ -23,8 +23,8 @@ use crate::{
         protocol::reply::Reply,
     },
     error::Result,
-    service::{CheckedTxn, Consistency, ForwardedTxn, Reach, wrong_answer},
-    state::{Compare, Extent, Found, Machine, OptimisticTxn, Query, Test, Versioned},
+    service::{CheckedTxn, Consistency, ForwardedTxn, Reach},
+    state::{Compare, Extent, Machine, OptimisticTxn, Test, Versioned},
 };
 
 impl Client {
@@ -126,9 +126,7 @@ impl Client {
     /// Runs a change on an empty keyspace, and forgets what it writes. So it needs no shard.
     pub(crate) async fn run_without_keys(&self, change: &ReadModifyWrite) -> Result<Reply> {
         let reply = self.compute(|| {
-            let empty = Machine::default().read(&Query::Scan { keyspace: 0 }).found;
-            let Found::View(view) = empty else { return Err(wrong_answer().into()) };
-            let (mut txn, mut aborted) = (OptimisticTxn::new(*view), None);
+            let (mut txn, mut aborted) = (OptimisticTxn::new(Machine::empty_view()), None);
             let mut caller = Caller::new(self.node.frontend.ttl_clock(txn.clock()), self);
             let allow = |_: &Extent<'_>, _| Ok(());
             change(&mut CheckedTxn::new(&mut txn, &allow, &mut aborted), &mut caller)
@@ -158,20 +156,15 @@ impl Client {
 
     /// What the keys have now, as conditions that hold until one of them changes.
     pub(crate) async fn watch(&self, keys: &[Bytes]) -> Result<Vec<Compare>> {
-        let read = |txn: &mut CheckedTxn<'_>, _| {
-            keys.iter().try_for_each(|key| txn.get(key).map(drop))?;
-            Ok(txn.read().collect())
-        };
-        let (mut work, reach) = (self.work(), Reach::of(keys));
-        let (frontend, scope) = (&self.node.frontend, (&self.keyspace, &reach));
+        let mut work = self.work();
         let found = run_with_restarts!(
             work,
-            frontend.read_solo(scope, Consistency::Linearizable, read, &mut work, self.ctx()).await,
+            self.node.frontend.read_set(&self.keyspace, keys, &mut work, self.ctx()).await,
             self.wait_for_turn(&mut work, None).await
         );
         match found {
             Err(refusal) if refusal.elsewhere().is_some() => self.watch_elsewhere(keys).await,
-            found => found?.ok_or_else(wrong_answer)?,
+            found => found,
         }
     }
 

@@ -3,7 +3,10 @@
 use super::operations::Operations;
 use crate::{
     error::{Rejection, Result},
-    service::{Completed, wrong_outcome},
+    service::{
+        Completed,
+        outcomes::{GetOutcome, typed},
+    },
     state::{CollectionQuery, MAX_TXN_ANSWER_BYTES, Outcome, TxnOperation, ValueType, Versioned},
 };
 
@@ -50,13 +53,13 @@ fn look_at_hash(operation: &TxnOperation) -> Option<&CollectionQuery> {
 
 /// The answer to a read of a hash that was read as a whole.
 fn looked(query: &CollectionQuery, outcome: Outcome) -> Result<Outcome> {
-    let result = match outcome {
-        Outcome::Got(Some(Versioned { value, value_type: ValueType::Hash, .. })) => {
+    let GetOutcome(found) = typed(outcome)?;
+    let result = match found {
+        Some(Versioned { value, value_type: ValueType::Hash, .. }) => {
             query.answer_packed(&value, MAX_TXN_ANSWER_BYTES)
         }
-        Outcome::Got(None) => query.answer(None, MAX_TXN_ANSWER_BYTES),
-        Outcome::Got(Some(_)) => Err(Rejection::WrongType),
-        _ => return Err(wrong_outcome(None)),
+        None => query.answer(None, MAX_TXN_ANSWER_BYTES),
+        Some(_) => Err(Rejection::WrongType),
     };
     Ok(Outcome::Collection(result?))
 }

@@ -5,7 +5,11 @@ use bytes::Bytes;
 use crate::{
     api::redis::protocol::{errors::WRONG_TYPE, reply::Reply},
     error::{Error, Rejection},
-    service::{CheckedTxn, Completed, ValuePart, wrong_outcome},
+    service::{
+        CheckedTxn, Completed, ValuePart,
+        outcomes::{TypedOutcome, typed},
+        wrong_outcome,
+    },
     state::{
         Compare, Condition, MAX_TXN_OPERATIONS, Operation, Outcome, Ttl, TxnOperation, ValueType,
         Versioned, validate_key,
@@ -81,6 +85,14 @@ pub(crate) fn next(outcomes: Outcomes<'_>) -> Result<(Outcome, UnixMillis), Repl
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// The same for an operation without a condition, whose outcome has the type `T`.
+pub(crate) fn next_typed<T: TypedOutcome>(
+    outcomes: Outcomes<'_>,
+) -> Result<(T, UnixMillis), Reply> {
+    let (outcome, ttl_clock) = next(outcomes)?;
+    Ok((typed(outcome)?, ttl_clock))
 }
 
 /// Writes as part of a change. A refusal of the operation fails the change.
