@@ -220,7 +220,7 @@ impl Connections {
 
     /// Adds a connection.
     pub(crate) fn open(self: &Arc<Self>, address: SocketAddr) -> Arc<Connection> {
-        let room = self.room();
+        let (limit, is_crowded) = self.room();
         let mut open = self.lock();
         let id = open.next;
         open.next += 1;
@@ -260,7 +260,7 @@ impl Connections {
             needs: isolation::Needs::default(),
             backlog: Mutex::default(),
         });
-        self.place(&mut open, &connection, room);
+        self.place(&mut open, &connection, limit, is_crowded);
         open.connections.insert(id, Arc::clone(&connection));
         connection
     }

@@ -233,10 +233,12 @@ impl RequestBudget {
             memory.as_ref().is_none_or(|memory| memory.overdraft.is_none()),
             "the one request that can always finish waits for memory"
         );
-        let [share, node] = self.missing(memory.as_ref(), bytes, connection);
+        let [(share, share_permits), (node, node_permits)] =
+            self.missing(memory.as_ref(), bytes, connection);
         let in_order = async {
-            let share = acquire(share, Some(connection.address().ip()), connection).await?;
-            let node = acquire(node, None, connection).await?;
+            let holders = Some(connection.address().ip());
+            let share = acquire(share, share_permits, holders, connection).await?;
+            let node = acquire(node, node_permits, None, connection).await?;
             self.yield_to_replies(connection).await;
             Some([share, node])
         };
@@ -246,7 +248,7 @@ impl RequestBudget {
             self.yield_to_replies(connection).await;
             self.in_reserve(reserved, connection)
         }));
-        let overdraft = acquire((Arc::clone(&self.overdraft), 1), None, connection);
+        let overdraft = acquire(Arc::clone(&self.overdraft), 1, None, connection);
         tokio::select! {
             parts = in_order => RequestMemory::add(memory, parts?, connection),
             Some(reserved) = reserved => *memory = Some(reserved?),
@@ -302,7 +304,8 @@ impl RequestBudget {
 
 /// Waits for permits, which the clients of an address or of all addresses hold.
 async fn acquire(
-    (semaphore, permits): (Arc<Semaphore>, u32),
+    semaphore: Arc<Semaphore>,
+    permits: u32,
     holders: Option<IpAddr>,
     connection: &Connection,
 ) -> Option<OwnedSemaphorePermit> {

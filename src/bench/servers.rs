@@ -207,13 +207,14 @@ impl Servers {
         };
         let added = since(empty, |data| data.bytes).zip(since(empty, |data| data.keys));
         let reads = since(before, |data| data.hits).zip(since(before, |data| data.misses));
-        let own = (after.own_cpu.saturating_sub(before.own_cpu).as_secs_f64() / seconds, cpus());
-        let (bottleneck, verdict) = judge(&nodes, own, after.are_local, report.rate_reached);
+        let own = after.own_cpu.saturating_sub(before.own_cpu).as_secs_f64() / seconds;
+        let cpus = cpus();
+        let (bottleneck, verdict) = judge(&nodes, own, cpus, after.are_local, report.rate_reached);
         Self {
             nodes,
-            load_generator_cpu: own.0,
-            load_generator_cpus: own.1,
-            load_generator_cpu_us_per_operation: per_operation(own.0),
+            load_generator_cpu: own,
+            load_generator_cpus: cpus,
+            load_generator_cpu_us_per_operation: per_operation(own),
             bytes_per_key: added.and_then(|(bytes, keys)| bytes.checked_div(keys)),
             evictions: since(empty, |data| data.evictions),
             hit_ratio: reads.and_then(|(hits, misses)| ratio(hits, hits + misses)),
@@ -238,7 +239,8 @@ impl Servers {
 /// Names the first resource that is saturated.
 fn judge(
     nodes: &[NodeLoad],
-    (own, cpus): (f64, u32),
+    own: f64,
+    cpus: u32,
     are_local: bool,
     rate_reached: Option<bool>,
 ) -> (Bottleneck, String) {
@@ -338,7 +340,7 @@ mod tests {
                 ..NodeLoad::default()
             };
             let nodes: Vec<_> = cpu.into_iter().zip(syncing).map(node).collect();
-            judge(&nodes, (own, 2), are_local, rate_reached).0
+            judge(&nodes, own, 2, are_local, rate_reached).0
         };
         let (idle, closed) = ([0.1; 3], None);
         assert_eq!(found(idle, idle, 1.9, false, closed), Bottleneck::LoadGenerator);
@@ -348,7 +350,7 @@ mod tests {
         assert_eq!(found(idle, [0.9, 0.1, 0.8], 0.1, false, closed), Bottleneck::Disk);
         assert_eq!(found(idle, [0.9, 0.1, 0.1], 0.1, false, open), Bottleneck::None);
         assert_eq!(found(idle, idle, 0.1, false, Some(false)), Bottleneck::Clients);
-        assert_eq!(judge(&[], (0.1, 2), true, closed).0, Bottleneck::Unknown);
+        assert_eq!(judge(&[], 0.1, 2, true, closed).0, Bottleneck::Unknown);
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::Bytes;
 use clap::ValueEnum;
 use serde_json::{Map, Value, json};
 use tracing::Level;
@@ -186,7 +185,7 @@ pub(crate) fn put_any(object: &mut Map<String, Value>, value: &AnyValue) {
 pub(crate) fn parts_text(value: &AnyValue) -> Option<Vec<String>> {
     Some(match value {
         AnyValue::String(_) => return None,
-        AnyValue::Hash(hash) => hash.iter().map(field_text).collect(),
+        AnyValue::Hash(hash) => hash.iter().map(|(name, value)| field_text(name, value)).collect(),
         AnyValue::Elements(ElementsType::SortedSet, members) => {
             members.iter().map(|one| format!("{}: {}", escaped(&one.value), one.score)).collect()
         }
@@ -225,11 +224,14 @@ pub(crate) fn any_text(value: &AnyValue) -> String {
 /// Formats a value or a hash on one line, for people.
 pub(crate) fn value_text(value: &[u8], hash: Option<&Hash>) -> String {
     let Some(hash) = hash else { return escaped(value) };
-    format!("{{{}}}", hash.iter().map(field_text).collect::<Vec<_>>().join(", "))
+    format!(
+        "{{{}}}",
+        hash.iter().map(|(name, value)| field_text(name, value)).collect::<Vec<_>>().join(", ")
+    )
 }
 
 /// Formats a field of a hash, for people.
-pub(crate) fn field_text((name, value): &(Bytes, Bytes)) -> String {
+pub(crate) fn field_text(name: &[u8], value: &[u8]) -> String {
     format!("{}: {}", escaped(name), escaped(value))
 }
 

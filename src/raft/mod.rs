@@ -58,7 +58,7 @@ pub use members::recover::{NETWORK_DELAY, Recovered};
 pub use members::request::{MembershipRequest, Newcomer, PendingRequest};
 pub use node::Node;
 pub use options::{Options, founders};
-pub use peers::client::MemberClient;
+pub use peers::client::{EncodedCommand, MemberClient};
 pub use peers::handshake;
 pub use peers::hello::{HelloAnswer, hello};
 pub use peers::host::{AnswerRedis, Deliver, PeerHost};

@@ -49,7 +49,7 @@ impl AnyEntry {
         })
     }
 
-    pub(super) fn from_wire((mut entry, revision): (pb::Entry, u64)) -> Self {
+    pub(super) fn from_wire(mut entry: pb::Entry, revision: u64) -> Self {
         let elements = entry.elements.take();
         let entry = entry_of(entry, revision);
         let value = match (elements, entry.hash) {
@@ -106,6 +106,8 @@ impl Client {
         &self,
         options: ScanOptions,
     ) -> BoxStream<'static, Result<AnyEntry, ClientError>> {
-        self.entries(options, true).map_ok(AnyEntry::from_wire).boxed()
+        self.entries(options, true)
+            .map_ok(|(entry, revision)| AnyEntry::from_wire(entry, revision))
+            .boxed()
     }
 }

@@ -92,6 +92,12 @@ struct Attempts {
 /// An attempt in progress.
 type Attempt<A> = BoxFuture<'static, Result<A, Status>>;
 
+/// An attempt that a write has left for another node. Its reply may still come.
+struct LeftAttempt<A> {
+    remote: Arc<Remote>,
+    sent: Attempt<A>,
+}
+
 impl Client {
     /// Sends a request until it is answered or rejected, its outcome is unknown, or its time is up.
     pub(super) async fn call<Q: Unary>(
@@ -186,7 +192,7 @@ impl Client {
                     let why = format!("{} is not ready", connection.remote.endpoint);
                     attempts.failed(&connection.remote, ClientError::Unreachable(why));
                     if kind == Kind::Once {
-                        left_behind.push((connection.remote, sent));
+                        left_behind.push(LeftAttempt { remote: connection.remote, sent });
                     }
                     continue;
                 }
@@ -213,9 +219,9 @@ impl Client {
         &self,
         mut attempts: Attempts,
         mut error: ClientError,
-        left_behind: Vec<(Arc<Remote>, Attempt<A>)>,
+        left_behind: Vec<LeftAttempt<A>>,
     ) -> Result<A, ClientError> {
-        for (remote, sent) in left_behind {
+        for LeftAttempt { remote, sent } in left_behind {
             if is_outcome(&error) {
                 break;
             }

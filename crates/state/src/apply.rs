@@ -128,8 +128,8 @@ impl Change<'_> {
             false => before.map(Record::without_elements),
         };
         let keyed = after.as_ref().or(before.as_ref()).filter(|_| self.keyspace.is_divided());
-        let place = (self.id, keyed.map(|record| partition(record.key())));
-        self.history.note(*self.revision, place, cause, before, after);
+        let partition = keyed.map(|record| partition(record.key()));
+        self.history.note(*self.revision, self.id, partition, cause, before, after);
     }
 }
 

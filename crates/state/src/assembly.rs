@@ -31,8 +31,10 @@ impl Assembly {
     /// the pieces before it are gone.
     pub(super) fn add(
         before: Option<Self>,
-        (id, at): (u64, u64),
-        (piece, expected): (&[u8], usize),
+        id: u64,
+        at: u64,
+        piece: &[u8],
+        expected: usize,
         clock: UnixMillis,
     ) -> Option<Self> {
         let before = before.filter(|one| one.id == id && one.bytes.len() as u64 == at);

@@ -195,7 +195,7 @@ impl Machine {
     fn note_emptied(&mut self, id: u32, hash: &mut EntryHash) {
         self.revision += 1;
         hash.cleared(id, self.revision);
-        self.history.note(self.revision, (id, None), Cause::Cleared, None, None);
+        self.history.note(self.revision, id, None, Cause::Cleared, None, None);
     }
 
     /// Derives which names created keyspaces have. A dropped one keeps its name while other shards

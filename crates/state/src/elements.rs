@@ -49,7 +49,7 @@ use crate::planted::{self, Bug};
 pub(super) use difference::ElementEdit;
 pub use edit::{Edit, End, ScoreRule, Take};
 pub(super) use list::MAX_RUN_BYTES;
-pub use query::{CollectionQuery, CollectionResult, Span, Wanted};
+pub use query::{CollectionQuery, CollectionResult, QueryCost, Span, Wanted};
 pub use score::Score;
 pub use summary::Summary;
 

@@ -323,7 +323,8 @@ impl History {
     pub(super) fn note(
         &mut self,
         revision: u64,
-        (keyspace, partition): (u32, Option<u8>),
+        keyspace: u32,
+        partition: Option<u8>,
         cause: Cause,
         before: Option<Record>,
         after: Option<Record>,
@@ -570,14 +571,14 @@ mod tests {
         let mut large = || values.next();
         let has_value = |change: &KeyChange| change.payload() as u64 > MIB;
         let mut history = History::default();
-        history.note(1, (0, None), Cause::Set, large(), large());
-        history.note(2, (1, None), Cause::Set, large(), large());
+        history.note(1, 0, None, Cause::Set, large(), large());
+        history.note(2, 1, None, Cause::Set, large(), large());
         // A transaction that is taken back, and then single writes.
-        (0..1000).for_each(|_| history.note(3, (0, None), Cause::Touched, large(), large()));
+        (0..1000).for_each(|_| history.note(3, 0, None, Cause::Touched, large(), large()));
         assert!(history.iter().filter(|change| has_value(change)).count() < 100);
         history.truncate(2);
         assert!(history.iter().all(has_value));
-        (3..1000).for_each(|at| history.note(at, (0, None), Cause::Touched, large(), large()));
+        (3..1000).for_each(|at| history.note(at, 0, None, Cause::Touched, large(), large()));
         assert!(history.iter().filter(|change| has_value(change)).count() < 100);
         assert!(history.iter().all(|change| change.key() == b"key"));
         assert!(history.iter().any(|change| change.keyspace == 1 && has_value(change)));
@@ -592,7 +593,7 @@ mod tests {
         let keyspace = |revision: u64| u32::from(revision % 500 > 150 && revision % 3 < 2);
         let keyspace = |revision| if revision > 2000 { 1 } else { keyspace(revision) };
         let mut history = History::default();
-        (1..2200).for_each(|at| history.note(at, (keyspace(at), None), Cause::Deleted, None, None));
+        (1..2200).for_each(|at| history.note(at, keyspace(at), None, Cause::Deleted, None, None));
         let (frozen, gone) = (history.clone(), history.forget(1, PartitionSet::ALL));
         let kept = history.since(Position::after(400)).unwrap().map(|change| change.at.revision);
         assert!(kept.eq((401..2200).filter(|at| keyspace(*at) == 0)));
@@ -608,8 +609,8 @@ mod tests {
         let mut history = History::default();
         for at in 1..5000 {
             // A restored change does not know its partition.
-            let place = (u32::from(at % 7 == 0), Some(of(at)).filter(|_| at > 500));
-            history.note(at, place, Cause::Set, None, Some(record(at)));
+            let partition = Some(of(at)).filter(|_| at > 500);
+            history.note(at, u32::from(at % 7 == 0), partition, Cause::Set, None, Some(record(at)));
         }
         let frozen = history.clone();
         for number in 0..=u8::MAX {

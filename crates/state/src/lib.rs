@@ -94,8 +94,8 @@ pub use databases::{DATABASES, DATABASES_LEVEL, database_id, database_number, is
 pub use disk_use::DiskUse;
 pub use early_eviction::EvictionPlan;
 pub use elements::{
-    CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, Score, ScoreRule, Span,
-    Summary, Take, Wanted,
+    CollectionQuery, CollectionResult, Edit, Elements, End, Fingerprint, QueryCost, Score,
+    ScoreRule, Span, Summary, Take, Wanted,
 };
 pub use eviction::most_given;
 pub use fields::{Field, Fields};

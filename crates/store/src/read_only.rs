@@ -30,7 +30,7 @@ impl ReadOnlyDir {
         let snapshot = Snapshots::find(dir, identity.incarnation)?;
         let last = snapshot.as_ref().and_then(|file| file.meta().last);
         let from = last.map_or(0, |last| last.index + 1);
-        let log = LogReader::open(dir, (identity.incarnation, group), from)?;
+        let log = LogReader::open(dir, identity.incarnation, group, from)?;
         Ok(Some(Self { identity, snapshot, log, clock: ClockRecord::read(dir) }))
     }
 }

@@ -156,8 +156,14 @@ impl Connections {
 
     /// Gives a new connection a place, or makes it surplus. If too many of those that were asked to
     /// end are still there, one of them is cut off.
-    pub(super) fn place(&self, open: &mut Open, new: &Arc<Connection>, room: (usize, bool)) {
-        let (count, (limit, is_crowded)) = (open.connections.len(), room);
+    pub(super) fn place(
+        &self,
+        open: &mut Open,
+        new: &Arc<Connection>,
+        limit: usize,
+        is_crowded: bool,
+    ) {
+        let count = open.connections.len();
         let lacks_files = count >= limit + limit / 8;
         let placed = self.placed(open);
         let limit = if is_crowded { placed.min(limit) } else { limit };

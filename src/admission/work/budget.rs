@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::{FEW_BYTES, ThreadTime, WorkBudget};
 use crate::{
     error::{Error, Rejection, Result},
-    state::{CollectionResult, ValueType},
+    state::{CollectionResult, QueryCost, ValueType},
 };
 
 /// Reading, copying or hashing so many bytes counts as a step.
@@ -190,7 +190,7 @@ pub fn sort_by<T>(
 /// refuses.
 pub(crate) fn pick(
     value_type: ValueType,
-    (steps, estimate): (usize, usize),
+    QueryCost { steps, bytes: estimate }: QueryCost,
     most_bytes: usize,
     mut answer: impl FnMut(usize) -> Result<CollectionResult>,
 ) -> Result<CollectionResult> {

@@ -266,7 +266,7 @@ impl Route {
                     Ok(answers) => unary::response(Body::new(Encoded::new(answers, caller))),
                     Err(error) => caller.api.status(&error).into_http(),
                 });
-                self.traced(method, self.tonic(call, (place, Some(stream))), step)
+                self.traced(method, self.tonic(call, place, Some(stream)), step)
             }
             Err(error) => self.refuse(method, &error),
         }
@@ -298,7 +298,7 @@ impl Route {
             Ok(place) => {
                 let call =
                     call(request).map(|answer| answer.unwrap_or_else(|never| match never {}));
-                let pending = self.tonic(call, (place, None));
+                let pending = self.tonic(call, place, None);
                 Call { caller: self.caller.clone(), pending, counted: None }
             }
             Err(error) => self.refuse(Method::Unknown, &error),
@@ -310,7 +310,8 @@ impl Route {
     fn tonic(
         &self,
         call: impl Future<Output = Response<Body>> + Send + 'static,
-        place: (AddressPlace, Option<StreamPlace>),
+        place: AddressPlace,
+        stream: Option<StreamPlace>,
     ) -> Pending {
         let api = Arc::clone(&self.caller.api);
         Box::pin(async move {
@@ -320,7 +321,7 @@ impl Route {
                 (_, Some(error)) => (errors::code(&error), api.status(&error).into_http()),
                 (code, None) => (code, response),
             };
-            (code, response.map(|body| Reply::Tonic { body, _place: Some(place) }))
+            (code, response.map(|body| Reply::Tonic { body, _place: Some((place, stream)) }))
         })
     }
 

@@ -211,7 +211,8 @@ mod tests {
     /// Checks the frames of a message that has this value so often.
     fn check<M: Message + Default + Clone + PartialEq + std::fmt::Debug + 'static>(
         message: M,
-        (value, copies): (&Bytes, usize),
+        value: &Bytes,
+        copies: usize,
     ) {
         let (before, turn) = (BytesMut::from("before"), Connection::alone().wait());
         let mut pieces = MessageFrames::new(before, message.clone(), Vec::new(), turn);
@@ -253,11 +254,11 @@ mod tests {
                 is_collection: true,
                 ..Default::default()
             };
-            check(get.clone(), (&value, 1));
-            check(batch.clone(), (&value, 2));
-            check(txn.clone(), (&value, 2));
-            check(pb::ScanResponse { entries, done: true, ..Default::default() }, (&value, 5));
-            check(pb::WatchResponse { changes: vec![change], ..Default::default() }, (&value, 2));
+            check(get.clone(), &value, 1);
+            check(batch.clone(), &value, 2);
+            check(txn.clone(), &value, 2);
+            check(pb::ScanResponse { entries, done: true, ..Default::default() }, &value, 5);
+            check(pb::WatchResponse { changes: vec![change], ..Default::default() }, &value, 2);
             let set = Outcome::Set(pb::SetResponse { version: 1, ..Default::default() });
             for (result, copies) in [
                 (Outcome::Get(get), 1),
@@ -265,9 +266,9 @@ mod tests {
                 (Outcome::Batch(batch), 2),
                 (set, 0),
             ] {
-                check(pb::PipelineResponse { id: 9, result: Some(result) }, (&value, copies));
+                check(pb::PipelineResponse { id: 9, result: Some(result) }, &value, copies);
             }
-            check(pb::SetResponse { version: 1, ..Default::default() }, (&value, 0));
+            check(pb::SetResponse { version: 1, ..Default::default() }, &value, 0);
         }
     }
 }

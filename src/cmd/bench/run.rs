@@ -282,14 +282,21 @@ async fn delete_by_redis(
     Ok(())
 }
 
-/// Opens a file for a result. It keeps its content until the run has a new one.
-fn open(path: &Path) -> Result<(PathBuf, File), Error> {
-    let file = File::options().write(true).create(true).truncate(false).open(path);
-    file.map(|file| (path.to_owned(), file)).map_err(|error| cannot_write(path, &error))
+/// A file for a result, with its path for errors.
+struct ResultFile {
+    path: PathBuf,
+    file: File,
 }
 
-fn write(file: Option<(PathBuf, File)>, text: impl FnOnce() -> String) -> Result<(), Error> {
-    let Some((path, mut file)) = file else { return Ok(()) };
+/// Opens a file for a result. It keeps its content until the run has a new one.
+fn open(path: &Path) -> Result<ResultFile, Error> {
+    let file = File::options().write(true).create(true).truncate(false).open(path);
+    file.map(|file| ResultFile { path: path.to_owned(), file })
+        .map_err(|error| cannot_write(path, &error))
+}
+
+fn write(file: Option<ResultFile>, text: impl FnOnce() -> String) -> Result<(), Error> {
+    let Some(ResultFile { path, mut file }) = file else { return Ok(()) };
     // A pipe or a terminal has no length.
     let _ = file.set_len(0);
     file.write_all(text().as_bytes()).map_err(|error| cannot_write(&path, &error))

@@ -131,7 +131,7 @@ async fn hold(client: &Client, args: LockArgs) -> Result<(), Failure> {
     let target = Target::new(&child, has_group);
     let (sender, ended) = oneshot::channel();
     std::thread::spawn(move || sender.send(child.wait()));
-    let status = attend(target, ended, (signals, stops), &lock, args.ttl).await?;
+    let status = attend(target, ended, signals, stops, &lock, args.ttl).await?;
     // If the lock was lost, nobody needs it back.
     let _ = lock.unlock().await;
     match (status.code(), status.signal()) {
@@ -151,7 +151,8 @@ fn failed(error: io::Error) -> Failure {
 async fn attend(
     command: Target,
     mut ended: oneshot::Receiver<io::Result<ExitStatus>>,
-    (mut signals, mut stops): (Signals, Signals),
+    mut signals: Signals,
+    mut stops: Signals,
     lock: &Lock,
     ttl: Duration,
 ) -> Result<ExitStatus, Failure> {

@@ -110,7 +110,7 @@ pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
     loop {
         tokio::select! {
             signal = stop.received() => return shut_down(nodes, signal).await,
-            ended = nodes.any_ends() => nodes.restart(ended).await?,
+            (index, reason) = nodes.any_ends() => nodes.restart(index, reason).await?,
             () = nodes.ready() => break,
             () = explain(&args, &nodes) => {}
         }
@@ -120,8 +120,8 @@ pub async fn run(args: DevArgs, global: &Global) -> Result<(), Failure> {
     loop {
         let line = tokio::select! {
             signal = stop.received() => return shut_down(nodes, signal).await,
-            ended = nodes.any_ends() => {
-                nodes.restart(ended).await?;
+            (index, reason) = nodes.any_ends() => {
+                nodes.restart(index, reason).await?;
                 continue;
             }
             Some(line) = lines.recv() => line,

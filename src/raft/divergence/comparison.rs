@@ -116,7 +116,8 @@ impl Comparison {
         &self,
         term: u64,
         member: u64,
-        (hash, digest): (Option<Fingerprint>, Option<Fingerprint>),
+        hash: Option<Fingerprint>,
+        digest: Option<Fingerprint>,
     ) {
         let mut found = self.differences.lock();
         if found.term != term {
@@ -169,8 +170,8 @@ mod tests {
         let (leader, last) = (Comparison::default(), KEPT_HASHES as u64 + 10);
         (0..=last).for_each(|index| leader.record_hash(index, index));
         leader.record_digest(20, 7);
-        let differs = |member, report| {
-            leader.compare(1, member, report);
+        let differs = |member, (hash, digest)| {
+            leader.compare(1, member, hash, digest);
             leader.difference(1, member)
         };
         assert_eq!(differs(1, (None, None)), None, "an earlier release");
@@ -188,11 +189,11 @@ mod tests {
         let leader = Comparison::default();
         leader.record_hash(5, 1);
         leader.record_digest(5, 1);
-        leader.compare(1, 9, (at(5, 1), at(5, 2)));
-        leader.compare(1, 9, (at(5, 1), None));
+        leader.compare(1, 9, at(5, 1), at(5, 2));
+        leader.compare(1, 9, at(5, 1), None);
         assert_eq!(leader.difference(1, 9), Some((Digest, 5)), "the member has restarted");
         assert_eq!(leader.difference(2, 9), None);
-        leader.compare(1, 9, (at(5, 1), at(5, 1)));
+        leader.compare(1, 9, at(5, 1), at(5, 1));
         assert_eq!(leader.difference(1, 9), None);
     }
 }

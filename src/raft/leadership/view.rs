@@ -373,7 +373,7 @@ impl LeaderView {
                 asker_votes: members.voter_ids().any(|id| id == follower),
             }
         };
-        grantor.grant((follower, sequence), &leading)
+        grantor.grant(follower, sequence, &leading)
     }
 
     /// The read leases that this node has granted.
@@ -489,7 +489,7 @@ impl LeaderView {
     /// this node has no leader.
     pub fn local_clock(&self, applied: UnixMillis) -> UnixMillis {
         let own_age = quorum_age(&self.reads.metrics.borrow_watched(), &self.reads.acks);
-        self.local_clock.lock().read((self.peers.clock(), applied), own_age, self.patience())
+        self.local_clock.lock().read(self.peers.clock(), applied, own_age, self.patience())
     }
 
     /// The last entry that this node, as the leader, has reported to others as committed. They may

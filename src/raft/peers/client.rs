@@ -44,6 +44,15 @@ use crate::{
     state::{self, Applied, WriteNumber},
 };
 
+/// A command that a node forwards to the leader.
+#[derive(Debug, Clone)]
+pub struct EncodedCommand {
+    /// The command, as the log has it.
+    pub bytes: Bytes,
+    /// The trace of its request.
+    pub parents: Parents,
+}
+
 /// The most bytes in a member's figures: an hour of samples, and hits and misses of the most
 /// keyspaces.
 const MAX_FIGURES_BYTES: usize = 512 * 1024;
@@ -114,17 +123,17 @@ impl<'a> MemberClient<'a> {
     /// Sends encoded commands to the leader in one message. Returns one result for each command.
     pub async fn forward(
         &self,
-        commands: Vec<(Bytes, Parents)>,
+        commands: Vec<EncodedCommand>,
         deadline: Instant,
     ) -> Vec<Result<Applied>> {
         let count = commands.len();
         let all = |error: Error| vec![Err(error); count];
-        let is_traced = commands.iter().any(|(_, parents)| !parents.is_empty());
+        let is_traced = commands.iter().any(|command| !command.parents.is_empty());
         let traced = commands.iter().filter(|_| is_traced);
         let request = pb::ForwardRequest {
             header: self.header(),
-            traceparents: traced.map(|(_, parents)| parents.traceparent()).collect(),
-            commands: commands.into_iter().map(|(command, _)| command).collect(),
+            traceparents: traced.map(|command| command.parents.traceparent()).collect(),
+            commands: commands.into_iter().map(|command| command.bytes).collect(),
             timeout_ms: millis_left(deadline),
         };
         let answer = match self.ask_leader(&request, deadline).await {

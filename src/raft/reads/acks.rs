@@ -325,13 +325,13 @@ mod tests {
         );
     }
 
-    /// A leader of term 5 that has applied `last`, and holds a lease since now.
-    fn leases(acks: &Arc<Acks>, last: (u64, u64)) -> RaftMetrics<TypeConfig> {
+    /// A leader of term 5 that has applied this entry, and holds a lease since now.
+    fn leases(acks: &Arc<Acks>, term: u64, index: u64) -> RaftMetrics<TypeConfig> {
         let stream = Unanswered::new(acks.clone(), 2);
         stream.sent(5);
         stream.answered(true);
         let mut metrics = leader(5, three());
-        metrics.last_applied = Some(openraft::LogId::new_term_index(last.0, last.1));
+        metrics.last_applied = Some(openraft::LogId::new_term_index(term, index));
         metrics
     }
 
@@ -343,9 +343,9 @@ mod tests {
         let read = |metrics: &_| {
             acks.read_index(metrics, 8, Instant::now().checked_sub(lease).unwrap_or(begin))
         };
-        let metrics = leases(&acks, (5, 7));
+        let metrics = leases(&acks, 5, 7);
         assert_eq!(read(&metrics), Some(7));
-        assert_eq!(read(&leases(&acks, (4, 7))), None, "it has applied nothing of its own term");
+        assert_eq!(read(&leases(&acks, 4, 7)), None, "it has applied nothing of its own term");
         // A follower may have applied these entries, and answered reads from them.
         acks.announce(10);
         acks.announce(9);
@@ -354,14 +354,14 @@ mod tests {
         tokio::time::advance(lease + Duration::from_millis(1)).await;
         let since = Instant::now() - lease;
         assert_eq!(acks.read_index(&metrics, 8, since), None);
-        assert_eq!(acks.read_index(&leases(&acks, (5, 7)), 8, since), Some(9));
+        assert_eq!(acks.read_index(&leases(&acks, 5, 7), 8, since), Some(9));
     }
 
     #[tokio::test]
     async fn an_ended_lease_does_not_come_back_in_its_term() {
         let acks = Arc::new(Acks::default());
         let since = Instant::now();
-        let mut metrics = leases(&acks, (5, 7));
+        let mut metrics = leases(&acks, 5, 7);
         acks.end_leases_below(5);
         assert_eq!(
             acks.read_index(&metrics, 8, since),

@@ -37,7 +37,8 @@ impl LocalClock {
     /// after its quorum has replied. `own_quorum_age` is set if this node leads.
     pub(crate) fn read(
         &mut self,
-        (clock, applied): (&SlewedClock, UnixMillis),
+        clock: &SlewedClock,
+        applied: UnixMillis,
         own_quorum_age: Option<Duration>,
         patience: Duration,
     ) -> UnixMillis {

@@ -390,8 +390,7 @@ impl PeerNetwork {
                 .for_each(|hint| context.access_hints.note(*hint));
             if let Some(metrics) = answer.state_hash.and(context.metrics_cell.get()) {
                 let term = metrics.borrow_watched().current_term;
-                let report = (answer.state_hash, answer.digest);
-                context.state.comparison().compare(term, target, report);
+                context.state.comparison().compare(term, target, answer.state_hash, answer.digest);
             }
             let result = convert::append_result_from_pb(answer).map_err(|e| protocol(&e))?;
             let sent = unanswered.answered(!matches!(result, Err(AppendError::HigherVote(_))));
@@ -827,7 +826,7 @@ mod tests {
             is_joint: false,
             asker_votes: true,
         };
-        let lease = grantor.grant((3, Sequence::default()), &leading).unwrap();
+        let lease = grantor.grant(3, Sequence::default(), &leading).unwrap();
         let mut factory = NetworkFactory::new(NetworkContext { grantor, ..context() });
         let mut member = factory.new_client(2, &PeerNode::default()).await;
         let request = VoteRequest::new(Vote::new(7, 1), None);

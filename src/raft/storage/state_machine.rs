@@ -770,7 +770,8 @@ fn is_behind(written_bytes: u64, arrived_bytes: u64) -> bool {
 
 fn write_snapshot(
     dir: &SnapshotDir,
-    (hold, frozen): (Hold, Frozen),
+    hold: Hold,
+    frozen: Frozen,
     shared: &SharedState,
 ) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
     let (at, membership) = frozen.membership();
@@ -811,12 +812,12 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
-        let frozen =
+        let (hold, frozen) =
             self.frozen.take().ok_or_else(|| io::Error::other("a snapshot builder builds once"))?;
         let (begun, snapshots) = (Instant::now(), self.snapshots.clone());
         let shared = Arc::clone(&self.shared);
         let (meta, snapshot) =
-            off_the_runtime(move || write_snapshot(&snapshots, frozen, &shared)).await?;
+            off_the_runtime(move || write_snapshot(&snapshots, hold, frozen, &shared)).await?;
         let (kind, bytes) = (SnapshotEventKind::Built, snapshot.size());
         (self.on_snapshot)(SnapshotEvent { kind, bytes, duration: begun.elapsed() });
         tracing::info!(last = ?meta.last_log_id, "snapshot written");

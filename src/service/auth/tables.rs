@@ -49,6 +49,13 @@ enum TableKind {
     Claims,
 }
 
+/// What an operation will open in a table.
+struct Opening {
+    number: u64,
+    /// In the unit of the table: sessions, or bytes.
+    amount: u64,
+}
+
 /// What an operation does to a table.
 pub(crate) enum Effect<'a> {
     None,
@@ -121,7 +128,10 @@ impl Tables {
         };
         let Some(owner) = Owner::of(ctx) else { return Ok(Effect::None) };
         // Boxed, because most writes do not need its room.
-        table.take(owner, (number, amount), *keyspace, ctx, cache, metrics).boxed().await?;
+        table
+            .take(owner, Opening { number, amount }, *keyspace, ctx, cache, metrics)
+            .boxed()
+            .await?;
         if let Operation::Lock { ttl_ms, .. } | Operation::ClaimFill { ttl_ms, .. } = operation
             && is_elsewhere(cache, *keyspace)
         {
@@ -140,7 +150,7 @@ impl Table {
     async fn take(
         &self,
         owner: Owner,
-        (number, amount): (u64, u64),
+        Opening { number, amount }: Opening,
         keyspace: u32,
         ctx: Ctx,
         cache: &dyn Cache,

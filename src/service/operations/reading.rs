@@ -16,8 +16,8 @@ use crate::{
         route, too_many_values,
     },
     state::{
-        CollectionQuery, Elements, Extent, MAX_QUERY_KEYS, Outcome, Query, Right, ValueType,
-        Versioned, View, partition,
+        CollectionQuery, Elements, Extent, MAX_QUERY_KEYS, Outcome, Query, QueryCost, Right,
+        ValueType, Versioned, View, partition,
     },
     threshold,
     time::UnixMillis,
@@ -199,10 +199,12 @@ impl GroupReader {
                 let cost = match (&found, &elements) {
                     (_, Some(elements)) => look.cost(elements),
                     // The answer shares the memory of the hash.
-                    (Some(hash), None) => (hash.value.len() / FIELD_BYTES, 0),
-                    (None, None) => (0, 0),
+                    (Some(hash), None) => {
+                        QueryCost { steps: hash.value.len() / FIELD_BYTES, bytes: 0 }
+                    }
+                    (None, None) => QueryCost::default(),
                 };
-                if self.may_defer && cost.1 > room {
+                if self.may_defer && cost.bytes > room {
                     return None;
                 }
                 let room = (self.overflow == Overflow::Refuse).then_some(room);
@@ -269,13 +271,13 @@ impl GroupReader {
 /// Reads the elements of a key. An answer with more bytes of values than `room` will be refused.
 fn look_at(
     look: &CollectionQuery,
-    cost: (usize, usize),
+    cost: QueryCost,
     room: Option<usize>,
     found: Option<Versioned>,
     elements: Option<Elements>,
 ) -> Result<Outcome> {
     // The cost counts each element twice.
-    budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.1 / 2))?;
+    budget::check_reply(|| room.unwrap_or(usize::MAX).min(cost.bytes / 2))?;
     let result = budget::pick(look.value_type, cost, MAX_LOOK_BYTES, |most_bytes| {
         Ok(match (&found, &elements) {
             (Some(found), None) if found.value_type == ValueType::Hash => {

@@ -302,8 +302,8 @@ impl Frontend {
             work.received(all.memory_bytes());
         }
         if all.results.is_empty() {
-            let room = (*value_bytes, overflow);
-            let pieces = self.read_in_turn(&reads, room, work, ctx.remaining(begun)).await;
+            let pieces =
+                self.read_in_turn(&reads, *value_bytes, overflow, work, ctx.remaining(begun)).await;
             all = places.first_that_fit(pieces, (value_bytes, overflow))?;
             work.keeps_at_most(before + all.memory_bytes());
         }
@@ -323,7 +323,8 @@ impl Frontend {
     async fn read_in_turn(
         &self,
         reads: &Reads<'_>,
-        (mut room, overflow): (usize, Overflow),
+        mut room: usize,
+        overflow: Overflow,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Vec<(PartitionSet, Result<BatchResult>)> {

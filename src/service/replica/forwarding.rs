@@ -5,7 +5,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -14,8 +13,7 @@ use tokio::{
 
 use crate::{
     error::{Error, NodeRef, Result},
-    observe::Parents,
-    raft::{DispatchState, MAX_FORWARDED, Node, NumberedTxn, TxnResult, Window},
+    raft::{DispatchState, EncodedCommand, MAX_FORWARDED, Node, NumberedTxn, TxnResult, Window},
     state::{Applied, MAX_BATCH_BYTES},
     threshold,
 };
@@ -60,12 +58,11 @@ pub(crate) trait Forward: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Vec<Result<Self::Answer>>> + Send;
 }
 
-/// An encoded command, with the trace of its request.
-impl Forward for (Bytes, Parents) {
+impl Forward for EncodedCommand {
     type Answer = Applied;
 
     fn bytes(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     async fn send(
@@ -261,15 +258,19 @@ fn gather<T: Forward>(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::observe::Parents;
     use crate::state::{MAX_VALUE_BYTES, Operation};
 
     type Caller = (DispatchState, oneshot::Receiver<Result<Applied>>);
 
-    fn forwarded(answer_bytes: usize) -> (Forwarded<(Bytes, Parents)>, Caller) {
+    fn forwarded(answer_bytes: usize) -> (Forwarded<EncodedCommand>, Caller) {
         let (reply, answer) = oneshot::channel();
         let dispatch = DispatchState::default();
-        let part = (Bytes::from_static(b"command"), Parents::default());
+        let part =
+            EncodedCommand { bytes: Bytes::from_static(b"command"), parents: Parents::default() };
         let deadline = Instant::now();
         (
             Forwarded { part, answer_bytes, dispatch: dispatch.clone(), deadline, reply },

@@ -34,7 +34,7 @@ use crate::{
     error::{Error, Rejection, Result},
     observe::{Parents, step},
     raft::{
-        Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
+        EncodedCommand, Node, NumberedTxn, OwnWrite, ReadIndex, Tail, TxnResult, WriteOutcome,
         error_texts::is_outcome_in_log, wait_for_memory_in_turn,
     },
     service::{Cache, Consistency, Ctx, ReplicaInfo, is_expensive, only, stage, wrong_outcome},
@@ -64,15 +64,15 @@ pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
 /// The cache that a member of a cluster serves.
 pub struct ReplicatedCache {
     node: Arc<Node>,
-    forward: Forwarder<(Bytes, Parents)>,
+    forward: Forwarder<EncodedCommand>,
     /// For [optimistic transactions](crate::state::Txn::is_optimistic).
     /// The leader may hold back other commands until one
     /// of these has arrived, so they need messages of their own.
-    forward_optimistic: Forwarder<(Bytes, Parents)>,
+    forward_optimistic: Forwarder<EncodedCommand>,
     /// For commands that must stay [in order](Ctx::in_order).
-    forward_in_order: Forwarder<(Bytes, Parents)>,
+    forward_in_order: Forwarder<EncodedCommand>,
     /// For commands that no message shares with others, and the turn to encode and send one.
-    forward_large: Forwarder<(Bytes, Parents)>,
+    forward_large: Forwarder<EncodedCommand>,
     turn_of_large: Mutex<()>,
     pub(super) returned_copies: ReturnedCopies,
     /// For cheap changes, and for expensive ones. A message is answered when its last change is.
@@ -168,7 +168,8 @@ impl ReplicatedCache {
             false => &self.forward,
         };
         let step = step("forward");
-        queue.send((command.bytes.clone(), step.parents()), command.answer_bytes, deadline).await
+        let encoded = EncodedCommand { bytes: command.bytes.clone(), parents: step.parents() };
+        queue.send(encoded, command.answer_bytes, deadline).await
     }
 
     /// Sends a numbered write to the leader. If its answer is lost, finds out what became of it.

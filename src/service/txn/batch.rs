@@ -278,10 +278,12 @@ impl Frontend {
                 again
             } else if in_flight.is_full() {
                 in_flight.next().await.unwrap_or_default()
-            } else if let Some(next) = self.next_batch(&keyspace, in_flight.is_empty()).await {
+            } else if let Some((txns, turn)) =
+                self.next_batch(&keyspace, in_flight.is_empty()).await
+            {
                 // A panic ends the transactions of one batch. Without the next one, all that come
                 // later would wait for ever.
-                let batch = AssertUnwindSafe(self.run_batch(&keyspace, next, &mut in_flight));
+                let batch = AssertUnwindSafe(self.run_batch(&keyspace, txns, turn, &mut in_flight));
                 batch.catch_unwind().await.unwrap_or_default()
             } else if in_flight.is_empty() {
                 return;
@@ -341,7 +343,8 @@ impl Frontend {
     async fn run_batch(
         self: &Arc<Self>,
         keyspace: &KeyspaceName,
-        (mut txns, turn): (VecDeque<WaitingTxn>, Option<Turn>),
+        mut txns: VecDeque<WaitingTxn>,
+        turn: Option<Turn>,
         in_flight: &mut InFlight,
     ) -> VecDeque<WaitingTxn> {
         let term = txns.iter().filter_map(|one| Some(one.txn.number?.term)).max();

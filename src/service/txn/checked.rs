@@ -162,7 +162,8 @@ impl<'a> CheckedTxn<'a> {
             Operation::Edit { key, value_type, edit: Edit::RemoveSpan(span) } => {
                 let (span, value_type) = (span.clone(), *value_type);
                 let wanted = Wanted::Elements { span, backwards: false, skip: 0, most: u64::MAX };
-                elements(key).map_or(0, |all| CollectionQuery { value_type, wanted }.cost(&all).0)
+                elements(key)
+                    .map_or(0, |all| CollectionQuery { value_type, wanted }.cost(&all).steps)
             }
             search if search.is_search() => {
                 search.keys().filter_map(elements).map(|all| all.len() / COMPARED).sum()

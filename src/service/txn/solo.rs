@@ -53,6 +53,15 @@ pub(super) fn assert_repeated(digest: Option<ResultDigest>, results: &[Outcome])
     );
 }
 
+/// One attempt of a solo transaction.
+struct Attempt<'a> {
+    /// The keyspace and the role, which name the retry queues.
+    group: &'a QueueKey,
+    reach: &'a Reach,
+    /// Whether the transaction is the head of its retry queue.
+    is_head: bool,
+}
+
 impl Frontend {
     /// Runs `change` on a copy of the keyspace, and proposes its write set. After a conflict,
     /// nothing is applied, and `change` runs again on the new state. `change` also gets the time
@@ -69,7 +78,8 @@ impl Frontend {
     /// As [`Frontend::write`], and `ResourceExhausted` if conflicts last until the deadline.
     pub async fn run_solo<T>(
         &self,
-        (keyspace, reach): (&KeyspaceName, &Reach),
+        keyspace: &KeyspaceName,
+        reach: &Reach,
         change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         forwarded: Option<ForwardedTxn<'_, T>>,
         work: &mut WorkBudget,
@@ -79,7 +89,8 @@ impl Frontend {
         self.admit_solo(keyspace, ctx).await?;
         let key = (keyspace.clone(), ctx.role);
         let forwarded = forwarded.as_ref();
-        let first = self.run_once((&key, reach, false), &change, forwarded, work, ctx);
+        let attempt = |is_head| Attempt { group: &key, reach, is_head };
+        let first = self.run_once(attempt(false), &change, forwarded, work, ctx);
         let read_set = match first.await? {
             CommitResult::Committed(revision, done) => return Ok((revision, done)),
             CommitResult::Conflict(read_set) => read_set,
@@ -99,7 +110,7 @@ impl Frontend {
         let _head = head.await.map_err(|_| contended())?;
         while !ctx.remaining(begun).timeout.is_zero() {
             let ctx = ctx.remaining(begun);
-            let retried = self.run_once((&key, reach, true), &change, forwarded, work, ctx);
+            let retried = self.run_once(attempt(true), &change, forwarded, work, ctx);
             if let CommitResult::Committed(revision, done) = retried.await? {
                 return Ok((revision, done));
             }
@@ -115,7 +126,8 @@ impl Frontend {
     /// As [`Frontend::read`].
     pub async fn read_solo<T>(
         &self,
-        (keyspace, reach): (&KeyspaceName, &Reach),
+        keyspace: &KeyspaceName,
+        reach: &Reach,
         consistency: Consistency,
         change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
@@ -183,7 +195,7 @@ impl Frontend {
     /// retry must not see the same copy again, so their copies are confirmed at the beginning.
     async fn run_once<T>(
         &self,
-        (group, reach, is_head): (&QueueKey, &Reach, bool),
+        Attempt { group, reach, is_head }: Attempt<'_>,
         change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         forwarded: Option<&ForwardedTxn<'_, T>>,
         work: &mut WorkBudget,
@@ -448,13 +460,7 @@ pub(crate) mod tests {
         let exists = |optimistic: &mut CheckedTxn<'_>, _| optimistic.get(&"visits".into()).unwrap();
         assert!(
             frontend
-                .run_solo(
-                    (&keyspace, &Reach::NoKeys),
-                    exists,
-                    None,
-                    &mut WorkBudget::default(),
-                    ctx
-                )
+                .run_solo(&keyspace, &Reach::NoKeys, exists, None, &mut WorkBudget::default(), ctx)
                 .await
                 .unwrap()
                 .1
@@ -463,7 +469,7 @@ pub(crate) mod tests {
         let keys = |optimistic: &mut CheckedTxn<'_>, _| optimistic.keys().unwrap();
         assert_eq!(
             frontend
-                .run_solo((&keyspace, &Reach::NoKeys), keys, None, &mut WorkBudget::default(), ctx)
+                .run_solo(&keyspace, &Reach::NoKeys, keys, None, &mut WorkBudget::default(), ctx)
                 .await
                 .unwrap()
                 .1,
@@ -471,7 +477,7 @@ pub(crate) mod tests {
         );
         let count = |optimistic: &mut CheckedTxn<'_>, _| optimistic.write(visit()).unwrap();
         let (revision, outcome) = frontend
-            .run_solo((&keyspace, &Reach::NoKeys), count, None, &mut WorkBudget::default(), ctx)
+            .run_solo(&keyspace, &Reach::NoKeys, count, None, &mut WorkBudget::default(), ctx)
             .await
             .unwrap();
         assert!(matches!(outcome, Outcome::Incremented { value: 2, .. }), "{outcome:?}");
@@ -501,7 +507,7 @@ pub(crate) mod tests {
                 .unwrap()
         };
         let (_, outcome) = frontend
-            .run_solo((&keyspace, &Reach::NoKeys), renew, None, &mut WorkBudget::default(), ctx)
+            .run_solo(&keyspace, &Reach::NoKeys, renew, None, &mut WorkBudget::default(), ctx)
             .await
             .unwrap();
         let deadline = Some(UnixMillis(8000));
@@ -524,7 +530,7 @@ pub(crate) mod tests {
             };
             async move {
                 let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
-                frontend.run_solo((keyspace, &Reach::NoKeys), change, None, &mut work, ctx).await
+                frontend.run_solo(keyspace, &Reach::NoKeys, change, None, &mut work, ctx).await
             }
         }));
         done.await.into_iter().map(|done| Ok(done?.1)).collect()
@@ -599,7 +605,7 @@ pub(crate) mod tests {
         };
         let done = join_all((0..20).map(async |_| {
             let (mut work, ctx) = (WorkBudget::default(), Ctx::default());
-            frontend.run_solo((&keyspace, &Reach::NoKeys), change, None, &mut work, ctx).await
+            frontend.run_solo(&keyspace, &Reach::NoKeys, change, None, &mut work, ctx).await
         }))
         .await;
         assert_eq!(done.into_iter().filter(|done| done.as_ref().unwrap().1).count(), 1);

@@ -93,7 +93,7 @@ impl Leases {
             _ => {}
         }
         let (now, longest) = (world.now(LEADER), TICK * longest.into());
-        let mut lease = world.grants.grant(now, request, &leading, longest)?;
+        let mut lease = world.grants.grant(now, request.0, request.1, &leading, longest)?;
         if self.has(Bug::IndexIgnoresReleased) {
             lease.index = leading.committed;
         }
@@ -149,7 +149,7 @@ impl Leases {
             Some(Bug::UsedInAnyTerm) => last.0 = world.term,
             _ => {}
         }
-        world.nodes[node].holder.valid(world.now(node), last).map(|(lease, _)| lease)
+        world.nodes[node].holder.valid(world.now(node), last.0, last.1).map(|(lease, _)| lease)
     }
 
     /// Whether a read waits until this entry is applied.

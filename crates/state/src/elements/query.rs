@@ -195,6 +195,15 @@ impl CollectionResult {
     }
 }
 
+/// The estimate of [`CollectionQuery::cost`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct QueryCost {
+    /// How many elements the answer visits.
+    pub steps: usize,
+    /// About how many bytes the answer takes until it is sent.
+    pub bytes: usize,
+}
+
 impl CollectionQuery {
     /// Whether values of this type can be read so.
     pub fn is_valid(&self) -> bool {
@@ -229,8 +238,8 @@ impl CollectionQuery {
         }
     }
 
-    /// How many elements the answer visits, and about how many bytes it takes until it is sent.
-    pub fn cost(&self, elements: &Elements) -> (usize, usize) {
+    /// Estimates the work and the memory of the answer.
+    pub fn cost(&self, elements: &Elements) -> QueryCost {
         let len = elements.len();
         let most = |count: &u64| usize::try_from(*count).unwrap_or(usize::MAX);
         let (steps, answered) = match &self.wanted {
@@ -253,7 +262,7 @@ impl CollectionQuery {
             | Wanted::Deadlines(names) => (names.len(), names.len()),
             Wanted::Count(_) | Wanted::Rank { .. } => (1, 1),
         };
-        (steps, elements.answer_bytes(answered))
+        QueryCost { steps, bytes: elements.answer_bytes(answered) }
     }
 
     /// The answer. A missing key has no elements.

@@ -31,7 +31,8 @@ struct End<'a, K> {
 
 impl<'a, K: Ord> End<'a, K> {
     fn new(
-        (maps, [start, end]): (&[&'a RecordMap], &[Bound<Vec<u8>>; 2]),
+        maps: &[&'a RecordMap],
+        [start, end]: &[Bound<Vec<u8>>; 2],
         step: fn(&mut Records<'a>) -> Option<&'a Record>,
         key: fn(&'a [u8]) -> K,
     ) -> Self {
@@ -76,7 +77,7 @@ impl<'a> Iterator for Merged<'a> {
             Self::One(records) => return records.next(),
             Self::Many(many) => &mut **many,
         };
-        let front = front.get_or_insert_with(|| End::new((maps, bounds), Records::next, Reverse));
+        let front = front.get_or_insert_with(|| End::new(maps, bounds, Records::next, Reverse));
         let next = front.next().filter(|next| taken[1].is_none_or(|back| next.key() < back))?;
         taken[0] = Some(next.key());
         Some(next)
@@ -90,7 +91,7 @@ impl DoubleEndedIterator for Merged<'_> {
             Self::Many(many) => &mut **many,
         };
         let back =
-            back.get_or_insert_with(|| End::new((maps, bounds), Records::next_back, |key| key));
+            back.get_or_insert_with(|| End::new(maps, bounds, Records::next_back, |key| key));
         let next = back.next().filter(|next| taken[0].is_none_or(|front| next.key() > front))?;
         taken[1] = Some(next.key());
         Some(next)

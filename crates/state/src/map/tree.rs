@@ -219,7 +219,7 @@ impl<L: Leaf> Tree<L> {
                 Node::Leaf(leaf) => return Cursor { path, leaf, at: place(leaf) },
                 Node::Inner(inner) => {
                     let at = inner.separators.child_of(key);
-                    path.push((inner, at));
+                    path.push(Descent { inner, at });
                     node = &inner.children[at];
                 }
             }
@@ -272,10 +272,17 @@ fn dismantle<L: Leaf>(node: Arc<Node<L>>, rest: &mut dyn FnMut()) {
     rest();
 }
 
+/// An inner node on the path to a leaf.
+struct Descent<'a, L: Leaf> {
+    inner: &'a Inner<L>,
+    /// The index of the child taken.
+    at: usize,
+}
+
 /// A position between two records of a leaf.
 pub(super) struct Cursor<'a, L: Leaf> {
-    /// The path from the root: each inner node and the index of the child taken.
-    path: Vec<(&'a Inner<L>, usize)>,
+    /// The path from the root.
+    path: Vec<Descent<'a, L>>,
     leaf: &'a L,
     at: usize,
 }
@@ -284,13 +291,13 @@ impl<L: Leaf> Cursor<'_, L> {
     /// Moves to the start of the next leaf, or to the end of the previous one. Returns `false` if
     /// there is none.
     fn next_leaf(&mut self, back: bool) -> bool {
-        while let Some((inner, at)) = self.path.pop() {
+        while let Some(Descent { inner, at }) = self.path.pop() {
             let next = if back { at.checked_sub(1) } else { Some(at + 1) };
             let Some((next, node)) = next.and_then(|next| Some((next, inner.children.get(next)?)))
             else {
                 continue;
             };
-            self.path.push((inner, next));
+            self.path.push(Descent { inner, at: next });
             self.leaf = descend(node, back, &mut self.path);
             self.at = if back { self.leaf.len() } else { 0 };
             return true;
@@ -302,14 +309,14 @@ impl<L: Leaf> Cursor<'_, L> {
 fn descend<'a, L: Leaf>(
     mut node: &'a Node<L>,
     last: bool,
-    path: &mut Vec<(&'a Inner<L>, usize)>,
+    path: &mut Vec<Descent<'a, L>>,
 ) -> &'a L {
     loop {
         match node {
             Node::Leaf(leaf) => return leaf,
             Node::Inner(inner) => {
                 let at = if last { inner.children.len() - 1 } else { 0 };
-                path.push((inner, at));
+                path.push(Descent { inner, at });
                 node = &inner.children[at];
             }
         }

@@ -350,7 +350,11 @@ impl HashEdit {
             Self::Set { fields, .. } => {
                 fields.iter().map(|(name, value)| name.len() + value.len()).max().unwrap_or(0)
             }
-            Self::Put(fields) => fields.iter().map(bytes_of_put).max().unwrap_or(0),
+            Self::Put(fields) => fields
+                .iter()
+                .map(|(name, value, _)| bytes_of_put(name, value.as_ref()))
+                .max()
+                .unwrap_or(0),
             Self::Delete(_) => 0,
             Self::Increment { field, .. } => field.len(),
         }
@@ -363,13 +367,15 @@ impl HashEdit {
                 fields.iter().map(|(name, value)| name.len() + value.len()).sum()
             }
             Self::Delete(names) => names.iter().map(Bytes::len).sum(),
-            Self::Put(fields) => fields.iter().map(bytes_of_put).sum(),
+            Self::Put(fields) => {
+                fields.iter().map(|(name, value, _)| bytes_of_put(name, value.as_ref())).sum()
+            }
             Self::Increment { field, .. } => field.len(),
         }
     }
 }
 
 /// Bytes of a field's name and value.
-fn bytes_of_put((name, value, _): &(Bytes, Option<Bytes>, Ttl)) -> usize {
-    name.len() + value.as_ref().map_or(0, Bytes::len)
+fn bytes_of_put(name: &Bytes, value: Option<&Bytes>) -> usize {
+    name.len() + value.map_or(0, Bytes::len)
 }

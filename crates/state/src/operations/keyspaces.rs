@@ -82,7 +82,7 @@ impl<'a> Alone<'a> for row::CreateKeyspace<'a> {
             let evicts = cap == PLACEHOLDER_CAP && machine.feature_level >= PLACEHOLDER_LEVEL;
             machine.try_to_share(evicts, cap, |machine| drop(machine.keyspaces.insert(id, new)))?;
         }
-        machine.note_creation(self.name, (cap, *self.policy), 0, hash);
+        machine.note_creation(self.name, cap, *self.policy, 0, hash);
         hash.keyspace(id, self.name.as_bytes());
         machine.hash_keyspace(id, hash);
         Ok(Outcome::KeyspaceCreated { id })

@@ -47,8 +47,9 @@ impl<'a> Alone<'a> for row::Piece<'a> {
         let Context { machine, hash, .. } = context;
         hash.session(*self.id, b"piece");
         let expected = (*self.length).min(machine.value_limit.message_bytes() as u64) as usize;
-        let (before, place) = (machine.assembly.take(), (*self.id, *self.at));
-        machine.assembly = Assembly::add(before, place, (self.bytes, expected), machine.clock);
+        let before = machine.assembly.take();
+        machine.assembly =
+            Assembly::add(before, *self.id, *self.at, self.bytes, expected, machine.clock);
         machine.assembly.as_ref().map(|_| Outcome::Done).ok_or(Rejection::TooLate)
     }
 }

@@ -178,7 +178,7 @@ impl ShardTable {
         self.rules = self.rules.clone().recover(cluster, others.collect());
     }
 
-    fn list(&mut self, id: u32, name: &str, (cap, policy): (u64, Policy), shard: u32) {
+    fn list(&mut self, id: u32, name: &str, cap: u64, policy: Policy, shard: u32) {
         let owner = Owner { shard, number: Number::default() };
         self.rules.rows.insert(part(id, None), Row { owner, freeze: None });
         let name = name.to_owned();
@@ -329,7 +329,7 @@ impl Machine {
         };
         let created = self.keyspaces.iter().filter(|(id, _)| **id != 0 && !is_database(**id));
         for (id, one) in created.filter(|(_, one)| !one.dropped) {
-            table.list(*id, &one.name, (one.cap, one.policy), me.shard);
+            table.list(*id, &one.name, one.cap, one.policy, me.shard);
         }
         table
     }
@@ -376,14 +376,15 @@ impl Machine {
     pub(crate) fn note_creation(
         &mut self,
         name: &str,
-        settings: (u64, Policy),
+        cap: u64,
+        policy: Policy,
         shard: u32,
         hash: &mut EntryHash,
     ) {
         let id = self.next_keyspace;
         self.next_keyspace += 1;
         if let Ok(mut table) = self.draft_table() {
-            table.list(id, name, settings, shard);
+            table.list(id, name, cap, policy, shard);
             table.next_keyspace = self.next_keyspace;
             self.keep_table(table, hash);
         } else {
@@ -533,7 +534,7 @@ impl Machine {
                 // Shard 0 checks its own room, with the operation that creates a keyspace there.
                 table.cluster_of(*shard).ok_or(Rejection::OutOfStep)?;
                 let id = self.next_keyspace;
-                self.note_creation(name, (*cap, *policy), *shard, hash);
+                self.note_creation(name, *cap, *policy, *shard, hash);
                 return Ok(Outcome::KeyspaceCreated { id });
             }
             &ShardStep::Want { keyspace, target } => {

@@ -34,7 +34,8 @@ impl LogReader {
     /// Opens the log of the data directory `dir` at the entry `from`.
     pub(crate) fn open(
         dir: &Path,
-        (incarnation, group): (Uuid, u32),
+        incarnation: Uuid,
+        group: u32,
         from: u64,
     ) -> Result<Self, StoreError> {
         let owner = Owner { incarnation, group };

@@ -81,14 +81,14 @@ pub(in crate::api::grpc) fn elements(
         ValueType::Stream => pb::ElementsType::Stream,
         _ => pb::ElementsType::Set,
     };
-    let element = |one: (Bytes, Score)| match value_type {
-        ValueType::LargeHash => field(&one.0, ttl_clock),
-        _ => element(one),
+    let element = |(value, score): (Bytes, Score)| match value_type {
+        ValueType::LargeHash => field(&value, ttl_clock),
+        _ => element(value, score),
     };
     pb::Elements { r#type: r#type.into(), elements: elements.into_iter().map(element).collect() }
 }
 
-fn element((value, score): (Bytes, Score)) -> pb::Element {
+fn element(value: Bytes, score: Score) -> pb::Element {
     pb::Element { value, score: score.value(), ..Default::default() }
 }
 
@@ -283,5 +283,6 @@ pub(in crate::api::grpc) fn elements_response(
         ElementsOutcome::Collection(picked) => (picked.first(), picked.elements),
         ElementsOutcome::Hash(edited) => (Some(edited.result), Vec::new()),
     };
-    pb::ElementsResponse { header, number, elements: elements.into_iter().map(element).collect() }
+    let elements = elements.into_iter().map(|(value, score)| element(value, score)).collect();
+    pb::ElementsResponse { header, number, elements }
 }

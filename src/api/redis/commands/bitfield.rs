@@ -134,6 +134,12 @@ impl BitRange {
     }
 }
 
+/// A subcommand, with the bits that it reads or writes.
+struct FieldAccess {
+    range: BitRange,
+    subcommand: Subcommand,
+}
+
 /// By offset, the bytes that the steps have changed. The value itself may have megabytes.
 type ChangedBytes = BTreeMap<usize, u8>;
 
@@ -172,12 +178,12 @@ fn reply(number: i128) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or_default())
 }
 
-fn parse(mut rest: &Arguments) -> Result<Vec<(BitRange, Subcommand)>, Reply> {
+fn parse(mut rest: &Arguments) -> Result<Vec<FieldAccess>, Reply> {
     let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
     while let Some(name) = rest.first() {
         let name = name.to_ascii_lowercase();
-        let step;
-        (step, rest) = match (&name[..], &rest[1..]) {
+        let (range, subcommand);
+        ((range, subcommand), rest) = match (&name[..], &rest[1..]) {
             (b"overflow", [how, after @ ..]) => {
                 overflow = match &how.to_ascii_lowercase()[..] {
                     b"wrap" => Overflow::Wrap,
@@ -201,15 +207,15 @@ fn parse(mut rest: &Arguments) -> Result<Vec<(BitRange, Subcommand)>, Reply> {
             }
             _ => return Err(Reply::error(SYNTAX)),
         };
-        steps.push(step);
+        steps.push(FieldAccess { range, subcommand });
     }
     Ok(steps)
 }
 
 fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
     let steps = parse(&arguments[2..])?;
-    let written = steps.iter().filter(|(_, step)| !matches!(step, Subcommand::Get));
-    let Some(end) = written.map(|(place, _)| place.end()).max() else {
+    let written = steps.iter().filter(|step| !matches!(step.subcommand, Subcommand::Get));
+    let Some(end) = written.map(|step| step.range.end()).max() else {
         return look(&arguments[1], steps);
     };
     let key = arguments[1].clone();
@@ -220,8 +226,8 @@ fn bitfield(arguments: &Arguments) -> Result<Plan, Reply> {
         if end > old.len() {
             changed.insert(end - 1, 0);
         }
-        let run = |&(place, step): &(BitRange, Subcommand)| {
-            Ok::<_, Reply>(step.run_over(place, &old, &mut changed))
+        let run = |step: &FieldAccess| {
+            Ok::<_, Reply>(step.subcommand.run_over(step.range, &old, &mut changed))
         };
         let replies = budget::collect(steps.iter().map(run))?;
         for (at, part) in parts(old, changed) {
@@ -250,19 +256,19 @@ fn parts(old: Bytes, changed: ChangedBytes) -> Vec<(usize, Vec<u8>)> {
 
 fn bitfield_ro(arguments: &Arguments) -> Result<Plan, Reply> {
     let steps = parse(&arguments[2..])?;
-    if steps.iter().any(|(_, step)| !matches!(step, Subcommand::Get)) {
+    if steps.iter().any(|step| !matches!(step.subcommand, Subcommand::Get)) {
         return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand"));
     }
     look(&arguments[1], steps)
 }
 
 /// Reads numbers.
-fn look(key: &Bytes, steps: Vec<(BitRange, Subcommand)>) -> Result<Plan, Reply> {
-    let start = steps.iter().map(|(place, _)| place.first / 8).min().unwrap_or(0);
-    let end = steps.iter().map(|(place, _)| place.end()).max().unwrap_or(0);
+fn look(key: &Bytes, steps: Vec<FieldAccess>) -> Result<Plan, Reply> {
+    let start = steps.iter().map(|step| step.range.first / 8).min().unwrap_or(0);
+    let end = steps.iter().map(|step| step.range.end()).max().unwrap_or(0);
     Plan::read_bytes(key, start..end, move |bytes, _| {
         let get =
             |place: BitRange| BitRange { first: place.first - 8 * start, ..place }.get(&bytes);
-        Reply::Array(steps.iter().map(|(place, _)| reply(get(*place))).collect())
+        Reply::Array(steps.iter().map(|step| reply(get(step.range))).collect())
     })
 }

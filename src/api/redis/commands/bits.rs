@@ -1,5 +1,7 @@
 //! Commands on the single bits of a string. The first bit of a byte is its highest.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::strings::overwrite;
@@ -127,8 +129,8 @@ impl InclusiveRange {
         Ok(Self { first: integer(first)?, last: last?, in_bits })
     }
 
-    /// The first bit, and the one after the last; `None` if the part is empty.
-    fn bits(self, value: &[u8]) -> Option<(usize, usize)> {
+    /// The bits of the part; `None` if the part is empty.
+    fn bits(self, value: &[u8]) -> Option<Range<usize>> {
         let unit = if self.in_bits { 1 } else { 8 };
         let length = (value.len() * 8 / unit) as i64;
         if self.first < 0 && self.last < 0 && self.first > self.last {
@@ -136,21 +138,21 @@ impl InclusiveRange {
         }
         let place = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
         let (first, last) = (place(self.first), place(self.last).min(length - 1));
-        (first <= last).then(|| (first as usize * unit, (last as usize + 1) * unit))
+        (first <= last).then(|| first as usize * unit..(last as usize + 1) * unit)
     }
 }
 
 /// The bits of a byte that are within these bits of a value.
-fn mask(at: usize, (first, end): (usize, usize)) -> u8 {
-    let after_first = 0xff_u8 >> first.saturating_sub(at * 8).min(7);
-    let missing = ((at + 1) * 8).saturating_sub(end);
+fn mask(at: usize, bits: &Range<usize>) -> u8 {
+    let after_first = 0xff_u8 >> bits.start.saturating_sub(at * 8).min(7);
+    let missing = ((at + 1) * 8).saturating_sub(bits.end);
     after_first & 0xff_u8.checked_shl(missing as u32).unwrap_or(0)
 }
 
 /// How many of these bits are set.
-fn count_ones(value: &[u8], bits: (usize, usize)) -> u64 {
-    let (first, last) = (bits.0 / 8, (bits.1 - 1) / 8);
-    let at_end = |at: usize| u64::from((value[at] & mask(at, bits)).count_ones());
+fn count_ones(value: &[u8], bits: Range<usize>) -> u64 {
+    let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
+    let at_end = |at: usize| u64::from((value[at] & mask(at, &bits)).count_ones());
     let Some(between) = value.get(first + 1..last) else { return at_end(first) };
     let (words, rest) = between.as_chunks::<8>();
     let ones = words.iter().map(|word| u64::from_le_bytes(*word).count_ones());
@@ -159,11 +161,11 @@ fn count_ones(value: &[u8], bits: (usize, usize)) -> u64 {
 }
 
 /// The first of these bits that is set, or clear.
-fn find_bit(value: &[u8], bits: (usize, usize), is_set: bool) -> Option<usize> {
+fn find_bit(value: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
     const BLOCK: usize = 32;
-    let (first, last, other) = (bits.0 / 8, (bits.1 - 1) / 8, if is_set { 0 } else { 0xff });
+    let (first, last, other) = (bits.start / 8, (bits.end - 1) / 8, if is_set { 0 } else { 0xff });
     let in_byte = |at: usize| {
-        let found = (value[at] ^ other) & mask(at, bits);
+        let found = (value[at] ^ other) & mask(at, &bits);
         (found != 0).then(|| at * 8 + found.leading_zeros() as usize)
     };
     in_byte(first).or_else(|| {
@@ -323,10 +325,10 @@ mod tests {
         for first in (0..960).step_by(7) {
             for end in (first + 1..=960).rev().step_by(13) {
                 let ones = (first..end).filter(bit).count() as u64;
-                assert_eq!(count_ones(&value, (first, end)), ones, "{first} {end}");
+                assert_eq!(count_ones(&value, first..end), ones, "{first} {end}");
                 for is_set in [false, true] {
                     let found = (first..end).find(|at| bit(at) == is_set);
-                    assert_eq!(find_bit(&value, (first, end), is_set), found, "{first} {end}");
+                    assert_eq!(find_bit(&value, first..end, is_set), found, "{first} {end}");
                 }
             }
         }

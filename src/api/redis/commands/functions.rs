@@ -139,7 +139,8 @@ async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>,
 /// Changes the libraries, and records that in the audit log. `change` gets all that were read.
 async fn change(
     client: &Client,
-    (command, subject): (&str, &str),
+    command: &str,
+    subject: &str,
     change: impl Fn(&Catalog, &mut Vec<Arc<Library>>) -> Result<(), Reply>,
 ) -> Result<(), Reply> {
     for _ in 0..MAX_ATTEMPTS {
@@ -163,8 +164,11 @@ async fn change(
 async fn load(client: &Client, code: &Bytes, replaces: bool) -> Result<Reply, Reply> {
     client.check(client.node.access.writes(client.role()), "load functions")?;
     let library = compile(client, code).await?;
-    let audited = ("FUNCTION LOAD", &*format!("library {}", library.name));
-    change(client, audited, |catalog, all| add(client, catalog, all, &library, replaces)).await?;
+    let subject = format!("library {}", library.name);
+    change(client, "FUNCTION LOAD", &subject, |catalog, all| {
+        add(client, catalog, all, &library, replaces)
+    })
+    .await?;
     Ok(Reply::bulk(library.name.clone()))
 }
 
@@ -202,14 +206,14 @@ async fn restore(client: &Client, payload: &Bytes, how: &[u8]) -> Result<Reply, 
     for code in codes {
         restored.push(compile(client, &code).await?);
     }
-    let audited = ("FUNCTION RESTORE", &*format!("{} libraries", restored.len()));
+    let subject = format!("{} libraries", restored.len());
     let restore = |catalog: &Catalog, all: &mut Vec<_>| {
         if flushes {
             all.clear();
         }
         restored.iter().try_for_each(|library| add(client, catalog, all, library, replaces))
     };
-    change(client, audited, restore).await.map(|()| Reply::OK)
+    change(client, "FUNCTION RESTORE", &subject, restore).await.map(|()| Reply::OK)
 }
 
 async fn delete(client: &Client, name: &Bytes) -> Result<Reply, Reply> {
@@ -227,7 +231,7 @@ async fn delete(client: &Client, name: &Bytes) -> Result<Reply, Reply> {
         all.retain(|library| library.name != name || !catalog.controls(library));
         Ok(())
     };
-    change(client, ("FUNCTION DELETE", &format!("library {name}")), delete).await?;
+    change(client, "FUNCTION DELETE", &format!("library {name}"), delete).await?;
     Ok(Reply::OK)
 }
 

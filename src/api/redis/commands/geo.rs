@@ -253,19 +253,27 @@ enum Form {
     RadiusRead,
 }
 
+/// The center and the shape of a search, which older commands have before their options.
+struct SearchArea {
+    from: From,
+    shape: Shape,
+    /// Metres per unit of distance.
+    unit: f64,
+}
+
 impl Search {
     /// Reads the options, which begin at this place. `known` are the middle and the shape, if they
     /// came before.
     fn parse(
         arguments: &Arguments,
         options: usize,
-        known: Option<(From, Shape, f64)>,
+        known: Option<SearchArea>,
         form: Form,
     ) -> Result<Self, Reply> {
         let mut rest = &arguments[options..];
         let is_search = matches!(form, Form::Search | Form::SearchStore);
         let (mut from, mut shape) = match known {
-            Some((from, shape, unit)) => (Some(from), Some((shape, unit))),
+            Some(SearchArea { from, shape, unit }) => (Some(from), Some((shape, unit))),
             None => (None, None),
         };
         let (mut nearest_first, mut count, mut is_any) = (None, None, false);
@@ -434,7 +442,7 @@ impl Search {
         Ok(found)
     }
 
-    fn shown(&self, (member, distance, score): (Bytes, f64, Score)) -> Reply {
+    fn shown(&self, member: Bytes, distance: f64, score: Score) -> Reply {
         let mut parts = vec![Reply::Bulk(member)];
         parts.extend(self.has_distance.then(|| shown(distance, self.unit)));
         parts.extend(self.has_number.then(|| Reply::Integer(score.value() as i64)));
@@ -448,7 +456,9 @@ impl Search {
         Plan::optimistic([key], move |txn| {
             let found = self.run(txn, &from)?;
             let Some(to) = &to else {
-                let shown = found.into_iter().map(|one| Ok(self.shown(one)));
+                let shown = found
+                    .into_iter()
+                    .map(|(member, distance, score)| Ok(self.shown(member, distance, score)));
                 return budget::collect(shown).map(Reply::Array);
             };
             let kept = |distance: f64, score| match self.keeps_distance {
@@ -483,12 +493,13 @@ fn geosearchstore(arguments: &Arguments) -> Result<Plan, Reply> {
 fn around_place(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
     let from = From::Point(place(&arguments[2], &arguments[3])?);
     let (shape, unit) = circle(&arguments[4], &arguments[5])?;
-    Search::parse(arguments, 6, Some((from, shape, unit)), form)?.plan(&arguments[1], None)
+    Search::parse(arguments, 6, Some(SearchArea { from, shape, unit }), form)?
+        .plan(&arguments[1], None)
 }
 
 fn around_member(arguments: &Arguments, form: Form) -> Result<Plan, Reply> {
     let (shape, unit) = circle(&arguments[3], &arguments[4])?;
-    let known = (From::Member(arguments[2].clone()), shape, unit);
+    let known = SearchArea { from: From::Member(arguments[2].clone()), shape, unit };
     Search::parse(arguments, 5, Some(known), form)?.plan(&arguments[1], None)
 }
 

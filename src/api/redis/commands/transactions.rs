@@ -90,8 +90,8 @@ pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Argument
         return error.into();
     }
     let exceeds =
-        |queue: &Queue, (keys, bytes): (usize, usize)| queue.steps > keys || queue.payload > bytes;
-    let usual = (MAX_TXN_OPERATIONS, MAX_BATCH_BYTES);
+        |queue: &Queue, most: QueueLimit| queue.steps > most.keys || queue.payload > most.bytes;
+    let usual = QueueLimit { keys: MAX_TXN_OPERATIONS, bytes: MAX_BATCH_BYTES };
     if !queue.is_large()
         && (exceeds(queue, usual) || queue.bytes + bytes_of_copy(arguments) > MAX_QUEUED_BYTES)
     {
@@ -102,7 +102,7 @@ pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Argument
     }
     queue.push(arguments, queue.is_large() && is_on_data(arguments));
     if let Some(packed) = &queue.packed {
-        let most = (packed.limit.txn_writes(), packed.limit.txn_bytes());
+        let most = QueueLimit { keys: packed.limit.txn_writes(), bytes: packed.limit.txn_bytes() };
         let data = packed.bytes + queue.script_bytes;
         if queue.bytes - data > MAX_QUEUED_BYTES {
             queue.break_off();
@@ -111,14 +111,22 @@ pub(crate) fn queue(client: &mut Client, command: &Command, arguments: &Argument
                  {MAX_QUEUED_BYTES} bytes of memory; split it"
             ));
         }
-        if exceeds(queue, most) || data > 2 * most.1 {
+        if exceeds(queue, most) || data > 2 * most.bytes {
             return refuse(queue, most);
         }
     }
     Reply::Simple("QUEUED")
 }
 
-fn refuse(queue: &mut Queue, (keys, bytes): (usize, usize)) -> Reply {
+/// The size up to which a transaction may grow.
+#[derive(Clone, Copy)]
+struct QueueLimit {
+    keys: usize,
+    /// Of keys and values.
+    bytes: usize,
+}
+
+fn refuse(queue: &mut Queue, QueueLimit { keys, bytes }: QueueLimit) -> Reply {
     queue.break_off();
     Reply::Error(format!(
         "ERR a transaction may have {keys} keys, and {bytes} bytes of keys and values; split it"

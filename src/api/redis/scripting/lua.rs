@@ -370,7 +370,10 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     };
     add("large", lua.create_function(large))?;
     let shared = state.clone();
-    add("search", lua.create_function(move |lua, request| search(lua, &shared, request)))?;
+    let search = move |lua: &Lua, (text, pattern, from, is_plain)| {
+        search(lua, &shared, text, pattern, from, is_plain)
+    };
+    add("search", lua.create_function(search))?;
     let text = |_: &Lua, error: Value| Ok(error.as_error().map(text_of));
     add("text_of", lua.create_function(text))?;
     let digest = |_: &Lua, text: LuaString| {
@@ -391,7 +394,7 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
     add("encode", lua.create_function(encode))?;
     add("decode", lua.create_function(decode))?;
     add("pack", lua.create_function(pack))?;
-    add("unpack", lua.create_function(unpack))?;
+    add("unpack", lua.create_function(|lua, (text, from)| unpack(lua, text, from)))?;
     functions.raw_set("bit", bits::library(lua)?)?;
     functions.raw_set("struct", layouts::library(lua)?)?;
     functions.raw_set("null", Value::NULL)?;
@@ -404,7 +407,10 @@ fn functions(lua: &Lua, state: &State) -> mlua::Result<Table> {
 fn search(
     lua: &Lua,
     state: &State,
-    (text, pattern, from, is_plain): (LuaString, LuaString, i64, bool),
+    text: LuaString,
+    pattern: LuaString,
+    from: i64,
+    is_plain: bool,
 ) -> mlua::Result<MultiValue> {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     // Negative places count from the end.
@@ -459,7 +465,7 @@ fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<LuaString> {
 }
 
 /// The value that begins at a place of a text, and the number of bytes behind it.
-fn unpack(lua: &Lua, (text, from): (LuaString, usize)) -> mlua::Result<(Value, usize)> {
+fn unpack(lua: &Lua, text: LuaString, from: usize) -> mlua::Result<(Value, usize)> {
     let text = text.as_bytes();
     let mut rest = text.get(from..).unwrap_or_default();
     let value = msgpack::unpack(lua, &mut rest).map_err(|why| at_call(lua, why))?;

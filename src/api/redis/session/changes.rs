@@ -55,7 +55,7 @@ impl Client {
             Ok::<_, Reply>((reply?, caller.messages, written.unwrap_or_default()))
         };
         work.set_class(class.hash, node.costs.is_expensive(class));
-        let (keys, ctx) = ((&self.keyspace, reach), self.ctx());
+        let (keyspace, ctx) = (&self.keyspace, self.ctx());
         let only_reads = match self.read_index {
             ReadIndex::Shared => Some(Consistency::LOCAL),
             ReadIndex::ByLevel | ReadIndex::Confirmed => Some(self.own_consistency()),
@@ -63,15 +63,15 @@ impl Client {
         };
         let read = match only_reads {
             Some(consistency) => {
-                node.frontend.read_solo(keys, consistency, &change, work, ctx).await?
+                node.frontend.read_solo(keyspace, reach, consistency, &change, work, ctx).await?
             }
             None => None,
         };
-        let answer = |done: &Result<(Reply, _, Vec<Bytes>), Reply>| {
+        let answer = |done: &Result<(Reply, Vec<_>, Vec<Bytes>), Reply>| {
             let calls = script_calls.lock().as_ref().map(|calls: &ScriptCalls| calls.shown.clone());
             let logged = self.remote_caller.as_ref().zip(done.as_ref().ok());
-            let logged = logged.and_then(|(caller, done)| {
-                caller.logged(done, self.version, calls.unwrap_or_default())
+            let logged = logged.and_then(|(caller, (reply, messages, written))| {
+                caller.logged(reply, messages, written, self.version, calls.unwrap_or_default())
             });
             logged.unwrap_or_else(RemoteReplies::left_out)
         };
@@ -79,7 +79,7 @@ impl Client {
         let forwarded = self.remote_caller.as_deref().map(forwarded);
         let (revision, done) = match read {
             Some(done) => (0, done),
-            None => node.frontend.run_solo(keys, &change, forwarded, work, ctx).await?,
+            None => node.frontend.run_solo(keyspace, reach, &change, forwarded, work, ctx).await?,
         };
         let has_read = only_reads.is_some() && revision == 0;
         self.read_index = if has_read { ReadIndex::Confirmed } else { ReadIndex::Own };

@@ -87,7 +87,9 @@ impl RemoteCaller {
     /// What the log gets of a solo transaction. `None` if that is too large.
     pub(crate) fn logged(
         &self,
-        (reply, messages, written): &(Reply, Vec<Published>, Vec<Bytes>),
+        reply: &Reply,
+        messages: &[Published],
+        written: &[Bytes],
         version: Version,
         script_calls: Vec<Bytes>,
     ) -> Option<Bytes> {
@@ -101,8 +103,8 @@ impl RemoteCaller {
         };
         // Without these, messages are lost, caches are invalidated later, and MONITOR shows less.
         let messages =
-            if fits(&in_turns(messages.clone())) { messages.clone() } else { Vec::new() };
-        let written = if fits(written) { written.clone() } else { Vec::new() };
+            if fits(&in_turns(messages.to_vec())) { messages.to_vec() } else { Vec::new() };
+        let written = if fits(written) { written.to_vec() } else { Vec::new() };
         let script_calls = if fits(&script_calls) { script_calls } else { Vec::new() };
         (!replies.is_empty() && fits(&replies)).then(|| {
             RemoteReplies { replies, messages, written, script_calls, ..Default::default() }

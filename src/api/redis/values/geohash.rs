@@ -12,8 +12,15 @@ const BITS: u32 = 2 * STEPS;
 /// Redis' radius of the earth, in metres.
 const EARTH: f64 = 6_372_797.560_856;
 /// Web maps end at these degrees, and so does Redis.
-const LONGITUDES: (f64, f64) = (-180.0, 180.0);
-const LATITUDES: (f64, f64) = (-85.051_128_78, 85.051_128_78);
+const LONGITUDES: Degrees = Degrees { low: -180.0, high: 180.0 };
+const LATITUDES: Degrees = Degrees { low: -85.051_128_78, high: 85.051_128_78 };
+
+/// A range of longitudes or latitudes, with both ends.
+#[derive(Clone, Copy)]
+struct Degrees {
+    low: f64,
+    high: f64,
+}
 
 /// A place, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -57,12 +64,12 @@ fn gather(bits: u64) -> u32 {
 }
 
 /// Which of the equal parts of a range has this value. The end belongs to the last one.
-fn part(value: f64, (low, high): (f64, f64), steps: u32) -> u32 {
+fn part(value: f64, Degrees { low, high }: Degrees, steps: u32) -> u32 {
     let parts = 1_u32 << steps;
     (((value - low) / (high - low) * f64::from(parts)) as u32).min(parts - 1)
 }
 
-fn number(place: Point, latitudes: (f64, f64)) -> u64 {
+fn number(place: Point, latitudes: Degrees) -> u64 {
     spread(part(place.latitude, latitudes, STEPS))
         | spread(part(place.longitude, LONGITUDES, STEPS)) << 1
 }
@@ -70,7 +77,7 @@ fn number(place: Point, latitudes: (f64, f64)) -> u64 {
 impl Point {
     /// `None` if the place is beyond the edge of the map.
     pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Self> {
-        let is_within = |value: f64, (low, high): (f64, f64)| (low..=high).contains(&value);
+        let is_within = |value: f64, Degrees { low, high }: Degrees| (low..=high).contains(&value);
         let place = Self { longitude, latitude };
         (is_within(longitude, LONGITUDES) && is_within(latitude, LATITUDES)).then_some(place)
     }
@@ -82,7 +89,7 @@ impl Point {
 
     /// The middle of all places with a number.
     pub(crate) fn of(number: u64) -> Self {
-        let middle = |part: u32, (low, high): (f64, f64)| {
+        let middle = |part: u32, Degrees { low, high }: Degrees| {
             let parts = f64::from(1_u32 << STEPS);
             let at = |part: u32| low + f64::from(part) / parts * (high - low);
             ((at(part) + at(part + 1)) / 2.0).clamp(low, high)
@@ -97,7 +104,7 @@ impl Point {
     pub(crate) fn text(self) -> String {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         const COUNT: u32 = 10;
-        let number = number(self, (-90.0, 90.0));
+        let number = number(self, Degrees { low: -90.0, high: 90.0 });
         let letter = |at| char::from(LETTERS[(number >> (BITS - 5 * at) & 31) as usize]);
         (1..=COUNT).map(letter).chain(['0']).collect()
     }
@@ -145,7 +152,7 @@ impl Shape {
         };
         let up = (height / 2.0 / EARTH).to_degrees();
         let latitudes =
-            ((middle.latitude - up).max(LATITUDES.0), (middle.latitude + up).min(LATITUDES.1));
+            ((middle.latitude - up).max(LATITUDES.low), (middle.latitude + up).min(LATITUDES.high));
         // The degrees are shortest at the edge that is nearer to a pole.
         let narrow = latitudes.0.abs().max(latitudes.1.abs()).to_radians().cos();
         let part_of_turn = (width / 2.0 / (2.0 * EARTH * narrow)).min(1.0);
@@ -154,9 +161,13 @@ impl Shape {
         let (west, east) = (middle.longitude - aside, middle.longitude + aside);
         // Beyond the edge of the map, the other edge goes on.
         let longitudes = match () {
-            () if around => vec![LONGITUDES],
-            () if west < LONGITUDES.0 => vec![(LONGITUDES.0, east), (west + 360.0, LONGITUDES.1)],
-            () if east > LONGITUDES.1 => vec![(west, LONGITUDES.1), (LONGITUDES.0, east - 360.0)],
+            () if around => vec![(LONGITUDES.low, LONGITUDES.high)],
+            () if west < LONGITUDES.low => {
+                vec![(LONGITUDES.low, east), (west + 360.0, LONGITUDES.high)]
+            }
+            () if east > LONGITUDES.high => {
+                vec![(west, LONGITUDES.high), (LONGITUDES.low, east - 360.0)]
+            }
             () => vec![(west, east)],
         };
         let mut ranges = Vec::new();

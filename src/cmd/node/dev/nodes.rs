@@ -98,7 +98,7 @@ impl Nodes {
     ///
     /// # Errors
     /// If it ended for another reason, or cannot start.
-    pub(super) async fn restart(&mut self, (index, reason): (usize, StopReason)) -> Result<()> {
+    pub(super) async fn restart(&mut self, index: usize, reason: StopReason) -> Result<()> {
         match reason {
             StopReason::Failed(error) => Err(error),
             StopReason::Restart { .. } => self.0[index].restart().await,

@@ -48,7 +48,7 @@ struct Pace {
 }
 
 impl Pace {
-    fn keeps_up(&mut self, now: Time, (own, fastest): (u64, u64)) -> bool {
+    fn keeps_up(&mut self, now: Time, own: u64, fastest: u64) -> bool {
         let (goal, until) = std::mem::replace(&mut self.goal, (fastest, now + LENGTH));
         let is_recent = now < until;
         let keeps_up = own >= if is_recent { goal } else { fastest };
@@ -76,12 +76,19 @@ impl Grantor {
     }
 
     /// Grants or renews a lease, if the rules allow it and the follower keeps up.
-    pub(crate) fn grant(&self, request: (u64, Sequence), leading: &Leading) -> Option<Lease> {
+    pub(crate) fn grant(
+        &self,
+        follower: u64,
+        sequence: Sequence,
+        leading: &Leading,
+    ) -> Option<Lease> {
         let State { grants, paces } = &mut *self.state.lock();
-        let (now, follower) = (self.origin.elapsed(), request.0);
+        let now = self.origin.elapsed();
         paces.retain(|_, pace| now < pace.goal.1.max(pace.refused_until));
-        let keeps_up = paces.entry(follower).or_default().keeps_up(now, grants.progress(follower));
-        (self.is_enabled && keeps_up).then(|| grants.grant(now, request, leading, LENGTH))?
+        let (own, fastest) = grants.progress(follower);
+        let keeps_up = paces.entry(follower).or_default().keeps_up(now, own, fastest);
+        (self.is_enabled && keeps_up)
+            .then(|| grants.grant(now, follower, sequence, leading, LENGTH))?
     }
 
     /// Ends a lease that its holder has returned.
@@ -153,7 +160,7 @@ mod tests {
             is_joint: false,
             asker_votes: true,
         };
-        grantor.grant((follower, Sequence { boot: 1, number }), &leading).is_some()
+        grantor.grant(follower, Sequence { boot: 1, number }, &leading).is_some()
     }
 
     #[tokio::test(start_paused = true)]

@@ -132,7 +132,7 @@ impl Node {
     ) -> Option<(LeaseRead, Answer)> {
         let (own, last) = (&self.own_lease, self.log.last()?);
         let (lease, until) =
-            own.holder.lock().valid(own.origin.elapsed(), (last.term, last.index))?;
+            own.holder.lock().valid(own.origin.elapsed(), last.term, last.index)?;
         let applied = self.shared.applied();
         let Conflicts { last_write, clock } = if applied > last.index {
             Conflicts::default()

@@ -78,7 +78,8 @@ impl Grants {
     pub(crate) fn grant(
         &mut self,
         now: Time,
-        (follower, sequence): (u64, Sequence),
+        follower: u64,
+        sequence: Sequence,
         leading: &Leading,
         longest: Duration,
     ) -> Option<Lease> {
@@ -210,7 +211,7 @@ impl Holder {
 
     /// The lease and its end, if the log with this last entry has every entry that was committed
     /// before `now`. The read must also pass [`Lease::is_valid_in`].
-    pub(crate) fn valid(&self, now: Time, (term, index): (u64, u64)) -> Option<(Lease, Time)> {
+    pub(crate) fn valid(&self, now: Time, term: u64, index: u64) -> Option<(Lease, Time)> {
         self.held
             .filter(|(lease, until)| now < *until && term == lease.term && index >= lease.index)
     }

@@ -181,8 +181,8 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
         within_budget(1)?;
         // A value, or the beginning or the end of a table.
         let value = match token {
-            (_, Token::Value(value, _)) => value,
-            (at, Token::Mark(mark @ (b'[' | b'{'))) => {
+            Lexeme { kind: Token::Value(value, _), .. } => value,
+            Lexeme { at, kind: Token::Mark(mark @ (b'[' | b'{')) } => {
                 if open.len() == MAX_DEPTH {
                     let depth = MAX_DEPTH + 1;
                     return Err(format!(
@@ -192,7 +192,7 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
                 let table = lua.create_table().map_err(|error| text_of(&error))?;
                 token = tokens.next(lua);
                 let is_array = mark == b'[';
-                if matches!(token.1, Token::Mark(end) if end == mark + 2) {
+                if matches!(token.kind, Token::Mark(end) if end == mark + 2) {
                     Value::Table(table)
                 } else {
                     let place = if is_array {
@@ -213,7 +213,7 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
         loop {
             token = tokens.next(lua);
             let Some((table, place)) = open.last_mut() else {
-                return match token.1 {
+                return match token.kind {
                     Token::End => Ok(value),
                     _ => Err(expected("the end", &token)),
                 };
@@ -223,7 +223,7 @@ pub(super) fn decode(lua: &Lua, text: &[u8]) -> Result<Value, String> {
                 Destination::Key(key) => table.raw_set(key, value),
             };
             set.map_err(|error| text_of(&error))?;
-            match (&mut *place, &token.1) {
+            match (&mut *place, &token.kind) {
                 (Destination::Index(index), Token::Mark(b',')) => {
                     *index += 1;
                     token = tokens.next(lua);
@@ -262,7 +262,13 @@ enum Token {
     Invalid(&'static str),
 }
 
-fn expected(what: &str, (at, found): &(usize, Token)) -> String {
+/// A token, with the number of its first character.
+struct Lexeme {
+    at: usize,
+    kind: Token,
+}
+
+fn expected(what: &str, Lexeme { at, kind: found }: &Lexeme) -> String {
     let found = match found {
         Token::Value(_, kind) => kind,
         Token::Mark(b'[') => "T_ARR_BEGIN",
@@ -283,8 +289,8 @@ struct Tokens<'a> {
 }
 
 impl Tokens<'_> {
-    /// The next token, with the number of its first character.
-    fn next(&mut self, lua: &Lua) -> (usize, Token) {
+    /// The next token.
+    fn next(&mut self, lua: &Lua) -> Lexeme {
         while self.text.get(self.at).is_some_and(|byte| b" \t\r\n".contains(byte)) {
             self.at += 1;
         }
@@ -307,17 +313,17 @@ impl Tokens<'_> {
             _ => (Token::Invalid("invalid token"), 0),
         };
         self.at += length;
-        (start, token)
+        Lexeme { at: start, kind: token }
     }
 
     /// A string, which begins here.
-    fn string(&mut self, lua: &Lua) -> (usize, Token) {
+    fn string(&mut self, lua: &Lua) -> Lexeme {
         let start = self.at + 1;
         let mut value = Vec::new();
         self.at += 1;
         loop {
             let rest = &self.text[self.at..];
-            let invalid = |why| (self.at + 1, Token::Invalid(why));
+            let invalid = |why| Lexeme { at: self.at + 1, kind: Token::Invalid(why) };
             let (byte, length) = match rest {
                 [] => return invalid("unexpected end of string"),
                 [b'"', ..] => break,
@@ -347,19 +353,20 @@ impl Tokens<'_> {
             self.at += length;
         }
         self.at += 1;
-        match lua.create_string(&value) {
-            Ok(value) => (start, Token::Value(Value::String(value), "T_STRING")),
-            Err(_) => (start, Token::Invalid("too much text for the memory of a script")),
-        }
+        let kind = match lua.create_string(&value) {
+            Ok(value) => Token::Value(Value::String(value), "T_STRING"),
+            Err(_) => Token::Invalid("too much text for the memory of a script"),
+        };
+        Lexeme { at: start, kind }
     }
 
     /// The key of an object's next value, and the colon after it.
-    fn key(&mut self, lua: &Lua, token: (usize, Token)) -> Result<Destination, String> {
-        let (_, Token::Value(key @ Value::String(_), _)) = token else {
+    fn key(&mut self, lua: &Lua, token: Lexeme) -> Result<Destination, String> {
+        let Token::Value(key @ Value::String(_), _) = token.kind else {
             return Err(expected("object key string", &token));
         };
         match self.next(lua) {
-            (_, Token::Mark(b':')) => Ok(Destination::Key(key)),
+            Lexeme { kind: Token::Mark(b':'), .. } => Ok(Destination::Key(key)),
             other => Err(expected("colon", &other)),
         }
     }
