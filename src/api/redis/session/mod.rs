@@ -2,12 +2,11 @@
 //!
 //! - `client` has the state, `queue` the commands since MULTI, and `watched_fields` what the client
 //!   has read of its watched keys.
-//! - `changes` runs a read-modify-write on this node, which sees the client as a `caller`.
+//! - `solo` runs a read-modify-write on this node, which sees the client as a `caller`.
 //!   `forward` sends a command to another shard, where its `remote_replies` are `logged`.
 //! - `messaging` publishes and subscribes, and `monitoring` feeds MONITOR.
 
 pub(super) mod caller;
-mod changes;
 pub(super) mod client;
 mod forward;
 pub(super) mod logged;
@@ -15,4 +14,5 @@ mod messaging;
 pub(super) mod monitoring;
 pub(super) mod queue;
 pub(super) mod remote_replies;
+mod solo;
 pub(super) mod watched_fields;
