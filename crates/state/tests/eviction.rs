@@ -544,10 +544,10 @@ fn a_large_transaction_fits_once_the_keys_in_its_way_are_gone() {
 }
 
 #[test]
-fn a_draft_keeps_only_what_changes_the_state() {
+fn a_transaction_keeps_only_what_changes_the_state() {
     let mut machine = open_machine();
     apply_one(&mut machine, set("a", "1"));
-    let draft = |machine: &Machine| {
+    let optimistic = |machine: &Machine| {
         let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else {
             panic!("no view")
         };
@@ -558,7 +558,7 @@ fn a_draft_keeps_only_what_changes_the_state() {
         if_version: None,
         return_previous: false,
     };
-    let mut nothing = draft(&machine);
+    let mut nothing = optimistic(&machine);
     assert_eq!(
         nothing.write(delete("b")).unwrap(),
         Outcome::Deleted { existed: false, previous: None }
@@ -566,7 +566,7 @@ fn a_draft_keeps_only_what_changes_the_state() {
     assert_eq!(nothing.into_txn(), None);
 
     // Only what the outcome depends on is a condition.
-    let mut some = draft(&machine);
+    let mut some = optimistic(&machine);
     some.write(delete("b")).unwrap();
     some.write(delete("a")).unwrap();
     some.write(set("c", "1")).unwrap();
@@ -583,26 +583,26 @@ fn a_draft_keeps_only_what_changes_the_state() {
 
     // A client may be loading the value of a missing key. Its deletion ends the right to fill it.
     apply_one(&mut machine, Operation::ClaimFill { key: "b".into(), version: 0, ttl_ms: 1000 });
-    let mut fill = draft(&machine);
+    let mut fill = optimistic(&machine);
     fill.write(delete("b")).unwrap();
     assert!(fill.into_txn().is_some());
 }
 
 #[test]
-fn a_draft_refuses_the_write_that_is_too_much() {
+fn a_transaction_refuses_the_write_that_is_too_much() {
     let machine = open_machine();
     let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else {
         panic!("no view")
     };
-    let mut draft = OptimisticTxn::new(*view);
+    let mut optimistic = OptimisticTxn::new(*view);
     for key in 0..MAX_TXN_OPERATIONS {
-        draft.write(set(&key.to_string(), "")).unwrap();
+        optimistic.write(set(&key.to_string(), "")).unwrap();
     }
     assert!(matches!(
-        draft.write(set("more", "")),
+        optimistic.write(set("more", "")),
         Err(Error::Rejected(Rejection::WriteTooLarge { .. }))
     ));
-    let txn = draft.into_txn().unwrap();
+    let txn = optimistic.into_txn().unwrap();
     assert_eq!((txn.then.len(), txn.compares.len()), (MAX_TXN_OPERATIONS, 0));
 }
 

@@ -147,13 +147,13 @@ fn count_after(machine: &Machine, now: i64, keys: usize) -> Operation {
     let Found::View(view) = machine.read(&Query::Scan { keyspace: 0 }).found else {
         panic!("no view");
     };
-    let mut draft = OptimisticTxn::new(view.at(UnixMillis(now)));
+    let mut optimistic = OptimisticTxn::new(view.at(UnixMillis(now)));
     for key in 0..keys {
-        draft.get(&Bytes::from(format!("key-{key}")));
+        optimistic.get(&Bytes::from(format!("key-{key}")));
     }
     let count = Operation::Increment { key: "count".into(), delta: 1, initial: 0, ttl_ms: None };
-    draft.write(count).unwrap();
-    Operation::Txn(draft.into_txn().unwrap())
+    optimistic.write(count).unwrap();
+    Operation::Txn(optimistic.into_txn().unwrap())
 }
 
 #[test]

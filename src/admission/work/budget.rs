@@ -4,8 +4,8 @@
 //! iterator, a pattern, a function that Lua calls. Each function here is a checkpoint. It compares
 //! the request's *measured* time and memory with its limits, so it also notices what the code
 //! before it has used without telling. Every access to a key and every element of a
-//! [`Collection`](crate::admission::Collection) is such a checkpoint. A command needs one of its own
-//! only in a loop that has neither.
+//! [`Collection`](crate::admission::Collection) is such a checkpoint. A command needs one of its
+//! own only in a loop that has neither.
 //!
 //! Once a checkpoint fails, all later ones do, and `WorkBudget::run` discards the result. Outside
 //! of `WorkBudget::run` they all succeed.

@@ -22,7 +22,7 @@
 //! - Short work waits for nothing. A request that waits for memory holds none, and no thread.
 //! - A request has a permit for all that it keeps while it waits, beyond [`FEW_BYTES`].
 //! - At most one request uses more memory than its permit, and only while the node has some left.
-//!   Otherwise a change waits and begins again. None uses more than `request_bytes`.
+//!   Otherwise a transaction waits and begins again. None uses more than `request_bytes`.
 //! - Long work ends at its deadline, and soon after its client has gone.
 
 pub mod budget;
@@ -68,7 +68,7 @@ threshold! {
 /// needs a system call, and only the first one runs while the thread is preempted.
 const SHORT_TIME: Duration = Duration::from_micros(1500);
 threshold! {
-    /// The most memory of short work. A change of the largest value copies it once or twice.
+    /// The most memory of short work. A transaction of the largest value copies it once or twice.
     const SHORT_BYTES = 4 * 1024 * 1024, at least 1024;
 }
 /// A request may keep this much without a permit. The limit on connections bounds the sum.
@@ -128,7 +128,7 @@ struct Long {
     earned: Duration,
     client: Option<Presence>,
     /// Whether it keeps no results between its attempts, and so can wait for free memory.
-    is_change: bool,
+    is_txn: bool,
     /// The bytes for which an attempt has found no free memory.
     lacked: Option<usize>,
 }
@@ -167,11 +167,11 @@ impl WorkBudget {
         (self.class, self.is_expensive) = (Some(class), is_expensive);
     }
 
-    /// Comes before each attempt of a change. The previous attempt has been dropped.
+    /// Comes before each attempt of a transaction. The previous attempt has been dropped.
     pub(crate) async fn begin_attempt(&mut self) {
         self.forget_attempt();
         if let Some(long) = &mut self.long {
-            long.is_change = true;
+            long.is_txn = true;
         }
         if let Some(pool) = self.pool.as_ref().filter(|_| self.is_expensive && !self.is_long()) {
             pool.throttle().await;
@@ -355,10 +355,10 @@ impl WorkBudget {
 
     /// Ends an attempt for which the node has too little free memory now.
     fn lack_memory(&mut self, bytes: usize) -> Error {
-        let Some(long) = self.long.as_mut().filter(|long| long.is_change) else {
+        let Some(long) = self.long.as_mut().filter(|long| long.is_txn) else {
             return self.fail(Error::no_memory(bytes));
         };
-        // More each time, so that a change that never fits begins again only a few times.
+        // More each time, so that a transaction that never fits begins again only a few times.
         long.lacked = Some(long.lacked.map_or(bytes, |before| bytes.max(before + before / 8)));
         self.restart(bytes)
     }
@@ -575,8 +575,8 @@ impl Long {
     fn new(timeout: Duration, client: Option<Presence>) -> Self {
         let begun = Instant::now();
         let deadline = begun + timeout;
-        let (thread, slice, attained, earned, is_change, lacked) = Default::default();
-        Self { thread, slice, attained, begun, deadline, earned, client, is_change, lacked }
+        let (thread, slice, attained, earned, is_txn, lacked) = Default::default();
+        Self { thread, slice, attained, begun, deadline, earned, client, is_txn, lacked }
     }
 
     fn end_slice(&mut self) -> Option<Slice> {

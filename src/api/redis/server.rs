@@ -129,11 +129,11 @@ pub async fn serve(listeners: Listeners, deps: Deps, shutdown: impl Future<Outpu
     node.cluster
         .on_redis(Box::new(move |from, words| answer_member(&*answering.upgrade()?, from, words)));
     let (running, runtime) = (Arc::downgrade(&node), Handle::current());
-    node.cluster.on_run(Box::new(move |changes, deadline| {
-        let (running, runtime, count) = (running.upgrade(), runtime.clone(), changes.len());
+    node.cluster.on_run(Box::new(move |transactions, deadline| {
+        let (running, runtime, count) = (running.upgrade(), runtime.clone(), transactions.len());
         async move {
             match running {
-                Some(node) => remote::run::run_on(&runtime, node, changes, deadline).await,
+                Some(node) => remote::run::run_on(&runtime, node, transactions, deadline).await,
                 None => vec![Err(Error::Shutdown); count],
             }
         }

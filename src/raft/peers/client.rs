@@ -146,21 +146,21 @@ impl<'a> MemberClient<'a> {
         answer.results.into_iter().map(|result| self.forwarded(result)).collect()
     }
 
-    /// Has the leader run changes. Returns one result for each.
+    /// Has the leader run transactions. Returns one result for each.
     pub async fn run(
         &self,
-        changes: Vec<NumberedTxn>,
+        transactions: Vec<NumberedTxn>,
         deadline: Instant,
     ) -> Vec<Result<TxnResult>> {
-        let count = changes.len();
+        let count = transactions.len();
         let all = |error: Error| vec![Err(error); count];
-        let change = |NumberedTxn { number, commands, parents }| {
+        let encode = |NumberedTxn { number, commands, parents }| {
             let WriteNumber { start, number, term } = number;
             pb::NumberedChange { start, number, term, commands, traceparent: parents.traceparent() }
         };
         let request = pb::RunRequest {
             header: self.header(),
-            changes: changes.into_iter().map(change).collect(),
+            changes: transactions.into_iter().map(encode).collect(),
             timeout_ms: millis_left(deadline),
         };
         let answer = match self.ask_leader(&request, deadline).await {

@@ -258,14 +258,14 @@ impl peer_server::Peer for PeerService {
             let why = format!("a message has {count} changes, and at most {most} are allowed");
             return Err(self.host.refuse("TOO_MANY", why));
         }
-        let change = |change: pb::NumberedChange| {
-            let pb::NumberedChange { start, number, term, commands, traceparent } = change;
+        let decode = |transaction: pb::NumberedChange| {
+            let pb::NumberedChange { start, number, term, commands, traceparent } = transaction;
             let parents = Parents::of_traceparent(traceparent);
             NumberedTxn { number: state::WriteNumber { start, number, term }, commands, parents }
         };
-        let (changes, deadline) =
-            (request.changes.into_iter().map(change).collect(), deadline(request.timeout_ms));
-        let results = self.host.peers().runner().run(changes, deadline).await;
+        let (transactions, deadline) =
+            (request.changes.into_iter().map(decode).collect(), deadline(request.timeout_ms));
+        let results = self.host.peers().runner().run(transactions, deadline).await;
         let result = |result| match result {
             Ok(TxnResult { revision, answer }) => pb::RunResult { error: None, revision, answer },
             Err(error) => {

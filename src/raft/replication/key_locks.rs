@@ -1,10 +1,11 @@
-//! Lets changes succeed that depend on what they read, although others write the same keys all the
-//! time.
+//! Lets transactions succeed that depend on what they read, although others write the same keys all
+//! the time.
 //!
-//! Such a change fails if another write comes between, and its node tries again at once. So after a
-//! failure, the leader holds back what others write to these keys, until the change has succeeded,
-//! but not for long: the node may have given up. The leader sees each failure when it applies the
-//! log, so nodes need not ask. Nothing depends on it but the time that a change takes.
+//! Such a transaction fails if another write comes between, and its node tries again at once. So
+//! after a failure, the leader holds back what others write to these keys, until the transaction
+//! has succeeded, but not for long: the node may have given up. The leader sees each failure when
+//! it applies the log, so nodes need not ask. Nothing depends on it but the time that a transaction
+//! takes.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -27,14 +28,14 @@ use crate::{
     },
 };
 
-/// How long others wait for a change that does not come. A node needs some milliseconds to try
+/// How long others wait for a transaction that does not come. A node needs some milliseconds to try
 /// again.
 const SHORTEST: Duration = Duration::from_millis(50);
-/// The time for a large change, and for one that does not come in a shorter time.
+/// The time for a large transaction, and for one that does not come in a shorter time.
 const LONGEST: Duration = Duration::from_secs(1);
-/// For so long the keys of a change that has not come are remembered.
+/// For so long the keys of a transaction that has not come are remembered.
 const REMEMBERED: Duration = Duration::from_secs(3);
-/// The most of these changes.
+/// The most of these transactions.
 const MAX_REMEMBERED: usize = 32;
 
 /// The keys that are held for nodes, on the leader.
@@ -50,7 +51,7 @@ pub(crate) struct KeyLocks {
 struct Holds {
     /// The oldest one comes first.
     present: Vec<Hold>,
-    /// Those that have ended without the change.
+    /// Those that have ended without the transaction.
     given_up: VecDeque<Hold>,
     /// How many have ended.
     ended: u64,
@@ -65,7 +66,7 @@ struct Hold {
     length: Duration,
 }
 
-/// A change in an entry that depends on what it read.
+/// A transaction in an entry that depends on what it read.
 #[derive(Debug)]
 pub(crate) struct Dependent {
     /// Its place in the entry.
@@ -86,9 +87,9 @@ impl KeyLocks {
         done
     }
 
-    /// Reports the outcomes of an entry with these changes.
-    pub(crate) fn applied(&self, changes: Vec<Dependent>, outcomes: &[Applied]) {
-        for Dependent { place, node, keys, is_large } in changes {
+    /// Reports the outcomes of an entry with these transactions.
+    pub(crate) fn applied(&self, transactions: Vec<Dependent>, outcomes: &[Applied]) {
+        for Dependent { place, node, keys, is_large } in transactions {
             let outcome = outcomes.get(place).map(|applied| &applied.outcome);
             let has_failed = matches!(outcome, Some(Outcome::Txn { succeeded: false, .. }));
             if !has_failed && !self.any.load(Ordering::Relaxed)
@@ -122,8 +123,8 @@ impl KeyLocks {
         }
     }
 
-    /// Whether a command must wait, because it touches a key that is held for another change. The
-    /// change that has waited for the longest time comes first.
+    /// Whether a command must wait, because it touches a key that is held for another transaction.
+    /// The transaction that has waited for the longest time comes first.
     pub(crate) fn stop(&self, command: &Bytes) -> bool {
         if !self.any.load(Ordering::Relaxed) || !Shortcut::KeyLocks.is_on() {
             return false;
@@ -171,7 +172,7 @@ impl Holds {
 }
 
 impl Dependent {
-    /// The changes among the commands of an entry.
+    /// The transactions among the commands of an entry.
     pub(crate) fn among(commands: &[Command]) -> Vec<Self> {
         let dependent = |(place, command)| {
             let node = node_of_optimistic(command)?;
@@ -184,7 +185,7 @@ impl Dependent {
     }
 }
 
-/// The node that will try the change again if a key has changed. `None` for other commands.
+/// The node that will try the transaction again if a key has changed. `None` for other commands.
 ///
 /// The leader's batches count as another node. Otherwise they would starve its long scripts.
 fn node_of_optimistic(command: &Command) -> Option<u64> {
@@ -250,7 +251,7 @@ mod tests {
         }
     }
 
-    /// Reports that a node's change of a key was applied, or failed.
+    /// Reports that a node's transaction of a key was applied, or failed.
     fn apply(held: &KeyLocks, node: u64, key: &str, succeeded: bool) {
         let outcome = Outcome::Txn { succeeded, results: Vec::new() };
         let applied = Applied { revision: 1, clock: UnixMillis(0), outcome };
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_failed_comes_before_other_writes_of_its_keys() {
+    fn a_transaction_that_failed_comes_before_other_writes_of_its_keys() {
         let held = KeyLocks::default();
         apply(&held, 1, "hot", true);
         assert!(!is_stopped(&held, 2, "hot", false), "it did not fail");
@@ -298,7 +299,7 @@ mod tests {
         held.changed().await;
         assert!(!is_stopped(&held, 2, "hot", false));
         assert!(begun.elapsed() < 2 * SHORTEST);
-        // The change takes longer than that.
+        // The transaction takes longer than that.
         apply(&held, 1, "hot", false);
         tokio::time::advance(3 * SHORTEST).await;
         assert!(is_stopped(&held, 2, "hot", false));

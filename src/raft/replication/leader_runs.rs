@@ -1,4 +1,5 @@
-//! Changes that the leader runs for the clients of all nodes, because they read before they write.
+//! Transactions that the leader runs for the clients of all nodes, because they read before they
+//! write.
 //!
 //! This module only passes them on. What they mean is the business of the protocol of the client,
 //! which the node sets with [`Runner::set`].
@@ -15,7 +16,7 @@ use crate::{
     state::WriteNumber,
 };
 
-/// A change of a client.
+/// A transaction of a client.
 #[derive(Debug, Clone)]
 pub struct NumberedTxn {
     /// The number by which the client's node finds the answer in the log.
@@ -26,47 +27,47 @@ pub struct NumberedTxn {
     pub parents: Parents,
 }
 
-/// What became of a change.
+/// What became of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnResult {
-    /// The revision after the change.
+    /// The revision after the transaction.
     pub revision: u64,
     /// The answer to its client. If it is empty, nothing was applied, and the client's node must
-    /// run the change itself.
+    /// run the transaction itself.
     pub answer: Bytes,
 }
 
 impl TxnResult {
-    /// Nothing was applied, and the client's node must run the change itself.
+    /// Nothing was applied, and the client's node must run the transaction itself.
     pub const FALLBACK: Self = Self { revision: 0, answer: Bytes::new() };
 }
 
-/// Runs changes on this node, which must lead. Returns a result for each.
+/// Runs transactions on this node, which must lead. Returns a result for each.
 pub type RunTxns = Box<
     dyn Fn(Vec<NumberedTxn>, Instant) -> BoxFuture<'static, Vec<Result<TxnResult>>> + Send + Sync,
 >;
 
-/// Runs changes once a protocol has said how.
+/// Runs transactions once a protocol has said how.
 #[derive(Default)]
 pub struct Runner(OnceLock<RunTxns>);
 
 impl Runner {
-    /// Runs changes in this way from now on. Only the first call counts.
+    /// Runs transactions in this way from now on. Only the first call counts.
     pub fn set(&self, run: RunTxns) {
         let _ = self.0.set(run);
     }
 
-    /// Runs changes, and returns a result for each.
+    /// Runs transactions, and returns a result for each.
     pub async fn run(
         &self,
-        changes: Vec<NumberedTxn>,
+        transactions: Vec<NumberedTxn>,
         deadline: Instant,
     ) -> Vec<Result<TxnResult>> {
         match self.0.get() {
-            Some(run) => run(changes, deadline).await,
+            Some(run) => run(transactions, deadline).await,
             None => {
                 let why = "the leader has no port for this protocol".to_owned();
-                vec![Err(Error::Unimplemented(why)); changes.len()]
+                vec![Err(Error::Unimplemented(why)); transactions.len()]
             }
         }
     }

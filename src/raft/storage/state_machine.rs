@@ -139,7 +139,7 @@ impl SharedState {
         &self.kept_outcomes
     }
 
-    /// The keys that the leader holds for changes.
+    /// The keys that the leader holds for transactions.
     pub(crate) fn key_locks(&self) -> &Arc<KeyLocks> {
         &self.key_locks
     }

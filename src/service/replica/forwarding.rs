@@ -86,10 +86,10 @@ impl Forward for NumberedTxn {
     async fn send(
         node: &Node,
         leader: &NodeRef,
-        changes: Vec<Self>,
+        transactions: Vec<Self>,
         deadline: Instant,
     ) -> Vec<Result<TxnResult>> {
-        node.client(leader).run(changes, deadline).await
+        node.client(leader).run(transactions, deadline).await
     }
 }
 

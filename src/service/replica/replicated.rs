@@ -55,8 +55,8 @@ const LARGE_BYTES: usize = 16 * 1024;
 /// The most elements of lists that a transaction compares. That takes some tenths of a second, in
 /// which all other requests wait.
 const MAX_COMPARED: usize = 20_000_000;
-/// The most bytes of the answer to a change that the leader runs, and logs. With more, the client's
-/// node runs it.
+/// The most bytes of the answer to a transaction that the leader runs, and logs. With more, the
+/// client's node runs it.
 pub const MAX_RUN_ANSWER_BYTES: usize = 64 * 1024;
 /// After a lost answer, a leader that lives has so much time to apply the write.
 pub(crate) const LOST_ANSWER: Duration = Duration::from_millis(500);
@@ -75,8 +75,9 @@ pub struct ReplicatedCache {
     forward_large: Forwarder<EncodedCommand>,
     turn_of_large: Mutex<()>,
     pub(super) returned_copies: ReturnedCopies,
-    /// For cheap changes, and for expensive ones. A message is answered when its last change is.
-    forward_changes: [Forwarder<NumberedTxn>; 2],
+    /// For cheap transactions, and for expensive ones. A message is answered when its last
+    /// transaction is.
+    forward_txns: [Forwarder<NumberedTxn>; 2],
     /// Requests for the leader's read index, each shared by many reads.
     remote_rounds: ReadIndex,
     /// The same for reads under the leader's lease.
@@ -107,7 +108,7 @@ impl ReplicatedCache {
     pub fn new(node: Arc<Node>, on_forward: Arc<dyn Fn() + Send + Sync>) -> Arc<Self> {
         let (forward, forward_optimistic) =
             (Forwarder::start(node.clone()), Forwarder::start(node.clone()));
-        let forward_changes = [(); 2].map(|()| Forwarder::start(node.clone()));
+        let forward_txns = [(); 2].map(|()| Forwarder::start(node.clone()));
         let remote = |lease: bool| {
             let asking = node.clone();
             ReadIndex::start(
@@ -130,7 +131,7 @@ impl ReplicatedCache {
             node,
             forward,
             forward_optimistic,
-            forward_changes,
+            forward_txns,
             remote_rounds,
             remote_leases,
             on_forward,
@@ -212,36 +213,36 @@ impl ReplicatedCache {
         }
     }
 
-    /// Has the leader run a change, which may be this node.
-    async fn run_once(&self, change: &NumberedTxn, deadline: Instant) -> Result<TxnResult> {
+    /// Has the leader run a transaction, which may be this node.
+    async fn run_once(&self, transaction: &NumberedTxn, deadline: Instant) -> Result<TxnResult> {
         self.check_quorum()?;
         if self.node.is_leader() {
             let runner = self.node.peers().runner();
-            return only(runner.run(vec![change.clone()], deadline).await)?;
+            return only(runner.run(vec![transaction.clone()], deadline).await)?;
         }
         if self.node.leader().is_none() {
             return Err(Error::NotLeader { leader: None });
         }
         (self.on_forward)();
-        let queue = &self.forward_changes[usize::from(is_expensive(&change.commands))];
+        let queue = &self.forward_txns[usize::from(is_expensive(&transaction.commands))];
         let step = step("forward");
         queue
             .send(
-                NumberedTxn { parents: step.parents(), ..change.clone() },
+                NumberedTxn { parents: step.parents(), ..transaction.clone() },
                 MAX_RUN_ANSWER_BYTES,
                 deadline,
             )
             .await
     }
 
-    /// Has the leader run a numbered change. If its answer is lost, finds it in the log.
+    /// Has the leader run a numbered transaction. If its answer is lost, finds it in the log.
     async fn run_numbered(
         &self,
-        change: &NumberedTxn,
+        transaction: &NumberedTxn,
         write: &mut OwnWrite,
         deadline: Instant,
     ) -> Result<TxnResult> {
-        let mut answer = pin!(self.run_once(change, deadline));
+        let mut answer = pin!(self.run_once(transaction, deadline));
         let (outcome_in_log, is_lost) = tokio::select! {
             biased;
             answer = &mut answer => match answer {
@@ -568,13 +569,13 @@ impl Cache for ReplicatedCache {
                 Some(number) => self.node.begin_write_as(number).ok_or_else(term_is_over)?,
                 None => self.node.begin_write(),
             };
-            let change = NumberedTxn {
+            let transaction = NumberedTxn {
                 number: own.number(),
                 commands: commands.clone(),
                 parents: Parents::current(),
             };
-            match self.run_numbered(&change, &mut own, deadline).await {
-                // These errors mean that the change had no effect.
+            match self.run_numbered(&transaction, &mut own, deadline).await {
+                // These errors mean that the transaction had no effect.
                 Err(error @ (Error::NotLeader { .. } | Error::Unavailable(_))) => {
                     self.pause(deadline, error).boxed().await?;
                 }

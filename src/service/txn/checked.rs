@@ -1,9 +1,9 @@
-//! [`CheckedTxn`]: checks the caller's rights while a change runs on a copy, and keeps the error
-//! that aborts it.
+//! [`CheckedTxn`]: checks the caller's rights while a transaction runs on a copy, and keeps the
+//! error that aborts it.
 //!
-//! A right is checked before its key is touched. Otherwise the time that a change takes, or the way
-//! in which it fails, would tell what a hidden key has. Each access is also a checkpoint of the
-//! request's [`budget`].
+//! A right is checked before its key is touched. Otherwise the time that a transaction takes, or
+//! the way in which it fails, would tell what a hidden key has. Each access is also a checkpoint of
+//! the request's [`budget`].
 
 use bytes::Bytes;
 
@@ -38,7 +38,7 @@ pub struct CheckedTxn<'a> {
     reach: Option<&'a Reach>,
     /// The error that has aborted the transaction. Nothing is allowed afterwards.
     aborted: &'a mut Option<Error>,
-    /// The number of writes by other changes before this one.
+    /// The number of writes by other transactions before this one.
     others: usize,
 }
 
@@ -201,7 +201,8 @@ impl<'a> CheckedTxn<'a> {
         txn.attempt(|txn| run(&mut CheckedTxn { txn, check, reach, aborted, others }))
     }
 
-    /// Whether the state was so when the change began. It must be asked before its first operation.
+    /// Whether the state was so when the transaction began. It must be asked before its first
+    /// operation.
     ///
     /// # Errors
     /// If the caller may not read the key.

@@ -63,16 +63,17 @@ struct Attempt<'a> {
 }
 
 impl Frontend {
-    /// Runs `change` on a copy of the keyspace, and proposes its write set. After a conflict,
-    /// nothing is applied, and `change` runs again on the new state. `change` also gets the time
-    /// from which remaining TTLs count.
+    /// Runs `transaction` on a copy of the keyspace, and proposes its write set. After a conflict,
+    /// nothing is applied, and `transaction` runs again on the new state. `transaction` also gets
+    /// the time from which remaining TTLs count.
     ///
     /// The caller's permissions are checked at each key. If one is missing, nothing is applied.
     ///
     /// If `work` [must wait](WorkBudget::must_wait) afterwards, nothing was applied, and the caller
     /// must run the transaction again.
     ///
-    /// Returns the revision after the writes, or 0 if there were none, with what `change` returned.
+    /// Returns the revision after the writes, or 0 if there were none, with what `transaction`
+    /// returned.
     ///
     /// # Errors
     /// As [`Frontend::write`], and `ResourceExhausted` if conflicts last until the deadline.
@@ -80,7 +81,7 @@ impl Frontend {
         &self,
         keyspace: &KeyspaceName,
         reach: &Reach,
-        change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        transaction: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         forwarded: Option<ForwardedTxn<'_, T>>,
         work: &mut WorkBudget,
         ctx: Ctx,
@@ -90,7 +91,7 @@ impl Frontend {
         let key = (keyspace.clone(), ctx.role);
         let forwarded = forwarded.as_ref();
         let attempt = |is_head| Attempt { group: &key, reach, is_head };
-        let first = self.run_once(attempt(false), &change, forwarded, work, ctx);
+        let first = self.run_once(attempt(false), &transaction, forwarded, work, ctx);
         let read_set = match first.await? {
             CommitResult::Committed(revision, done) => return Ok((revision, done)),
             CommitResult::Conflict(read_set) => read_set,
@@ -110,7 +111,7 @@ impl Frontend {
         let _head = head.await.map_err(|_| contended())?;
         while !ctx.remaining(begun).timeout.is_zero() {
             let ctx = ctx.remaining(begun);
-            let retried = self.run_once(attempt(true), &change, forwarded, work, ctx);
+            let retried = self.run_once(attempt(true), &transaction, forwarded, work, ctx);
             if let CommitResult::Committed(revision, done) = retried.await? {
                 return Ok((revision, done));
             }
@@ -119,8 +120,9 @@ impl Frontend {
         Err(contended())
     }
 
-    /// As [`Frontend::run_solo`] for a change that only reads, on a copy with this consistency.
-    /// That saves a follower the round trip for the lease. `None` if the change writes after all.
+    /// As [`Frontend::run_solo`] for a transaction that only reads, on a copy with this
+    /// consistency. That saves a follower the round trip for the lease. `None` if the transaction
+    /// writes after all.
     ///
     /// # Errors
     /// As [`Frontend::read`].
@@ -129,12 +131,12 @@ impl Frontend {
         keyspace: &KeyspaceName,
         reach: &Reach,
         consistency: Consistency,
-        change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        transaction: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<Option<T>> {
         let (optimistic, done) =
-            self.run_unproposed(keyspace, reach, consistency, change, work, ctx).await?;
+            self.run_unproposed(keyspace, reach, consistency, transaction, work, ctx).await?;
         Ok(work.enter(|| optimistic.into_txn().is_none()).then_some(done))
     }
 
@@ -166,7 +168,7 @@ impl Frontend {
         keyspace: &KeyspaceName,
         reach: &Reach,
         consistency: Consistency,
-        change: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        transaction: impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<(OptimisticTxn, T)> {
@@ -174,7 +176,7 @@ impl Frontend {
         let (id, view) = self.frozen_within(keyspace, reach, consistency, ctx).await?;
         work.begin_attempt().await;
         let mut optimistic = OptimisticTxn::new(view);
-        let done = self.run_on_copy(id, reach, &mut optimistic, &change, work, ctx)?;
+        let done = self.run_on_copy(id, reach, &mut optimistic, &transaction, work, ctx)?;
         Ok((optimistic, done))
     }
 
@@ -196,7 +198,7 @@ impl Frontend {
     async fn run_once<T>(
         &self,
         Attempt { group, reach, is_head }: Attempt<'_>,
-        change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        transaction: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         forwarded: Option<&ForwardedTxn<'_, T>>,
         work: &mut WorkBudget,
         ctx: Ctx,
@@ -209,12 +211,12 @@ impl Frontend {
                 self.frozen_within(keyspace, reach, consistency, ctx.remaining(begun)).await?;
             work.begin_attempt().await;
             let mut optimistic = OptimisticTxn::new(view);
-            let done = self.run_on_copy(id, reach, &mut optimistic, change, work, ctx)?;
+            let done = self.run_on_copy(id, reach, &mut optimistic, transaction, work, ctx)?;
             if consistency == Consistency::Linearizable {
                 break (optimistic, done);
             }
-            // The log checks what is in the read set, and only if the change writes. Otherwise the
-            // change runs again, or a quorum confirms what it has read.
+            // The log checks what is in the read set, and only if the transaction writes. Otherwise
+            // the transaction runs again, or a quorum confirms what it has read.
             consistency = Consistency::Linearizable;
             if !optimistic.is_complete() {
                 continue;
@@ -228,8 +230,8 @@ impl Frontend {
         };
         // Only the time that this attempt has earned is new.
         let ctx = Ctx { timeout: ctx.timeout + (work.extend(ctx).timeout - before), ..ctx };
-        // This frees the copies of what the change has written. Without writes, the result stands
-        // even if the deadline has passed.
+        // This frees the copies of what the transaction has written. Without writes, the result
+        // stands even if the deadline has passed.
         let digest = optimistic.digest();
         let txn = work.enter(|| {
             let txn = if is_head { optimistic.into_retried_txn() } else { optimistic.into_txn() };
@@ -264,14 +266,14 @@ impl Frontend {
         Ok(CommitResult::Committed(revision, done))
     }
 
-    /// Runs a change on a copy, and checks the rights of its caller. A failed change may have
-    /// ignored the reason.
+    /// Runs a transaction on a copy, and checks the rights of its caller. A failed transaction may
+    /// have ignored the reason.
     fn run_on_copy<T>(
         &self,
         id: u32,
         reach: &Reach,
         optimistic: &mut OptimisticTxn,
-        change: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
+        transaction: &impl Fn(&mut CheckedTxn<'_>, UnixMillis) -> T,
         work: &mut WorkBudget,
         ctx: Ctx,
     ) -> Result<T> {
@@ -279,12 +281,12 @@ impl Frontend {
             |part: &Extent<'_>, right| self.cache.permissions().check_right(id, part, right, ctx);
         let (now, mut aborted) = (optimistic.clock(), None);
         let done = work.run(|| {
-            change(&mut CheckedTxn::new(optimistic, &check, &mut aborted).within(reach), now)
+            transaction(&mut CheckedTxn::new(optimistic, &check, &mut aborted).within(reach), now)
         });
         aborted.map_or(done, Err)
     }
 
-    /// Whether the keys still have what a change has found there.
+    /// Whether the keys still have what a transaction has found there.
     pub(crate) async fn is_present(
         &self,
         keyspace: &KeyspaceName,
@@ -515,22 +517,23 @@ pub(crate) mod tests {
         assert_eq!(node.writes.load(Relaxed), 1, "the log gets it");
     }
 
-    /// Runs changes at the same time. Each counts in one key, and then does something else.
+    /// Runs transactions at the same time. Each counts in one key, and then does something else.
     async fn run_together<T>(
         node: &Node,
-        changes: usize,
+        transactions: usize,
         then: impl Fn(usize, &mut CheckedTxn<'_>) -> T,
     ) -> Vec<Result<(i64, T)>> {
         let (frontend, keyspace) = (node.frontend(), KeyspaceName::default());
         let (frontend, keyspace, then) = (&frontend, &keyspace, &then);
-        let done = join_all((0..changes).map(|n| {
-            let change = move |optimistic: &mut CheckedTxn<'_>, _| match optimistic.write(visit()) {
-                Ok(Outcome::Incremented { value, .. }) => (value, then(n, optimistic)),
-                other => panic!("{other:?}"),
-            };
+        let done = join_all((0..transactions).map(|n| {
+            let transaction =
+                move |optimistic: &mut CheckedTxn<'_>, _| match optimistic.write(visit()) {
+                    Ok(Outcome::Incremented { value, .. }) => (value, then(n, optimistic)),
+                    other => panic!("{other:?}"),
+                };
             async move {
                 let (mut work, ctx) = (WorkBudget::unlimited(), Ctx::default());
-                frontend.run_solo(keyspace, &Reach::NoKeys, change, None, &mut work, ctx).await
+                frontend.run_solo(keyspace, &Reach::NoKeys, transaction, None, &mut work, ctx).await
             }
         }));
         done.await.into_iter().map(|done| Ok(done?.1)).collect()
@@ -549,21 +552,21 @@ pub(crate) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn transactions_of_one_key_conflict_only_once() {
-        const CHANGES: usize = 100;
+        const TRANSACTIONS: usize = 100;
         let node = Node::open();
-        let done = run_together(&node, CHANGES, |_, _| ()).await;
+        let done = run_together(&node, TRANSACTIONS, |_, _| ()).await;
         let mut values: Vec<_> = done.into_iter().map(|done| done.unwrap().0).collect();
         values.sort_unstable();
-        assert_eq!(values, (1..=CHANGES as i64).collect::<Vec<_>>());
+        assert_eq!(values, (1..=TRANSACTIONS as i64).collect::<Vec<_>>());
         // All begin at the same time, so all but one conflict.
-        assert_eq!(node.writes.load(Relaxed), 2 * CHANGES - 1);
+        assert_eq!(node.writes.load(Relaxed), 2 * TRANSACTIONS - 1);
     }
 
     #[tokio::test]
-    async fn a_change_fails_without_others() {
-        const CHANGES: usize = 20;
+    async fn a_transaction_fails_without_others() {
+        const TRANSACTIONS: usize = 20;
         let node = Node { full_at: "large".into(), hidden: "secret".into(), ..Node::open() };
-        let done = run_together(&node, CHANGES, |n, optimistic| match n {
+        let done = run_together(&node, TRANSACTIONS, |n, optimistic| match n {
             7 => drop(optimistic.get(&"secret".into())),
             13 => drop(optimistic.write(set("large", 1)).unwrap()),
             // It fits into a transaction of its own.
@@ -598,14 +601,14 @@ pub(crate) mod tests {
         let (frontend, keyspace) = (node.frontend(), KeyspaceName::default());
         let watched =
             Compare { key: "visits".into(), test: Test::Unchanged { version: 0, deadline: None } };
-        let change = |optimistic: &mut CheckedTxn<'_>, _| {
+        let transaction = |optimistic: &mut CheckedTxn<'_>, _| {
             let holds = optimistic.holds(&watched).unwrap();
             holds.then(|| optimistic.write(visit()).unwrap());
             holds
         };
         let done = join_all((0..20).map(async |_| {
             let (mut work, ctx) = (WorkBudget::default(), Ctx::default());
-            frontend.run_solo(&keyspace, &Reach::NoKeys, change, None, &mut work, ctx).await
+            frontend.run_solo(&keyspace, &Reach::NoKeys, transaction, None, &mut work, ctx).await
         }))
         .await;
         assert_eq!(done.into_iter().filter(|done| done.as_ref().unwrap().1).count(), 1);

@@ -113,8 +113,8 @@ async fn registered(client: &Client, library: &Library) -> Result<Vec<Function>,
     let text = library.script();
     let plan =
         lua::plan(&Script { text, keys: Vec::new(), arguments, only_reads: true }, table::find);
-    let Plan::Optimistic(change) = plan else { return Ok(Vec::new()) };
-    let reply = client.run_without_keys(&change).await?;
+    let Plan::Optimistic(transaction) = plan else { return Ok(Vec::new()) };
+    let reply = client.run_without_keys(&transaction).await?;
     let Reply::Array(all) = reply else { return Err(reply) };
     let text = |reply: &Reply| match reply {
         Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),

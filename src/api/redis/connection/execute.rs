@@ -34,10 +34,10 @@ impl Handler<'_> {
     ) -> Result<(), End> {
         match plan {
             Plan::Operations(operations) => self.join(operations, origin).await,
-            Plan::Optimistic(change) => {
+            Plan::Optimistic(transaction) => {
                 self.settle_pipeline().await?;
                 // Boxed, or every MULTI and EXEC would copy its size.
-                Box::pin(self.run_solo(&change, &origin, writes)).await?;
+                Box::pin(self.run_solo(&transaction, &origin, writes)).await?;
             }
             Plan::Publish(published) => {
                 self.settle_pipeline().await?;
@@ -52,7 +52,7 @@ impl Handler<'_> {
     /// Runs a command on its own copy. Those before it have their replies.
     async fn run_solo(
         &mut self,
-        change: &ReadModifyWrite,
+        transaction: &ReadModifyWrite,
         origin: &Origin<'_>,
         writes: bool,
     ) -> Result<(), End> {
@@ -74,7 +74,7 @@ impl Handler<'_> {
             true => Err(unread()),
             false => run_with_restarts!(
                 work,
-                self.client.transact_anywhere(change, origin, writes, &mut work).await,
+                self.client.transact_anywhere(transaction, origin, writes, &mut work).await,
                 self.wait_for_turn(&mut work).await?
             ),
         };
@@ -95,7 +95,7 @@ impl Handler<'_> {
     /// The same for a command that has planned operations.
     pub(super) async fn run_plain_solo(&mut self, command: RemoteCommand) -> Result<(), End> {
         match command.to_txn() {
-            Ok(change) => self.run_solo(&change, &Origin::Remote(command), true).await,
+            Ok(transaction) => self.run_solo(&transaction, &Origin::Remote(command), true).await,
             Err(error) => self.answer(error.into()).await,
         }
     }

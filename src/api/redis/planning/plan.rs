@@ -153,10 +153,10 @@ impl Plan {
     /// Changes keys depending on what they have.
     pub(crate) fn optimistic<const N: usize>(
         keys: [&Bytes; N],
-        change: impl Fn(&mut CheckedTxn<'_>) -> Result<Reply, Reply> + Send + Sync + 'static,
+        transaction: impl Fn(&mut CheckedTxn<'_>) -> Result<Reply, Reply> + Send + Sync + 'static,
     ) -> Result<Self, Reply> {
         keys.iter().try_for_each(|key| validate_key(key))?;
-        Ok(Self::Optimistic(Box::new(move |txn, _| change(txn))))
+        Ok(Self::Optimistic(Box::new(move |txn, _| transaction(txn))))
     }
 
     /// Runs the plan on a copy of the keyspace.
@@ -167,10 +167,10 @@ impl Plan {
         }
         let reply = match self {
             Self::Publish(published) => caller.publish(published, txn),
-            Self::Optimistic(change) => {
+            Self::Optimistic(transaction) => {
                 let before = caller.messages.len();
                 // A command that fails midway changes nothing, and a script publishes nothing.
-                let done = txn.attempt(|txn| change(txn, caller));
+                let done = txn.attempt(|txn| transaction(txn, caller));
                 done.inspect_err(|_| caller.messages.truncate(before))
             }
             Self::Operations(operations) => {

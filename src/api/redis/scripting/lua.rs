@@ -107,7 +107,7 @@ fn compile(lua: &Lua, text: &[u8], name: &str) -> mlua::Result<Function> {
     function
 }
 
-/// Plans a script as a change.
+/// Plans a script as a transaction.
 pub(crate) fn plan(script: &Script, find_command: FindCommand) -> Plan {
     let script = script.clone();
     Plan::Optimistic(Box::new(move |txn, caller| run(&script, find_command, txn, caller)))

@@ -1,4 +1,4 @@
-//! The client for which a [`ReadModifyWrite`] runs, as far as the change needs it.
+//! The client for which a [`ReadModifyWrite`] runs, as far as the transaction needs it.
 
 use bytes::Bytes;
 
@@ -14,14 +14,14 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The most bytes of the calls of a change that MONITOR shows.
+/// The most bytes of the calls of a transaction that MONITOR shows.
 const MAX_CALL_BYTES: usize = 32 * 1024;
 
-/// A change that depends on what it reads. It runs again if another client was faster.
+/// A transaction that depends on what it reads. It runs again if another client was faster.
 pub(crate) type ReadModifyWrite =
     Box<dyn Fn(&mut CheckedTxn<'_>, &mut Caller<'_>) -> Result<Reply, Reply> + Send + Sync>;
 
-/// The commands that the scripts of a change have called, for MONITOR.
+/// The commands that the scripts of a transaction have called, for MONITOR.
 #[derive(Default)]
 pub(crate) struct ScriptCalls {
     pub(crate) shown: Vec<Bytes>,
@@ -35,12 +35,12 @@ pub(crate) struct Caller<'a> {
     pub(crate) date_ahead_ms: i64,
     /// The messages of a transaction or a script. They leave once its writes have taken effect.
     pub(crate) messages: Vec<Published>,
-    /// Whether the change needs the client, and this node does not have it.
+    /// Whether the transaction needs the client, and this node does not have it.
     pub(crate) needs_client: bool,
     /// Set if they are wanted.
     pub(crate) script_calls: Option<ScriptCalls>,
     channels: &'a Channels,
-    /// `None` if the leader runs the change for another node.
+    /// `None` if the leader runs the transaction for another node.
     client: Option<&'a Client>,
     role: RoleId,
     /// The name of the client's role, if its node has told the leader.
@@ -56,7 +56,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// A client whose change the leader runs.
+    /// A client whose transaction the leader runs.
     pub(crate) fn on_leader(
         now: UnixMillis,
         channels: &'a Channels,
@@ -83,7 +83,7 @@ impl<'a> Caller<'a> {
         own.or(self.remote_role.map(str::to_owned)).filter(|name| !name.is_empty())
     }
 
-    /// The client. Without it, the change fails, and its own node must run it.
+    /// The client. Without it, the transaction fails, and its own node must run it.
     pub(crate) fn client(&mut self) -> Result<&'a Client, Reply> {
         self.needs_client |= self.client.is_none();
         self.client.ok_or(Reply::Null)

@@ -28,11 +28,11 @@ use crate::{
 };
 
 impl Client {
-    /// Runs a change, and returns its reply. If its work must wait, it has no effect yet. The
+    /// Runs a transaction, and returns its reply. If its work must wait, it has no effect yet. The
     /// errors are those that [abort](crate::error::Error::aborts) it.
     pub(crate) async fn transact(
         &mut self,
-        change: &ReadModifyWrite,
+        transaction: &ReadModifyWrite,
         reach: &Reach,
         class: CostClass,
         work: &mut WorkBudget,
@@ -43,12 +43,12 @@ impl Client {
         let is_monitored = self.wants_script_calls();
         // Those of the last attempt.
         let script_calls = Mutex::new(None);
-        let change = |txn: &mut CheckedTxn<'_>, now| {
+        let transaction = |txn: &mut CheckedTxn<'_>, now| {
             let (mut caller, started) = (Caller::new(now, self), Instant::now());
             caller.date_ahead_ms = node.frontend.date_ahead_ms();
             caller.script_calls = is_monitored.then(ScriptCalls::default);
             // A command that fails midway changes nothing.
-            let reply = txn.attempt(|txn| change(txn, &mut caller)?.within_budget());
+            let reply = txn.attempt(|txn| transaction(txn, &mut caller)?.within_budget());
             *script_calls.lock() = caller.script_calls;
             node.costs.note(class, started.elapsed() > CHEAP);
             let written = self.wants_written_keys().then(|| txn.written().cloned().collect());
@@ -63,7 +63,9 @@ impl Client {
         };
         let read = match only_reads {
             Some(consistency) => {
-                node.frontend.read_solo(keyspace, reach, consistency, &change, work, ctx).await?
+                node.frontend
+                    .read_solo(keyspace, reach, consistency, &transaction, work, ctx)
+                    .await?
             }
             None => None,
         };
@@ -79,7 +81,9 @@ impl Client {
         let forwarded = self.remote_caller.as_deref().map(forwarded);
         let (revision, done) = match read {
             Some(done) => (0, done),
-            None => node.frontend.run_solo(keyspace, reach, &change, forwarded, work, ctx).await?,
+            None => {
+                node.frontend.run_solo(keyspace, reach, &transaction, forwarded, work, ctx).await?
+            }
         };
         let has_read = only_reads.is_some() && revision == 0;
         self.read_index = if has_read { ReadIndex::Confirmed } else { ReadIndex::Own };
@@ -123,13 +127,13 @@ impl Client {
         self.notify_written(written.collect(), revision);
     }
 
-    /// Runs a change on an empty keyspace, and forgets what it writes. So it needs no shard.
-    pub(crate) async fn run_without_keys(&self, change: &ReadModifyWrite) -> Result<Reply> {
+    /// Runs a transaction on an empty keyspace, and forgets what it writes. So it needs no shard.
+    pub(crate) async fn run_without_keys(&self, transaction: &ReadModifyWrite) -> Result<Reply> {
         let reply = self.compute(|| {
             let (mut txn, mut aborted) = (OptimisticTxn::new(Machine::empty_view()), None);
             let mut caller = Caller::new(self.node.frontend.ttl_clock(txn.clock()), self);
             let allow = |_: &Extent<'_>, _| Ok(());
-            change(&mut CheckedTxn::new(&mut txn, &allow, &mut aborted), &mut caller)
+            transaction(&mut CheckedTxn::new(&mut txn, &allow, &mut aborted), &mut caller)
         });
         Ok(reply.await?.unwrap_or_else(|error| error))
     }

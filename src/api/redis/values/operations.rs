@@ -95,7 +95,7 @@ pub(crate) fn next_typed<T: TypedOutcome>(
     Ok((typed(outcome)?, ttl_clock))
 }
 
-/// Writes as part of a change. A refusal of the operation fails the change.
+/// Writes as part of a transaction. A refusal of the operation fails the transaction.
 pub(crate) fn write(txn: &mut CheckedTxn<'_>, operation: Operation) -> Result<(), Reply> {
     Ok(txn.write(operation).map(drop)?)
 }
