@@ -43,8 +43,8 @@ use crate::{
     observe::Metrics,
     raft::{self, LocalNode, PeerHost, Peers},
     service::{
-        Cache, ClusterView, DeferredCache, NodeView, PlacementDriver, Routed, Router, Sampler,
-        ShardOptions, warn_of_shared_databases,
+        Cache, ClusterView, NodeView, PlacementDriver, Routed, Router, Sampler, ShardOptions,
+        warn_of_shared_databases,
     },
     store::{
         self, Binding, ClockRecord, IdentityFile, Log, LogOptions, MemberKind, Snapshots,
@@ -414,7 +414,6 @@ impl Server {
         let leaderless = watch::Sender::new(MissingVoters::default().sentence(0));
         // Holds one request, so a second one is refused.
         let (recoveries, recovery_asked) = mpsc::channel(1);
-        let cache = DeferredCache::new(bootstrap.waiting());
         let configured = config.clone();
         let options = ShardOptions {
             drain_evicts: config.settings.drain_evicts,
@@ -426,7 +425,7 @@ impl Server {
             message_bytes: accounts::SHARD_MESSAGES.bytes(config.memory_limit_bytes),
             history: history.clone(),
         };
-        let router = Router::new(options, host.clone(), cache.clone());
+        let router = Router::new(options, host.clone(), bootstrap.waiting());
         let active_shards = Arc::new(move || configured.active_shards());
         let placement = PlacementDriver::new(router.clone(), active_shards);
         serving.spawn(placement.clone().run());
@@ -507,7 +506,6 @@ impl Server {
             snapshots,
             metrics,
             history: history.clone(),
-            cache,
             placement,
             booted_before,
             recovery_asked,

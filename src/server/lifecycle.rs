@@ -31,8 +31,8 @@ use crate::{
     observe::{Metrics, SnapshotKind},
     raft::{self, Hooks, Node, PeerHost, Peers, PendingRequest, SnapshotEvent, SnapshotEventKind},
     service::{
-        DeferredCache, Frontend, PlacementDriver, RecoveryRequest, ReplicatedCache, Routed,
-        event_recorder, keep_declared, maintenance,
+        Frontend, PlacementDriver, RecoveryRequest, ReplicatedCache, Routed, event_recorder,
+        keep_declared, maintenance,
     },
     store::{self, Binding, IdentityFile, Log, OpenedDir, Snapshots},
 };
@@ -55,7 +55,6 @@ pub(super) struct Lifecycle {
     pub(super) snapshots: Snapshots,
     pub(super) metrics: Arc<Metrics>,
     pub(super) history: History,
-    pub(super) cache: Arc<DeferredCache>,
     pub(super) placement: Arc<PlacementDriver>,
     pub(super) booted_before: bool,
     pub(super) recovery_asked: mpsc::Receiver<RecoveryRequest>,
@@ -112,7 +111,7 @@ impl Lifecycle {
         let on_forward = Arc::new(move || {
             forwarded.forwarded.inc();
         });
-        self.cache.set(ReplicatedCache::new(node.clone(), on_forward));
+        self.placement.router().set_local(ReplicatedCache::new(node.clone(), on_forward));
         let mut background = JoinSet::new();
         let (placement, founded) = (self.placement.clone(), node.clone());
         background.spawn(async move {

@@ -89,7 +89,6 @@ pub use placement::{
     ActiveSetting, DeclaredSpread, KeyspaceMove, PlacedKeyspace, PlacementDriver, RecoveryPlan,
     ShardStatus, SpreadOptions, SpreadProgress,
 };
-pub use replica::deferred::DeferredCache;
 pub use replica::replicated::{MAX_RUN_ANSWER_BYTES, ReplicatedCache};
 pub use replica::staging::stage;
 pub use request::{

@@ -21,7 +21,7 @@ use crate::{
     planted::{self, Bug},
     raft::Node,
     service::{
-        Cache, Ctx,
+        Ctx,
         response::accepted,
         routing::{
             learning::{ROUND, STEP, is_news},
@@ -95,7 +95,7 @@ impl PlacementDriver {
         if !self.router.with_table(differs).unwrap_or(addresses.len() > 1) {
             return Ok(());
         }
-        if self.router.local.replica().feature_level() < LEVEL {
+        if self.router.replica().feature_level() < LEVEL {
             // Shard 0 serves alone until its upgrade is finished.
             let why = "a member runs a release without shards";
             return if shard == 0 { Ok(()) } else { Err(Error::Unimplemented(why.into())) };
@@ -165,7 +165,7 @@ impl PlacementDriver {
         if self.router.is_replaced() || !self.router.node()?.is_leader() {
             return Ok(());
         }
-        for step in steps_after(&own, told, self.router.local.replica().feature_level()) {
+        for step in steps_after(&own, told, self.router.replica().feature_level()) {
             match &step {
                 ShardStep::Admit { .. } if planted::has(Bug::ReplacedReturns) => {}
                 ShardStep::Admit { cluster, replaces: Some(known), .. } => {

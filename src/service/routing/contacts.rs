@@ -18,7 +18,7 @@ use super::{Router, wire::decode};
 use crate::{
     error::{Error, Result},
     proto::link::{self as pb, call::Request},
-    service::{Cache, Ctx},
+    service::Ctx,
     state::{Command, Operation, ShardStep, ShardTable, TOMBSTONE_LEVEL},
     time::UnixMillis,
 };
@@ -133,11 +133,11 @@ impl Router {
     }
 
     async fn commit_contact(&self, shard: u32, cluster: [u8; 16], at: Instant) -> Option<()> {
-        self.admitted(shard).filter(|_| self.local.replica().feature_level() >= TOMBSTONE_LEVEL)?;
+        self.admitted(shard).filter(|_| self.replica().feature_level() >= TOMBSTONE_LEVEL)?;
         self.host.node()?.live_leader()?;
         let at = UnixMillis(self.settled_clock()?.0 - at.elapsed().as_millis() as i64);
         let command = Command::new(Operation::Step(ShardStep::Served { shard, cluster, at }));
-        self.local.write(command, Ctx::within(SAVE_TIMEOUT)).await.ok()?;
+        self.local().ok()?.write(command, Ctx::within(SAVE_TIMEOUT)).await.ok()?;
         tracing::info!(shard, "the log has a contact with another shard");
         Some(())
     }

@@ -9,7 +9,7 @@ use super::{Router, link::Repeat, nearest::is_local_read, wire::decode};
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
-    service::{Cache, Consistency, Ctx, TxnResult, request::NO_KEYSPACE},
+    service::{Consistency, Ctx, TxnResult, request::NO_KEYSPACE},
     state::{Command, Machine, PartitionSet, Query, is_database},
 };
 
@@ -99,7 +99,7 @@ impl Router {
 
     /// Waits until this node has applied all that its shard has acknowledged.
     pub(crate) async fn catch_up(&self, ctx: Ctx) -> Result<()> {
-        self.local.read(Query::Limits, Consistency::Linearizable, ctx).await.map(drop)
+        self.local()?.read(Query::Limits, Consistency::Linearizable, ctx).await.map(drop)
     }
 
     /// Makes sure that this shard has heard of a keyspace whose id another one has found.

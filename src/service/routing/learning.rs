@@ -10,7 +10,7 @@ use crate::{
     error::{Error, Rejection, Result},
     proto::link::call::Request,
     raft::Node,
-    service::{Cache, Ctx, response::accepted},
+    service::{Ctx, response::accepted},
     state::{Command, Operation, ShardStep, ShardTable},
 };
 
@@ -42,7 +42,8 @@ impl Router {
             ShardStep::Learn(told) => (self.lost_by(told), told.spread_keyspaces().collect()),
             _ => (None, Vec::new()),
         };
-        let done = self.local.write(Command::new(Operation::Step(step)), ctx).await;
+        let done =
+            self.call_local(|cache| cache.write(Command::new(Operation::Step(step)), ctx)).await;
         let done = done.and_then(accepted).map(drop);
         // A shard that must first divide its keys learns the table again afterwards.
         let is_put_off = || {
@@ -99,7 +100,7 @@ impl Router {
 
     /// Takes over what another shard has told, if it is news.
     pub(crate) async fn learn(&self, told: ShardTable, ctx: Ctx) -> Result<()> {
-        let told = told.at_level(self.local.replica().feature_level());
+        let told = told.at_level(self.replica().feature_level());
         if self.with_table(|own| is_news(own, &told)) == Some(true) {
             let begun = Instant::now();
             self.step(ShardStep::Learn(Box::new(told)), ctx).await?;

@@ -4,7 +4,7 @@ use super::{Router, reports::limits_of};
 use crate::{
     error::{Error, Result},
     history::Kind,
-    service::{Cache, Ctx},
+    service::Ctx,
     state::{Command, Operation, RecoveryPreview, ShardTable},
 };
 
@@ -27,9 +27,9 @@ impl Router {
         if cap == 0 || own.cap > 0 || own.bytes > 0 {
             return Ok(());
         }
+        let command = Command::new(Operation::SetLimits { cap, evict: false });
         // A rejection must not keep the shard from serving.
-        match self.local.write(Command::new(Operation::SetLimits { cap, evict: false }), ctx).await
-        {
+        match self.local()?.write(command, ctx).await {
             Ok(_) | Err(Error::Rejected(_)) => Ok(()),
             Err(error) => Err(error),
         }

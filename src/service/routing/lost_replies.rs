@@ -29,7 +29,7 @@ use crate::{
     proto::link::{self as pb, AskOutcome, LogEnd, call::Request},
     raft::{FIRST_FORWARDED, KeptOutcome, TxnResult, Verdict},
     service::{
-        Cache, Ctx,
+        Ctx,
         replica::replicated::{LOST_ANSWER, term_is_over},
     },
     state::{METERED_LEVEL, WriteNumber, codec::encode_applied},
@@ -74,8 +74,7 @@ pub(super) enum Recovered {
 impl Router {
     /// How far this node's log is, for the numbers of a caller. `None` below feature level 6.
     pub(crate) fn log_end(&self) -> Option<LogEnd> {
-        let node =
-            self.host.node().filter(|_| self.local.replica().feature_level() >= METERED_LEVEL)?;
+        let node = self.host.node().filter(|_| self.replica().feature_level() >= METERED_LEVEL)?;
         Some(LogEnd { term: node.write_term(), applied: node.state().applied() })
     }
 

@@ -7,6 +7,7 @@
 //! | file | its job |
 //! |---|---|
 //! | `routed`, `forward` | the cache above all shards; where a keyspace is, and how to get there |
+//! | `local` | the cache of this shard; refusals until the node runs |
 //! | `writes`, `claims`, `changes` | writes, leases and watches on other shards |
 //! | `sessions` | sessions of shard 0 on the other shards |
 //! | `propagation` | waits until every owner has a change of a keyspace |
@@ -42,7 +43,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use self::{
     cross_slots::CrossSlots, inbound::Capacity, links::Links, messages::RunRedis, reports::Heard,
@@ -53,7 +54,7 @@ use crate::{
     history::History,
     net::{DialTls, Resolver},
     raft::{Node, PeerHost, Relay},
-    service::{DeferredCache, KeyspaceName},
+    service::{Cache, KeyspaceName},
     state::{MAX_SHARDS, PartitionMap, ShardTable, database_id},
 };
 
@@ -72,6 +73,7 @@ pub(super) mod learning;
 pub(super) mod link;
 mod links;
 mod listings;
+mod local;
 mod losses;
 mod lost_replies;
 pub(super) mod messages;
@@ -113,8 +115,10 @@ pub struct Router {
     pub(super) number: u32,
     pub(super) configured: BTreeMap<u32, Vec<String>>,
     pub(super) host: Arc<PeerHost>,
-    /// The cache of this shard.
-    pub(super) local: Arc<DeferredCache>,
+    /// The cache of this shard, once the node runs.
+    local: OnceLock<Arc<dyn Cache>>,
+    /// The reason why the node does not run yet.
+    waiting_for: watch::Receiver<Option<String>>,
     /// Whether there are other shards. Without any, requests do not look at the table.
     pub(super) are_several: AtomicBool,
     /// Whether this node has heard that its cluster was replaced.
@@ -146,8 +150,13 @@ pub struct Router {
 }
 
 impl Router {
-    /// The shards beside `local`, the cache of the node behind `host`.
-    pub fn new(options: ShardOptions, host: Arc<PeerHost>, local: Arc<DeferredCache>) -> Arc<Self> {
+    /// The router of the node behind `host`. Until [`Self::set_local`], it refuses the requests of
+    /// its own shard with the reason in `waiting_for`.
+    pub fn new(
+        options: ShardOptions,
+        host: Arc<PeerHost>,
+        waiting_for: watch::Receiver<Option<String>>,
+    ) -> Arc<Self> {
         let ShardOptions {
             number,
             addresses,
@@ -166,7 +175,8 @@ impl Router {
             contacts: contacts::Contacts::default(),
             configured: addresses,
             host,
-            local,
+            local: OnceLock::new(),
+            waiting_for,
             links: Links::new(resolver, tls, ResponseBudget::new(message_bytes)),
             local_reads: nearest::LocalReads::default(),
             calls: Capacity::new(message_bytes),
@@ -225,7 +235,7 @@ impl Router {
     }
 
     pub(super) fn node(&self) -> Result<&Arc<Node>> {
-        self.host.node().ok_or_else(|| self.local.starting())
+        self.host.node().ok_or_else(|| self.starting())
     }
 
     /// Looks at the table that this node has applied; `None` if there is none.

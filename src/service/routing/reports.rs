@@ -15,7 +15,7 @@ use crate::{
     observe::ReadCount,
     proto::link::{self as pb, Report, call::Request},
     raft::Node,
-    service::{Cache, Ctx, KeyspaceName, Member, ReadCounts},
+    service::{Ctx, KeyspaceName, Member, ReadCounts},
     state::{
         FEATURE_LEVEL, LimitsInfo, SPREAD_LEVEL, ShardTable, ValueLimit,
         codec::{decode_table, encode_table},
@@ -103,7 +103,7 @@ impl Router {
         let is_confirmed = is_confirmed && node.peers().clock().is_settled();
         let (cluster, now_ms) = (node.peers().cluster(), node.clock_estimate().0);
         let (date_ahead_ms, feature_level) =
-            (self.local.replica().date_ahead_ms(), self.local.replica().feature_level());
+            (self.replica().date_ahead_ms(), self.replica().feature_level());
         let waiting = self.obstacles.drain.lock().clone().unwrap_or_default();
         let missing_keyspaces = self.missing_keyspaces();
         let (contacts, recovery_age_ms) = (self.contacts(), self.recovery_age_ms());
@@ -200,8 +200,7 @@ impl Router {
             return Some("it has no leader; make sure that a majority of its nodes runs".into());
         }
         let Some(table) = self.with_table(ShardTable::clone) else {
-            let is_held =
-                node.state().read().is_open() && self.local.replica().feature_level() < LEVEL;
+            let is_held = node.state().read().is_open() && self.replica().feature_level() < LEVEL;
             return (is_held && self.are_several()).then(|| {
                 "it can still roll back to a release without shards; once all its nodes run this \
                  release, run `larder upgrade finish`"

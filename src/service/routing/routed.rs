@@ -67,7 +67,7 @@ impl Routed {
                 Operation::SetLimits { .. } | Operation::RaiseRevision(_) if self.forwards => {
                     router.write_everywhere(command, ctx).boxed().await
                 }
-                _ => router.local.write(command, ctx).await,
+                _ => router.local()?.write(command, ctx).await,
             };
         }
         let written = match &command.operation {
@@ -114,7 +114,7 @@ impl Routed {
             if !planted::has(Bug::FrozenWrites) || router.serves(needs) != Err(Rejection::Frozen) {
                 router.wait_for(needs, ctx.remaining(begun)).await?;
             }
-            let written = router.local.write(command.clone(), ctx.remaining(begun)).await;
+            let written = router.local()?.write(command.clone(), ctx.remaining(begun)).await;
             let (Ok(Applied { outcome: Outcome::Rejected(rejection), .. })
             | Err(Error::Rejected(rejection))) = &written
             else {
@@ -204,7 +204,7 @@ impl Routed {
         }
         loop {
             let ctx = ctx.remaining(begun);
-            match router.local.read(query.clone(), fresh, ctx).await {
+            match router.local()?.read(query.clone(), fresh, ctx).await {
                 Err(Error::Rejected(Rejection::Frozen | Rejection::AwaitingShards))
                     if ctx.timeout > FROZEN_PAUSE =>
                 {
@@ -224,7 +224,7 @@ impl Routed {
         if self.router.serves(0) == Err(Rejection::NotOpen) {
             return Err(Rejection::NotOpen.into());
         }
-        match self.router.local.read_at_call(query.clone(), ctx).await {
+        match self.router.local()?.read_at_call(query.clone(), ctx).await {
             Err(Error::Rejected(rejection)) if rejection.passes() => {
                 self.read_anywhere(query, Consistency::Linearizable, ctx).await
             }
@@ -234,7 +234,7 @@ impl Routed {
 
     async fn find(&self, name: &str, ctx: Ctx) -> Result<u32> {
         let (router, begun) = (&self.router, Instant::now());
-        let found = router.local.keyspace(name, ctx).await;
+        let found = router.local()?.keyspace(name, ctx).await;
         if found != Err(Rejection::NoKeyspace.into()) {
             return found;
         }
@@ -249,7 +249,7 @@ impl Routed {
         let (router, begun) = (&self.router, Instant::now());
         let id = match router.are_several() {
             true => self.find(name, ctx).await?,
-            false => router.local.keyspace(name, ctx).await?,
+            false => router.local()?.keyspace(name, ctx).await?,
         };
         if !is_database(id) {
             return Ok(id);
@@ -276,7 +276,7 @@ impl Cache for Routed {
     fn write<'a: 'f, 'f>(&'a self, command: Command, ctx: Ctx) -> BoxFuture<'f, Result<Applied>> {
         match self.router.are_several() {
             true => self.write_anywhere(command, ctx).boxed(),
-            false => self.router.local.write(command, ctx),
+            false => self.router.call_local(|cache| cache.write(command, ctx)),
         }
     }
 
@@ -286,7 +286,7 @@ impl Cache for Routed {
         caller: Option<WriteNumber>,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<TxnResult>> {
-        self.router.local.run_on_leader(commands, caller, ctx)
+        self.router.call_local(|cache| cache.run_on_leader(commands, caller, ctx))
     }
 
     fn commit_batch<'a: 'f, 'f>(
@@ -295,7 +295,7 @@ impl Cache for Routed {
         term: u64,
         ctx: Ctx,
     ) -> BoxFuture<'f, Result<Applied>> {
-        self.router.local.commit_batch(round, term, ctx)
+        self.router.call_local(|cache| cache.commit_batch(round, term, ctx))
     }
 
     fn read<'a: 'f, 'f>(
@@ -306,14 +306,14 @@ impl Cache for Routed {
     ) -> BoxFuture<'f, Result<Answer>> {
         match self.router.are_several() {
             true => self.read_anywhere(query, consistency, ctx).boxed(),
-            false => self.router.local.read(query, consistency, ctx),
+            false => self.router.call_local(|cache| cache.read(query, consistency, ctx)),
         }
     }
 
     fn read_at_call<'a: 'f, 'f>(&'a self, query: Query, ctx: Ctx) -> BoxFuture<'f, Result<Answer>> {
         match self.router.are_several() {
             true => self.read_soon(query, ctx).boxed(),
-            false => self.router.local.read_at_call(query, ctx),
+            false => self.router.call_local(|cache| cache.read_at_call(query, ctx)),
         }
     }
 
@@ -325,7 +325,7 @@ impl Cache for Routed {
         match self.router.are_several() {
             _ if self.router.declares_database(name) => self.find_declared(name, ctx).boxed(),
             true => self.find(name, ctx).boxed(),
-            false => self.router.local.keyspace(name, ctx),
+            false => self.router.call_local(|cache| cache.keyspace(name, ctx)),
         }
     }
 
@@ -334,6 +334,6 @@ impl Cache for Routed {
     }
 
     fn replica(&self) -> &dyn ReplicaInfo {
-        self.router.local.replica()
+        self.router.replica()
     }
 }

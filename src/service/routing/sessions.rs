@@ -18,7 +18,7 @@ use crate::{
     error::{Error, Rejection, Result},
     proto::link::{self as pb, call::Request},
     service::{
-        Cache, Consistency, Ctx,
+        Consistency, Ctx,
         queries::{ListSessions, TypedAnswer, ask},
         request::NO_KEYSPACE,
     },
@@ -30,8 +30,8 @@ impl Router {
     /// The sessions of this shard.
     async fn own_sessions(&self, consistency: Consistency, ctx: Ctx) -> Result<pb::Sessions> {
         let TypedAnswer { revision, clock, found: all } =
-            ask(&*self.local, ListSessions {}, consistency, ctx).await?;
-        let clock_ms = self.local.replica().now().unwrap_or(clock).max(clock).0;
+            ask(self.local()?, ListSessions {}, consistency, ctx).await?;
+        let clock_ms = self.replica().now().unwrap_or(clock).max(clock).0;
         let session = |SessionInfo { id, idle_ms, deadline, outcomes, bytes }| pb::Session {
             id,
             left_ms: deadline.0 - clock_ms,
@@ -72,7 +72,7 @@ impl Router {
     pub(super) async fn sessions_of_first(&self, ctx: Ctx) -> Result<Answer> {
         let pb::Sessions { open, revision, clock_ms } =
             self.ask_for_sessions(Vec::new(), ctx).await?;
-        let now = self.local.replica().now().unwrap_or(UnixMillis(clock_ms));
+        let now = self.replica().now().unwrap_or(UnixMillis(clock_ms));
         let info = |pb::Session { id, left_ms, idle_ms, outcomes, bytes }| SessionInfo {
             id,
             idle_ms,

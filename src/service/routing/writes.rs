@@ -12,7 +12,7 @@ use super::{
 use crate::{
     error::{Error, Rejection, Result},
     proto::link::call::Request,
-    service::{Cache, Ctx, response::accepted},
+    service::{Ctx, response::accepted},
     state::{
         Applied, Command, Operation, ShardStep,
         codec::{decode_applied, encode_command},
@@ -29,7 +29,7 @@ impl Router {
         ctx: Ctx,
     ) -> Result<Applied> {
         if shard == self.number {
-            return accepted(self.local.write(command, ctx).await?);
+            return accepted(self.local()?.write(command, ctx).await?);
         }
         command.validate()?;
         let request = Request::Write(encode_command(&command));
