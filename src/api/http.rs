@@ -182,7 +182,7 @@ impl Deps {
     fn metrics(&self, headers: &HeaderMap) -> Response<Full<Bytes>> {
         refresh(&self.metrics, &self.cluster.status());
         self.metrics.keyspaces.set(keyspaces(self));
-        self.metrics.shards.set(shards::sample(self.cluster.shard(), self.cluster.shards()));
+        self.metrics.shards.set(shards::sample(&*self.cluster));
         let accept = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let format = Exposition::accepted(accept);
         let mut response = text(StatusCode::OK, self.metrics.encode_as(format));

@@ -4,7 +4,7 @@
 //! frontend resolves the keyspace's name, retries where a keyspace was replaced meanwhile, and
 //! counts hits, misses and refusals.
 //!
-//! More of its methods are in `operations`, `txn` and `shards`.
+//! More of its methods are in `operations`, `txn` and `cross_shard`.
 
 use std::sync::Arc;
 

@@ -19,6 +19,9 @@
 //! # Flow
 //! A request passes three implementations of [`Cache`]: [`Guard`] checks its permissions,
 //! [`Routed`] finds its shard, and [`ReplicatedCache`] runs it.
+//!
+//! Some requests need their protocol on the shard that has the keyspace, such as a script or a
+//! scan. The protocol implements `Routable` for them, and calls `run_anywhere`.
 
 mod answering;
 mod atomic_read;
@@ -59,7 +62,11 @@ pub use auth::tenants::warn_of_shared_databases;
 pub use cache::{Cache, Permissions, ReplicaInfo};
 #[cfg(any(test, fuzzing))]
 pub(crate) use cross_shard::fuzz;
-pub(crate) use cross_shard::{split::PendingPartitions, watch_starts::WatchStarts};
+pub(crate) use cross_shard::{
+    anywhere::{Owner, Routable, run_anywhere},
+    split::PartitionVisitor,
+    watch_starts::WatchStarts,
+};
 pub use frontend::{Frontend, GetResult};
 pub use monitoring::overview::{MemberFigures, Overview, RecentEvents};
 pub use monitoring::sampler::Sampler;
@@ -96,10 +103,9 @@ pub use request::{
     SCRIPTS_KEYSPACE, ValuePart, Write, is_expensive,
 };
 pub use response::{Changes, Completed, ReadCounts, only, wrong_answer, wrong_outcome};
-pub(crate) use routing::forward::route;
 pub use routing::{
     Router, ShardOptions,
-    link::{LINK_PATH, Repeat},
+    link::LINK_PATH,
     messages::RunRedis,
     owners::KeyOwner,
     routed::Routed,
@@ -109,3 +115,7 @@ pub use txn::batch::{QueuedTxn, RunTxn, Share, TxnOutcome};
 pub use txn::checked::CheckedTxn;
 pub use txn::reach::Reach;
 pub use txn::solo::ForwardedTxn;
+
+// Only the service routes.
+use cross_shard::split::PendingPartitions;
+use routing::{forward::route, link::Repeat};

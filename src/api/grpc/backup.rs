@@ -1,6 +1,6 @@
 //! Backup: the state of the whole cluster as a stream of bytes.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
@@ -16,13 +16,10 @@ use super::{
 };
 use crate::{
     admission::Permit,
-    backup::{Lacking, Writer},
+    backup::Lacking,
     error::{Error, Result},
     proto::v1 as pb,
-    service::{
-        Ctx, RunningBackup, record_command,
-        streams::{AllShards, backup_failed},
-    },
+    service::{Ctx, RunningBackup, record_command, streams::BackupStream},
 };
 
 /// The time between two empty responses, which keep a client from giving up.
@@ -34,40 +31,23 @@ pub(super) async fn start(
 ) -> Result<Paced<AnswerStream<pb::BackupResponse>, pb::BackupResponse>> {
     let (metadata, _, request) = request.into_parts();
     let (api, ctx) = (Arc::clone(&caller.api), caller.ctx(&metadata)?);
-    let is_of_all = api.frontend.is_sharded() && !caller.is_node();
     // A node of release 0.3 sends no header.
     let lacking: Option<Lacking> = caller.partitions(&metadata)?;
-    let without = check_left_out(&api, &request)?;
+    let scope = api.streams.backup_scope(&request, caller.is_node(), lacking)?;
     let source = if request.local || request.before_revision > 0 {
         let before = Some(request.before_revision).filter(|revision| *revision > 0);
         let begun = begin_own(Arc::clone(&api), api.admission.backup()?, before, ctx);
         Source::Reading(Mutex::new(begun.boxed()))
     } else if request.head_only {
-        let head = match is_of_all {
-            true => AllShards::head(&api.streams, &without, ctx).await?,
-            false => api.frontend.freeze(api.cluster_id(), 0, lacking.as_ref(), ctx).await?.head,
-        };
-        let mut bytes = Vec::new();
-        // Memory does not fail.
-        Writer::begin(&mut bytes, &head).map_err(backup_failed)?;
-        Source::Last(Some(bytes))
+        Source::Last(Some(api.streams.backup_head(&scope, ctx).await?))
     } else {
-        let permit = api.admission.backup()?;
-        let begun = match is_of_all {
-            true => AllShards::begin(&api.streams, without, permit, ctx)
-                .await
-                .map(Box::new)
-                .map(Source::All),
-            false => {
-                api.streams.begin_backup(permit, lacking.as_ref(), ctx).await.map(Source::Whole)
-            }
-        };
+        let begun = api.streams.begin_backup(scope, api.admission.backup()?, ctx).await;
         let name = Method::Backup.name();
         // Clients repeat such a call many times a second.
         if !matches!(begun, Err(Error::Unavailable(_))) {
             record_command(name, String::new(), ctx, &begun, &api.access, &*api.cluster);
         }
-        begun?
+        Source::Running(begun?)
     };
     Ok(caller.pace(caller.stream(Backup { api, source })))
 }
@@ -88,27 +68,6 @@ async fn begin_own(
     begun
 }
 
-/// The shards that a request leaves out.
-fn check_left_out(api: &Api, request: &pb::BackupRequest) -> Result<Vec<u32>> {
-    let without = BTreeSet::from_iter(request.without_shards.iter().copied());
-    if (request.local || request.before_revision > 0) && (request.head_only || !without.is_empty())
-    {
-        let why = "a backup of one node has its whole shard; omit head_only and without_shards";
-        return Err(Error::Invalid(why.into()));
-    }
-    let all = api.streams.shard_numbers();
-    if let Some(unknown) = without.iter().find(|shard| !all.contains(shard)) {
-        return Err(Error::Invalid(format!("there is no shard {unknown}; see larder shards")));
-    }
-    match api.cluster.shard() {
-        own if without.contains(&own) => Err(Error::Invalid(format!(
-            "this node belongs to shard {own}, which is to be left out; name a node of another \
-             shard with --endpoints"
-        ))),
-        _ => Ok(Vec::from_iter(without)),
-    }
-}
-
 /// The bytes of a client's call.
 struct Backup {
     api: Arc<Api>,
@@ -120,8 +79,7 @@ enum Source {
     Last(Option<Vec<u8>>),
     /// The node reads its own data. The mutex only makes it `Sync`.
     Reading(Mutex<BoxFuture<'static, Result<RunningBackup>>>),
-    Whole(RunningBackup),
-    All(Box<AllShards>),
+    Running(BackupStream),
 }
 
 impl Answers for Backup {
@@ -132,18 +90,11 @@ impl Answers for Backup {
             Source::Last(last) => last.take().map(Into::into),
             Source::Reading(begun) => {
                 if let Ok(backup) = timeout(SIGN_OF_LIFE, begun.get_mut()).await {
-                    self.source = Source::Whole(backup?);
+                    self.source = Source::Running(backup?.into());
                 }
                 Some(Bytes::new())
             }
-            Source::Whole(backup) => backup.next().await?,
-            Source::All(all) => match all.next(&self.api.streams).await? {
-                None => match std::mem::replace(&mut self.source, Source::Last(None)) {
-                    Source::All(all) => Some(all.finish()?),
-                    _ => None,
-                },
-                data => data,
-            },
+            Source::Running(backup) => backup.next(&self.api.streams).await?,
         };
         Ok(data.map(|data| pb::BackupResponse { header: self.api.current_header(), data }))
     }

@@ -10,11 +10,11 @@ use tokio::{
 
 use super::context::Api;
 use crate::{
-    error::{Error, Rejection, Result},
+    error::{Error, Result},
     memory::Hold,
     observe::MAX_KEY_SAMPLES,
     proto::v1 as pb,
-    service::{Consistency, Ctx, KeyspaceName, Request, Write},
+    service::{Ctx, KeyspaceName, Request, Write},
     state::{Extent, MAX_KEY_BYTES, Range, Right, Touched, View},
 };
 
@@ -58,14 +58,8 @@ impl Api {
         })?;
         let mut response = pb::SampleKeysResponse::default();
         let wait = async {
-            if sizes {
-                match self.frontend.frozen(&keyspace, None, Consistency::LOCAL, ctx).await {
-                    Ok((_, view)) => {
-                        response = largest(view, &prefix, begun + time.max(LEAST_TIME)).await;
-                    }
-                    Err(Error::Rejected(Rejection::Elsewhere { .. })) => {}
-                    Err(error) => return Err(error),
-                }
+            if sizes && let Some(view) = self.frontend.local_view(&keyspace, ctx).await? {
+                response = largest(view, &prefix, begun + time.max(LEAST_TIME)).await;
             }
             Ok(())
         };

@@ -9,7 +9,7 @@
 //! 4. `convert` turns the message into a request of the [`service`](crate::service), or refuses it.
 //! 5. The methods call the service: `cache`, `keyspaces`, `cluster`, and the streams `scan`,
 //!    `pipeline`, `events` and `backup`. `context` is what they share. `relay` passes on a
-//!    stream of another shard.
+//!    stream that the service has opened at another node.
 //! 6. `convert` turns the outcome into a message, and `errors` an error into a status.
 //!
 //! # Invariants

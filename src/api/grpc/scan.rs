@@ -24,7 +24,8 @@ use crate::{
     error::Result,
     proto::v1 as pb,
     service::{
-        ChunkEnd, Ctx, Frontend, RunningScan, Scan, ScanEntry, route,
+        ChunkEnd, Ctx, Frontend, Owner, Routable, RunningScan, Scan, ScanEntry, WatchRange,
+        run_anywhere,
         streams::{LocalScan, MergedScan, needs_elements},
     },
     state::PartitionSet,
@@ -35,20 +36,41 @@ type Responses = AnswerStream<pb::ScanResponse>;
 
 pub(super) async fn start(caller: Caller, request: Request<pb::ScanRequest>) -> Result<Responses> {
     let (metadata, _, request) = request.into_parts();
-    let (api, ctx, begun) = (&caller.api, caller.ctx(&metadata)?, Instant::now());
+    let (ctx, begun) = (caller.ctx(&metadata)?, Instant::now());
     if let Some(partitions) = caller.partitions(&metadata)? {
         return start_piece(&caller, request, partitions, ctx).await;
     }
-    route!(
-        start_here(&caller, &request, ctx.remaining(begun)).await,
-        shard => {
-            let ScanRequest { scan, .. } = request.clone().try_into()?;
-            let (permit, left) = (|| api.admission.scan(ctx), ctx.remaining(begun));
-            let keys = (&scan.keyspace, &scan.keys());
-            let stream = caller.forward(shard, &request, keys, permit, left).await?;
-            Ok(stream.inspect(|_| api.count(Method::Scan, Code::Ok, begun)))
-        }
-    )
+    run_anywhere(ScanCall { caller: &caller, request: &request, ctx, begun }).await
+}
+
+/// A call whose stream has not begun.
+struct ScanCall<'a> {
+    caller: &'a Caller,
+    request: &'a pb::ScanRequest,
+    ctx: Ctx,
+    begun: Instant,
+}
+
+impl Routable for ScanCall<'_> {
+    type Output = Responses;
+
+    async fn run_here(&mut self) -> Result<Responses> {
+        start_here(self.caller, self.request, self.ctx.remaining(self.begun)).await
+    }
+
+    /// A node that relays the stream looks for the owner itself.
+    fn is_forwardable(&self) -> bool {
+        !self.caller.is_node()
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Responses>> {
+        let Self { caller, request, ctx, begun } = *self;
+        let ScanRequest { scan, .. } = request.clone().try_into()?;
+        let range = WatchRange { keys: scan.keys(), keyspace: scan.keyspace };
+        let permit = || caller.api.admission.scan(ctx);
+        let stream = caller.relay(owner, request, range, permit, ctx.remaining(begun)).await?;
+        Ok(stream.inspect(|_| caller.api.count(Method::Scan, Code::Ok, begun)))
+    }
 }
 
 /// Scans this shard, or all shards of a spread keyspace.

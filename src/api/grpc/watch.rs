@@ -22,8 +22,8 @@ use crate::{
     planted::{self, Bug},
     proto::v1::{self as pb, ChangeReason},
     service::{
-        Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, RunningScan, RunningWatch, Scan,
-        ScanEntry, Watch, WatchRange, route,
+        Changes, ChunkEnd, Ctx, KeyspaceName, MAX_CHUNK_BYTES, Owner, Routable, RunningScan,
+        RunningWatch, Scan, ScanEntry, Watch, WatchRange, run_anywhere,
     },
     state::{
         Cause, DEFAULT_KEYSPACE_NAME, Elements, KeyChange, Position, ValueType, Versioned,
@@ -38,15 +38,36 @@ pub(super) async fn start(
 ) -> Result<AnswerStream<pb::WatchResponse>> {
     let (metadata, _, request) = request.into_parts();
     let (ctx, begun) = (caller.ctx(&metadata)?, Instant::now());
-    route!(
-        start_here(&caller, request.clone(), ctx.remaining(begun), ctx).await,
-        // Only the present entries need a view.
-        shard if request.present && !request.ranges.is_empty() => {
-            let WatchRange { keyspace, keys } = range(request.ranges[0].clone())?;
-            let (permit, left) = (|| caller.api.admission.watch(1, ctx), ctx.remaining(begun));
-            caller.forward(shard, &request, (&keyspace, &keys), permit, left).await
-        }
-    )
+    run_anywhere(WatchCall { caller: &caller, request: &request, ctx, begun }).await
+}
+
+/// A call whose stream has not begun.
+struct WatchCall<'a> {
+    caller: &'a Caller,
+    request: &'a pb::WatchRequest,
+    ctx: Ctx,
+    begun: Instant,
+}
+
+impl Routable for WatchCall<'_> {
+    type Output = AnswerStream<pb::WatchResponse>;
+
+    async fn run_here(&mut self) -> Result<Self::Output> {
+        let Self { caller, request, ctx, begun } = *self;
+        start_here(caller, request.clone(), ctx.remaining(begun), ctx).await
+    }
+
+    /// Only the present entries need a view. A node that relays looks for the owner itself.
+    fn is_forwardable(&self) -> bool {
+        self.request.present && !self.request.ranges.is_empty() && !self.caller.is_node()
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Self::Output>> {
+        let Self { caller, request, ctx, begun } = *self;
+        let range = range(request.ranges[0].clone())?;
+        let permit = || caller.api.admission.watch(1, ctx);
+        caller.relay(owner, request, range, permit, ctx.remaining(begun)).await
+    }
 }
 
 /// `first` is the context for the present entries, and `ctx` that for each look for changes.
@@ -143,7 +164,7 @@ impl Answers for WatchAnswers {
 
     async fn next(&mut self) -> Result<Option<pb::WatchResponse>> {
         match self.scan.take() {
-            Some(scan) => self.present_entries(scan).await.map(Some),
+            Some((scan, permit)) => self.present_entries(scan, permit).await.map(Some),
             None => {
                 let connection = Arc::clone(&self.caller.connection);
                 // The first response has the position from which the client resumes.
@@ -166,7 +187,8 @@ impl WatchAnswers {
     /// The next present entries. Only the last response has a position.
     async fn present_entries(
         &mut self,
-        (mut scan, permit): (RunningScan, Permit),
+        mut scan: RunningScan,
+        permit: Permit,
     ) -> Result<pb::WatchResponse> {
         self.caller.permits.keep(self.caller.reserve(MAX_CHUNK_BYTES).await);
         let (chunk, point) = (scan.next_chunk()?, scan.point());

@@ -4,11 +4,12 @@ use serde::Serialize;
 
 use crate::{
     observe::{MoveSample, ShardsSample},
-    service::{PlacedKeyspace, ShardStatus},
+    service::{ClusterView, PlacedKeyspace, ShardStatus},
 };
 
-/// The metrics of these shards, for a node of the shard `own`. `None` for one shard.
-pub(super) fn sample(own: u32, shards: Vec<ShardStatus>) -> Option<ShardsSample> {
+/// The metrics of all shards, as this node knows them. `None` for one shard.
+pub(super) fn sample(cluster: &dyn ClusterView) -> Option<ShardsSample> {
+    let (own, shards) = (cluster.shard(), cluster.shards());
     if shards.is_empty() {
         return None;
     }

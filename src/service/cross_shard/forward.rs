@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
 
 use crate::{
-    error::{Rejection, Result},
-    proto::link::call::Request,
-    service::{Ctx, Frontend, Repeat, Router},
+    admission::WorkBudget,
+    error::{Error, Rejection, Result},
+    proto::link::{RedisAnswer, RedisCommand, call::Request},
+    service::{Consistency, Ctx, Frontend, KeyspaceName, Owner, Repeat, Router, wrong_answer},
+    state::{View, partition},
 };
 
 impl Frontend {
@@ -21,11 +24,67 @@ impl Frontend {
         self.sharded().is_some()
     }
 
+    /// Whether this node's replica has every keyspace, so that work on one can read any other.
+    pub fn has_all_keyspaces(&self) -> bool {
+        !self.is_sharded()
+    }
+
+    /// False for a key of a spread keyspace whose partition this node's replica does not have.
+    pub(crate) fn has_partition_of(&self, keyspace: &KeyspaceName, key: &[u8]) -> bool {
+        self.partition_map(keyspace).is_none_or(|map| map.own().has(partition(key)))
+    }
+
+    /// A view of the keys that this node's replica has. `None` if it does not have the keyspace.
+    pub(crate) async fn local_view(
+        &self,
+        keyspace: &KeyspaceName,
+        ctx: Ctx,
+    ) -> Result<Option<View>> {
+        match self.frozen(keyspace, None, Consistency::LOCAL, ctx).await {
+            Err(Error::Rejected(Rejection::Elsewhere { .. })) => Ok(None),
+            frozen => frozen.map(|(_, view)| Some(view)),
+        }
+    }
+
+    /// Has a proxy session at the owner run a command of a Redis client. `None` if the keyspace has
+    /// come to this shard. If `work` must wait for the memory of the reply, nothing was applied.
+    ///
+    /// # Errors
+    /// As [`Self::forward`].
+    pub(crate) async fn call_proxy_session(
+        &self,
+        Owner(shard): Owner,
+        command: RedisCommand,
+        writes: bool,
+        work: &mut WorkBudget,
+        ctx: Ctx,
+    ) -> Result<Option<RedisAnswer>> {
+        let mut request = Request::Redis(command);
+        let repeat = if writes { Repeat::Never } else { Repeat::Safe };
+        loop {
+            let offered = work.offer();
+            if let Request::Redis(command) = &mut request {
+                command.offered_bytes = offered;
+            }
+            // The command runs again if the offer was too small, and needs its whole time again.
+            let Some(answer) = self.forward(shard, &request, repeat, ctx).await? else {
+                return Ok(None);
+            };
+            let bytes = answer.len();
+            let answer = RedisAnswer::decode(answer).map_err(|_| wrong_answer())?;
+            if answer.needed_bytes == 0 {
+                work.received(bytes);
+                return Ok(Some(answer));
+            }
+            work.expect_reply(answer.needed_bytes, offered)?;
+        }
+    }
+
     /// As [`Router::forward`]. The caller has checked the client's permissions.
     ///
     /// # Errors
     /// That of the shard, or [`Rejection::Elsewhere`] if this frontend does not forward.
-    pub(crate) async fn forward(
+    pub(in crate::service) async fn forward(
         &self,
         shard: u32,
         request: &Request,

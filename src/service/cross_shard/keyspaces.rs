@@ -34,16 +34,6 @@ impl Frontend {
         }
     }
 
-    /// Whether the partitions of a keyspace may be on several shards.
-    pub fn may_span_shards(&self, keyspace: u32) -> bool {
-        self.sharded().is_some_and(|router| router.partition_map(keyspace).is_some())
-    }
-
-    /// Whether there are several shards, and shard 0 has the keyspace.
-    pub fn is_on_first_shard(&self, keyspace: u32) -> bool {
-        self.sharded().is_some_and(|router| router.shard_of(keyspace) == 0)
-    }
-
     /// The policy that the databases share with "default" at present.
     ///
     /// # Errors

@@ -2,12 +2,14 @@
 //!
 //! | file | its job |
 //! |---|---|
-//! | `forward` | whether there are other shards; forwards one request |
+//! | `anywhere` | runs a request of a protocol on the shard that has its keyspace |
+//! | `forward` | what this shard has; forwards one request |
 //! | `reads` | reads of keys on another shard |
 //! | `split`, `slot_rule` | requests with keys of several shards; those that are refused |
 //! | `keyspaces` | the settings of keyspaces |
-//! | `watch_starts` | where the watch of a new keyspace must begin |
+//! | `watch_starts` | which watches a keyspace needs, and where they must begin |
 
+pub(super) mod anywhere;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

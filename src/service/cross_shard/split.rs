@@ -4,7 +4,7 @@
 //! piece is split again, and the partition that was named goes alone: it may be frozen, and must
 //! not delay the others. So the work ends even with an outdated map, and does no partition twice.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, ops::ControlFlow, sync::Arc};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 
@@ -51,12 +51,55 @@ impl Iterator for PendingPartitions {
     }
 }
 
+/// Work of a protocol that takes the partitions of a keyspace piece by piece.
+pub(crate) trait PartitionVisitor: Send {
+    /// The result of work that ends early.
+    type Break: Send;
+
+    /// Works on partitions that have one owner, as far as this node knows. After an error it must
+    /// have had no effect, because the same partitions may come again in smaller pieces.
+    fn visit(
+        &mut self,
+        piece: PartitionSet,
+    ) -> impl Future<Output = Result<ControlFlow<Self::Break>>> + Send;
+}
+
 impl Frontend {
     /// Where the partitions of a keyspace are, as far as this node knows; `None` unless it is
     /// spread.
     pub fn partition_map(&self, keyspace: &KeyspaceName) -> Option<Arc<PartitionMap>> {
         let router = self.cache.router()?;
         router.partition_map(router.id_of(keyspace)?)
+    }
+
+    /// Those of some partitions that have the same owner as `partition`, which is one of them.
+    pub(crate) fn piece_with(
+        &self,
+        keyspace: &KeyspaceName,
+        partitions: PartitionSet,
+        partition: u8,
+    ) -> PartitionSet {
+        let mut pieces = PendingPartitions::of(partitions, self.partition_map(keyspace).as_deref());
+        pieces.find(|piece| piece.has(partition)).unwrap_or(partitions)
+    }
+
+    /// Visits each of some partitions once, one piece after the other.
+    pub(crate) async fn visit_partitions<V: PartitionVisitor>(
+        &self,
+        keyspace: &KeyspaceName,
+        partitions: PartitionSet,
+        visitor: &mut V,
+    ) -> Result<ControlFlow<V::Break>> {
+        let map = || self.partition_map(keyspace);
+        let mut pieces = PendingPartitions::of(partitions, map().as_deref());
+        while let Some(piece) = pieces.next() {
+            match visitor.visit(piece).await {
+                Err(error) if pieces.split_again(piece, &error, map) => {}
+                Ok(ControlFlow::Continue(())) => {}
+                ended => return ended,
+            }
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Runs work on some partitions, in pieces that each go to one shard, all at the same time.

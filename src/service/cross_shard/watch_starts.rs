@@ -1,4 +1,4 @@
-//! Where the watch of a keyspace must begin so that it misses nothing, with several shards.
+//! Which watches a keyspace needs with several shards, and where they must begin to miss nothing.
 //!
 //! A node may learn of a keyspace long after its first changes: it lags, has lost its data, or does
 //! not hear a shard. A shard's revision is therefore used only together with the keyspaces that
@@ -11,6 +11,25 @@ use std::collections::BTreeMap;
 
 use crate::{service::Frontend, state::Position};
 
+impl Frontend {
+    /// Whether the changes of all keyspaces have one order, so that one watch can follow them all.
+    pub fn has_common_change_order(&self) -> bool {
+        !self.is_sharded()
+    }
+
+    /// Whether the changes within a keyspace have no common order, so that it takes
+    /// [followers](crate::service::PartitionFollower) instead of one watch.
+    pub fn needs_partition_followers(&self, keyspace: u32) -> bool {
+        self.sharded().is_some_and(|router| router.partition_map(keyspace).is_some())
+    }
+
+    /// Whether a keyspace may continue the changes of the database with its name, which had a watch
+    /// of its own. Only a keyspace of shard 0 adopts a database.
+    pub fn may_have_adopted_database(&self, keyspace: u32) -> bool {
+        self.sharded().is_some_and(|router| router.shard_of(keyspace) == 0)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct WatchStarts {
     /// The keyspaces of the last look. `None` if the start is unknown or used.
@@ -20,13 +39,16 @@ pub(crate) struct WatchStarts {
 }
 
 impl WatchStarts {
-    /// Takes over from the watch of the only shard. It had all keyspaces at `looked_at`.
-    pub(crate) fn after_one_shard(
-        shard: u32,
+    /// Takes over from one watch of these keyspaces, which has reached `position`. The only shard
+    /// had no others at `looked_at`.
+    pub(crate) fn after_common_watch(
+        frontend: &Frontend,
         looked_at: Position,
-        watched: impl Iterator<Item = (u32, Position)>,
+        keyspaces: impl Iterator<Item = u32>,
+        position: Position,
     ) -> Self {
-        let by_keyspace = watched.map(|(id, position)| (id, Some(position))).collect();
+        let shard = frontend.cache.router().map_or(0, |router| router.number());
+        let by_keyspace = keyspaces.map(|id| (id, Some(position))).collect();
         Self { by_keyspace, looked_at: Some([(shard, looked_at)].into()) }
     }
 

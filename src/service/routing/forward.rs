@@ -25,7 +25,8 @@ const LEARNING: Duration = Duration::from_millis(200);
 /// keyspace has moved meanwhile, and routing begins again. With `shard if condition`, a request
 /// is only forwarded if the condition holds.
 ///
-/// This is a macro because both expressions borrow the caller's state mutably.
+/// This is a macro because both expressions borrow the caller's state mutably. Protocols call
+/// `run_anywhere` instead.
 macro_rules! route {
     ($here:expr, $shard:ident $(if $condition:expr)? => $elsewhere:expr) => {
         loop {
@@ -40,7 +41,7 @@ macro_rules! route {
         }
     };
 }
-pub(crate) use route;
+pub(in crate::service) use route;
 
 /// What a request needs of a shard.
 #[derive(Clone, Copy)]

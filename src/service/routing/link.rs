@@ -63,7 +63,7 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 
 /// Whether a call may be sent again after its answer was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
+pub(crate) enum Repeat {
     /// It only reads, or has no effect the second time.
     Safe,
     /// It would take effect twice.

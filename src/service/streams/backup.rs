@@ -1,9 +1,9 @@
-//! The backup of all shards.
+//! The backup of all shards for a client, or of this shard for a node that joins them.
 //!
-//! This node reads one backup after the other, and joins them. Then it looks for the keyspaces and
-//! partitions that have moved meanwhile to a shard that it has read already.
+//! That node reads one backup after the other. Then it looks for the keyspaces and partitions that
+//! have moved meanwhile to a shard that it has read already.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{RETRY_PAUSE, ShardStreams, failure, remote_stream::RemoteStream};
 use crate::{
     admission::Permit,
-    backup::{BackupSection, Decoder, Head, Joining, Lacking, join_heads},
+    backup::{BackupSection, Decoder, Head, Joining, Lacking, Writer, join_heads},
     error::{Error, Rejection, Result},
     proto::v1 as pb,
     service::{Ctx, KeyspaceName, Router, RunningBackup, spread_over},
@@ -21,9 +21,110 @@ use crate::{
 /// How often the node asks all shards for their heads while keyspaces move.
 const MOST_LOOKS: usize = 3;
 
+/// What a backup has.
+pub(crate) struct BackupScope {
+    /// Whether this node joins the backups of several shards.
+    is_of_all: bool,
+    /// The shards that are left out.
+    without: Vec<u32>,
+    /// What the node that asks for this shard's backup still lacks.
+    lacking: Option<Lacking>,
+}
+
+/// The bytes of a backup.
+pub(crate) struct BackupStream(Source);
+
+enum Source {
+    OneShard(RunningBackup),
+    /// `None` after the last bytes.
+    AllShards(Option<Box<AllShards>>),
+}
+
+impl From<RunningBackup> for BackupStream {
+    fn from(backup: RunningBackup) -> Self {
+        Self(Source::OneShard(backup))
+    }
+}
+
+impl BackupStream {
+    /// The next bytes; `None` at the end.
+    pub(crate) async fn next(&mut self, streams: &ShardStreams) -> Result<Option<Bytes>> {
+        match &mut self.0 {
+            Source::OneShard(backup) => backup.next().await,
+            Source::AllShards(unfinished) => {
+                let Some(all) = unfinished else { return Ok(None) };
+                match all.next(streams).await? {
+                    None => unfinished.take().map(|all| all.finish()).transpose(),
+                    bytes => Ok(bytes),
+                }
+            }
+        }
+    }
+}
+
 impl ShardStreams {
-    /// Begins a backup of this node's shard.
+    /// Checks a request. A node gets only this shard, because it joins the backups itself.
+    pub(crate) fn backup_scope(
+        &self,
+        request: &pb::BackupRequest,
+        is_for_node: bool,
+        lacking: Option<Lacking>,
+    ) -> Result<BackupScope> {
+        let is_of_all = self.frontend.is_sharded() && !is_for_node;
+        Ok(BackupScope { is_of_all, without: self.check_left_out(request)?, lacking })
+    }
+
+    /// The shards that a request leaves out.
+    fn check_left_out(&self, request: &pb::BackupRequest) -> Result<Vec<u32>> {
+        let without = BTreeSet::from_iter(request.without_shards.iter().copied());
+        if (request.local || request.before_revision > 0)
+            && (request.head_only || !without.is_empty())
+        {
+            let why = "a backup of one node has its whole shard; omit head_only and without_shards";
+            return Err(Error::Invalid(why.into()));
+        }
+        let all = self.shard_numbers();
+        if let Some(unknown) = without.iter().find(|shard| !all.contains(shard)) {
+            return Err(Error::Invalid(format!("there is no shard {unknown}; see larder shards")));
+        }
+        match self.cluster.shard() {
+            own if without.contains(&own) => Err(Error::Invalid(format!(
+                "this node belongs to shard {own}, which is to be left out; name a node of another \
+                 shard with --endpoints"
+            ))),
+            _ => Ok(Vec::from_iter(without)),
+        }
+    }
+
+    /// The first bytes of a backup, which list its keyspaces.
+    pub(crate) async fn backup_head(&self, scope: &BackupScope, ctx: Ctx) -> Result<Vec<u8>> {
+        let lacking = scope.lacking.as_ref();
+        let head = match scope.is_of_all {
+            true => head_of_all(self, &scope.without, ctx).await?,
+            false => self.frontend.freeze(self.cluster_id(), 0, lacking, ctx).await?.head,
+        };
+        let mut bytes = Vec::new();
+        // Memory does not fail.
+        Writer::begin(&mut bytes, &head).map_err(backup_failed)?;
+        Ok(bytes)
+    }
+
+    /// Begins a backup of the present state.
     pub(crate) async fn begin_backup(
+        &self,
+        scope: BackupScope,
+        permit: Permit,
+        ctx: Ctx,
+    ) -> Result<BackupStream> {
+        if !scope.is_of_all {
+            return Ok(self.begin_shard_backup(permit, scope.lacking.as_ref(), ctx).await?.into());
+        }
+        let all = AllShards::begin(self, scope.without, permit, ctx).await?;
+        Ok(BackupStream(Source::AllShards(Some(Box::new(all)))))
+    }
+
+    /// Begins a backup of this node's shard.
+    async fn begin_shard_backup(
         &self,
         permit: Permit,
         lacking: Option<&Lacking>,
@@ -44,7 +145,7 @@ fn partitions_on(router: &Router, id: u32, numbers: &[u32]) -> PartitionSet {
     }
 }
 
-pub(crate) fn backup_failed(error: impl std::fmt::Display) -> Error {
+fn backup_failed(error: impl std::fmt::Display) -> Error {
     Error::Unavailable(format!("the backup has failed: {error}"))
 }
 
@@ -145,7 +246,7 @@ impl OfShard {
 }
 
 /// The backup of all shards.
-pub(crate) struct AllShards {
+struct AllShards {
     joining: Joining,
     present: Option<OfShard>,
     /// The shards whose turn has not come.
@@ -157,21 +258,12 @@ pub(crate) struct AllShards {
 }
 
 impl AllShards {
-    /// The head of such a backup.
-    pub(crate) fn head(
-        streams: &ShardStreams,
-        without: &[u32],
-        ctx: Ctx,
-    ) -> impl Future<Output = Result<Head>> {
-        head_of_all(streams, without, ctx)
-    }
-
     /// The last bytes, after [`Self::next`] has returned `None`.
-    pub(crate) fn finish(self) -> Result<Bytes> {
+    fn finish(self) -> Result<Bytes> {
         Ok(self.joining.finish().map_err(backup_failed)?.into())
     }
 
-    pub(crate) async fn begin(
+    async fn begin(
         streams: &ShardStreams,
         without: Vec<u32>,
         permit: Permit,
@@ -180,15 +272,16 @@ impl AllShards {
         let router = streams.router()?;
         let joining =
             Joining::begin(head_of_all(streams, &without, ctx).await?).map_err(backup_failed)?;
-        let present =
-            Some(OfShard::Own(streams.begin_backup(permit, Some(&joining.lacking()), ctx).await?));
+        let present = Some(OfShard::Own(
+            streams.begin_shard_backup(permit, Some(&joining.lacking()), ctx).await?,
+        ));
         let all = included(router, &without, ctx).await?.into_iter();
         let later = all.filter(|shard| *shard != router.number()).collect();
         Ok(Self { joining, present, later, without, stalled: None, ctx })
     }
 
     /// The next bytes, or `None` if only the end is missing.
-    pub(crate) async fn next(&mut self, streams: &ShardStreams) -> Result<Option<Bytes>> {
+    async fn next(&mut self, streams: &ShardStreams) -> Result<Option<Bytes>> {
         loop {
             let Some(present) = &mut self.present else {
                 let Some((shard, lacking)) = self.next_shard(streams).await? else {
@@ -197,7 +290,9 @@ impl AllShards {
                 self.present = Some(match shard == streams.cluster.shard() {
                     true => {
                         let permit = streams.admission.backup()?;
-                        OfShard::Own(streams.begin_backup(permit, Some(&lacking), self.ctx).await?)
+                        OfShard::Own(
+                            streams.begin_shard_backup(permit, Some(&lacking), self.ctx).await?,
+                        )
                     }
                     false => OfShard::open(streams, shard, false, &lacking, self.ctx).await?,
                 });

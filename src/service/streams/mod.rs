@@ -1,11 +1,12 @@
 //! Scans, watches and backups that a node of another shard makes, because it has the keys.
 //!
 //! This node checks the client's permissions, and calls the same gRPC method there as a node.
-//! `remote_stream` reads the responses. `merged_scan` merges the scans of a spread keyspace, and
-//! `backup` joins the backups of all shards.
+//! `remote_stream` reads the responses. `relay` passes them on to a client, `merged_scan` merges
+//! the scans of a spread keyspace, and `backup` joins the backups of all shards.
 
 mod backup;
 mod merged_scan;
+mod relay;
 mod remote_stream;
 
 use std::{
@@ -18,8 +19,9 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Status, metadata::MetadataMap};
 
-pub(crate) use backup::{AllShards, backup_failed};
+pub(crate) use backup::BackupStream;
 pub(crate) use merged_scan::{LocalScan, MergedScan, needs_elements};
+pub(crate) use relay::{RelayAttempt, RelayError};
 
 use self::remote_stream::RemoteStream;
 use super::{ClusterView, Ctx, Frontend, Router};
@@ -39,7 +41,7 @@ pub(crate) const PARTITIONS_HEADER: &str = "larder-partitions";
 /// With less free memory, streams get narrow windows. The wide ones of all scans take half of it.
 const WIDE_MARGIN: u64 = 128 << 20;
 /// The pause before another attempt.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request whose stream another shard can make.
 pub(crate) trait Forwarded: Message + Clone + 'static {
@@ -78,12 +80,12 @@ forwarded! {
 }
 
 /// Whether a status comes from Larder, and not from a broken connection.
-pub(crate) fn has_details(status: &Status) -> bool {
+fn has_details(status: &Status) -> bool {
     !status.details().is_empty()
 }
 
 /// The error for a stream of another shard that has failed.
-pub(crate) fn failure(shard: u32, status: &Status) -> Error {
+fn failure(shard: u32, status: &Status) -> Error {
     let why = format!("shard {shard}: {}", status.message());
     match status.code() {
         Code::ResourceExhausted if has_details(status) => Error::ResourceExhausted(why),
@@ -133,7 +135,7 @@ impl ShardStreams {
     }
 
     /// The numbers of all shards, in order.
-    pub(crate) fn shard_numbers(&self) -> Vec<u32> {
+    fn shard_numbers(&self) -> Vec<u32> {
         self.frontend.sharded().map_or(vec![0], |router| router.numbers())
     }
 
@@ -154,7 +156,7 @@ impl ShardStreams {
 
     /// Opens a stream at a node of another shard, which gets `partitions` in
     /// [`PARTITIONS_HEADER`].
-    pub(crate) async fn open_at<Q: Forwarded>(
+    async fn open_at<Q: Forwarded>(
         &self,
         shard: u32,
         request: &Q,

@@ -19,7 +19,7 @@ use tonic::{Code, Status, body::Body, codegen::Service, transport::Channel};
 const PREFIX_BYTES: usize = 5;
 
 /// Messages of the type `A`. After a method was cancelled, the stream must be dropped.
-pub(crate) struct RemoteStream<A> {
+pub(super) struct RemoteStream<A> {
     /// `None` after the trailers. The mutex only makes it `Sync`.
     body: Option<Mutex<Body>>,
     /// The rest of the last frame.
@@ -56,7 +56,7 @@ impl<A: Message + Default> RemoteStream<A> {
     }
 
     /// The same, but the message stays in the stream's window until `admit` returns a permit.
-    pub(crate) async fn message_after<F: Future>(
+    pub(super) async fn message_after<F: Future>(
         &mut self,
         admit: impl FnOnce(usize) -> F,
     ) -> Result<Option<(A, F::Output)>, Status> {

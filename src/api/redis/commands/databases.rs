@@ -29,13 +29,17 @@ use crate::{
         session::{
             caller::ReadModifyWrite,
             client::{Client, TIMEOUT},
+            forward::words_in,
         },
         values::{date::date_of, operations::write, rdb},
     },
     error::Error,
     planted::{self, Bug},
-    proto::link::{RedisAnswer, Words, redis_command::Work as Wanted},
-    service::{CheckedTxn, Consistency, KeyspaceName, Reach, RoleId, Write, route, wrong_outcome},
+    proto::link::{Words, redis_command::Work as Wanted},
+    service::{
+        CheckedTxn, Consistency, KeyspaceName, Owner, Reach, RoleId, Routable, Write, run_anywhere,
+        wrong_outcome,
+    },
     state::{Operation, Outcome, Relocated, Relocation, TouchCondition, TtlChange, validate_key},
     time::UnixMillis,
 };
@@ -65,6 +69,24 @@ struct Copied {
     deadline: Option<UnixMillis>,
 }
 
+/// A database, as the source or the target of a command.
+struct Database {
+    number: u32,
+    keyspace: KeyspaceName,
+}
+
+impl Database {
+    fn selected_by(client: &Client) -> Self {
+        Self { number: client.database, keyspace: client.keyspace.clone() }
+    }
+
+    /// The database that an argument names.
+    async fn named(client: &Client, argument: &Bytes) -> Result<Self, Reply> {
+        let (number, keyspace) = database_of(client, argument).await?;
+        Ok(Self { number, keyspace })
+    }
+}
+
 /// How COPY runs.
 fn copies(arguments: &Arguments) -> Run {
     if let Ok((_, Some(_))) = copy_options(arguments) {
@@ -82,12 +104,12 @@ fn copy_to<'a>(
         let (replaces, database) = copy_options(arguments)?;
         let number = database.ok_or_else(|| Reply::error(SYNTAX))?;
         let (from, to) = (&arguments[1], &arguments[2]);
-        let target = database_of(client, number).await?;
-        if target.1 == client.keyspace && from == to {
+        let target = Database::named(client, number).await?;
+        if target.keyspace == client.keyspace && from == to {
             return Err(Reply::error(SAME_KEY));
         }
         let how = if replaces { Relocation::Overwrite } else { Relocation::Copy };
-        if let Some(is_done) = relocate(client, from, (&target, to), how).await? {
+        if let Some(is_done) = relocate(client, from, &target, to, how).await? {
             return Ok(is_done.into());
         }
         let mut steps = CrossDatabaseCommand::of(client);
@@ -103,13 +125,13 @@ fn move_key<'a>(
 ) -> BoxFuture<'a, Result<Reply, Reply>> {
     async move {
         let key = &arguments[1];
-        let target = database_of(client, &arguments[2]).await?;
-        let source = (client.database, client.keyspace.clone());
-        if target.1 == source.1 {
+        let target = Database::named(client, &arguments[2]).await?;
+        let source = Database::selected_by(client);
+        if target.keyspace == source.keyspace {
             return Err(Reply::error(SAME_KEY));
         }
         let reply = |is_done: bool| Reply::from(is_done && !planted::has(Bug::DeniedMove));
-        if let Some(is_done) = relocate(client, key, (&target, key), Relocation::Move).await? {
+        if let Some(is_done) = relocate(client, key, &target, key, Relocation::Move).await? {
             return Ok(reply(is_done));
         }
         let mut steps = CrossDatabaseCommand::of(client);
@@ -138,7 +160,8 @@ fn move_key<'a>(
 async fn relocate(
     client: &mut Client,
     from: &Bytes,
-    ((database, target), to): (&(u32, KeyspaceName), &Bytes),
+    Database { number: database, keyspace: target }: &Database,
+    to: &Bytes,
     how: Relocation,
 ) -> Result<Option<bool>, Reply> {
     let (node, ctx, begun) = (Arc::clone(&client.node), client.ctx(), Instant::now());
@@ -278,6 +301,30 @@ impl CrossDatabaseStep {
     }
 }
 
+/// One attempt to run a step in the client's database.
+struct StepAttempt<'a> {
+    client: &'a mut Client,
+    step: &'a CrossDatabaseStep,
+    /// The step as a transaction.
+    change: &'a ReadModifyWrite,
+    work: &'a mut WorkBudget,
+}
+
+impl Routable for StepAttempt<'_> {
+    type Output = Result<Vec<Bytes>, Reply>;
+
+    async fn run_here(&mut self) -> Result<Self::Output, Error> {
+        let (reach, class) = (self.step.reach(), CrossDatabaseStep::class(self.client.role()));
+        self.client.transact(self.change, &reach, class, self.work).await.map(Reply::into_words)
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Self::Output>, Error> {
+        let wanted = Wanted::Between(Words { from: 0, words: self.step.clone().words() });
+        let writes = self.step.action != Action::Read;
+        Ok(self.client.forward(owner, wanted, writes, self.work).await?.map(words_in))
+    }
+}
+
 /// A command of several steps. They share their work, because each keeps the value for the next.
 struct CrossDatabaseCommand<'a> {
     client: &'a mut Client,
@@ -292,36 +339,24 @@ impl<'a> CrossDatabaseCommand<'a> {
     /// Runs a step in a database, on whichever shard.
     async fn step_in(
         &mut self,
-        (number, keyspace): &(u32, KeyspaceName),
+        Database { number, keyspace }: &Database,
         step: CrossDatabaseStep,
     ) -> Result<Vec<Bytes>, Reply> {
         validate_key(&step.key)?;
-        let own = (self.client.database, self.client.keyspace.clone());
+        let own = Database::selected_by(self.client);
         self.client.select(*number, keyspace.clone());
         self.work.renew(TIMEOUT);
         let done = self.step_anywhere(step).await;
-        self.client.select(own.0, own.1);
+        self.client.select(own.number, own.keyspace);
         done
     }
 
     async fn step_anywhere(&mut self, step: CrossDatabaseStep) -> Result<Vec<Bytes>, Reply> {
         let Self { client, work } = self;
-        let (change, class) = (step.clone().into_txn(), CrossDatabaseStep::class(client.role()));
-        let reach = step.reach();
-        let words_in = |answer: RedisAnswer| match answer.reply.is_empty() {
-            true => Ok(answer.words),
-            false => Err(Reply::Encoded(answer.reply)),
-        };
+        let change = step.clone().into_txn();
         run_with_restarts!(
             work,
-            route!(
-                client.transact(&change, &reach, class, work).await.map(Reply::into_words),
-                shard => {
-                    let wanted = Wanted::Between(Words { from: 0, words: step.clone().words() });
-                    let answer = client.forward(shard, wanted, step.action != Action::Read, work);
-                    answer.await.map(|answer| answer.map(words_in))
-                }
-            ),
+            run_anywhere(StepAttempt { client, step: &step, change: &change, work }).await,
             {
                 work.want_most();
                 client.wait_for_turn(work, None).await
@@ -330,7 +365,7 @@ impl<'a> CrossDatabaseCommand<'a> {
     }
 
     async fn take_copy(&mut self, key: &Bytes) -> Result<Option<Copied>, Reply> {
-        let here = (self.client.database, self.client.keyspace.clone());
+        let here = Database::selected_by(self.client);
         let step =
             CrossDatabaseStep { action: Action::Read, key: key.clone(), value: Copied::default() };
         Ok(Copied::of_words(&self.step_in(&here, step).await?))
@@ -339,7 +374,7 @@ impl<'a> CrossDatabaseCommand<'a> {
     /// Writes a copy. Returns `false` if the key exists and stays.
     async fn write_copy(
         &mut self,
-        target: &(u32, KeyspaceName),
+        target: &Database,
         key: &Bytes,
         value: Copied,
         replaces: bool,
@@ -354,7 +389,7 @@ impl<'a> CrossDatabaseCommand<'a> {
     /// Deletes a key if it still has this value. Returns whether it had.
     async fn delete_if_same(
         &mut self,
-        database: &(u32, KeyspaceName),
+        database: &Database,
         key: &Bytes,
         value: Copied,
     ) -> Result<bool, Reply> {

@@ -34,7 +34,7 @@ impl CachedCall {
         let frontend = &client.node.frontend;
         let is_possible = is_call(arguments)
             && client.libraries.is_none()
-            && !frontend.is_sharded()
+            && frontend.has_all_keyspaces()
             && frontend.feature_level() >= LIBRARIES_LEVEL
             && scripts::check_reader(client).is_ok();
         let catalog = is_possible.then(|| Catalog::cached_for_calls(client))??;

@@ -54,7 +54,7 @@ pub(crate) async fn are_current(
     ctx: Ctx,
 ) -> bool {
     let name = FUNCTIONS_KEYSPACE.to_owned().try_into().ok();
-    let Some(name) = name.filter(|_| !node.frontend.is_sharded()) else { return false };
+    let Some(name) = name.filter(|_| node.frontend.has_all_keyspaces()) else { return false };
     let keys: Vec<_> = versions.iter().map(|(key, _)| key.clone()).collect();
     node.frontend.heads(&name, &keys, consistency, ctx).await.is_ok_and(|heads| {
         let found = heads.iter().map(|head| head.as_ref().map_or(0, |head| head.version));

@@ -3,12 +3,12 @@
 //! - `client` has the state, `queue` the commands since MULTI, and `watched_fields` what the client
 //!   has read of its watched keys.
 //! - `solo` runs a read-modify-write on this node, which sees the client as a `caller`.
-//!   `forward` sends a command to another shard, where its `remote_replies` are `logged`.
+//!   `forward` translates a command for a proxy session, where its `remote_replies` are `logged`.
 //! - `messaging` publishes and subscribes, and `monitoring` feeds MONITOR.
 
 pub(super) mod caller;
 pub(super) mod client;
-mod forward;
+pub(super) mod forward;
 pub(super) mod logged;
 mod messaging;
 pub(super) mod monitoring;

@@ -22,7 +22,7 @@ use crate::{
     },
     error::Result,
     proto::link::{StreamWait, redis_command::Work as Wanted},
-    service::{Consistency, consistency_of, freshness, route},
+    service::{Consistency, Owner, Routable, consistency_of, freshness, run_anywhere},
     state::common_slot,
 };
 
@@ -42,16 +42,77 @@ fn decode(words: &[Bytes], into: &mut [After]) {
     }
 }
 
+/// Notes the last entries of the streams for which a client will wait.
+struct NoteEnds<'a> {
+    client: &'a mut Client,
+    wait: &'a mut Wait,
+}
+
+impl Routable for NoteEnds<'_> {
+    type Output = ();
+
+    async fn run_here(&mut self) -> Result<()> {
+        self.client.note_ends(self.wait).await
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<()>> {
+        let command = self.wait.command.clone();
+        let asked = StreamWait { command, notes_ends: true, ..Default::default() };
+        let (asked, mut work) = (Wanted::Wait(asked), WorkBudget::default());
+        let answer = Box::pin(self.client.forward(owner, asked, false, &mut work)).await?;
+        Ok(answer.map(|answer| decode(&answer.words, self.wait.after_mut())))
+    }
+}
+
+/// One look of a blocked client at its keys.
+struct PollAttempt<'a> {
+    client: &'a mut Client,
+    wait: &'a Wait,
+    ticket: Option<&'a Ticket>,
+    consistency: Consistency,
+    work: &'a mut WorkBudget,
+}
+
+impl Routable for PollAttempt<'_> {
+    type Output = Option<PollResult>;
+
+    async fn run_here(&mut self) -> Result<Option<PollResult>> {
+        let Self { wait, ticket, consistency, .. } = *self;
+        let found = self.client.take_in_turn(wait, ticket, consistency, self.work).await;
+        // The keyspace was spread while the client waited.
+        if found.as_ref().is_err_and(|error| error.apart().is_some()) {
+            common_slot(wait.keys.iter().map(|key| &key[..]))?;
+        }
+        found
+    }
+
+    /// A pop is made of reads and writes that find the owner themselves.
+    fn is_forwardable(&self) -> bool {
+        self.wait.is_on_streams()
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Option<PollResult>>> {
+        let Self { wait, ticket, consistency, .. } = *self;
+        let asked = Wanted::Wait(StreamWait {
+            command: wait.command.clone(),
+            notes_ends: false,
+            has_looked: ticket.is_some_and(|ticket| !ticket.is_new()),
+            after: encode(wait.after()),
+            freshness: freshness(consistency),
+        });
+        let answer =
+            Box::pin(self.client.forward(owner, asked, wait.wants() > 0, self.work)).await?;
+        Ok(answer.map(|answer| {
+            ticket.inspect(|ticket| ticket.has_looked());
+            (!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into())
+        }))
+    }
+}
+
 impl Client {
     /// As [`Self::note_ends`], on the shard that has the keyspace.
     pub(crate) async fn note_ends_anywhere(&mut self, wait: &mut Wait) -> Result<()> {
-        route!(self.note_ends(wait).await, shard => {
-            let command = wait.command.clone();
-            let asked = StreamWait { command, notes_ends: true, ..Default::default() };
-            let (asked, mut work) = (Wanted::Wait(asked), WorkBudget::default());
-            let answer = Box::pin(self.forward(shard, asked, false, &mut work)).await?;
-            Ok(answer.map(|answer| decode(&answer.words, wait.after_mut())))
-        })
+        run_anywhere(NoteEnds { client: self, wait }).await
     }
 
     /// As [`Self::take_in_turn`], on the shard that has the keys.
@@ -62,28 +123,7 @@ impl Client {
         consistency: Consistency,
         work: &mut WorkBudget,
     ) -> Result<Option<PollResult>> {
-        let found = route!(
-            self.take_in_turn(wait, ticket, consistency, work).await,
-            shard if wait.is_on_streams() => {
-                let asked = Wanted::Wait(StreamWait {
-                    command: wait.command.clone(),
-                    notes_ends: false,
-                    has_looked: ticket.is_some_and(|ticket| !ticket.is_new()),
-                    after: encode(wait.after()),
-                    freshness: freshness(consistency),
-                });
-                let answer = Box::pin(self.forward(shard, asked, wait.wants() > 0, work)).await?;
-                Ok(answer.map(|answer| {
-                    ticket.inspect(|ticket| ticket.has_looked());
-                    (!answer.reply.is_empty()).then(|| Reply::Encoded(answer.reply).into())
-                }))
-            }
-        );
-        // The keyspace was spread while the client waited.
-        if found.as_ref().is_err_and(|error| error.apart().is_some()) {
-            common_slot(wait.keys.iter().map(|key| &key[..]))?;
-        }
-        found
+        run_anywhere(PollAttempt { client: self, wait, ticket, consistency, work }).await
     }
 
     /// Looks once for a client of another shard. Returns the reply if there is one, and the entries

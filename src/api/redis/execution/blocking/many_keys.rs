@@ -16,7 +16,7 @@ use crate::{
     },
     error::{Error, Result},
     proto::link::{StreamWait, redis_command::Work as Wanted},
-    service::{CheckedTxn, Reach, route, wrong_outcome},
+    service::{CheckedTxn, Owner, Reach, Routable, run_anywhere, wrong_outcome},
     state::{
         Applied, Operation, Outcome, Summary, Take, ValueType, Versioned,
         codec::{decode_applied, encode_applied},
@@ -126,25 +126,43 @@ impl ManyKeys {
         writer: Writer,
     ) -> Result<Option<Taken>> {
         let mut work = client.work();
-        let words = route!(Arc::clone(&self).pop_here(&mut client, &mut work).await, shard => {
-            let answer = run_with_restarts!(
-                work,
-                {
-                    let asked = Wanted::Wait(self.request(&command));
-                    client.forward(shard, asked, true, &mut work).await
-                },
-                client.wait_for_turn(&mut work, None).await
-            );
-            answer.map(|answer| answer.map(|answer| answer.words))
-        })?;
+        let pop = RoutedPop { pop: &self, client: &mut client, command: &command, work: &mut work };
+        let words = run_anywhere(pop).await?;
         let [key, applied] = &words[..] else { return Ok(None) };
         match decode_applied(applied.clone()).map_err(|_| wrong_outcome(None))?.outcome {
             Outcome::Collection(picked) => {
-                let popped = (client.written(), picked);
-                Ok(Some(writer.taken(key.clone(), self.value_type, &self.take, popped)))
+                let revision = client.written();
+                Ok(Some(writer.taken(key.clone(), self.value_type, &self.take, revision, picked)))
             }
             Outcome::Rejected(rejection) => Err(rejection.into()),
             _ => Err(wrong_outcome(None)),
         }
+    }
+}
+
+/// A pop with its client. The result has the words of [`ManyKeys::run`].
+struct RoutedPop<'a> {
+    pop: &'a Arc<ManyKeys>,
+    client: &'a mut Client,
+    /// The words that the client has sent.
+    command: &'a [Bytes],
+    work: &'a mut WorkBudget,
+}
+
+impl Routable for RoutedPop<'_> {
+    type Output = Vec<Bytes>;
+
+    async fn run_here(&mut self) -> Result<Vec<Bytes>> {
+        Arc::clone(self.pop).pop_here(self.client, self.work).await
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Vec<Bytes>>> {
+        let Self { pop, client, command, work } = self;
+        let answer = run_with_restarts!(
+            work,
+            client.forward(owner, Wanted::Wait(pop.request(command)), true, work).await,
+            client.wait_for_turn(work, None).await
+        )?;
+        Ok(answer.map(|answer| answer.words))
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     },
     error::{Error, Rejection, Result},
     service::{Consistency, Ctx, wrong_answer},
-    state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned, partition},
+    state::{self, Answer, EntryId, Query, Summary, Take, ValueType, Versioned},
 };
 
 /// The reply to a blocked client, and the elements that were popped for it.
@@ -88,12 +88,6 @@ impl Client {
             client: self.peer.id,
             ctx: Ctx { timeout: Ctx::DEFAULT_TIMEOUT, ..self.ctx() },
         }
-    }
-
-    /// False for a key of a spread database that another shard has.
-    fn is_on_own_shard(&self, key: &[u8]) -> bool {
-        let map = self.node.frontend.partition_map(&self.keyspace);
-        map.is_none_or(|map| map.own().has(partition(key)))
     }
 
     /// Notes the last entries of streams, if the client waits for those after them.
@@ -220,11 +214,11 @@ impl Client {
                 guards.skip(key, head.as_ref(), wait.value_type);
             }
             let has_more = count_of(found) > older.saturating_add(wait.wants());
+            let is_local = || self.node.frontend.has_partition_of(&self.keyspace, key);
             // Clients that have waited pop at the same time, and their writes must stay in order.
-            let is_in_order = !is_new && (has_more || older > 0) && self.is_on_own_shard(key);
+            let is_in_order = !is_new && (has_more || older > 0) && is_local();
             let in_order = is_in_order.then(|| bytes_of(found));
-            let wakes_next =
-                has_more && (is_in_order || self.node.leads() && self.is_on_own_shard(key));
+            let wakes_next = has_more && (is_in_order || self.node.leads() && is_local());
             let next = NextPop { guards, in_order, wakes_next, is_early: false };
             match self.pop(wait, take, key, ticket, next).await? {
                 Pop::Nothing => {}

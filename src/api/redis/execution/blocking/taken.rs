@@ -104,7 +104,7 @@ impl Writer {
         guards: Guards,
     ) -> Result<Option<Taken>> {
         let mut operation = Operation::Take { key: key.clone(), value_type, take: take.clone() };
-        let popped = loop {
+        let (revision, picked) = loop {
             match self.write(operation.clone(), &guards, self.ctx).await {
                 Ok(Some((revision, Outcome::Collection(picked)))) => break (revision, picked),
                 Ok(Some(_)) => return Err(wrong_outcome(None)),
@@ -115,7 +115,7 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         };
-        Ok(Some(self.taken(key, value_type, &take, popped)))
+        Ok(Some(self.taken(key, value_type, &take, revision, picked)))
     }
 
     /// Takes charge of elements that were popped at a revision.
@@ -124,7 +124,8 @@ impl Writer {
         key: Bytes,
         value_type: ValueType,
         take: &Take,
-        (revision, picked): (u64, CollectionResult),
+        revision: u64,
+        picked: CollectionResult,
     ) -> Taken {
         let (end, is_moved) = (take.from.unwrap_or(End::Last), take.to.is_some());
         let mut elements = picked.elements.clone();

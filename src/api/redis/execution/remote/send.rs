@@ -26,7 +26,7 @@ use crate::{
     error::{Error, Result},
     observe::RedisRoute,
     proto::link::redis_command::Work as Wanted,
-    service::{Reach, TxnResult, route, wrong_answer},
+    service::{Owner, Reach, Routable, TxnResult, run_anywhere, wrong_answer},
     shortcuts::Shortcut,
     threshold,
 };
@@ -179,28 +179,13 @@ impl Client {
         if let Some(words) = origin.survey() {
             return Box::pin(self.survey(words, change, origin, work)).await;
         }
-        self.transact_on_one_shard(change, origin, writes, &reach, class, work).await
+        let reach = &reach;
+        run_anywhere(SoloTxn { client: self, change, origin, writes, reach, class, work }).await
     }
 
-    /// The same for a transaction that needs only one shard.
-    pub(super) async fn transact_on_one_shard(
+    async fn transact_at(
         &mut self,
-        change: &ReadModifyWrite,
-        origin: &Origin<'_>,
-        writes: bool,
-        reach: &Reach,
-        class: CostClass,
-        work: &mut WorkBudget,
-    ) -> Result<Reply> {
-        route!(
-            self.transact(change, reach, class, work).await,
-            shard => Box::pin(self.transact_elsewhere(shard, origin, writes, work)).await
-        )
-    }
-
-    async fn transact_elsewhere(
-        &mut self,
-        shard: u32,
+        owner: Owner,
         origin: &Origin<'_>,
         writes: bool,
         work: &mut WorkBudget,
@@ -220,13 +205,37 @@ impl Client {
         }
         let message = self.message(vec![command]);
         let wanted = Wanted::Commands(message.encode());
-        let answer = match self.forward(shard, wanted, writes, work).await {
+        let answer = match self.forward(owner, wanted, writes, work).await {
             Err(Error::Unimplemented(_)) => {
                 let wanted = release_0_3::encode(&message.commands[0], self.version);
-                self.forward(shard, wanted, writes, work).await
+                self.forward(owner, wanted, writes, work).await
             }
             answer => answer,
         };
         Ok(answer?.map(|answer| Reply::Encoded(answer.reply)))
+    }
+}
+
+/// A solo transaction whose keys have one owner.
+pub(super) struct SoloTxn<'a> {
+    pub(super) client: &'a mut Client,
+    pub(super) change: &'a ReadModifyWrite,
+    /// What `change` was made of, for a proxy session.
+    pub(super) origin: &'a Origin<'a>,
+    pub(super) writes: bool,
+    pub(super) reach: &'a Reach,
+    pub(super) class: CostClass,
+    pub(super) work: &'a mut WorkBudget,
+}
+
+impl Routable for SoloTxn<'_> {
+    type Output = Reply;
+
+    async fn run_here(&mut self) -> Result<Reply> {
+        self.client.transact(self.change, self.reach, self.class, self.work).await
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Reply>> {
+        Box::pin(self.client.transact_at(owner, self.origin, self.writes, self.work)).await
     }
 }

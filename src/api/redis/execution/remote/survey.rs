@@ -4,11 +4,14 @@
 //! partition counts once, at its own moment. Clients of Redis Cluster ask every primary themselves,
 //! so their port shows only the partitions of this shard.
 
+use std::{ops::ControlFlow, sync::Arc};
+
 use bytes::Bytes;
 
 use super::{
     message::{Origin, RemoteCommand, RemoteStep, unknown},
     run::resolved_step,
+    send::SoloTxn,
 };
 use crate::{
     admission::WorkBudget,
@@ -17,11 +20,11 @@ use crate::{
         node::{costs::CostClass, topology::Port},
         planning::plan::Plan,
         protocol::{arguments::number, reply::Reply},
-        session::{caller::ReadModifyWrite, client::Client},
+        session::{caller::ReadModifyWrite, client::Client, forward::words_in},
     },
     error::Result,
-    proto::link::{RedisAnswer, redis_command::Work as Wanted},
-    service::{PendingPartitions, Reach, route, wrong_answer},
+    proto::link::redis_command::Work as Wanted,
+    service::{Owner, PartitionVisitor, Reach, Routable, run_anywhere, wrong_answer},
     state::{PartitionSet, ScanCursor},
 };
 
@@ -62,8 +65,10 @@ impl Client {
             Some(map) if self.port != Port::Usual => all = map.own(),
             Some(map) if map.has_slot_rule() => {}
             _ => {
-                let (reach, class) = (Reach::Partitions(all), CostClass::of(self.role(), words));
-                match self.transact_on_one_shard(change, origin, false, &reach, class, work).await {
+                let (reach, class) = (&Reach::Partitions(all), CostClass::of(self.role(), words));
+                let txn =
+                    SoloTxn { client: self, change, origin, writes: false, reach, class, work };
+                match run_anywhere(txn).await {
                     // The owner of a keyspace may know before this node that it is spread.
                     Err(error) if error.apart().is_some() => {}
                     done => return done,
@@ -82,13 +87,6 @@ impl Client {
         Ok(reply.unwrap_or_else(|error| error))
     }
 
-    fn pieces(&self, partitions: PartitionSet) -> PendingPartitions {
-        PendingPartitions::of(
-            partitions,
-            self.node.frontend.partition_map(&self.keyspace).as_deref(),
-        )
-    }
-
     /// The replies of all these partitions, one after the other.
     async fn ask_all(
         &mut self,
@@ -96,24 +94,12 @@ impl Client {
         partitions: PartitionSet,
         work: &mut WorkBudget,
     ) -> Result<Words> {
-        let (mut pieces, mut all, mut bytes) = (self.pieces(partitions), Vec::new(), 0);
-        while let Some(piece) = pieces.next() {
-            let found = self.ask(words, piece, work).await;
-            let map = || self.node.frontend.partition_map(&self.keyspace);
-            match found {
-                Err(error) if pieces.split_again(piece, &error, map) => {}
-                Err(error) => return Err(error),
-                Ok(Err(reply)) => return Ok(Err(reply)),
-                Ok(Ok(more)) => {
-                    bytes += more.iter().map(|one| one.len() + size_of::<Reply>()).sum::<usize>();
-                    all.extend(more);
-                }
-            }
-            if bytes > MAX_KEYS_BYTES {
-                return Ok(Err(Reply::error(TOO_MANY_KEYS)));
-            }
-        }
-        Ok(Ok(all))
+        let (frontend, keyspace) = (Arc::clone(&self.node.frontend), self.keyspace.clone());
+        let mut joined = JoinedReplies { client: self, words, work, found: Vec::new(), bytes: 0 };
+        Ok(match frontend.visit_partitions(&keyspace, partitions, &mut joined).await? {
+            ControlFlow::Continue(()) => Ok(joined.found),
+            ControlFlow::Break(error) => Err(error),
+        })
     }
 
     /// Asks the shard of a random partition first, so shards count by their size.
@@ -124,7 +110,7 @@ impl Client {
         work: &mut WorkBudget,
     ) -> Result<Result<Reply, Reply>> {
         while let Some(any) = left.iter().nth(rand::random_range(0..left.len().max(1))) {
-            let piece = self.pieces(left).find(|piece| piece.has(any)).unwrap_or(left);
+            let piece = self.node.frontend.piece_with(&self.keyspace, left, any);
             match self.ask_all(words, piece, work).await?.map(|keys| keys.into_iter().next()) {
                 Ok(None) => left -= piece,
                 found => return Ok(found.map(|key| key.map_or(Reply::Null, Reply::Bulk))),
@@ -146,8 +132,8 @@ impl Client {
             (all & (cursor.partition()..=u8::MAX).collect(), words.to_vec());
         let (mut keys, mut goes_alone) = (Vec::new(), false);
         while let Some(first) = left.first().filter(|_| keys.is_empty()) {
-            let of_shard = self.pieces(left).find(|piece| piece.has(first)).unwrap_or(left);
-            let run = left.iter().take_while(|one| of_shard.has(*one));
+            let piece = self.node.frontend.piece_with(&self.keyspace, left, first);
+            let run = left.iter().take_while(|one| piece.has(*one));
             let run: PartitionSet = run.take(if goes_alone { 1 } else { usize::MAX }).collect();
             // A scan that begins finds a prefix with few keys at once.
             let begins = cursor.is_at_beginning() || cursor.partition() != first;
@@ -177,16 +163,7 @@ impl Client {
         piece: PartitionSet,
         work: &mut WorkBudget,
     ) -> Result<Words> {
-        let words_in = |answer: RedisAnswer| match answer.reply.is_empty() {
-            true => Ok(answer.words),
-            false => Err(Reply::Encoded(answer.reply)),
-        };
-        route!(self.scan_local_partitions(words, piece, work).await, shard => {
-            let command = RemoteCommand::One(RemoteStep::Words(words.to_vec()));
-            let wanted = Wanted::Commands(self.message(vec![command]).encode());
-            let answer = self.forward_piece( shard, Some(piece), wanted, false, work).await;
-            answer.map(|answer| answer.map(words_in))
-        })
+        run_anywhere(PieceSurvey { client: self, words, piece, work }).await
     }
 
     /// The reply of partitions that this shard has.
@@ -201,6 +178,56 @@ impl Client {
         let (reach, class) = (Reach::Partitions(piece), CostClass::of(self.role(), words));
         let (reply, mut found) = (self.transact(&change, &reach, class, work).await?, Vec::new());
         Ok(flatten(reply, &mut found).map(|()| found))
+    }
+}
+
+/// A survey of partitions that have one owner.
+struct PieceSurvey<'a> {
+    client: &'a mut Client,
+    words: &'a [Bytes],
+    piece: PartitionSet,
+    work: &'a mut WorkBudget,
+}
+
+impl Routable for PieceSurvey<'_> {
+    type Output = Words;
+
+    async fn run_here(&mut self) -> Result<Words> {
+        self.client.scan_local_partitions(self.words, self.piece, self.work).await
+    }
+
+    async fn run_at(&mut self, owner: Owner) -> Result<Option<Words>> {
+        let command = RemoteCommand::One(RemoteStep::Words(self.words.to_vec()));
+        let wanted = Wanted::Commands(self.client.message(vec![command]).encode());
+        let answer = self.client.forward_piece(owner, Some(self.piece), wanted, false, self.work);
+        Ok(answer.await?.map(words_in))
+    }
+}
+
+/// Joins the replies of pieces, until one is an error or they are too large.
+struct JoinedReplies<'a> {
+    client: &'a mut Client,
+    words: &'a [Bytes],
+    work: &'a mut WorkBudget,
+    found: Vec<Bytes>,
+    /// The memory of a reply with all that was found.
+    bytes: usize,
+}
+
+impl PartitionVisitor for JoinedReplies<'_> {
+    type Break = Reply;
+
+    async fn visit(&mut self, piece: PartitionSet) -> Result<ControlFlow<Reply>> {
+        let more = match self.client.ask(self.words, piece, self.work).await? {
+            Ok(more) => more,
+            Err(error) => return Ok(ControlFlow::Break(error)),
+        };
+        self.bytes += more.iter().map(|word| word.len() + size_of::<Reply>()).sum::<usize>();
+        self.found.extend(more);
+        Ok(match self.bytes > MAX_KEYS_BYTES {
+            true => ControlFlow::Break(Reply::error(TOO_MANY_KEYS)),
+            false => ControlFlow::Continue(()),
+        })
     }
 }
 

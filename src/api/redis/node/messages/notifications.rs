@@ -126,7 +126,7 @@ impl Notifications {
         let turn = time::timeout(timeout, self.is_running.lock()).await;
         let mut is_running = turn.map_err(|_| not_yet())?;
         if !*is_running {
-            if self.frontend.is_sharded() {
+            if !self.frontend.has_common_change_order() {
                 let mut apart = Apart::new(self, WatchStarts::default());
                 apart.add(timeout.min(SHARD_PATIENCE)).await;
                 tokio::spawn(apart.run());
@@ -225,7 +225,7 @@ impl Apart {
         let new = all.into_iter().filter(|(database, _)| !self.tasks.contains_key(database));
         let (shared, starts) = (&self.shared, &mut self.starts);
         let (spread, new): (Vec<_>, Vec<_>) =
-            new.partition(|(_, id)| shared.frontend.may_span_shards(*id));
+            new.partition(|(_, id)| shared.frontend.needs_partition_followers(*id));
         for (database, id) in spread {
             let after = starts.take(id).unwrap_or(Position::after(0));
             let notifier = SpreadNotifier::new(shared, database, id, (!is_first).then_some(after));
@@ -322,12 +322,12 @@ impl Notifier {
     /// Notifies of all databases until no client wants it.
     async fn run(mut self) {
         loop {
-            if self.shared.frontend.is_sharded() {
-                let watched = self.numbers.keys().map(|id| (*id, self.watch.position()));
-                let starts = WatchStarts::after_one_shard(
-                    self.shared.cluster.shard(),
+            if !self.shared.frontend.has_common_change_order() {
+                let starts = WatchStarts::after_common_watch(
+                    &self.shared.frontend,
                     self.looked_at.1,
-                    watched,
+                    self.numbers.keys().copied(),
+                    self.watch.position(),
                 );
                 let mut apart = Apart::new(&self.shared, starts);
                 apart.add(Ctx::DEFAULT_TIMEOUT).await;
@@ -353,7 +353,7 @@ impl Notifier {
     async fn run_alone(mut self) {
         while self.notify_next().await || self.follow_adoption().await {
             let (database, id) = (self.databases[0], self.watch.ranges()[0].keyspace);
-            if self.is_spread || self.shared.frontend.may_span_shards(id) {
+            if self.is_spread || self.shared.frontend.needs_partition_followers(id) {
                 let after = Some(self.watch.position());
                 let next = SpreadNotifier::new(&self.shared, database, id, after);
                 drop(self);
@@ -373,7 +373,7 @@ impl Notifier {
             return false;
         };
         let id = next.watch.ranges()[0].keyspace;
-        let is_adopted = self.shared.frontend.is_on_first_shard(id);
+        let is_adopted = self.shared.frontend.may_have_adopted_database(id);
         if is_adopted {
             *self = next;
         }
@@ -390,7 +390,9 @@ impl Notifier {
                 self.shared.channels.pace_notifications().await;
                 return true;
             }
-            Err(error) if error.apart().is_some() && self.shared.frontend.is_sharded() => {
+            Err(error)
+                if error.apart().is_some() && !self.shared.frontend.has_common_change_order() =>
+            {
                 self.is_spread = true;
                 return true;
             }
@@ -433,7 +435,7 @@ impl Notifier {
     async fn skip_gap(&mut self) {
         let Some(next) = self.successor(self.databases.clone(), None).await else { return };
         let mut lost = self.salvage(next.watch.position()).await;
-        if !self.shared.frontend.is_sharded() {
+        if self.shared.frontend.has_common_change_order() {
             // The first changes of a new database may be in the gap.
             let all = self.shared.databases().into_iter();
             lost.extend(all.filter(|database| !self.databases.contains(database)));
