@@ -944,36 +944,77 @@ fn the_service_imports_only_from_lower_layers() {
 
 /// The files of `src/api` that show the topology or the status of shards, or administer them.
 const SEE_SHARDS: &[&str] = &[
+    // The services `Cluster` and `Shards`.
     "grpc/cluster.rs",
     "grpc/shards.rs",
+    // The status page, and the metrics of shards.
+    "http/page.rs",
+    "http/shards.rs",
+    // The topology of Redis Cluster, `MOVED`, and INFO.
     "redis/commands/cluster_commands.rs",
     "redis/commands/info.rs",
     "redis/connection/redirect.rs",
     "redis/node/other_shards.rs",
+    "redis/node/topology.rs",
 ];
 
-/// Where another file of `src/api` reaches the router or the placement driver.
+/// Other files of `src/api` that name one word of routing, because they only translate it.
+const TRANSLATE_SHARDS: &[(&str, &str)] = &[
+    // Every rejection has a status code.
+    ("grpc/errors.rs", "Elsewhere"),
+    // The messages about keyspaces have a field `shard`, which the audit log also shows.
+    ("grpc/keyspaces.rs", "shard"),
+    ("grpc/methods.rs", "shard"),
+    // PUBSUB asks all nodes in the reply of CLUSTER SHARDS.
+    ("redis/commands/pubsub.rs", "shard"),
+];
+
+/// Where another file of `src/api` routes, or names a shard. The sharded channels of Redis are only
+/// a word of the protocol, and `Relocated::Elsewhere` is an outcome.
 fn uses_of_shards(source: &Source) -> Vec<String> {
-    if SEE_SHARDS.iter().any(|file| source.path == Path::new("src/api").join(file)) {
+    let is_at = |file: &str| source.path == Path::new("src/api").join(file);
+    if SEE_SHARDS.iter().any(|file| is_at(file)) {
         return Vec::new();
     }
-    let reaches = |words: &&[Token]| match words[0].text.as_str() {
-        "Router" | "PlacementDriver" => true,
-        "router" | "placement" => words[1].text == "(",
+    let tokens = source.tokens();
+    let text = |i: usize| tokens.get(i).map_or("", |token| token.text.as_str());
+    let routes = |i: &usize| match text(*i) {
+        word if TRANSLATE_SHARDS.iter().any(|(file, own)| *own == word && is_at(file)) => false,
+        "Router" | "PlacementDriver" | "KeyOwner" | "shard" => true,
+        "Elsewhere" => text(i.wrapping_sub(2)) != "Relocated",
+        "router" | "placement" | "is_sharded" => text(i + 1) == "(",
+        "route" => text(i + 1) == "!",
         _ => false,
     };
-    let found = source.tokens().windows(2).filter(reaches);
-    let advice = "a protocol does not route: add a method to `Frontend` or `ClusterView`";
-    found.map(|words| source.violation(words[0].line, advice)).collect()
+    let advice = "a protocol does not route: implement `Routable`, or add a method to `Frontend`";
+    (0..tokens.len()).filter(routes).map(|i| source.violation(tokens[i].line, advice)).collect()
 }
 
 #[test]
-fn protocols_reach_the_router_only_for_topology_and_status() {
-    let wrong: Vec<_> = files_of("src/api", is_rust).iter().flat_map(uses_of_shards).collect();
+fn protocols_name_shards_only_for_topology_and_status() {
+    let sources = files_of("src/api", is_rust);
+    let wrong: Vec<_> = sources.iter().flat_map(uses_of_shards).collect();
     assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong.join("\n"));
+    for file in SEE_SHARDS.iter().chain(TRANSLATE_SHARDS.iter().map(|(file, _)| file)) {
+        let path = Path::new("src/api").join(file);
+        assert!(sources.iter().any(|source| source.path == path), "there is no {file}");
+    }
 
-    let planted = Source::new("src/api/a.rs", "fn f(a: &Router) { cluster.placement() }");
-    assert_eq!(uses_of_shards(&planted).len(), 2);
+    let planted = [
+        ("a.rs", "fn f(a: &Router) { cluster.placement() }", 2),
+        ("a.rs", "use crate::service::{KeyOwner, PlacementDriver};", 2),
+        ("a.rs", "fn f() { route!(here, to => there) }", 1),
+        ("a.rs", "fn f() { frontend.is_sharded() && cluster.router().is_some() }", 2),
+        ("a.rs", "fn f() { Err(Rejection::Elsewhere { shard }) }", 2),
+        ("a.rs", "fn f(shard: u32) { cluster.shard() }", 2),
+        ("grpc/errors.rs", "fn f() { Rejection::Elsewhere { shard } }", 1),
+        ("a.rs", "fn f(is_sharded: bool, route: Route) { Relocated::Elsewhere }", 0),
+        ("grpc/shards.rs", "fn f(shard: u32, router: &Router) {}", 0),
+    ];
+    for (path, text, count) in planted {
+        let found = uses_of_shards(&Source::new(format!("src/api/{path}"), text));
+        assert_eq!(found.len(), count, "{path}: {text}\nsaid: {found:?}");
+    }
 }
 
 #[test]
